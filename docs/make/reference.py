@@ -33,7 +33,7 @@ from workbench.tape.schema import GROUPS
 
 DOCS = Path(__file__).parents[1]
 DEMO = DOCS.parent / "data" / "demo-tape"
-MADE = "Made from the code by `make reference`."
+MADE = "This page is generated from the code by `make reference`."
 HELP_WIDTH = "100"
 DEFAULT_MAX = 40
 """Letters of a default value that are shown; a longer one is ``...``."""
@@ -245,13 +245,15 @@ A preset or a method may replace these defaults. Note that `rounds` counts
 
 ## How to read the tables
 
-The key is also the attribute: `config.inner.learning_rate`. An alias works wherever its key does. Some settings are
-*stored* under an older key, which works too: `config.toml`, tapes, `--json` and the dimensions of a
-sweep use that one. For example, a sweep over `sync_interval` has the dimension `period`.
+A key is also an attribute of the configuration, as in `config.inner.learning_rate`. An alias works wherever its key
+does. Some settings are *stored* under an older key, which you can type too. `config.toml`, tapes, `--json` and the
+dimensions of a sweep use the stored key. For example, a sweep over `sync_interval` has the dimension `period`, which
+`results.rename(period="sync_interval")` changes.
 
-*Live* says when a change acts in a run that is under way (`workbench control RUN set KEY=VALUE`, `run.set`).
-*What-if* says how `workbench what-if` answers: *exact* keeps the recorded schedule and computes anew; otherwise the
-protocol runs again in virtual time, from the first difference or from the start."""
+The column *live* says when a change takes effect during a run (`workbench control RUN set KEY=VALUE`, or `run.set`).
+The column *what-if* says how `workbench what-if` evaluates a change. *Exact* means that it keeps the recorded schedule
+and recomputes the training. Otherwise it simulates the protocol in virtual time, either from the first decision that
+differs or from the start."""
     values = flatten(RunConfig())
     for group in ("", *keys.GROUPS):
         title = (keys.GROUPS[group].__doc__ or "").splitlines()[0].rstrip(".") if group else "Run"
@@ -311,8 +313,8 @@ def methods() -> Iterator[str]:
 
 {MADE}
 
-A method is a set of settings with a name: `workbench train --method diloco`, `wb.launch(method="diloco")`.
-[Sweeps](../analyse/sweeps.md) compare several.
+A method is a named set of settings. Choose one with `workbench train --method diloco` or `wb.launch(method="diloco")`,
+and compare several with a [sweep](../analyse/sweeps.md).
 
 | method | | paper |
 |---|---|---|"""
@@ -330,29 +332,31 @@ method and back changes nothing. Naming the current method again resets its sett
 |---|---|"""
     yield from (f"| `{name}` | {_method_settings(name)} |" for name in METHODS)
     yield """
-- What you set beside a method overrides it: `--method diloco --set merge=rda`.
-- A learner makes as many steps with every method, unless you set `rounds`, which counts merges.
-  Under an asynchronous method the others make up for a slow or dead learner, past the end of their learning rate
-  schedule, and a later change of `learners` or `quorum` changes the steps. Compare those with `--until tokens=N`.
-- `data_parallel` is one process. `learners` says how many batches its global batch has. In virtual time its syncer
-  costs nothing. A real process without planned faults sends its params to the syncer every 10 steps
+- Your own settings override those of the method, as in `--method diloco --set merge=rda`.
+- A learner takes the same number of steps under every method, unless you set `rounds`, which counts merges.
+  Asynchronous methods are an exception. There, the other learners make up for a slow or dead one, even past the end of
+  their learning rate schedule, and a later change of `learners` or `quorum` changes the number of steps. Compare such
+  methods at a fixed token budget, with `--until tokens=N`.
+- `data_parallel` trains in one process, with a global batch of `learners` times the batch size. In virtual time its
+  syncer takes no time. A real process without planned faults sends its params to the syncer every 10 steps
   (a fifth of `eval_every`, at most 50), and ends with the same weights up to rounding.
   It merges after every step if you set
   `sync_interval`, `rounds`, `eval_every` or `checkpoint_every` above 0, with the method or after it.
 - `elastic_data_parallel` [sends gradients](../design/protocol.md#gradient-payloads). Without faults it equals
   `data_parallel` up to rounding. A lost learner's batch is left out, unless `global_batch`
   hands it to the others.
-- `local_adam` equals them only with `inner.optimizer=sgd` and no clipping.
+- `local_adam` equals these two baselines only with `inner.optimizer=sgd` and no clipping.
 - The [cluster simulator](../analyse/clusters.md) has four of these methods.
-  Both accept `synchronous_diloco` for `diloco`.
+  Both the simulator and training accept `synchronous_diloco` for `diloco`.
 - Published outer learning rates (0.7 with a momentum of 0.9) are for large models.
   The defaults are tuned for the built-in one.
-- Without overlap `streaming_diloco` overwrites, since there are no steps that a blend could keep.
+- Without overlap, `streaming_diloco` overwrites a learner's fragment with the merged one, because the learner has taken
+  no steps in the meantime that blending could preserve.
 - The asynchronous methods have a [pace by arrivals](../design/protocol.md#pace-by-arrivals).
   `quorum` is FedBuff's buffer size, and `outer_learning_rate` FedAsync's mixing rate.
   Their outer learning rates are not tuned.
-- The rows are for M = 4 learners. For another number set `outer.every` of `async_local_sgd` to M, and `correct.rho` of
-  `heloco` to 1 / sqrt(M). Staleness is about M / K, so `max_staleness` must be well above that.
+- The table assumes M = 4 learners. For another number, set `outer.every` of `async_local_sgd` to M, and `correct.rho`
+  of `heloco` to 1 / sqrt(M). With a quorum of K, staleness is about M / K, so `max_staleness` must be well above that.
 - With `heloco` the syncer holds and evaluates the look-ahead point from which the learners start.
 
 ## With a file of settings
@@ -376,9 +380,10 @@ def _fidelity() -> Iterator[str]:
 
 All methods run on [one protocol](../design/protocol.md#topology-trigger-and-work), and
 [Findings](../results/findings.md#how-do-the-neighbouring-methods-compare) compares ten of them.
-The code below, from GitHub, ran on the same small problems as ours,
-and `tests/virtual` holds its results. A figure is the distance between the final params, over the distance travelled;
-*equal* is below 1e-5. A *server* got the arrivals of our run. *Read* means that nothing ran.
+We ran the reference implementations below, from GitHub, on the same small problems as ours, and `tests/virtual` holds
+their results. A number in the table is the distance between the final params of the two implementations, divided by
+the distance that the params moved in training. *Equal* means that it is below 1e-5. *Server* means that the reference's
+server was given the contributions as they arrived in our run. *Read* means that we read the source but did not run it.
 
 | method | compared with | how close | emulated | what differs |
 |---|---|---|---|---|"""
@@ -400,21 +405,24 @@ Learners of `muloco` lack the outer momentum, so they download whole float32 fra
 `inspect` shows the counted bytes as "sent by learners", and the relay's as "bytes" up and down.
 
 A learner that misses a gossip round continues from the mean model. With an odd number of learners one group has three.
-Pipelines are given as `work.devices="1,0.5:2 1,1"`: for each learner its devices' speeds, relative to the device that
-it really has, and after a colon the layers that fit. Real processes are only ever slowed down.
+A pipeline is described as in `work.devices="1,0.5:2 1,1"`, where spaces separate learners and commas separate their
+devices. Each number is a device's speed relative to the learner's real device, and a number after a colon is how many
+layers fit on it. The emulation can slow a real process down, but cannot speed it up.
 
-The notebook `09_convex_methods` has LoCoDL and API-BCD. Of the digital-twin paper
-([2411.02323](https://arxiv.org/abs/2411.02323)) there are the journal's hash chain and the
+The notebook `09_convex_methods` implements LoCoDL and API-BCD. From the digital-twin paper
+([2411.02323](https://arxiv.org/abs/2411.02323)) we implement the journal's hash chain and the
 [virtual twin](../analyse/replay.md#another-method-on-the-same-run); its radio and consensus protocol are left out.
 
 ### What `decoupled_paper` still differs in
 
-Its fold, counters, weights, RDA and outer step are the paper's. [Sizes and rates](../start/paper.md) stay yours.
+Its fold, counters, weights, RDA and outer step follow the paper. It does not set the paper's
+[sizes and learning rates](../start/paper.md).
 
 - A round waits until K learners [reach its global step](../design/protocol.md#pacing-and-grace), and a backlog of whole
-  periods is skipped. In the paper any learner's step opens a round: without grace, up to M times too often.
-  Set [`pace=any_step`](../design/protocol.md#pace-by-any-step) for that.
-- A learner that lacks a fragment's newest version is left out of its round. It would undo part of an outer step.
+  periods is skipped. In the paper, a step of any learner opens a round, so without a grace window rounds are up to M
+  times as frequent. Set [`pace=any_step`](../design/protocol.md#pace-by-any-step) for that behaviour.
+- A learner that lacks a fragment's newest version is left out of its round, because its contribution would undo
+  part of an outer step.
 - A large embedding or head is [split over fragments](../train/step.md). The paper keeps it in one.
 - NaN and infinity are refused, and their learner [replaces its state](../design/protocol.md#a-corrupt-state).
 - A returning learner takes every fragment from the syncer, besides a peer's state, so that no work counts twice.
@@ -428,7 +436,8 @@ def parts() -> Iterator[str]:
 
 {MADE} [Custom parts](../extend/extending.md) go into the same settings.
 
-An option is a setting: `--set merge=trimmed_mean --set merge.trim=0.1`. All but the last three can change in a run."""
+Set a part's option like any other setting, as in `--set merge=trimmed_mean --set merge.trim=0.1`. All parts except
+topologies, triggers and work policies can be changed during a run."""
     for key, title in SLOTS.items():
         more = " least quorum |" if key == "merge" else ""
         yield f"\n## {title}: `{key}`\n\n| | | options |{more}\n|---|---|---|{'---|' if more else ''}"

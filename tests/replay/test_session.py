@@ -142,7 +142,7 @@ def test_differences_before_the_start_of_a_partial_replay_are_ignored(
 @pytest.mark.usefixtures("tape")
 def test_the_command_compares_what_lies_behind_a_merge(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["replay", str(folder), "--from", "7", "--weights-only"]) == 0
-    assert "behind merge 7" in capsys.readouterr().out
+    assert "after merge 7" in capsys.readouterr().out
     assert main(["replay", str(folder), "--from", "99"]) == 2
     assert "no merge 99" in capsys.readouterr().err
     assert main(["replay", str(folder), "--from", "9", "--upto", "5"]) == 2

@@ -73,7 +73,7 @@ def bytecode(folder: Path) -> Iterator[Diagnostic]:
         yield Diagnostic("bytecode", "compiled")
     else:
         site = Path(spec.origin).parent.parent
-        note = "the packages are not compiled, every start pays for it"
+        note = "the packages are not compiled to bytecode, which slows every start"
         yield Diagnostic("bytecode", "missing", note, f"{sys.executable} -m compileall -qq -j 0 {site}")
 
 
@@ -180,11 +180,12 @@ CHECKS: dict[str, Callable[[Path], Iterator[Diagnostic]]] = {
 
 def add_doctor(parser: options.Parser) -> None:
     parser.flag("--out FOLDER", "folder for runs, to check its disk (default: .)", Path, Path())
-    parser.flag("--preset NAME", "say what a learner of this preset needs on its device; --selftest trains it")
+    parser.flag("--preset NAME", "report the device memory that a learner of this preset needs; --selftest trains it")
     parser.flag("--selftest", "train, kill a learner, replay, and measure step overhead and MFU; about two minutes")
     about = (
-        f"only say whether --preset ({TARGET_PRESET}) fits a device that is not here: compile it for the GPU t4, a100 "
-        "or h100, or estimate memory and MFU on the TPU v4, v5e, v5p or v6e"
+        f"only check whether --preset (default: {TARGET_PRESET}) fits a device that this machine need not "
+        "have: compile it for the GPU t4, a100 or h100, or estimate memory and MFU on the TPU v4, v5e, v5p or "
+        "v6e"
     )
     parser.flag("--target CHIP", about)
     parser.several("--set KEY=VALUE", "with --target: change one setting of the preset", dest="sets")
@@ -194,8 +195,8 @@ def add_doctor(parser: options.Parser) -> None:
 def run_doctor(arguments: argparse.Namespace) -> int:
     """Check this machine, make one training step, and show how to fix problems.
     With --selftest the output is a report to paste into a bug report.
-    Exit code 1: something that the workbench needs is broken (warnings leave 0),
-    or the preset does not fit the --target or compile for it.
+    The exit code is 1 if something that the workbench needs is broken, or if the
+    preset does not fit the --target or compile for it. Warnings alone give 0.
     """
     if arguments.target is not None:
         return _run_target(arguments)

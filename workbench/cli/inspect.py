@@ -24,19 +24,19 @@ RANGE_MAX = 10**6
 def add_inspect(parser: options.Parser) -> None:
     parser.shared("run or URL")
     parser.flag("table TABLE", ", ".join(TABLES), TABLES, nargs="?")
-    parser.flag("--rows N", "print raw rows of TABLE instead: the first N, with -N the last, with 0 all", int)
+    parser.flag("--rows N", "print the first N raw rows of TABLE; -N prints the last N, and 0 prints all", int)
     parser.flag("--reach LOSS,…", "for 'validation': show what it took to reach these losses")
 
 
 def run_inspect(arguments: argparse.Namespace) -> int:
-    """Print what happened in a run, also while it is running.
-    Without TABLE you get an overview, with it that table in detail. `--json` prints
-    the same numbers and the rows behind them.
-    Exit code 1: the token accounting does not balance.
+    """Print what happened in a run, even while it is still running.
+    The command prints an overview, or one table in detail if you name a TABLE.
+    `--json` prints the same numbers and the rows from which they were computed.
+    The exit code is 1 if the token accounting does not balance.
     """
     path, table = arguments.run, arguments.table
     if arguments.rows is not None and table is None:
-        raise ConfigError(f"--rows needs a table; type one of {', '.join(TABLES)} behind the run")
+        raise ConfigError(f"--rows needs a table; type one of {', '.join(TABLES)} after the run")
     if arguments.reach is not None and table != "validation":
         raise ConfigError(f"--reach goes with validation; type workbench inspect RUN validation {REACH}")
     losses = numbers_in(arguments.reach, REACH)

@@ -29,7 +29,7 @@ VERBS_BY_TASK = {
     "train": {
         "train": "train a run and record its tape",
         "resume": "continue a run that was stopped or crashed",
-        "sweep": "train settings x seeds in virtual time, and say which is better",
+        "sweep": "train configurations with several seeds in virtual time, and compare them",
     },
     "watch and control a run": {
         "serve": "show runs in a browser: live, with controls, and recorded",

@@ -32,7 +32,7 @@ SHARED: dict[str, tuple[Any, ...]] = {
     "--mirror": ("--mirror URL", "copy journal, checkpoints and tape to s3://, gs://, az:// or a folder"),
     "--lease": ("--lease S", "seconds of silence after which another host may take over a mirrored run (30)", float),
     "--out": ("--out FOLDER", "folder of the run (default: a new one in runs/)", Path),
-    "--data": ("--data PATH", "present place of the run's corpus, if it has moved"),
+    "--data": ("--data PATH", "new path of the run's corpus, if it has moved"),
     "--strict": ("--strict", "exit with code 1 if a learner dropped out of the run, and name it"),
     "--trust": ("--trust", "allow code that is stored in a run: its custom parts, and its script's command"),
 }
@@ -69,7 +69,7 @@ class Parser(argparse.ArgumentParser):
         self._takes_command = True
         self.shared("--trust")
         self.add_argument_group(
-            "a training script of your own", "-- COMMAND    last, as in: -- python train.py --lr 3e-4"
+            "a training script of your own", "the script's command, after all options: -- python train.py --lr 3e-4"
         )
 
     def error(self, message: str) -> NoReturn:
@@ -183,7 +183,9 @@ def sets_of(arguments: argparse.Namespace) -> list[str]:
 
 def add_faults(parser: Parser) -> None:
     faults = "planned faults: a TOML file with [[fault]] tables, or a cluster's failure log (CSV, JSON, sacct)"
-    length = "with a failure log: time in which all of it happens, as in 10m (default: the expected length of the run)"
+    length = (
+        "with a failure log: duration to which the log is scaled, as in 10m (default: the expected length of the run)"
+    )
     chaos = "random faults, as in mtbi=40s,kinds=kill,stall (each learner is hit every 40 s on average)"
     parser.flag("--faults FILE", faults, Path)
     parser.flag("--faults-in TIME", length)

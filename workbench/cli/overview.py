@@ -68,7 +68,10 @@ def state(run: Report) -> tuple[str, str]:
         "finished": (whole, "green"),
         "stopped": (f"stopped{reason} after {done}, {time}; the tape is closed", "yellow"),
         "running": (f"running: {done}, {time} so far", "cyan"),
-        "cut_off": (f"cut off after {done}, {time}: killed or lost, whole up to its last record", "red"),
+        "cut_off": (
+            f"cut off after {done}, {time}: the run was killed or lost; its tape is intact up to the last record",
+            "red",
+        ),
     }[run["state"]]
 
 
@@ -76,7 +79,7 @@ def overview(report: Report, width: int) -> Iterator[Any]:
     run = report["run"]
     yield Text(settings(run["config_last"]), style="dim")
     if began_with := first_settings(run):
-        yield Text(f"those are the last settings; it began with {began_with}", style="dim")
+        yield Text(f"those are the final settings; the run began with {began_with}", style="dim")
     rest = [setting_text(key, value, " ") for key, (_, value) in run["changed"].items() if key not in run["config"]]
     if rest:
         yield Text(f"changed from {run['preset'] or 'the defaults'}: {', '.join(rest)}", style="dim")

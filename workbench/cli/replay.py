@@ -31,9 +31,9 @@ def add_replay(parser: options.Parser) -> None:
     parser.flag(
         "--from MERGE", "compare only what came after this merge; start at the nearest checkpoint", int, dest="since"
     )
-    parser.flag("--workers N", "number of processes (1); the result does not depend on it", int, 1)
+    parser.flag("--workers N", "number of processes (default: 1); the result does not depend on it", int, 1)
     parser.flag("--weights-only", "recompute only the weights, not the protocol's decisions")
-    parser.flag("--head SHA256", "check the journal against a head that inspect printed earlier")
+    parser.flag("--head SHA256", "check the journal against the head of its hash chain, as printed by inspect")
     parser.flag("--force", "replace an existing file")
     parser.shared("--data", "--trust")
 
@@ -41,13 +41,16 @@ def add_replay(parser: options.Parser) -> None:
 def run_replay(arguments: argparse.Namespace) -> int:
     """Recompute a run from its tape, and compare every hash and every record.
 
-    Exit code 0: all bits are equal; 1: the first event that differs is named. On
-    another machine, or with other versions, bits may differ: then the reasons are
-    named, and losses and norms are compared within 1e-6. --upto MERGE stops after
-    a merge, and --out writes the weights of that moment. With --from MERGE
-    the replay starts at the nearest checkpoint before that merge, and compares
-    what follows the merge. A journal whose hash chain does not match the tape's
-    head, or --head, is exit code 1 too.
+    The exit code is 0 if all bits are equal. Otherwise it is 1, and the first event
+    that differs is named. It is also 1 if the journal's hash chain does not match
+    the head that the tape stores, or the one given with --head.
+
+    Bits may differ on another machine or with other library versions. The command
+    then names the reasons, and compares losses and norms with a tolerance of 1e-6.
+
+    --upto MERGE stops after a merge, and --out writes the weights at that point.
+    --from MERGE starts at the nearest checkpoint before that merge, and compares
+    what follows the merge.
     """
     if arguments.workers < 1:
         raise ConfigError(f"--workers {arguments.workers}: expected 1 or more processes")
@@ -180,7 +183,7 @@ def _rows(result: ReplayReport, upto: int | None, since: int | None) -> list[tup
         ("verdict", result.verdict),
         *([] if since is None else [("began at", result.start.text())]),
         (f"merges {last}", result.merges),
-        ("merges compared" if since is None else f"merges compared, behind merge {since}", result.merges_compared),
+        ("merges compared" if since is None else f"merges compared, after merge {since}", result.merges_compared),
         ("inner steps compared", result.steps),
         (f"hash of the {_which(upto)}", f"{result.final_digest:016x}"),
     ]

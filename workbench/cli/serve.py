@@ -19,29 +19,29 @@ PORT_MAX = 65535
 
 def add_serve(parser: options.Parser) -> None:
     alert = (
-        "report runs that stall, fail or lack a checkpoint: to a command, which gets the text as its last argument, or "
-        "to a webhook (http…), which gets JSON"
+        "send an alert when a run stalls, fails or lacks a checkpoint; TARGET is a command, which gets the "
+        "text as its last argument, or a webhook (http…), which gets JSON"
     )
     parser.flag("runs RUNS", "folders of runs, or runs (default: runs)", Path, nargs="*")
-    parser.flag("--address ADDRESS", "where to listen (127.0.0.1)", default="127.0.0.1")
+    parser.flag("--address ADDRESS", "address to listen on (default: 127.0.0.1)", default="127.0.0.1")
     parser.flag("--port N", "port (default: any that is free)", int, 0)
-    parser.several("--host NAME", "another name by which browsers may call this machine")
+    parser.several("--host NAME", "additional host name under which browsers may reach this machine")
     parser.flag("--alert TARGET", alert, default="")
-    parser.flag("--trust", "let the pages execute code that the runs have stored, to resume, repeat or ask what-if")
+    parser.flag("--trust", "let the dashboard execute code stored in a run, for a resume, a repeat or a what-if")
 
 
 def run_serve(arguments: argparse.Namespace) -> int:
-    """Serve the pages: watch and steer runs, look through recorded ones, in a browser.
+    """Serve the dashboard, to watch and control live runs and explore recorded ones.
     RUNS are folders of runs, or single runs; nothing outside them can be opened.
-    Two addresses are printed, each with its token. With the first you can act
-    (start, kill, set, stop); the second is read-only. Ctrl-C ends the pages; runs
-    continue.
+    The command prints two addresses, each with its own access token. The first lets
+    you start and stop runs, inject faults and change settings; the second is
+    read-only. Ctrl-C stops the dashboard, and the runs continue.
     """
     pages = _pages(arguments)
     access = pages.site.access
     control, view = pages.url(access.control), pages.url(access.view)
     lines = [f"with controls:  {control}", f"read-only:      {view}", *pages.elsewhere(access.control)]
-    lines.append("Ctrl-C ends the pages; runs continue.")
+    lines.append("Ctrl-C stops the dashboard; runs continue.")
     output.print_result(arguments.json, {"control": control, "view": view, "port": pages.port}, lines)
     sys.stdout.flush()
     pages.run()
@@ -64,7 +64,8 @@ def _pages(arguments: argparse.Namespace) -> Pages:
         raise ConfigError(f"--host {' '.join(arguments.host)}; allowed: names or IPv4 addresses, without a port")
     if not is_loopback(arguments.address) and not arguments.host:
         raise ConfigError(
-            f"--address {arguments.address} lets other machines in; say by which name they call this one: --host NAME"
+            f"--address {arguments.address} accepts connections from other machines; give the host name that they "
+            "will use with --host NAME"
         )
     from workbench.dashboard.server import Pages, hub_url
 

@@ -11,18 +11,23 @@ from workbench.errors import ConfigError
 
 def add_share(parser: options.Parser) -> None:
     parser.flag("source RUN|SWEEP", "folder of a run or of a sweep, or the URL of a run's mirror")
-    parser.flag("--out FILE.html", "file to write (default: the folder's name, here)")
-    parser.flag("--merges FIRST:LAST", "merges of the timeline, from 0, as in 200:400 or 200: (default: all)")
+    parser.flag("--out FILE.html", "file to write (default: named after the run, in the current folder)")
+    parser.flag(
+        "--merges FIRST:LAST", "merges to show in the timeline, counted from 0, as in 200:400 or 200: (default: all)"
+    )
     parser.flag("--note TEXT", "a note for the reader (default: the note of the run)")
     parser.flag("--force", "replace an existing file")
 
 
 def run_share(arguments: argparse.Namespace) -> int:
     """Write a run or a sweep as one HTML file that needs no Python and no network.
-    A run: its result, note and curves, and the timeline that says why a learner
-    missed a merge. It may be running, crashed, diverged or imported. The timeline
-    of a long run is thinned, and says how; --merges shows a part in full.
-    A sweep: its verdicts with their caveats, effects, curves and timelines.
+
+    For a run, the file shows the result, the note, the curves, and a timeline that
+    explains why a learner missed a merge. The run may be running, crashed, diverged
+    or imported. The timeline of a long run is downsampled, and says how; use
+    --merges to show a part in full detail. For a sweep, the file shows the verdicts
+    with their caveats, and the effects, curves and timelines.
+
     Paths, URLs, keys, error messages and the code of custom parts are left out.
     """
     from workbench.training.process_setup import stay_on_cpu
@@ -37,7 +42,7 @@ def run_share(arguments: argparse.Namespace) -> int:
     size = path.stat().st_size
     lines = [f"{path}: {size:,} bytes; open it in a browser, or mail it"]
     if shared.thinned:
-        lines += [f"thinned: {shared.thinned}", "for a part in full, add --merges FIRST:LAST"]
+        lines += [f"thinned: {shared.thinned}", "to show a part of the run in full detail, add --merges FIRST:LAST"]
     output.print_result(arguments.json, {"out": str(path), "bytes": size, "thinned": shared.thinned}, lines)
     return 0
 

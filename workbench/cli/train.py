@@ -67,16 +67,19 @@ def add_train(parser: options.Parser) -> None:
     options.add_faults(parser)
     baseline = "train a data-parallel baseline for RUN: the same global batch, tokens, data, model and inner settings"
     under = (
-        "train with the outages of a simulated cluster: the --out of workbench simulate; its learners and its length "
-        "are taken over"
+        "train with the outages of a simulated cluster; SIM is the --out of workbench simulate, and also sets "
+        "the number of learners and the length of the run"
     )
-    batch = "with --under: without some of its slices a learner makes longer steps, instead of smaller batches"
-    clock = "real processes (default), or simulated time; a baseline uses that of RUN, --under simulated time"
+    batch = "with --under: a learner that has lost slices keeps its batch size, so its steps take longer"
+    clock = (
+        "train in real processes (default) or in simulated time; --baseline defaults to the clock of RUN, and "
+        "--under to simulated time"
+    )
     parser.flag("--baseline RUN", baseline, Path)
     parser.flag("--under SIM", under, Path)
     parser.flag("--keep-batch", batch)
     parser.flag("--clock", clock, ("real", "virtual"))
-    parser.flag("--on", "learners live on this machine's Ray cluster", ("ray",), "")
+    parser.flag("--on", "run the learners on this machine's Ray cluster", ("ray",), "")
     parser.flag("--elastic", "with --on ray: a node that joins becomes a learner")
     parser.flag("--keys", "print all settings with value, allowed values and origin, and start no run")
     parser.shared("--out", "--mirror", "--lease", "--strict")
@@ -169,7 +172,9 @@ def _cluster_of(arguments: argparse.Namespace) -> SimulatedCluster | None:
     if arguments.under is not None:
         return read_simulated(arguments.under)
     if arguments.keep_batch:
-        raise ConfigError("--keep-batch goes with --under SIM: only there learners lose slices")
+        raise ConfigError(
+            "--keep-batch goes with --under SIM, because learners lose slices only in a simulated cluster"
+        )
     return None
 
 
@@ -184,7 +189,9 @@ def _config_of(arguments: argparse.Namespace, under: SimulatedCluster | None) ->
 
     others = ("preset", "method", "model", "config", "data", "tokenizer", "seed", "until", "command")
     if any(getattr(arguments, flag) for flag in others):
-        raise ConfigError("--baseline RUN takes everything from RUN; --set KEY=VALUE is all that can go with it")
+        raise ConfigError(
+            "--baseline RUN takes its whole configuration from RUN; use --set KEY=VALUE to change a setting"
+        )
     tape = open_tape(arguments.baseline)
     arguments.clock = arguments.clock or str(tape.attrs.get("clock") or "real")
     return baseline(tape).set(parse_sets(arguments.sets)), config_of(tape)
@@ -203,8 +210,8 @@ def _alone(config: RunConfig) -> list[str]:
     if config.learners > 1 or config.data.streams > 1 or config.script.command:
         return []
     return [
-        "learners = 1 is one learner alone, not data parallel: for the same tokens it makes as many more steps as "
-        "another run has learners; workbench train --baseline RUN trains data parallel"
+        "learners = 1 is one learner alone, not data parallel: it needs M times as many steps as M learners "
+        "to process the same tokens; for a data-parallel baseline, use workbench train --baseline RUN"
     ]
 
 

@@ -40,15 +40,15 @@ ROWS = (
 ARITHMETIC = "arithmetic: the schedule of the tape, everything recomputed{}"
 SCHEDULE = "schedule: virtual time from the branch on, with the durations of the tape"
 NO_INPUTS_NOTE = (
-    "at the start of the run, which is simulated again: the tape does not say what learners had heard when the change "
-    "first mattered"
+    "at the start of the run, which is simulated again, because the tape does not record which messages "
+    "the learners had received when the change first mattered"
 )
 DURATIONS = {
     "steps": ("step",),
     "messages": ("meta", "up", "down", "update", "handed", "welcome", "notice"),
     "merges and commits": ("merge", "commit"),
     "starts of processes": ("start",),
-    "states copied, handed over and taken up": ("adopt", "copy", "state", "passed", "taken"),
+    "state transfers": ("adopt", "copy", "state", "passed", "taken"),
     "checkpoints written": ("write",),
 }
 """Durations with the kinds of `workbench.replay.what_if.durations` that they consist of."""
@@ -56,8 +56,9 @@ DURATIONS = {
 
 def add_what_if(parser: options.Parser) -> None:
     without = (
-        "remove a fault: its number, a kind (kill), a kind at a learner (kill:2), or the end of a process that no "
-        "fault explains (end:2); or a live change, by its setting (grace); with --pairs also: each"
+        "remove a fault, given by its number, its kind (kill), or its kind and learner (kill:2). end:2 "
+        "removes an exit of learner 2 that no fault explains, and the name of a setting (grace) removes a "
+        "live change. With --pairs, 'each' removes them one at a time"
     )
     parser.shared("run")
     parser.several("--set KEY=VALUE", "change one setting", dest="sets")
@@ -65,25 +66,32 @@ def add_what_if(parser: options.Parser) -> None:
     parser.several("--without FAULT", without)
     parser.several("--move N=SECONDS", "move fault N to another time, counted from the start of training")
     parser.flag("--faults FILE", "add faults: a TOML file with [[fault]] tables, or a failure log", Path)
-    parser.flag("--pairs N", "measure the effect, with an interval, on N pairs of arms; 0: show the stored ones", int)
-    parser.flag("--horizon MERGES", "with --pairs: merges after the fork (default: to the end)", int)
+    parser.flag(
+        "--pairs N", "measure the effect and its confidence interval on N pairs of runs; 0 shows the stored pairs", int
+    )
+    parser.flag(
+        "--horizon MERGES", "with --pairs: number of merges to train after the change (default: to the end)", int
+    )
     parser.flag("--on", "with --pairs: train on a Ray cluster (default: here)", ("ray",), "")
-    parser.flag("--seeds N", "number of answers, each with other random draws (1)", int, 1)
-    parser.flag("--resimulate", "simulate from the start; without a change this tests the model of time")
+    parser.flag("--seeds N", "number of simulations, each with different random draws (default: 1)", int, 1)
+    parser.flag("--resimulate", "simulate from the start; without a change, this tests the timing model")
     parser.shared("--out", "--trust")
 
 
 def run_what_if(arguments: argparse.Namespace) -> int:
     """Ask how a recorded run would have gone with a change.
-    The answer is a new run, which inspect, compare and replay can read.
+    The result is a new run, which inspect, compare and replay can read.
+
     A change of arithmetic (merge, weights, outer optimiser, fold, learning rate)
-    keeps the recorded schedule and recomputes the training: the answer is exact. A
-    change of quorum, grace, lead or faults changes the schedule: the run is
-    followed until the first decision that differs, and simulated from there on with
-    the recorded durations. --set method=diloco makes a virtual twin: that method
-    runs from the start on the recorded step times, links and failures.
-    With --pairs the answer is no run, but the effect on the validation loss: each
-    pair trains with and without the change, from the fork on and on fresh data.
+    keeps the recorded schedule and recomputes the training, so the result is exact.
+    A change of quorum, grace, lead or faults alters the schedule. The recording is
+    then followed until the first decision that differs, and the rest is simulated
+    with the recorded durations. --set method=diloco trains that method from the
+    start, with the recorded step times, links and failures (a virtual twin).
+
+    With --pairs the command writes no run, and measures the effect on the
+    validation loss instead. Each pair continues from the moment of the change on
+    fresh data, once with the change and once without it.
     """
     _check_flags(arguments)
     path = arguments.run
@@ -192,8 +200,8 @@ def shown(answer: WhatIf, run: str, has_script: bool = False) -> Iterator[Any]:
         yield from (Text(f"caveat: {caveat.text}", style="yellow") for caveat in answer.caveats)
     if answer.kind == "schedule" and answer.calibration is None:
         yield Text(
-            "the parent was recorded, the answer is modelled from the branch on: a part of the differences may be the "
-            "timing model's; to see how much, with nothing changed:",
+            "the parent was recorded, but the what-if is simulated from the branch on, so the timing model may "
+            "cause part of the differences; to measure its error, simulate the run without a change:",
             style="dim",
         )
         yield f"  workbench what-if {typed(run)} --resimulate"
@@ -220,8 +228,8 @@ def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
     if again := ", ".join(_changed_again(answer)):
         yield "changed again", f"during the run, as in the parent: {again}"
     if answer.unlike is not None:
-        every = f"all {answer.shared_events:,} events came out again, bit for bit"
-        yield "the parent", f"{answer.unlike:,} events came out otherwise" if answer.unlike else every
+        every = f"all {answer.shared_events:,} events were reproduced bit for bit"
+        yield "the parent", f"{answer.unlike:,} events differ from the recording" if answer.unlike else every
     if answer.calibration is not None:
         yield "timing model", answer.calibration.text()
         parent, *children = answer.calibration.merges
@@ -233,9 +241,9 @@ def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
     if answer.seeds > 1:
         yield "seeds", answer.seeds
     elif answer.seeds_asked > 1:
-        yield "seeds", f"1; nothing is drawn in this answer, so that {answer.seeds_asked} seeds give the same"
+        yield "seeds", f"1; this what-if draws no random numbers, so {answer.seeds_asked} seeds give the same result"
     if answer.drawn:
-        yield "drawn", f"durations that the tape does not have, from others of their kind: {drawn(answer)}"
+        yield "drawn", f"durations that the tape lacks were sampled from similar recorded ones: {drawn(answer)}"
 
 
 def _changed_again(answer: WhatIf) -> Iterator[str]:
@@ -253,7 +261,7 @@ def _changed_again(answer: WhatIf) -> Iterator[str]:
 def _branch(answer: WhatIf) -> Iterator[tuple[str, str]]:
     if answer.branch_event is None:
         if answer.kind == "schedule":
-            yield "branch", "none: no decision comes out otherwise"
+            yield "branch", "none: the protocol makes the same decisions"
     elif answer.unheard:
         yield "branch", NO_INPUTS_NOTE
     elif not answer.branch_event and not answer.shared_events:

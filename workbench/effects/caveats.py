@@ -31,11 +31,12 @@ def caveats_of(plan: WhatIfPlan, measured: MeasuredRun, pairs: Mapping[int, Pair
     if plan.is_changed:
         yield from assumptions(measured, parent.config, plan.changes, plan.faults, time_s)
     if plan.fork_ns and (reasons := [arm.reason for arm in arms if arm.route == SIMULATE]):
-        yield Caveat("simulated_past", f"the arms fork from a simulated past, not the recorded one: {reasons[0]}")
+        yield Caveat("simulated_past", f"the pairs start from a simulated state, not the recorded one: {reasons[0]}")
     if has_other_merges(plan):
         yield Caveat(
             "other_merges",
-            "the arms make other numbers of steps for each merge; compare their curves at equal tokens or equal time",
+            "the two runs of a pair take different numbers of steps per merge; compare their curves at equal "
+            "tokens or equal time",
         )
     if len(controls) > 1 and len({arm.points[-1].loss for arm in controls}) == 1:
         yield Caveat(
@@ -58,10 +59,12 @@ def _course_of_the_run(plan: WhatIfPlan, ended_ns: int) -> Iterator[Caveat]:
         yield Caveat("changed_again", f"the setting holds only until the run's own {later[0].name}")
     times_ns = [*faults.added_ns, *(f.time_ns for f in faults.removed), *(c.time_ns for c in faults.undone)]
     if count := sum(time_ns > ended_ns for time_ns in times_ns):
-        yield Caveat("after_the_horizon", f"the arms end before {count} of the faults and changes in the question")
+        yield Caveat(
+            "after_the_horizon", f"the pairs end before {count} of the faults and changes that you asked about"
+        )
     ending = next((r.reason for r in reversed(plan.parent.records) if r.kind == Kind.RUN_ENDED), "")
     if ending in FAILED:
-        yield Caveat("run_failed", f"the run {ending} after its last merge; the arms end before that")
+        yield Caveat("run_failed", f"the run {ending} after its last merge; the pairs end before that")
 
 
 def _against_the_recording(plan: WhatIfPlan, controls: list[ArmCurve]) -> Iterator[Caveat]:

@@ -249,7 +249,7 @@ class ReplayReport(NamedTuple):
         if self.environment:
             environment_note = f"environment differs: {'; '.join(self.environment)}"
             if self.bit_exact:
-                return f"{environment_note}; every value is the same all the same{same}"
+                return f"{environment_note}; nevertheless, every value is the same{same}"
             return f"{environment_note}; {_MATCHES[self.match]} (largest relative difference {self.largest:.3g})"
         if self.bit_exact:
             return f"bit for bit the same{same}"
