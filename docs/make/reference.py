@@ -78,11 +78,12 @@ def fault_kinds() -> Iterator[str]:
 {MADE} [Faults](faults.md) shows how to use them.
 
 Each fault in a scenario has a `kind`, and one of `at_s`, `at_round` and `at_merge`. It also names a `learner`,
-unless it is `add` or a fault of the syncer. To repeat a fault, give it `every_s` and `times`.
+unless it is `add` or a fault of the syncer. To repeat a fault, give it `every_s` and `times`. A `late` fault applies at
+the start of the run, so it has no `at_` key and cannot be repeated.
 
 Each key is listed with its default value, followed by the allowed values in brackets.
 
-| kind | does | keys | drawn by `--chaos` |
+| kind | effect | keys | available to `--chaos` |
 |---|---|---|---|"""
     for kind, row in FAULTS.items():
         keys = "; ".join(f"`{parameter.key}` {_values(parameter)}" for parameter in row.parameters)
@@ -94,8 +95,8 @@ def _values(parameter: FaultParameter) -> str:
     if isinstance(parameter.usual, bool):
         return str(parameter.usual).lower()
     if isinstance(parameter.usual, str):
-        return f"{parameter.usual} ({', '.join(PARTS[1:])})"
-    usual = "drawn" if parameter.usual < parameter.low else f"{parameter.usual:g}"
+        return f"{parameter.usual} ({', '.join(PARTS)})"
+    usual = "random" if parameter.usual < parameter.low else f"{parameter.usual:g}"
     return f"{usual} ({parameter.low:g} to {parameter.high:g})"
 
 
@@ -107,7 +108,7 @@ def tape() -> Iterator[str]:
 
 A tape is an Icechunk repository of Zarr arrays. `wb.open_tape(run)` opens it as an `xarray.DataTree`, in which each
 table below is a group. Variables with codes carry their meanings as CF `flag_values` and `flag_meanings`.
-[Tables](tables.md) are computed from it.
+[Tables](tables.md) are computed from it, and [Concepts](../start/concepts.md) defines the terms.
 
 | group | one row is | [coordinates](../analyse/python.md#selecting-grouping-and-plotting) |
 |---|---|---|"""
@@ -124,7 +125,37 @@ table below is a group. Variables with codes carry their meanings as CF `flag_va
             unit = "" if variable.units == "1" else f" [{variable.units}]"
             yield f"| `{variable.name}` | {dims} | {variable.dtype} | {variable.long_name}{unit} |"
         for name, attributes in DERIVED_VARIABLES.get(group.name, {}).items():
-            yield f"| `{name}` | {group.dim} | float64 | {attributes['long_name']}, NaN if it has none; not stored |"
+            yield f"| `{name}` | {group.dim} | float64 | {attributes['long_name']}, or NaN; computed on reading |"
+
+
+MEANINGS = {
+    "event": "number of the event on the tape",
+    "learner": "id of the learner",
+    "fragment": "fragment of the model",
+    "round": "round: the global step at which it was due",
+    "version": "version of the fragment",
+    "merge": "number of the merge, from 0",
+    "epoch": "protocol epoch, which increases when the run rolls back to a checkpoint",
+    "outcome": "outcome of the round: open, merged, skipped or aborted",
+    "included": "number of learners in the merge",
+    "opened": "time at which the round opened, on the syncer's clock",
+    "fate": "outcome of the contribution, as a code",
+    "steps": "local steps since the previous fold of the fragment",
+    "unusual": "whether that is below 0.5 H or above 1.5 H",
+    "phase": "phase of the recovery",
+    "kind": "kind of fault",
+    "row": "index of the round, in order of opening",
+    "statistic": "median, p95 or max",
+    "tokens_processed": "tokens processed by all learners so far",
+    "tokens_merged": "tokens that entered a merge",
+    "tokens_overwritten": "tokens trained after the capture of a merged contribution, then replaced by a fold",
+    "tokens_not_merged": "tokens replaced by a fold without having been merged",
+    "tokens_blended": "tokens partly kept by a fold that blends",
+    "tokens_lost": "tokens lost when a learner died, was removed or adopted another state",
+    "tokens_rolled_back": "tokens trained after the checkpoint that the run rolled back to",
+    "tokens_local": "tokens that are still only in a learner's own params",
+}
+"""Descriptions in place of one-word long names, most of which are frozen in the output of ``inspect --json``."""
 
 
 def tables() -> Iterator[str]:
@@ -150,7 +181,8 @@ def tables() -> Iterator[str]:
         yield f"\n## {name}\n\n{sentence(method)}\n\n| variable | dimensions | meaning |\n|---|---|---|"
         for label, variable in result.variables.items():
             unit = variable.attrs.get("units", "1")
-            meaning = variable.attrs.get("long_name", "") + ("" if unit == "1" else f" [{unit}]")
+            long_name = variable.attrs.get("long_name", "")
+            meaning = MEANINGS.get(long_name, long_name) + ("" if unit == "1" else f" [{unit}]")
             yield f"| `{label}` | {', '.join(map(str, variable.dims))} | {meaning} |"
     yield "\n## Questions and single numbers\n\n| method | |\n|---|---|"
     yield from rest
@@ -381,11 +413,12 @@ def _fidelity() -> Iterator[str]:
 All methods run on [one protocol](../design/protocol.md#topology-trigger-and-work), and
 [Findings](../results/findings.md#how-do-the-neighbouring-methods-compare) compares ten of them.
 We ran the reference implementations below, from GitHub, on the same small problems as ours, and `tests/virtual` holds
-their results. A number in the table is the distance between the final params of the two implementations, divided by
-the distance that the params moved in training. *Equal* means that it is below 1e-5. *Server* means that the reference's
-server was given the contributions as they arrived in our run. *Read* means that we read the source but did not run it.
+their results. The *relative error* is the distance between the final params of the two implementations, divided by
+the distance that the params moved in training. A method *matches* if that error is below 1e-5. For the asynchronous
+methods we compared only the server's updates, by giving the reference's server the contributions as they arrived in
+our run.
 
-| method | compared with | how close | emulated | what differs |
+| method | compared with | agreement | emulated | what differs |
 |---|---|---|---|---|"""
     for name, method in METHODS.items():
         fidelity = method.fidelity or Fidelity()
@@ -439,7 +472,7 @@ def parts() -> Iterator[str]:
 Set a part's option like any other setting, as in `--set merge=trimmed_mean --set merge.trim=0.1`. All parts except
 topologies, triggers and work policies can be changed during a run."""
     for key, title in SLOTS.items():
-        more = " least quorum |" if key == "merge" else ""
+        more = " minimum quorum |" if key == "merge" else ""
         yield f"\n## {title}: `{key}`\n\n| | | options |{more}\n|---|---|---|{'---|' if more else ''}"
         for name, options in members(SETTINGS[key].slot).items():
             listed = ", ".join(f"`{option}` = {value}" for option, value in options.items())

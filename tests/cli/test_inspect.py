@@ -308,8 +308,8 @@ def test_legend_of_the_learner_table_wraps_as_one_paragraph(
     assert main(["inspect", str(small_run)]) == 0
     lines = capsys.readouterr().out.splitlines()
     first = next(i for i, line in enumerate(lines) if line.startswith("step: median"))
-    legend = lines[first : first + 2]
-    assert_mentions(" ".join(legend), "step:", "merged:", "part.:", "alive, in:", " 60;", "starts:")
+    legend = lines[first : first + 4]
+    assert_mentions(" ".join(legend), "step:", "merged:", "part.:", "alive:", " in:", " 60;", "starts:")
     assert len(legend[0]) <= 80 < len(f"{legend[0]} {legend[1].split()[0]}"), "it wraps only where the line is full"
 
 

@@ -9,7 +9,7 @@ WeightRule = Callable[[int, int, int], float]
 
 
 def tokens2_per_step(c_steps: int, c_tokens: int, age: int) -> float:
-    """Return quantity times quality, w = c_tokens (c_tokens / c_steps) (arXiv 2604.21428).
+    """Return the token count times the tokens per step, w = c_tokens (c_tokens / c_steps) (arXiv 2604.21428).
 
     It is 0.0 without a step or a token. At a constant batch it is linear in the steps, and quadratic in the batch size.
     Steps and tokens count since the fragment was last folded; ``age`` are the versions between the base and the merge.
@@ -25,12 +25,12 @@ def tokens2_per_step(c_steps: int, c_tokens: int, age: int) -> float:
 
 
 def tokens(c_steps: int, c_tokens: int, age: int) -> float:
-    """Return quantity alone, w = c_tokens; 0.0 without a step or a token."""
+    """Return the token count, w = c_tokens; 0.0 for an empty contribution."""
     return float(c_tokens) if c_steps > 0 and c_tokens > 0 else 0.0
 
 
 def uniform(c_steps: int, c_tokens: int, age: int) -> float:
-    """Return 1 for every contributor (FedAvg's plain mean); 0.0 without a step or a token."""
+    """Return 1 for every contributor (FedAvg's plain mean); 0.0 for an empty contribution."""
     return 1.0 if c_steps > 0 and c_tokens > 0 else 0.0
 
 

@@ -286,7 +286,7 @@ class Why(NamedTuple):
 
 
 def why(tape: xr.DataTree, merge: int) -> Why:
-    """Explain a merge: who is in it with what, who is not, why, and by how much.
+    """Explain a merge: what each learner contributed, or why and by how much it missed the merge.
 
     Parameters
     ----------

@@ -139,8 +139,8 @@ class Tables(dict[str, Columns]):
         """Return begin and end of the bins as coordinates."""
         edges_s = self.since_began(self.edges_ns(bins))
         return {
-            "start_s": variable("bin", edges_s[:-1], "begin of the part [s]"),
-            "end_s": variable("bin", edges_s[1:], "end of the part [s]"),
+            "start_s": variable("bin", edges_s[:-1], "start of the time bin [s]"),
+            "end_s": variable("bin", edges_s[1:], "end of the time bin [s]"),
         }
 
     def events_of(self, *kinds: Kind) -> Array:

@@ -106,8 +106,10 @@ def overview(report: Report, width: int) -> Iterator[Any]:
     )
     yield from table("learners", report["learners"], columns, LEARNERS_MAX)
     yield Text(
-        "step: median; merged: share of its tokens; part.: share of all merges it is in; alive, in: merges of "
-        f"{report['participation']['merges']:,}; starts: processes",
+        "step: median step time; merged: share of the learner's tokens that were merged; "
+        "part.: share of all merges that include it; alive: merges during which it was running; "
+        f"in: merges that include it, out of {report['participation']['merges']:,}; "
+        "starts: how often its process was started",
         style="dim",
     )
 

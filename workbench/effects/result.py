@@ -35,7 +35,7 @@ _READ = (
 
 
 class Effect(xr.Dataset):
-    """Paired differences over ``pair`` and ``merge``; docs/analyse/effects.md lists the variables.
+    """Paired differences over ``pair`` and ``merge``; docs/reference/replay-details.md lists the variables.
 
     A selection or reduction that lacks what the finding needs shows as any Dataset does.
     """

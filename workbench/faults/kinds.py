@@ -69,9 +69,12 @@ class FaultKind(NamedTuple):
 
 FAULTS = {
     "kill": FaultKind(
-        "SIGKILL of a learner; a new process starts after `down_s` (never, if 0)", "process", (DOWN,), common=True
+        "a learner is killed with SIGKILL; a new process starts after `down_s` (never, if 0)",
+        "process",
+        (DOWN,),
+        common=True,
     ),
-    "stall": FaultKind("SIGSTOP of a learner for `for_s`", "process", (FOR,), common=True),
+    "stall": FaultKind("a learner is paused with SIGSTOP for `for_s`", "process", (FOR,), common=True),
     "slow": FaultKind(
         "steps of a learner take `factor` times as long for `for_s` (until healed, if 0)",
         "steps",
@@ -79,14 +82,16 @@ FAULTS = {
         common=True,
     ),
     "shrink": FaultKind(
-        "steps of a learner have only `share` of their sequences for `for_s` (until healed, if 0)", "steps", (FOR, KEPT)
+        "a learner's batch shrinks to the fraction `share` of its size for `for_s` (until healed, if 0)",
+        "steps",
+        (FOR, KEPT),
     ),
     "exit": FaultKind(
-        "a learner ends itself with exit code 1; a new process starts after `down_s` (never, if 0)", "process", (DOWN,)
+        "a learner exits with code 1; a new process starts after `down_s` (never, if 0)", "process", (DOWN,)
     ),
     "late": FaultKind("a learner's first process starts only after `start_s`", "process", (LATER,), drawn=False),
     "cut": FaultKind(
-        "both directions of a learner's link lose everything for `for_s` (until healed, if 0)",
+        "all messages to and from a learner are lost for `for_s` (until healed, if 0)",
         "link",
         (FOR,),
         loses=BOTH,
@@ -114,7 +119,7 @@ FAULTS = {
         common=True,
     ),
     "bandwidth": FaultKind(
-        "fragments of a learner travel at `bytes_per_s` each way for `for_s`, control messages as ever",
+        "fragments of a learner travel at `bytes_per_s` each way for `for_s`; control messages are not limited",
         "link",
         (FOR, SPEED),
     ),
@@ -125,13 +130,13 @@ FAULTS = {
         "the next `count` contributions of a learner hold an infinity", "numbers", (COUNT, PERSISTENT, PART)
     ),
     "bits": FaultKind(
-        "bits flip in the next `count` contributions of a learner, before they are coded",
+        "bits flip in the next `count` contributions of a learner, before they are encoded",
         "numbers",
         (COUNT, PERSISTENT, PART, SEED),
     ),
     "miscompute": FaultKind(
-        "a learner computes wrongly now and then: one bit in the result of a step, each time with "
-        "probability `share`, until that happened `count` times",
+        "silent data corruption: with probability `share`, one bit flips in the result of a learner's step, "
+        "until that has happened `count` times",
         "numbers",
         (COUNT, SHARE, PART._replace(usual=RESULT), SEED),
     ),
@@ -144,18 +149,26 @@ FAULTS = {
         "the next `count` updates of a learner have the opposite sign", "numbers", (COUNT, PERSISTENT), common=True
     ),
     "random": FaultKind(
-        "the next `count` updates of a learner are random, of the same norm", "numbers", (COUNT, PERSISTENT, SEED)
+        "the next `count` updates of a learner are replaced by noise of the same norm",
+        "numbers",
+        (COUNT, PERSISTENT, SEED),
     ),
     "corrupt": FaultKind(
-        "bytes of the next `count` contributions of a learner change after they were coded", "numbers", (COUNT, SEED)
+        "bytes of the next `count` contributions of a learner are corrupted after encoding", "numbers", (COUNT, SEED)
     ),
     "shape": FaultKind("the next `count` contributions of a learner lack their last element", "numbers", (COUNT,)),
-    "add": FaultKind("one more learner takes part from now on; it gets the next id", "roster", targets="", drawn=False),
+    "add": FaultKind("a new learner joins the run, with the next id", "roster", targets="", drawn=False),
     "remove": FaultKind("a learner leaves permanently", "roster", drawn=False),
     "kill_syncer": FaultKind(
-        "SIGKILL of the syncer; it starts again after `down_s`", "process", (DOWN,), targets="syncer", drawn=False
+        "the syncer is killed with SIGKILL, and restarts after `down_s`",
+        "process",
+        (DOWN,),
+        targets="syncer",
+        drawn=False,
     ),
-    "stall_syncer": FaultKind("SIGSTOP of the syncer for `for_s`", "process", (FOR,), targets="syncer", drawn=False),
+    "stall_syncer": FaultKind(
+        "the syncer is paused with SIGSTOP for `for_s`", "process", (FOR,), targets="syncer", drawn=False
+    ),
 }
 """Kinds of fault."""
 

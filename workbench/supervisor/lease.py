@@ -1,4 +1,4 @@
-"""Lease machine: which host may write a run's mirror (docs/deploy/mirror.md, "How the lease works").
+"""Lease machine: which host may write a run's mirror (docs/reference/deployment.md, "How the lease works").
 
 The mirror's log is a gapless sequence of entries, each created with put-if-absent. An entry commits the mirror's
 contents and renews the lease. A standby takes over by creating the next entry itself, so the former holder's next write

@@ -13,6 +13,7 @@ from workbench.protocol.records import Kind, Record
 from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import Input
 from workbench.tape.labelled import SELECTION, with_row_selection
+from workbench.tape.schema import CONTRIBUTIONS
 from workbench.tape.store import to_records
 
 if TYPE_CHECKING:
@@ -127,7 +128,7 @@ class TapeAccessor:
         return np.asarray(table[codes.values])
 
     def merge_learner(self) -> xr.Dataset:
-        """Return dense views of the contributions, (merge x learner).
+        """Return the merged contributions as dense arrays with dimensions (merge, learner).
 
         Returns
         -------
@@ -146,7 +147,8 @@ class TapeAccessor:
             fill = np.nan if column.dtype.kind == "f" else -1
             dense = np.full(shape, fill, column.dtype)
             dense[merge[inside], learner[inside]] = column.values[inside]
-            data[name] = (("merge", "learner"), dense, column.attrs)
+            long_name = CONTRIBUTIONS.variable(name).long_name  # older tapes store a wrong one for the cosine
+            data[name] = (("merge", "learner"), dense, column.attrs | {"long_name": long_name})
         coords: dict[str, Any] = {name: ("merge", merges[name].values) for name in ("round", "fragment", "version")}
         coords |= {name: merges.variables[name] for name in ("time_s", "tokens_processed") if name in merges}
         labels = [f"L{m}" for m in range(shape[1])]
@@ -209,8 +211,8 @@ COORDINATES: dict[str, tuple[str, str]] = {
     "time_s": ("s", "time from the start of rounds"),
     "cause": ("1", "cause of lost time"),
     "state": ("1", "state of a round"),
-    "outcome": ("1", "what became of a round"),
-    "measure": ("1", "staleness, or a quantity beside it"),
+    "outcome": ("1", "outcome of the round"),
+    "measure": ("1", "staleness, or a related measure"),
     "unit": ("1", "unit of the measure"),
     "fate": ("1", "outcome of tokens"),
     "reason": ("1", "reason of the outcome"),

@@ -1,4 +1,4 @@
-"""SALF's merge rule."""
+"""Mean of each layer over the learners whose backward pass reached it before the deadline (SALF)."""
 
 from __future__ import annotations
 

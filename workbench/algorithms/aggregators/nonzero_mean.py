@@ -1,4 +1,4 @@
-"""SparseLoCo's merge rule."""
+"""Mean of each element over the learners that sent a nonzero value for it (SparseLoCo)."""
 
 from __future__ import annotations
 

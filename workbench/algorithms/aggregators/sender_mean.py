@@ -1,4 +1,4 @@
-"""DeMo's merge rule."""
+"""Mean of each DCT coefficient over the learners that sent it (DeMo)."""
 
 from __future__ import annotations
 

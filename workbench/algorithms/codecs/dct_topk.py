@@ -1,4 +1,4 @@
-"""DeMo's codec."""
+"""The k largest DCT coefficients of each block of the momentum (DeMo)."""
 
 from __future__ import annotations
 

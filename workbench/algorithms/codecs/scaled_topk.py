@@ -1,4 +1,4 @@
-"""SparseLoCo's codec."""
+"""The k largest differences of each block, and fewer of a smaller block, with error feedback (SparseLoCo)."""
 
 from __future__ import annotations
 

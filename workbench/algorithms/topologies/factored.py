@@ -1,4 +1,4 @@
-"""Factored Gossip DiLoCo's two mixings."""
+"""Separate averaging of params and of outer gradients, each in random groups (Factored Gossip DiLoCo)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""AdLoCo's instances."""
+"""Groups of learners that train separate models, which are merged over time (AdLoCo)."""
 
 from __future__ import annotations
 

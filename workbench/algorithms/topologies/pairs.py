@@ -1,4 +1,4 @@
-"""NoLoCo's random pairs."""
+"""Random pairs of learners that average their outer gradients and pull their params together (NoLoCo)."""
 
 from __future__ import annotations
 

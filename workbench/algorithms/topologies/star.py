@@ -1,4 +1,4 @@
-"""The syncer's own topology."""
+"""Every learner sends its contribution to the syncer, which sends the new version back."""
 
 from __future__ import annotations
 

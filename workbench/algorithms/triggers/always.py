@@ -1,4 +1,4 @@
-"""The fixed schedule."""
+"""A merge in every round."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Federated Dynamic Averaging."""
+"""A merge whenever the estimated variance between learners reaches a threshold (Federated Dynamic Averaging)."""
 
 from __future__ import annotations
 

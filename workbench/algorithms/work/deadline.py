@@ -1,4 +1,4 @@
-"""SALF's deadline."""
+"""A deadline for every step, at which the backward pass stops (SALF)."""
 
 from __future__ import annotations
 

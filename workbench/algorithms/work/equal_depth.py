@@ -1,4 +1,4 @@
-"""ADEL-FL's deadlines and batches."""
+"""A deadline that changes linearly, and batch sizes in proportion to each learner's speed (ADEL-FL)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""AdLoCo's adaptive batch."""
+"""A batch size that grows while the outer gradients are mostly noise (AdLoCo)."""
 
 from __future__ import annotations
 

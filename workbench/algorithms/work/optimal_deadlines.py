@@ -1,4 +1,4 @@
-"""ADEL-FL's optimised deadlines."""
+"""Deadlines that minimise a bound on convergence, with batch sizes as in ``equal_depth`` (ADEL-FL)."""
 
 from __future__ import annotations
 

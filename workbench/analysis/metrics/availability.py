@@ -329,9 +329,9 @@ def merge_availability(source: TableSource, config: RunConfig | None = None) -> 
         "excess_s": merge_gaps.excess_s,
     }
     meanings = {
-        "start_s": "K clean learners had reached the round [s]",
-        "gap_s": "until the next merge [s]",
-        "bound_s": "bound B on that time [s]",
+        "start_s": "time at which a quorum of eligible learners had reached the round [s]",
+        "gap_s": "time from then until the next merge [s]",
+        "bound_s": "the protocol's liveness bound B on that wait [s]",
         "excess_s": "time beyond the bound [s]",
     }
     share = variable((), merge_gaps.merge_availability, "1 - time beyond the bound / time of the run")

@@ -45,16 +45,16 @@ def fault_costs(source: TableSource) -> xr.Dataset:
     missed = [row.get("merges_missed", -1) for row in rows]
     return xr.Dataset(
         {
-            "after_s": variable(("fault", "phase"), after, "from the fault [s]"),
+            "after_s": variable(("fault", "phase"), after, "time from the fault to the phase [s]"),
             "merges_missed": variable("fault", np.array(missed, np.int64), "merges without the learner"),
-            "recovered": variable("fault", ~np.isnan(after[:, -1]), "merges go on with the learner"),
+            "recovered": variable("fault", ~np.isnan(after[:, -1]), "whether merges include the learner again"),
         },
         coords={
             "phase": list(PHASES),
             "kind": ("fault", np.array([row["kind"] for row in rows], object)),
             "learner": ("fault", np.array([-1 if row["learner"] is None else row["learner"] for row in rows], int)),
             "time_s": variable(
-                "fault", np.array([row["time_s"] for row in rows], float), "from the start of rounds [s]"
+                "fault", np.array([row["time_s"] for row in rows], float), "time from the start of rounds [s]"
             ),
         },
     )

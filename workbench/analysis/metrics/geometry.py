@@ -93,9 +93,9 @@ RECOMPUTED = "recomputed by exact replay"
 _NAMES = {
     "norm": "norm of the contribution's outer gradient v",
     "cosine": "cosine of v to the weighted sum of the others",
-    "weight": "share of the contribution in the weights",
+    "weight": "the contribution's share of the total weight",
     "merged_norm": "norm of the merged outer gradient",
-    "norm_ratio": "merged norm over the weighted mean norm",
+    "norm_ratio": "merged norm divided by the weighted mean norm",
     "mean_cosine": "mean cosine to the others",
     "resultant": "mean resultant length of the directions",
     "resultant_orthogonal": "mean resultant length if the directions were orthogonal",
@@ -103,7 +103,7 @@ _NAMES = {
 
 
 def geometry(source: TableSource) -> xr.Dataset:
-    """Return norms of contributions and merged updates, and cosines, as the tape has them.
+    """Return norms of contributions and merged updates, and their cosine similarities.
 
     The tape holds the cosine of each contribution to the weighted sum of the others in its merge. The cosine of every
     pair needs the weights: ``wb.geometry(run)`` recomputes it by exact replay.
@@ -135,7 +135,7 @@ def merge_coords(source: TableSource, columns: dict[str, Array]) -> dict[str, An
         "learner": np.arange(columns["norm"].shape[1]),
         **{name: ("merge", columns[name]) for name in ("round", "fragment", "version", "event")},
         "m": variable("merge", columns["contributors"], "contributions in the merge"),
-        "time_s": variable("merge", tables.since_began(tables.merged_ns), "from the start of rounds [s]"),
+        "time_s": variable("merge", tables.since_began(tables.merged_ns), "time from the start of rounds [s]"),
     }
 
 

@@ -262,7 +262,7 @@ def goodput(source: TableSource) -> xr.Dataset:
             "allocated_s": variable("learner", shares.allocated_ns * NS, "allocated time [s]"),
             "useful_s": variable("learner", shares.useful_ns * NS, "time in completed steps [s]"),
             "badput_s": variable(("learner", "cause"), shares.badput_ns * NS, "allocated time lost, by cause [s]"),
-            "goodput": variable((), shares.goodput, "useful over allocated time"),
+            "goodput": variable((), shares.goodput, "useful time divided by allocated time"),
             "badput": variable("cause", list(shares.badput.values()), "share of allocated time lost, by cause"),
         },
         coords={"learner": np.arange(len(shares.useful_ns)), "cause": list(CAUSES)},
@@ -275,7 +275,7 @@ def uptime(source: TableSource) -> xr.DataArray:
 
 
 def goodput_over_time(source: TableSource, bins: int = 60) -> xr.Dataset:
-    """Return goodput and badput by cause in parts of equal length of the run.
+    """Return goodput and badput by cause in time bins of equal length.
 
     Parameters
     ----------
@@ -299,7 +299,7 @@ def goodput_over_time(source: TableSource, bins: int = 60) -> xr.Dataset:
     return xr.Dataset(
         {
             "allocated_s": variable("bin", allocated_s, "allocated time of all learners [s]"),
-            "goodput": variable("bin", useful_s / denominator_s, "useful over allocated time"),
+            "goodput": variable("bin", useful_s / denominator_s, "useful time divided by allocated time"),
             "badput": variable(
                 ("bin", "cause"), badput_s / denominator_s[:, None], "share of allocated time, by cause"
             ),

@@ -56,7 +56,7 @@ def token_fates(source: TableSource) -> xr.Dataset:
             "fate": [name.removeprefix("tokens_") for name in names],
             "round": ("merge", fates["round"]),
             "event": ("merge", fates["event"]),
-            "time_s": variable("merge", tables.since_began(tables.merged_ns), "from the start of rounds [s]"),
+            "time_s": variable("merge", tables.since_began(tables.merged_ns), "time from the start of rounds [s]"),
         },
     )
 
@@ -86,7 +86,7 @@ def merged_share(source: TableSource) -> float:
 
 
 def ledger(source: TableSource) -> dict[str, Any]:
-    """Return the run totals of the token ledger at the end of the tape, after a check of every book.
+    """Return the run totals of the token ledger at the end of the tape, after checking that all accounts balance.
 
     Raises
     ------

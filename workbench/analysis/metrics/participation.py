@@ -192,7 +192,7 @@ def participation_over_time(tables: Tables, masks: Participation, bins: int) -> 
 
 
 def participation(source: TableSource) -> xr.Dataset:
-    """Participation by merge and learner, and the counts beside it.
+    """Return which learners took part in each merge, with participation rates and counts of learners.
 
     Returns
     -------
@@ -208,14 +208,20 @@ def participation(source: TableSource) -> xr.Dataset:
     return xr.Dataset(
         {
             "included": variable(both, masks.included, "contribution is in the merge"),
-            "expected": variable(both, masks.expected, "healed, connected and under no fault"),
-            "of_possible": variable((), masks.of_possible, "participation: contributions over merges x learners"),
-            "of_possible_per_learner": variable(
-                "learner", masks.per_learner_of_possible, "participation: share of all merges that hold the learner"
+            "expected": variable(both, masks.expected, "whether the learner is healed, connected and free of faults"),
+            "of_possible": variable(
+                (), masks.of_possible, "participation: merged contributions divided by (merges x learners)"
             ),
-            "participation": variable((), masks.share, "attendance: included of the expected"),
-            "per_learner": variable("learner", masks.per_learner, "attendance: included of the expected"),
-            "alive": variable("merge", masks.alive.sum(1), "learners whose process lives"),
+            "of_possible_per_learner": variable(
+                "learner", masks.per_learner_of_possible, "participation: share of all merges that include the learner"
+            ),
+            "participation": variable(
+                (), masks.share, "attendance: share of the expected contributions that were merged"
+            ),
+            "per_learner": variable(
+                "learner", masks.per_learner, "attendance: share of the expected contributions that were merged"
+            ),
+            "alive": variable("merge", masks.alive.sum(1), "learners whose process is running"),
             "reachable": variable("merge", masks.reachable.sum(1), "learners that are connected"),
             "contributed": variable("merge", masks.included.sum(1), "learners in the merge"),
         },

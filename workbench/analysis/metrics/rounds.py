@@ -111,7 +111,7 @@ def _contributor_counts(tables: Tables) -> Array:
 def rounds(source: TableSource) -> xr.Dataset:
     """Return one row for each round with the time of each of its states."""
     columns = rounds_of(tables_of(source))
-    meanings = {name: f"time of the round in {name[:-2]} [s]" for name in DURATIONS} | {"opened_ns": "opened [ns]"}
+    meanings = {name: f"time spent in the {name[:-2]} state [s]" for name in DURATIONS} | {"opened_ns": "opened [ns]"}
     return dataset("row", columns | {"outcome": np.array(OUTCOMES)[columns["outcome"]]}, meanings)
 
 
@@ -135,9 +135,9 @@ def breakdown(source: TableSource) -> xr.Dataset:
         share = complete_rows.sum(0) / complete_rows.sum()
     return xr.Dataset(
         {
-            "state_s": variable(("row", "state"), state_s, "time of the round in the state [s]"),
-            "open_s": variable("row", columns["open_s"], "opening until the first learner was ready [s]"),
-            "total_s": variable("row", state_s.sum(1), "first learner ready until UPDATE was sent [s]"),
+            "state_s": variable(("row", "state"), state_s, "time that the round spent in the state [s]"),
+            "open_s": variable("row", columns["open_s"], "time until the first learner was ready [s]"),
+            "total_s": variable("row", state_s.sum(1), "time from the first ready learner to sending the update [s]"),
             "share": variable("state", share, "share of the state in the time of merged rounds"),
             "count": variable("state", spreads.pop("count"), "merged rounds with a value"),
             **{
@@ -146,9 +146,12 @@ def breakdown(source: TableSource) -> xr.Dataset:
         },
         coords={
             "state": list(STATES),
-            "opened_s": variable("row", tables.since_began(columns["opened_ns"]), "opened, from start of rounds [s]"),
+            "opened_s": variable(
+                "row", tables.since_began(columns["opened_ns"]), "opening time, from the start of rounds [s]"
+            ),
             "outcome": ("row", np.array(OUTCOMES)[columns["outcome"]]),
-            **{name: ("row", columns[name]) for name in ("round", "fragment", "version", "included")},
+            **{name: ("row", columns[name]) for name in ("round", "fragment", "version")},
+            "included": variable("row", columns["included"], "number of learners in the merge"),
             "row": np.arange(len(state_s)),
         },
     )

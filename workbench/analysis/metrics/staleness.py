@@ -186,7 +186,7 @@ def periods_of(tables: Tables, period: int) -> dict[str, Array]:
 
 
 def staleness(source: TableSource) -> xr.Dataset:
-    """Return the staleness of every contribution, and the quantities beside it; NaN if it has none.
+    """Return the staleness of every contribution, and related measures; NaN where they are undefined.
 
     Returns
     -------
@@ -256,7 +256,7 @@ def staleness_by_learner_and_fragment(source: TableSource) -> xr.Dataset:
 
 
 def staleness_over_time(source: TableSource, bins: int = 20) -> xr.Dataset:
-    """Return the staleness of merged contributions in parts of equal length of the run.
+    """Return the staleness of merged contributions in time bins of equal length.
 
     Parameters
     ----------

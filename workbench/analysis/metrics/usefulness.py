@@ -30,7 +30,7 @@ def usefulness(
     data: str | Path | None = None,
     progress: ProgressCallback | None = None,
 ) -> xr.Dataset:
-    """Return the staleness, weight and cosine of every merged contribution, and if asked what it gained in loss.
+    """Return the staleness, weight and cosine of every merged contribution, and optionally its loss gain.
 
     The cosine leaves the contribution itself out of the merged update: a heavy one would mostly agree with itself.
     ``wb.geometry(run)`` recomputes the cosine to the whole outer step.
@@ -141,7 +141,12 @@ def gains_within_merges(worth: xr.Dataset) -> xr.Dataset:
         name: variable("staleness", column, _COMPARED[name]) for name, column in zip(_COMPARED, columns, strict=True)
     }
     return xr.Dataset(
-        {"merges": variable("staleness", counts.astype(int), "merges that hold such work and fresh work"), **gains},
+        {
+            "merges": variable(
+                "staleness", counts.astype(int), "merges with both a fresh contribution and one of this staleness"
+            ),
+            **gains,
+        },
         {"staleness": variable("staleness", levels.astype(int), "merges of the fragment since the base [versions]")},
         {name: text for name, text in worth.attrs.items() if name == "approximation"},
     )
@@ -213,7 +218,7 @@ def _recorded(tables: Tables) -> xr.Dataset:
         "age": (staleness["versions"].copy(), "staleness, under its earlier name [versions]"),
         "steps": (staleness["steps"].astype(np.int64), "local steps in the contribution"),
         "tokens": (tables["contributions"]["c_tokens"][tables.merged_rows], "tokens in the contribution"),
-        "weight": (geometry["weight"][cells], "share of the weights of its merge"),
+        "weight": (geometry["weight"][cells], "share of the total weight in its merge"),
         "contributors": (geometry["contributors"][staleness["merge"]], "contributions in its merge"),
         "scale": (scales[staleness["merge"]], "factor of a staleness discount on the outer gradient of its merge"),
         "norm": (geometry["norm"][cells], "norm of its outer gradient"),

@@ -23,12 +23,13 @@ METHOD = Method(
     order=200,
     fidelity=Fidelity(
         compared_with="the abstract; asafg7/SALF---Optimizing-Deadline-Times 9929650, which has no batch sizes",
-        exact="the same deadlines with `work=optimal_deadlines`; no code for the batches",
+        exact="the deadlines match with `work=optimal_deadlines`; there is no reference code for the batch sizes",
         emulated="as in `salf`",
         reading=(
-            "As `salf`. By default our deadlines shrink linearly. Those of `optimal_deadlines` minimise their bound "
-            "on convergence, with their default constants: it assumes a learning rate of 1 / i in round i, and "
-            "depths that are Poisson numbers. The first step has no deadline, since it measures the step time."
+            "As `salf`. By default our deadlines shrink linearly. Those of `optimal_deadlines` minimise their "
+            "bound on convergence, with their default constants: it assumes a learning rate of 1 / i in round i, "
+            "and that the number of layers a backward pass reaches is Poisson distributed. The first step has no "
+            "deadline, since it measures the step time."
         ),
     ),
     check=_check,

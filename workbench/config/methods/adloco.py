@@ -36,13 +36,14 @@ METHOD = Method(
     order=180,
     fidelity=Fidelity(
         compared_with="funmagster/AdLoCo e976387",
-        exact="the same requests and accumulation; the rest read",
+        exact="the requested batch sizes and the gradient accumulation match; the rest was checked by reading only",
         emulated="instances, as gossip",
         reading=(
-            "They test the last gradients and we the outer ones, so their `eta` does not carry over. They have no "
-            "outer momentum, and a fresh AdamW in each round. Our micro-batches grow by powers of two, and united "
-            "instances keep all their learners. Their learning rate is constant. Ours has a schedule, which grown "
-            "batches outrun under `--until tokens=N`, unless you set `inner.schedule_by=tokens`."
+            "They apply the norm test to the last gradients, while we apply it to the outer gradients, so their "
+            "`eta` does not carry over. They have no outer momentum, and a fresh AdamW in each round. Our "
+            "micro-batches grow by powers of two, and united instances keep all their learners. Their learning "
+            "rate is constant. Ours follows a schedule. With `--until tokens=N`, larger batches end the run "
+            "before the schedule ends, unless you set `inner.schedule_by=tokens`."
         ),
         left_out="inner-product test; instances that share a device",
     ),

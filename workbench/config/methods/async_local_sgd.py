@@ -3,7 +3,7 @@
 from workbench.config.methods._base import ASYNCHRONOUS, Fidelity, Method
 
 METHOD = Method(
-    about="each arrival makes a step of Delayed Nesterov; slower learners make fewer local steps",
+    about="each arriving contribution triggers a Delayed Nesterov step; slower learners take fewer local steps",
     paper="2401.09135",
     values={
         **ASYNCHRONOUS,
@@ -14,9 +14,10 @@ METHOD = Method(
     order=100,
     fidelity=Fidelity(
         compared_with="google-deepmind/asyncdiloco e783a30; utnslab/halos 4b5bf73",
-        exact="server equal to both",
+        exact="the server's updates match both",
         reading=(
-            "The authors' notebook has no Delayed Nesterov, but a buffered one that meets it at every fourth arrival."
+            "The authors' notebook has no Delayed Nesterov, but a buffered Nesterov optimiser that agrees with it"
+            " at every fourth arrival."
         ),
     ),
 )

@@ -16,7 +16,7 @@ METHOD = Method(
     fidelity=Fidelity(
         compared_with="the abstract and summaries only",
         emulated="step time",
-        reading="Its arithmetic is that of `local_sgd`.",
+        reading="It computes the same updates as `local_sgd`.",
         left_out="real stages; radio, energy, the Lyapunov scheduler",
     ),
     emulation_label=pipeline_label,

@@ -65,6 +65,6 @@ METHOD = Method(
     order=10,
     fidelity=Fidelity(
         compared_with="torch 2.13's AdamW on the global batch",
-        exact="equal",
+        exact="matches",
     ),
 )

@@ -3,7 +3,7 @@
 from workbench.config.methods._base import Fidelity, Method
 
 METHOD = Method(
-    about="learners never wait; a round takes those that are ready",
+    about="learners never wait; each round merges the contributions of those that are ready",
     paper="2604.21428",
     values={
         "inner.payload": "params",
@@ -21,7 +21,7 @@ METHOD = Method(
     order=70,
     fidelity=Fidelity(
         compared_with="the paper",
-        exact="read",
+        exact="checked by reading only",
         reading="As `decoupled_paper`, with [our additions](../start/paper.md#what-the-default-method-adds).",
     ),
 )

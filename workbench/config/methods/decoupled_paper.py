@@ -18,7 +18,7 @@ METHOD = Method(
     order=75,
     fidelity=Fidelity(
         compared_with="the paper",
-        exact="read",
+        exact="checked by reading only",
         reading="[See below](#what-decoupled_paper-still-differs-in).",
     ),
 )

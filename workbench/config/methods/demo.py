@@ -39,7 +39,7 @@ METHOD = Method(
     order=140,
     fidelity=Fidelity(
         compared_with="bloc97/DeMo 0e48145",
-        exact="equal",
+        exact="matches",
         emulated="all-gather",
         left_out="weight decay",
     ),

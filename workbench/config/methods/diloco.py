@@ -10,6 +10,6 @@ METHOD = Method(
     order=50,
     fidelity=Fidelity(
         compared_with="pytorch/torchft 73dafea",
-        exact="equal",
+        exact="matches",
     ),
 )

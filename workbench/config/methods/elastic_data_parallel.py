@@ -3,12 +3,12 @@
 from workbench.config.methods._base import EVERY_STEP, UNIFORM_MEAN, Fidelity, Method
 
 METHOD = Method(
-    about="learners average their gradients for one optimiser; the others go on when one is gone",
+    about="learners average their gradients for one optimiser; training continues when a learner fails",
     paper="",
     values={**EVERY_STEP, **UNIFORM_MEAN, "weights": "tokens", "inner.payload": "gradient"},
     order=20,
     fidelity=Fidelity(
         compared_with="as `data_parallel`",
-        exact="equal without faults",
+        exact="matches in a run without faults",
     ),
 )

@@ -3,7 +3,7 @@
 from workbench.config.methods._base import GOSSIP, Fidelity, Method
 
 METHOD = Method(
-    about="params are averaged behind the local steps; only outer gradients, in random pairs, block",
+    about="params are averaged in the background; learners wait only for outer gradients, in random pairs",
     paper="2606.22768",
     values={**GOSSIP, "topology": "factored(params_group=0, gradients_group=2)"},
     usual=("topology", "outer"),

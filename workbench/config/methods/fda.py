@@ -14,10 +14,11 @@ METHOD = Method(
     order=170,
     fidelity=Fidelity(
         compared_with="miketheologitis/FedL-Sync-FDA b69536f",
-        exact="equal, with the linear estimator",
+        exact="matches with the linear estimator",
         reading=(
-            "Our threshold is per parameter. Until the first merge they project on a random direction, we on none. "
-            "With `sync_interval` above 1, slow learners are waited for only with `eligibility=step`."
+            "Our threshold is per parameter. Until the first merge they project onto a random direction, while we"
+            " use no projection. With `sync_interval` above 1, slow learners are waited for only with "
+            "`eligibility=step`."
         ),
         left_out="FDA-Opt's moving threshold; a threshold for each layer",
     ),

@@ -10,7 +10,7 @@ METHOD = Method(
     order=80,
     fidelity=Fidelity(
         compared_with="xcgoner/async_fl 912ecf3",
-        exact="server equal",
+        exact="the server's updates match",
         left_out="the learners' proximal term; the decay of the mixing rate",
     ),
 )

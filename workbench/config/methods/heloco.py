@@ -33,7 +33,7 @@ METHOD = Method(
     order=110,
     fidelity=Fidelity(
         compared_with="PanocularAI/torchft 0b0bae4",
-        exact="server equal",
+        exact="the server's updates match",
         reading="Their outer learning rate is 0.7.",
     ),
     check=_check,

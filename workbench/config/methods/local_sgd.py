@@ -9,6 +9,6 @@ METHOD = Method(
     order=40,
     fidelity=Fidelity(
         compared_with="pytorch/torchft 73dafea",
-        exact="equal",
+        exact="matches",
     ),
 )

@@ -3,7 +3,7 @@
 from workbench.config.methods._base import DILOCO, Fidelity, Method
 
 METHOD = Method(
-    about="DiLoCo with Muon inside, and outer gradients of 2 bits with error feedback",
+    about="DiLoCo with Muon as the inner optimiser, and 2-bit outer gradients with error feedback",
     paper="2505.23725",
     values={
         **DILOCO,
@@ -15,13 +15,14 @@ METHOD = Method(
     order=120,
     fidelity=Fidelity(
         compared_with="KellerJordan/Muon 857d1ad; facebookresearch/MuLoCo 475bbf4",
-        exact="Muon at our scale: 0.014 and 0.09; error feedback read",
+        exact="with their updates scaled like ours, the relative error is 0.014 against Muon and 0.09 against "
+        "MuLoCo; error feedback was checked by reading only",
         emulated="all-gather",
         reading=(
             "Ours is optax's Muon, scaled to AdamW's root mean square, with Nesterov's term also in the AdamW of "
             "other tensors. MuLoCo's has another scale and polynomial, and a plain momentum of 0.9. Its error "
-            "feedback decays by 0.9, and applies the outer learning rate twice. Its 2 bits have an error of 0.42 on "
-            "normal noise, ours 0.35."
+            "feedback decays by 0.9, and applies the outer learning rate twice. On Gaussian noise, its 2-bit "
+            "quantiser has a relative error of 0.42, and ours of 0.35."
         ),
         left_out="quantising again while reducing",
     ),

@@ -55,7 +55,7 @@ METHOD = Method(
     order=160,
     fidelity=Fidelity(
         compared_with="gensyn-ai/noloco a1b4a42",
-        exact="equal, given the pairs",
+        exact="matches when given the same pairs",
         emulated="gossip",
         left_out="random routing between pipeline stages",
     ),

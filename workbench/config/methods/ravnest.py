@@ -28,13 +28,15 @@ METHOD = Method(
     order=210,
     fidelity=Fidelity(
         compared_with="ravenprotocol/ravnest 5abee2a",
-        exact="three stages equal with `inner.delay_per=stage`; by default one stage 0.028",
+        exact="matches a three-stage pipeline with `inner.delay_per=stage`; the default has a relative error of "
+        "0.028 against a single stage",
         emulated="step time; the ring",
         reading=(
-            "By default the whole model has one delay, and a delayed gradient crosses an average. With "
-            "`inner.delay_per=stage` there are `inner.gradient_delay` + 1 stages with equally many layers, whatever "
-            "`work.devices` says. The last has no delay, and all are drained before an average. Their delays follow "
-            "the timing; in the comparison each stage alternated forward and backward passes."
+            "By default the whole model has one delay, and a gradient that was computed before the learners "
+            "average their params can be applied afterwards. With `inner.delay_per=stage` there are "
+            "`inner.gradient_delay` + 1 stages with equally many layers, whatever `work.devices` says. The last "
+            "has no delay, and all are drained before an average. In the authors' code the delays depend on "
+            "timing; in the comparison each stage alternated forward and backward passes."
         ),
         left_out="stages on devices of their own; the time of a drain; the genetic search for clusters",
     ),

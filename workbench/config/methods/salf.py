@@ -45,8 +45,8 @@ METHOD = Method(
     order=190,
     fidelity=Fidelity(
         compared_with="langnatalie/SALF 1a27cf0",
-        exact="equal with `merge.correction=all_learners`, given the depths",
-        emulated="the deadline: a whole gradient is masked",
+        exact="matches with `merge.correction=all_learners`, when each backward pass stops at the same layer",
+        emulated="the deadline, by computing the full gradient and masking layers",
         reading=(
             "Their code divides by all learners. By default we divide by those that reached the layer, and correct the "
             "bias by each learner's history; with a steady straggler set `merge.correction=inverse`. The syncer runs "

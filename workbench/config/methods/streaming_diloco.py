@@ -3,7 +3,7 @@
 from workbench.config.methods._base import UNIFORM_MEAN, WAIT_FOR_ALL, Fidelity, Method, SameAs
 
 METHOD = Method(
-    about="DiLoCo by fragments, each on its way while the learners step on",
+    about="DiLoCo that syncs one fragment at a time, and overlaps communication with training",
     paper="2501.18512",
     values={
         **WAIT_FOR_ALL,
@@ -19,8 +19,9 @@ METHOD = Method(
     order=60,
     fidelity=Fidelity(
         compared_with="pytorch/torchft 73dafea",
-        exact="equal, also with learners of unequal speed",
-        reading="torchft sends and blends each fragment `overlap` steps earlier; the comparison shifts its count.",
+        exact="matches, also with learners of unequal speed",
+        reading="torchft sends and blends each fragment `overlap` steps earlier; the comparison offsets its step "
+        "counter to compensate.",
     ),
     earlier={"capture_at": "pull"},
 )

@@ -65,7 +65,7 @@ def _build(tree: xr.DataTree) -> CausalIndex:
 
 
 def past(tree: xr.DataTree, event: int) -> EventSet:
-    """Return the events that happened before an event: a prefix of every process.
+    """Return the causal past of an event: all events that happened before it.
 
     Parameters
     ----------
@@ -79,7 +79,7 @@ def past(tree: xr.DataTree, event: int) -> EventSet:
 
 
 def future(tree: xr.DataTree, event: int) -> EventSet:
-    """Return the events that an event happened before: a suffix of every process.
+    """Return the causal future of an event: all events that it happened before.
 
     Parameters
     ----------
@@ -121,7 +121,7 @@ def before(tree: xr.DataTree, a: int, b: int) -> bool:
 
 
 def cut(tree: xr.DataTree, event: int | None = None, time_ns: int | None = None) -> Cut:
-    """Return a consistent cut, which is closed under causes.
+    """Return a consistent cut: a set of events that contains all of their causes.
 
     Parameters
     ----------
