@@ -190,6 +190,7 @@ def test_a_sweep_that_only_a_budget_ends_counts_its_merges_without_a_total(monke
     progress()
     progress()
     assert reports == [(7, None), (7, None)]
+    assert progress._left_by_finished_runs(progress.began + 70) == pytest.approx(30)
 
 
 def test_a_sweep_trains_again_after_an_imported_module_has_changed(real_processes, tmp_path, monkeypatch, capsys):

@@ -9,6 +9,7 @@ import pytest
 
 import workbench as wb
 from workbench.cli.main import main
+from workbench.cli.output import next_commands
 from workbench.dashboard.study.finding import Study
 from workbench.dashboard.study.reading import read_study
 from workbench.dashboard.study.results import table_html
@@ -47,8 +48,19 @@ def test_failures_by_name_give_a_study_beside_the_papers_figures(capsys):
     assert study.done == 4 and study.runs.attrs["margin"] == 0.01
     assert "until.tokens" not in dict(study.answers[0].caveats)["unequal_tokens"]
     assert main(command) == 0
-    for shown in (capsys.readouterr().out, table_html(study.runs), sweep_file(folder).text):
+    printed = capsys.readouterr().out
+    for shown in (printed, table_html(study.runs), sweep_file(folder).text):
         assert [figure for figure in figures if figure not in unescape(shown)] == []
+
+    assert printed.split()[-2:] == ["share", "runs/paper-failures"]
+    assert main(["replay", "runs/paper-failures"]) == 2
+    assert Path(capsys.readouterr().err.split()[-1]).resolve() == Path(runs[0]["run"]).resolve()
+
+
+def test_the_printed_replay_of_a_run_with_a_custom_part_trusts_it():
+    options = {"total_steps": 12, "seeds": 1, "tune": False, **SMALL}
+    runs = wb.sweep("paper/staleness", arms=["staleness 0", "staleness 1"], data="text.txt", **options)["run"]
+    assert [next_commands(run, has_script=False)[-1].endswith("--trust") for run in runs.values.flat] == [False, True]
 
 
 def test_scavenged_learners_fetch_their_state_train_and_leave():

@@ -14,13 +14,16 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import reduce
 from operator import getitem
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO, cast
 
 from rich.console import Console, Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from workbench.config import registry
 from workbench.utils import formatting
+from workbench.utils.files import typed
 from workbench.utils.finding import Finding
 
 if TYPE_CHECKING:
@@ -276,3 +279,9 @@ def finding_lines(finding: Finding) -> list[Any]:
     claim, *evidence = finding.sentences
     caveats = (Text(f"caveat: {caveat.text}", style="yellow") for caveat in finding.caveats)
     return [Text(claim, style="bold"), *map(Text, evidence), *caveats, ""]
+
+
+def next_commands(run: str | Path, has_script: bool) -> list[str]:
+    """Return the commands that inspect and replay a run; the latter trusts the code that the user has just run."""
+    trust = " --trust" if has_script or registry.stored(Path(run)) else ""
+    return [f"\nwhat happened: workbench inspect {typed(run)}", f"bit for bit:   workbench replay {typed(run)}{trust}"]

@@ -13,6 +13,7 @@ from workbench.config.aliases import documented_key, each_setting, known_key
 from workbench.config.keys import METHOD, parse
 from workbench.config.load import NAMED_BY, SCRIPT, TYPED
 from workbench.errors import ConfigError
+from workbench.utils.files import typed
 from workbench.utils.finding import without_repeats
 
 if TYPE_CHECKING:
@@ -96,9 +97,20 @@ def run_sweep(arguments: argparse.Namespace) -> int:
         ],
     }
     lines = [line for finding in without_repeats(shown) for line in output.finding_lines(finding)]
-    output.print_result(arguments.json, data, [*lines, *_table(results), *_beside_the_paper(results)])
+    tables = [*_table(results), *_beside_the_paper(results)]
+    output.print_result(arguments.json, data, [*lines, *tables, *_next_commands(results)])
     # sweeps of learning rates go past the edge on purpose
     return 0 if results["outcome"].isin(["finished", "diverged"]).all() else 1
+
+
+def _next_commands(results: xr.Dataset) -> list[str]:
+    folder = Path(results["run"].values.flat[0]).parent
+    with suppress(ValueError):  # it lies outside the working folder
+        folder = folder.relative_to(Path.cwd())
+    return [
+        f"\nthe runs, for workbench inspect and replay, are in {typed(folder)}",
+        f"as one HTML file: workbench share {typed(folder)}",
+    ]
 
 
 def _settings(arguments: argparse.Namespace) -> dict[str, Any]:

@@ -308,8 +308,7 @@ def shown(tape: xr.DataTree, results: dict[str, Any]) -> Iterator[Any]:
     yield output.pairs("", [*overview.summary_lines(report), *more])
     yield verdict(report["ledger"])
     yield from overview.incidents(report)
-    yield f"\nwhat happened: workbench inspect {typed(path)}"
-    yield f"bit for bit:   workbench replay {typed(path)}{' --trust' if tape.attrs.get('script') else ''}"
+    yield from output.next_commands(path, has_script=bool(tape.attrs.get("script")))
 
 
 def add_resume(parser: options.Parser) -> None:

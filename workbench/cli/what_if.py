@@ -205,8 +205,7 @@ def shown(answer: WhatIf, run: str, has_script: bool = False) -> Iterator[Any]:
             style="dim",
         )
         yield f"  workbench what-if {typed(run)} --resimulate"
-    yield f"\nwhat happened: workbench inspect {typed(answer.path)}"
-    yield f"bit for bit:   workbench replay {typed(answer.path)}{' --trust' if has_script else ''}"
+    yield from output.next_commands(answer.path, has_script)
 
 
 def _cells(answer: WhatIf, name: str) -> list[str]:

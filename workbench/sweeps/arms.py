@@ -80,8 +80,8 @@ def _batch_shares(base: RunConfig, learners: Any) -> dict[str, int]:
     """Share out the global batch among other learners, in micro-batches that need no more memory than before."""
     if base.script.command:
         raise ConfigError(
-            f"a training script chooses its own batch, so learners = {learners} cannot keep the global batch of "
-            f"{base.learners} learners",
+            f"this arm needs another batch size to keep the global batch of {base.learners} learners, and a training "
+            "script chooses its own; give the model as --model FILE.py:NAME or --model hf:OWNER/NAME instead",
             code="conflict",
             key="keep_global_batch",
         )

@@ -145,7 +145,8 @@ def _budget(config: RunConfig, conditions: Conditions) -> dict[str, Any]:
         return unlimited | {"until.tokens": steps * step_tokens(config)}
     if config.pace != "steps" or conditions.cluster or conditions.scavenged:  # merges do not count tokens then
         raise ConfigError(
-            "only the script knows the tokens of total_steps; give until.tokens alone, or budget = time",
+            "these runs must end by tokens, and the tokens in a script's step are unknown; in place of total_steps "
+            "give --set until.tokens=N, or add --set budget=time",
             code="conflict",
             key="total_steps",
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import time
 from collections.abc import Callable, Mapping
+from statistics import fmean
 
 from workbench.config.budgets import has_total
 from workbench.host.cores import usable_cores
@@ -33,8 +34,10 @@ class SweepProgress:
         under_way = {order: merges_of(order) for order in begun}
         self.over |= {order for order in under_way if result_of(order) is not None}
         runs = f"{len(self.over)} of {len(self.planned)} runs"
-        if not all(map(has_total, self.planned.values())):  # a script's budget of tokens or seconds
+        if not all(map(has_total, self.planned.values())):  # only a budget of tokens or seconds ends them
             self.merges |= under_way
+            if self.over:
+                runs += f", about {about(self._left_by_finished_runs(now))} left"
             self.report(sum(self.merges.values()), None, runs)
             return
         finished = sum(self.planned[order] for order in self.over)
@@ -42,3 +45,10 @@ class SweepProgress:
         total = sum(self.planned.values())
         left_s = (now - self.began) * (total - done) / done if done else 0.0
         self.report(done, total, f"{runs}, about {about(left_s)} left" if done else runs)
+
+    def _left_by_finished_runs(self, now: float) -> float:
+        """Return the remaining time if the other runs have as many merges as the finished ones [s]."""
+        merges_per_run = max(1.0, fmean(self.merges[order] for order in self.over))
+        under_way = (merges for order, merges in self.merges.items() if order not in self.over)
+        runs_done = len(self.over) + sum(min(1.0, merges / merges_per_run) for merges in under_way)
+        return (now - self.began) * (len(self.planned) - runs_done) / runs_done

@@ -206,10 +206,16 @@ def cells_of(
         cells += [SweepCell((*place, i), name, config.set(seed=seed), chaos, own) for i, seed in enumerate(seeds)]
     if errors:
         first = next(iter(errors.values()))
-        others = ", ".join(repr(name) for name in arms if name not in errors)
-        advice = [f"the other arms can run (--arm): {others}"] if others else []
+        advice = _remaining_arms([name for name in arms if name not in errors])
         raise ConfigError("\n".join([*map(str, errors.values()), *advice]), code=first.code, key=first.key)
     return sorted(cells, key=lambda cell: cell.place[-1])
+
+
+def _remaining_arms(names: Sequence[str]) -> list[str]:
+    """Return the line that offers the arms that can run, if there are any."""
+    if len(names) == 1:
+        return [f"only the arm {names[0]!r} can run (--arm), which leaves nothing to compare it with"]
+    return [f"the other arms can run (--arm): {', '.join(map(repr, names))}"] if names else []
 
 
 def _refuse_overlaps(arms: Mapping[str, SweepArm], swept: Collection[str]) -> None:

@@ -77,6 +77,8 @@ def open_repository(path: Path, *, for_all: bool = True, as_writer: bool = False
         what = "it is a file" if path.exists() else "there is no such folder"
         raise TapeError(f"{path} holds no tape: {what}; give a run folder or its tape/ folder")
     if not is_repository(path):
+        if inner_tape := min(path.glob("*/tape"), default=None):
+            raise TapeError(f"{path} holds no tape of its own, but runs; give one of them, such as {inner_tape.parent}")
         zarr_store = any((path / name).exists() for name in ("zarr.json", ".zgroup", ".zmetadata"))
         kind = "a Zarr store of something else" if zarr_store else "no tape"
         raise TapeError(f"{path} holds {kind}; expected a folder that workbench train wrote, or its tape/ folder")
