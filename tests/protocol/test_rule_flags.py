@@ -43,6 +43,7 @@ INTRODUCED = {
         "cancels_abandoned_states",
         "states_in_background",
     },
+    16: {"spreads_state_requests"},
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
 

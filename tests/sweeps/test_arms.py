@@ -161,3 +161,9 @@ def test_parity_needs_the_whole_interval_within_the_margin(differences, parity):
         parity,
     )
     assert len(judged.finding.details) == len(plain.finding.details) + 1
+
+
+@pytest.mark.parametrize(("schedule_by", "decay_steps"), [("steps", 60), ("tokens", 96)])
+def test_scavenging_shortens_a_schedule_by_steps_but_not_one_by_tokens(schedule_by, decay_steps):
+    (cell,) = planned(seeds=1, total_steps=96, scavenged=3, **{"inner.schedule_by": schedule_by}).cells
+    assert under_conditions(cell.config, cell.conditions)[0].inner.horizon == decay_steps

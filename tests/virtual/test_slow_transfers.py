@@ -9,7 +9,7 @@ from tests.engine.real_runs import tiny
 from tests.virtual.worlds import SECOND, config_of, of_kind
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.protocol.records import Kind, process_of
-from workbench.protocol.rules import NEWEST, SCRIPTS_END
+from workbench.protocol.rules import FLOWING_BYTES, NEWEST, SCRIPTS_END
 from workbench.protocol.settings import LIMITS_MAX
 from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
 from workbench.protocol.syncer.status import StatusTracker
@@ -95,6 +95,15 @@ def test_two_joiners_get_the_state_of_the_only_peer_one_after_the_other():
     world = run_for(world_of(KILL, Fault("kill", 20 * SECOND, 2, SECOND), quorum=1), 220)
     assert [record.peer for record in adoptions(world)] == [process_of(0)] * 2
     assert len(of_kind(world, Kind.STATE_ASKED)) == 2
+
+
+@pytest.mark.parametrize(("rules", "donors", "legs"), [(NEWEST, 2, 2), (FLOWING_BYTES, 1, 3)])
+def test_two_joiners_get_their_states_from_two_peers_at_once(rules, donors, legs):
+    kills = KILL, Fault("kill", 20 * SECOND, 2, SECOND)
+    world = run_for(world_of(*kills, rules=rules, fragment_bytes=1000, learners=4, quorum=1), 180)
+    first, last = adoptions(world)
+    assert len({first.peer, last.peer}) == donors
+    assert (last.time_ns - KILL.at_ns) / SECOND == pytest.approx(legs * LEG_S, abs=10)
 
 
 def test_a_peer_whose_step_is_longer_than_the_limit_gives_its_state():

@@ -35,7 +35,8 @@ SCRIPTS_END = 14
 GATHERED_UPDATES = 15
 SPARE_COPIES = 15
 FLOWING_BYTES = 15
-NEWEST = GATHERED_UPDATES
+SEVERAL_DONORS = 16
+NEWEST = SEVERAL_DONORS
 """Revision of new runs."""
 
 
@@ -132,6 +133,9 @@ class RuleFlags:
         """A peer's state for which nobody waits any more is not copied, or not sent to its end."""
         self.states_in_background: Final = revision >= FLOWING_BYTES
         """In virtual time too, a peer's state shares a narrow link with fragments, and does not block them."""
+
+        self.spreads_state_requests: Final = revision >= SEVERAL_DONORS
+        """Learners that join together get their states from different peers, and do not queue on one link."""
 
 
 @functools.cache

@@ -172,4 +172,6 @@ def under_conditions(config: RunConfig, conditions: Conditions) -> tuple[RunConf
     if conditions.faults:
         faults += plan_of(json.loads(conditions.faults), config)
     check_for_script(faults.faults, config)
-    return (config if steps == conditions.total_steps else config.set(_schedule(steps, conditions.fitted))), faults
+    if steps == conditions.total_steps or config.inner.schedule_by == TOKENS:  # faults do not change the total tokens
+        return config, faults
+    return config.set(_schedule(steps, conditions.fitted)), faults

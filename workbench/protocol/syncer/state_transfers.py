@@ -6,6 +6,8 @@ versions. Without a peer, the joiner's opt_state comes from the newest checkpoin
 
 from __future__ import annotations
 
+from collections import Counter
+
 from workbench.protocol.actions import CancelState, Release
 from workbench.protocol.details import Detail
 from workbench.protocol.messages import Beat, Begin, CopyAsked, CopyCancelled, Join, PeerState, StateCopy, StateUnusable
@@ -77,7 +79,7 @@ def begin(core: SyncerCore, member: Member) -> None:
 
 
 def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
-    """Return the peers that can give their state: first those with all current versions, then by speed.
+    """Return the peers that can give their state: first those with all current versions, then by load and speed.
 
     A learner with a refused contribution since its last merge is left out, because its whole state may be bad.
     """
@@ -94,10 +96,14 @@ def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
     # The state of a learner that is still sending its part of a checkpoint would queue behind that.
     parts = state.snapshot.parts if state.snapshot is not None else {}
     sending = {learner for learner, part in parts.items() if part.progress_at != UNSET and not part.kept}
+    requests = Counter[int]()
+    if state.flags.spreads_state_requests:
+        requests.update(transfer.donor for transfer in state.transfers.values() if not transfer.relayed)
 
-    def rank(member: Member) -> tuple[bool, bool, float, int]:
+    def rank(member: Member) -> tuple[bool, bool, int, float, int]:
         behind = any(base < version for base, version in zip(member.base, state.versions, strict=True))
-        return bool(member.lagging) or member.learner in sending, behind, member.step_ema, member.learner
+        is_slow = bool(member.lagging) or member.learner in sending
+        return is_slow, behind, requests[member.learner], member.step_ema, member.learner
 
     return sorted(candidates, key=rank)
 
