@@ -7,7 +7,8 @@ from typing import Any, NamedTuple
 
 from workbench.config import RunConfig
 from workbench.config.aliases import with_known_keys
-from workbench.config.load import TYPED, from_a_file
+from workbench.config.keys import SETTINGS, options_of, slot_of
+from workbench.config.load import TYPED, asked, from_a_file
 from workbench.errors import ConfigError
 from workbench.sweeps.conditions import CONDITIONS
 from workbench.utils.files import dotted
@@ -62,6 +63,18 @@ def chosen_arms(defined: Mapping[str, SweepArm], asked: ArmsSpec) -> dict[str, S
         allowed = ", ".join(map(repr, defined)) or "none, since the sweep has no arms"
         raise ConfigError(f"there is no arm {unknown[0]!r:.60}; allowed: {allowed}", code="unknown_word", key="arms")
     return {name: defined[name] for name in names}
+
+
+def options_of_arms_parts(fixed: Mapping[str, Any], arms: Mapping[str, SweepArm]) -> dict[str, Any]:
+    """Return the options among a sweep's settings, such as ``codec.feedback``, of parts that each arm chooses."""
+    options = {}
+    for key, value in fixed.items():
+        slot = "" if key in SETTINGS else slot_of(key)
+        if slot and all(arm.settings.get(slot) for arm in arms.values()):
+            parts = (asked({slot: arm.settings[slot]})[slot] for arm in arms.values())
+            if any(key in options_of(slot, part) for part in parts):
+                options[key] = value
+    return options
 
 
 def arm_changes(changes: Mapping[str, Any], base: RunConfig, keep_global_batch: bool) -> dict[str, Any]:

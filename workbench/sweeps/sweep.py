@@ -11,13 +11,10 @@ from pathlib import Path
 from threading import Lock
 from typing import Any, NamedTuple
 
-import numpy as np
 import xarray as xr
 
 from workbench.analysis.compare.settings import WITHIN
-from workbench.analysis.run_sets.figures import TEXTS, VARIABLES, attributes_of, number
-from workbench.analysis.run_sets.labels import coordinate
-from workbench.analysis.run_sets.run_length import too_few_steps
+from workbench.analysis.run_sets.figures import number
 from workbench.analysis.run_sets.sweep_files import (
     ARM,
     CRASHED,
@@ -31,13 +28,10 @@ from workbench.analysis.run_sets.sweep_files import (
 )
 from workbench.config import RunConfig, flatten, from_toml, to_toml
 from workbench.config.aliases import with_known_keys
-from workbench.config.emulation import emulated
 from workbench.config.keys import METHOD, resolve_options, slot_of
-from workbench.config.learning_rates import learning_rates
 from workbench.config.load import SCRIPT, TYPED
-from workbench.config.methods import NO_LIMIT, merges_per_period, planned_merges, step_tokens
+from workbench.config.methods import merges_per_period, planned_merges, step_tokens
 from workbench.config.script_trust import require_trusted, trust_command
-from workbench.config.validate import idle_notes
 from workbench.datasets.prepare import data_warnings
 from workbench.errors import ConfigError
 from workbench.host.worker_pool import WorkerDied, WorkerPool, on_all_cores
@@ -51,9 +45,9 @@ from workbench.sweeps.paper.corpus import DICTIONARY, corpus_folder, write_corpu
 from workbench.sweeps.parity import checked_margin
 from workbench.sweeps.progress import SweepProgress
 from workbench.sweeps.published import annotated
+from workbench.sweeps.results import TrainedCells, labelled, no_effect_notes, typed_names
 from workbench.sweeps.search_space import TuningResult
 from workbench.sweeps.spec import SweepSpec, read_sweep, spec_toml
-from workbench.sweeps.table import TUNED
 from workbench.sweeps.training import (
     RunSpec,
     SweepAxis,
@@ -62,7 +56,6 @@ from workbench.sweeps.training import (
     base_of,
     cells_of,
     file_name,
-    full_key,
     order_of,
     refusal_of,
     result_of,
@@ -76,7 +69,6 @@ from workbench.sweeps.tuning import (
     TuneSpec,
     searches_of,
     tune_sides,
-    typed_keys,
     used_keys,
     with_tuned_values,
 )
@@ -170,18 +162,9 @@ def sweep(
     options: dict[str, Any] = {"tune": tune, "arms": arms, "search": search, "margin": margin}
     plan = planned(settings, seeds=seeds, config=config, chaos=chaos, trust=trust, **options, **fixed)
     results = plan.run(out, progress, on)
-    if names := _typed_names(plan.spec, results):
+    if names := typed_names(plan.spec, results):
         logger.info("the results use the settings' stored keys; for the names you typed, call .rename(%s)", str(names))
     return results
-
-
-def _typed_names(spec: SweepSpec, results: xr.Dataset) -> dict[str, str]:
-    """Return the typed name of each dimension and tuned value that has another name in the results."""
-    # The typed name is no further coordinate, because that would break `rename` to it, `concat` with saved results and
-    # the columns of `to_pandas`. With an index it would also break `stack`, and arithmetic with saved results.
-    names = {full_key(name): name for name in spec.settings}
-    names |= {TUNED + full_key(name): TUNED + name for name in typed_keys(spec.tune)}
-    return {key: name for key, name in names.items() if key in results and name not in results}
 
 
 class SweepPlan(NamedTuple):
@@ -201,7 +184,7 @@ class SweepPlan(NamedTuple):
     def warnings(self) -> list[str]:
         """Return what limits the comparison and is known before training."""
         configs = [cell.config for cell in self.cells if cell.place[-1] == 0]
-        notes = list(dict.fromkeys(note for config in configs for note in _no_effect(config, self.axes)))
+        notes = list(dict.fromkeys(note for config in configs for note in no_effect_notes(config, self.axes)))
         tokens = [_planned_tokens(config) for config in configs if not (config.until.seconds or config.script.command)]
         has_steps = any(cell.conditions.total_steps for cell in self.cells)  # its arms differ in tokens on purpose
         if tokens and not has_steps and min(tokens) < (1 - WITHIN) * max(tokens):
@@ -328,11 +311,6 @@ def _losses(runs: TrainedCells) -> dict[SweepCell, float] | None:
     return {cell: number(result, "val_loss") for cell, (_, result) in runs.items()}
 
 
-def _no_effect(config: RunConfig, axes: Sequence[SweepAxis]) -> list[str]:
-    values, keys = flatten(config), [axis.key for axis in axes if len(axis.values) > 1 and axis.key != ARM]
-    return [note for key in keys for note in idle_notes(values, [key], "virtual")]
-
-
 def _planned_tokens(config: RunConfig) -> int:
     periods = config.rounds / config.fragments / merges_per_period(config.pace, config.learners, config.quorum)
     tokens = round(periods * config.period * step_tokens(config))
@@ -372,7 +350,7 @@ def planned(
     spec = spec._replace(arms=chosen_arms(spec.arms, arms), **given)
     checked_margin(spec.margin)
     axes = [axis_of(key, values) for key, values in with_known_keys(spec.settings, TYPED).items()]
-    base = base_of(config, spec.fixed, axes)
+    base = base_of(config, spec.fixed, axes, spec.arms)
     axes = [_resolved(axis, axes, base) for axis in axes]
     if spec.arms:
         axes.insert(0, SweepAxis(ARM, tuple(spec.arms), tuple(spec.arms)))
@@ -403,10 +381,6 @@ def orders_of(cells: Sequence[SweepCell], out: str | Path) -> dict[SweepCell, Ru
     """Return the runs with their folders."""
     identities = identities_of(cell.config for cell in cells)
     return {cell: order_of(cell, local_path(out, "out"), identities[cell.config]) for cell in cells}
-
-
-TrainedCells = dict[SweepCell, tuple[RunSpec, dict[str, Any] | None]]
-"""Folder and numbers of each run; None for a run that Ctrl-C left out."""
 
 
 def train_all(
@@ -520,49 +494,3 @@ def seeds_of(seeds: int | Sequence[int], first: int) -> list[int]:
     if not 1 <= len(chosen) <= SEEDS_MAX or len(set(chosen)) < len(chosen):
         raise ConfigError(f"seeds = {seeds!r:.60} is not possible; allowed: 1 to {SEEDS_MAX:,}, or a list, each once")
     return chosen
-
-
-def _too_short(config: RunConfig, result: Mapping[str, Any] | None) -> str:
-    if result is not None and "too_short" in result:
-        return str(result["too_short"])
-    # Results of earlier releases do not say it.
-    return too_few_steps(config, number(result, "tokens") / step_tokens(config), number(result, "merges"))
-
-
-def labelled(
-    axes: Sequence[SweepAxis],
-    seeds: Sequence[int],
-    runs: TrainedCells,
-    tuned: Mapping[Side, TuningResult] | None = None,
-) -> xr.Dataset:
-    """Return the results of the runs along the varied settings."""
-    dims = [*(axis.key for axis in axes), "seed"]
-    shape = [*(len(axis.values) for axis in axes), len(seeds)]
-    numbers = {name: np.full(shape, np.nan) for name in VARIABLES}
-    texts = {name: np.full(shape, "", object) for name in TEXTS if name != "incomparable"}
-    for cell, (order, result) in runs.items():
-        best = (tuned or {}).get(cell.place[:-1], TuningResult({}))
-        for name in VARIABLES:
-            numbers[name][cell.place] = number(result, name)
-        for key, value in best.values.items():
-            numbers.setdefault(TUNED + key, np.full(shape, np.nan))[cell.place] = value
-        texts["run"][cell.place] = order.folder
-        texts["outcome"][cell.place] = outcome_of(result)
-        texts["failure"][cell.place] = (result or {}).get("lost", "")
-        texts["validation_set"][cell.place] = (result or {}).get("validation_set", "")
-        texts["no_effect"][cell.place] = "\n".join(_no_effect(cell.config, axes))
-        texts["emulated"][cell.place] = "\n".join(emulated(flatten(cell.config)))
-        texts["untuned"][cell.place] = " ".join(key for key in learning_rates(cell.config) if key not in best.values)
-        texts["at_edge"][cell.place] = " ".join(best.at_edge)
-        texts["too_short"][cell.place] = _too_short(cell.config, result)
-    dataset = xr.Dataset(
-        {name: (dims, column) for name, column in numbers.items()},
-        {**{axis.key: coordinate(axis.key, axis.values) for axis in axes}, "seed": list(seeds)},
-    )
-    for name in VARIABLES:
-        dataset[name].attrs = attributes_of(name)
-    if all(cell.config.until.tokens and cell.config.rounds == NO_LIMIT for cell in runs):
-        dataset["tokens"].attrs["ended_by"] = "until.tokens"
-    for name, column in texts.items():
-        dataset[name] = (dims, column.astype(str), {"long_name": TEXTS[name]})
-    return dataset

@@ -45,7 +45,7 @@ from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import horizon_s
 from workbench.faults.scenario import parse_chaos
 from workbench.host.cores import keep_compiled
-from workbench.sweeps.arms import SweepArm, arm_changes
+from workbench.sweeps.arms import SweepArm, arm_changes, options_of_arms_parts
 from workbench.sweeps.conditions import NO_CONDITIONS, Conditions, conditions_of, under_conditions, with_length
 from workbench.sweeps.inputs import changed_inputs, read_tracker, script_inputs
 from workbench.tape.errors import StorageFull
@@ -100,9 +100,14 @@ def axis_of(key: str, values: Any) -> SweepAxis:
     return SweepAxis(key, converted, labels_of(key, converted))
 
 
-def base_of(config: RunConfig | None, fixed: Mapping[str, Any], axes: Sequence[SweepAxis] = ()) -> RunConfig:
-    """Return the configuration that all runs share; options of a part that is swept are left to `cells_of`."""
-    options = _options_of_swept_parts(fixed, axes)
+def base_of(
+    config: RunConfig | None,
+    fixed: Mapping[str, Any],
+    axes: Sequence[SweepAxis] = (),
+    arms: Mapping[str, SweepArm] = {},
+) -> RunConfig:
+    """Return the configuration that all runs share; options of a part that varies are left to `cells_of`."""
+    options = _options_of_swept_parts(fixed, axes) | options_of_arms_parts(fixed, arms)
     shared = {key: value for key, value in fixed.items() if key not in options}
     base = load(**shared) if config is None else config.set(asked(shared))
     if has_preset_checkpoints(base) and CHECKPOINT_EVERY not in asked(shared):
@@ -169,7 +174,7 @@ def cells_of(
     _refuse_overlaps(arms, keys)
     conditions_of(conditions)  # an error of all runs names none of them
     asked_for = asked(fixed)
-    options = _options_of_swept_parts(fixed, axes)
+    options = _options_of_swept_parts(fixed, axes) | options_of_arms_parts(fixed, arms)
     given = {key: value for key, value in flatten(base).items() if key in asked_for}
     # data_parallel is applied again, so that a swept batch is that of each learner, as on the command line
     joint = {METHOD: "data_parallel"} if asked_for.get(METHOD) == method_of(flatten(base)) == "data_parallel" else {}

@@ -1,0 +1,98 @@
+"""The results of a sweep's runs as a labelled Dataset."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import numpy as np
+import xarray as xr
+
+from workbench.analysis.run_sets.figures import TEXTS, VARIABLES, attributes_of, number
+from workbench.analysis.run_sets.labels import coordinate
+from workbench.analysis.run_sets.run_length import too_few_steps
+from workbench.analysis.run_sets.sweep_files import (
+    ARM,
+    outcome_of,
+)
+from workbench.config import RunConfig, flatten
+from workbench.config.emulation import emulated
+from workbench.config.learning_rates import learning_rates
+from workbench.config.methods import NO_LIMIT, step_tokens
+from workbench.config.validate import idle_notes
+from workbench.sweeps.search_space import TuningResult
+from workbench.sweeps.spec import SweepSpec
+from workbench.sweeps.table import TUNED
+from workbench.sweeps.training import (
+    RunSpec,
+    SweepAxis,
+    SweepCell,
+    full_key,
+)
+from workbench.sweeps.tuning import (
+    Side,
+    typed_keys,
+)
+
+TrainedCells = dict[SweepCell, tuple[RunSpec, dict[str, Any] | None]]
+"""Folder and numbers of each run; None for a run that Ctrl-C left out."""
+
+
+def labelled(
+    axes: Sequence[SweepAxis],
+    seeds: Sequence[int],
+    runs: TrainedCells,
+    tuned: Mapping[Side, TuningResult] | None = None,
+) -> xr.Dataset:
+    """Return the results of the runs along the varied settings."""
+    dims = [*(axis.key for axis in axes), "seed"]
+    shape = [*(len(axis.values) for axis in axes), len(seeds)]
+    numbers = {name: np.full(shape, np.nan) for name in VARIABLES}
+    texts = {name: np.full(shape, "", object) for name in TEXTS if name != "incomparable"}
+    for cell, (order, result) in runs.items():
+        best = (tuned or {}).get(cell.place[:-1], TuningResult({}))
+        for name in VARIABLES:
+            numbers[name][cell.place] = number(result, name)
+        for key, value in best.values.items():
+            numbers.setdefault(TUNED + key, np.full(shape, np.nan))[cell.place] = value
+        texts["run"][cell.place] = order.folder
+        texts["outcome"][cell.place] = outcome_of(result)
+        texts["failure"][cell.place] = (result or {}).get("lost", "")
+        texts["validation_set"][cell.place] = (result or {}).get("validation_set", "")
+        texts["no_effect"][cell.place] = "\n".join(no_effect_notes(cell.config, axes))
+        texts["emulated"][cell.place] = "\n".join(emulated(flatten(cell.config)))
+        texts["untuned"][cell.place] = " ".join(key for key in learning_rates(cell.config) if key not in best.values)
+        texts["at_edge"][cell.place] = " ".join(best.at_edge)
+        texts["too_short"][cell.place] = _too_short(cell.config, result)
+    dataset = xr.Dataset(
+        {name: (dims, column) for name, column in numbers.items()},
+        {**{axis.key: coordinate(axis.key, axis.values) for axis in axes}, "seed": list(seeds)},
+    )
+    for name in VARIABLES:
+        dataset[name].attrs = attributes_of(name)
+    if all(cell.config.until.tokens and cell.config.rounds == NO_LIMIT for cell in runs):
+        dataset["tokens"].attrs["ended_by"] = "until.tokens"
+    for name, column in texts.items():
+        dataset[name] = (dims, column.astype(str), {"long_name": TEXTS[name]})
+    return dataset
+
+
+def _too_short(config: RunConfig, result: Mapping[str, Any] | None) -> str:
+    if result is not None and "too_short" in result:
+        return str(result["too_short"])
+    # Results of earlier releases do not say it.
+    return too_few_steps(config, number(result, "tokens") / step_tokens(config), number(result, "merges"))
+
+
+def no_effect_notes(config: RunConfig, axes: Sequence[SweepAxis]) -> list[str]:
+    values, keys = flatten(config), [axis.key for axis in axes if len(axis.values) > 1 and axis.key != ARM]
+    return [note for key in keys for note in idle_notes(values, [key], "virtual")]
+
+
+def typed_names(spec: SweepSpec, results: xr.Dataset) -> dict[str, str]:
+    """Return the typed name of each dimension and tuned value that has another name in the results."""
+    # The typed name is no further coordinate, because that would break `rename` to it, `concat` with saved results and
+    # the columns of `to_pandas`. With an index it would also break `stack`, and arithmetic with saved results.
+    names = {full_key(name): name for name in spec.settings}
+    names |= {TUNED + full_key(name): TUNED + name for name in typed_keys(spec.tune)}
+    return {key: name for key, name in names.items() if key in results and name not in results}
