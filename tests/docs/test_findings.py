@@ -1,6 +1,7 @@
 """The page says what the results hold, and what these lack is trained through sweeps."""
 
 import math
+import re
 from dataclasses import replace
 
 import numpy as np
@@ -56,7 +57,7 @@ def test_the_page_and_its_figures_are_those_of_the_results(tmp_path):
 
 def test_a_page_has_only_the_sections_of_studies_that_are_complete(tmp_path):
     published, results = Results(), Results(tmp_path / "findings.json")
-    for side in [*design.STUDIES["staleness"], *design.STUDIES["grace"][1:]]:
+    for side in [*design.STUDIES["staleness"], *design.STUDIES["papers-pace"][1:]]:
         results.keep(side, published.runs(side))
     page.write_page(Results(results.path), tmp_path / "findings.md", tmp_path)
     assert (tmp_path / "findings.md").read_text(encoding="utf-8").count("\n## ") == 2
@@ -77,3 +78,13 @@ def test_the_readme_quotes_the_main_result():
     for baseline in (elastic, design.DETUNED_ELASTIC[-1]):
         difference = gap(Results(), decoupled, baseline).difference
         assert f"{-difference.mean:.3f} ± {difference.half:.3f}" in readme
+    larger = design.larger(design.LEARNERS)
+    assert f"{gap(Results(), larger, design.larger(1)).difference} nats higher" in readme
+    assert f"{Results().of(larger)[0]['params']:,}" in readme
+
+
+def test_the_page_is_made_through_the_public_names_alone():
+    imported = set()
+    for path in page.DOCS.glob("make/findings/*.py"):
+        imported |= set(re.findall(r"^\s*(?:from|import) (workbench\S*)", path.read_text("utf-8"), re.MULTILINE))
+    assert imported == {"workbench"}

@@ -1,21 +1,24 @@
 """Runs of the studies: they have the tokens, time, staleness and bytes that the page says."""
 
+import gzip
+import struct
 from dataclasses import replace
 
 import numpy as np
 import pytest
 
-from docs.make.findings import design, training
+from docs.make.findings import design, fashion_mnist, training
 from docs.make.findings.results import Results
 from docs.make.findings.sides import DATA_PARALLEL, INNER, PARAMS, STEP_S, STUDY, Side
 from tests.virtual.worlds import finished, of_kind, world_of
-from workbench.config import flatten
+from workbench.config import flatten, load
 from workbench.config.aliases import known_key
 from workbench.config.emulation import emulated
 from workbench.config.keys import SETTINGS
 from workbench.config.learning_rates import effective_values
 from workbench.config.methods import step_tokens
 from workbench.datasets import open_text
+from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.host.worker_pool import WorkerPool
 from workbench.protocol.records import Kind
@@ -44,7 +47,7 @@ def corpus(tmp_path_factory):
 
 
 def cell_of(side):
-    return planned(STUDY, **training.sweep_arguments(RESULTS, side, RESULTS.best(side) or {}, [1001])).cells[0]
+    return planned(STUDY, **training.sweep_arguments(RESULTS, [(side, RESULTS.best(side) or {})], [1001])).cells[0]
 
 
 def config_of(side, corpus=None):
@@ -71,26 +74,32 @@ def test_no_neighbour_waits_for_a_dead_learner_and_emulated_ones_are_marked():
 
 
 @pytest.mark.parametrize(
-    ("study", "sides"),
+    ("study", "settings", "sides"),
     [
-        ("failures", design.failure_sides(design.STEPS)[::-1]),
-        ("parity", [design.healthy(learners, 1536) for learners in (2, 8, 1)]),
-        ("merge-rules", [design.with_rule(16, rule) for rule in ("rda", "mean", "rda_all")]),
-        ("codecs", [design.with_codecs(up, down) for up, down in design.CODECS if down == "bf16"]),
-        ("grace", design.STUDIES["grace"]),
-        ("staleness", design.STUDIES["staleness"]),
+        ("failures", {}, design.failure_sides(design.STEPS)[::-1]),
+        ("parity", {}, [design.healthy(learners, 1536) for learners in (2, 8, 1)]),
+        ("merge-rules", {}, [design.with_rule(16, rule) for rule in ("rda", "mean", "rda_all")]),
+        ("codecs", {}, [design.with_codecs(up, down) for up, down in design.CODECS if down == "bf16"]),
+        ("codecs", {"cluster": "paper", "codec.feedback": False, "lr": 0.02}, design.STUDIES["no-feedback"]),
+        ("parity", {"arms": ["data parallel", "M = 8"], **design.EXPERTS}, design.STUDIES["experts"]),
+        ("grace", {}, design.STUDIES["papers-pace"]),
+        ("scavenging", {}, design.STUDIES["scavenging"]),
+        ("staleness", {}, design.STUDIES["staleness"]),
     ],
 )
-def test_the_arms_of_a_study_are_the_runs_of_the_page(study, sides):
+def test_the_arms_of_a_study_are_the_runs_of_the_page(study, settings, sides):
     def effective(cell):
         config, plan = under_conditions(cell.config, cell.conditions)
         return effective_values(config.set(eval_every=1)), plan.faults
 
-    published = {"pace": "steps", "fragments": 4} if study == "grace" else {}
-    cells = planned(f"paper/{study}", tune=False, **published).cells
+    cells = planned(f"paper/{study}", tune=False, **settings).cells
     assert [effective(cell) for cell in cells[: len(sides)]] == [effective(cell_of(side)) for side in sides]
     assert [cell.config.seed for cell in cells[:: len(sides)]] == list(sides[0].seeds)
-    assert {key: flatten(cells[0].config)[known_key(key, SETTINGS)] or 1 for key in RESULTS.common} == RESULTS.common
+
+
+def test_the_page_names_the_settings_of_the_studies():
+    values = flatten(planned(STUDY).cells[0].config)
+    assert {key: values[known_key(key, SETTINGS)] or 1 for key in RESULTS.common} == RESULTS.common
 
 
 def test_data_parallel_reads_the_sequences_of_all_learners_in_each_step(corpus):
@@ -108,7 +117,7 @@ def test_a_side_that_the_results_lack_is_trained_by_a_sweep(corpus, tmp_path, mo
     monkeypatch.setattr(catalog, "corpus_folder", lambda: corpus)
     monkeypatch.setattr(Side, "seeds", (1001,))
     side = Side("short", design.PAPER, 2, 64, 48, (), {INNER: 0.02}, 0.5, faults="chips", budget="time")
-    training.train(Results(tmp_path / "results.json"), side, tmp_path / "runs")
+    training.train(Results(tmp_path / "results.json"), [side], tmp_path / "runs")
     results = Results(tmp_path / "results.json")
     (result,) = results.of(side)
     assert results.best(side) == {INNER: 0.01}
@@ -116,6 +125,25 @@ def test_a_side_that_the_results_lack_is_trained_by_a_sweep(corpus, tmp_path, mo
     assert 0.3 < result["tokens"] / side.tokens < 0.9
     assert result["curve"][-1] == result["val_loss"] < result["curve"][0]
     assert training.train_again(results, side, tmp_path / "runs") == result
+    results.keep(side, {key: {"val_loss": 9.0} for key in results.runs(side)})
+    training.retrain(results, [replace(side, tuned=(INNER,))], tmp_path / "runs")
+    assert results.of(side) == [result]
+
+
+def test_fashion_mnist_becomes_a_folder_of_images_with_the_same_pixels(tmp_path):
+    images = np.random.default_rng(0).integers(256, size=(4, 28, 28), dtype=np.uint8)
+    labels = np.array([0, 0, 1, 1], np.uint8)
+    with pytest.raises(ConfigError, match="dataset-fashion-mnist"):
+        fashion_mnist.write_images(tmp_path / "missing", tmp_path / "images")
+    for prefix in ("train", "t10k"):
+        for name, array in (("images", images), ("labels", labels)):
+            header = struct.pack(f">HBB{array.ndim}I", 0, 8, array.ndim, *array.shape)
+            path = tmp_path / f"{prefix}-{name}-idx{array.ndim}-ubyte.gz"
+            path.write_bytes(gzip.compress(header + array.tobytes()))
+    fashion_mnist.write_images(tmp_path, tmp_path / "images")
+    corpus = open_text(load(**{**design.IMAGES, "data.path": str(tmp_path / "images")}).data)
+    rows = corpus.heldout.windows(np.arange(4), 0)
+    assert rows[:, :-2:3].tolist() == images.reshape(4, -1).tolist() and rows[:, -2].tolist() == labels.tolist()
 
 
 def test_held_back_contributions_are_those_of_an_earlier_merge(corpus):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable
 
 from docs.make.findings.design import (
     CODECS,
@@ -11,17 +11,19 @@ from docs.make.findings.design import (
     STEPS,
     STUDIES,
     WAITING,
+    at_papers_pace,
     bf16_tuned_as,
     with_codecs,
     with_mixed_speeds,
     with_rule,
+    without_feedback,
 )
-from docs.make.findings.estimates import Gap, gap, loss, mean_of, megabytes, percent, table, tuned_values
+from docs.make.findings.estimates import gap, loss, mean_of, megabytes, percent, table, tuned_values
 from docs.make.findings.results import Results
 from docs.make.findings.section import DIFFERS, UNDECIDED, Claim, Picture, Section, if_lower, if_no_cost
-from docs.make.findings.sides import STEP_S
+from docs.make.findings.sides import INNER, STEP_S, Side
 
-PAPERS_COSTS = {"two_bit": 0.32, "one_bit": 0.83}
+PAPERS_COSTS = {"int4": 0.0009, "two_bit": 0.32, "one_bit": 0.83}
 """Rise of the validation loss against bf16, in the paper."""
 
 
@@ -62,23 +64,13 @@ single seed.""",
     return Section("Is radial-directional averaging better than the mean?", paragraphs, claims)
 
 
-def _few_bits(results: Results, gaps: Mapping[tuple[str, str], Gap]) -> tuple[str, Claim]:
-    """Return a paragraph and the claim on two bits and one bit, by the larger cost against either reference."""
+def _at_equal_learning_rates(results: Results) -> str:
+    """Return a paragraph that compares two bits and one bit with `bf16` at their own learning rates."""
     alike = {up: gap(results, with_codecs(up, down), bf16_tuned_as(up, down)) for up, down in CODECS[3:]}
-    costs = {up: max(gaps[up, down].largest_cost, alike[up].largest_cost) for up, down in CODECS[3:]}
     differences = ", and ".join(f"`{up}` by {difference}" for up, difference in alike.items())
-    paragraph = f"""A lucky choice of hyperparameters can hide the cost of a codec, so we also trained the `bf16`
-baseline with the learning rates that were tuned for the last two codecs. Their losses differ from that baseline as
-follows: {differences}. The table of claims reports the larger cost of the two comparisons. Both codecs have error
-feedback."""
-    is_milder = all(cost < PAPERS_COSTS[up] for up, cost in costs.items())
-    claim = Claim(
-        "Two bits and one bit ruin training",
-        "loss +32 % and +83 %, under failures",
-        f"at most {' and '.join('+' + percent(cost, 1) for cost in costs.values())}, with error feedback",
-        f"{DIFFERS}, with our codecs and no failures" if is_milder else UNDECIDED,
-    )
-    return paragraph, claim
+    return f"""The last two codecs have error feedback. A lucky choice of hyperparameters can hide the cost of a codec,
+so we also trained the `bf16` baseline with the learning rates that were tuned for them. Their losses differ from that
+baseline as follows: {differences}."""
 
 
 def codecs(results: Results, picture: Picture) -> Section:
@@ -98,61 +90,101 @@ def codecs(results: Results, picture: Picture) -> Section:
     head = ["`codec`", "`update_codec`", "MB up", "MB down", "relative traffic", "learning rates, momentum"]
     head += ["loss, or difference", "cost at most"]
     paragraphs = [
-        f"""In these runs {LEARNERS} learners make {STEPS} steps, and unlike in the paper's experiment there are no
-failures. `codec` compresses the contributions that learners send up to the syncer, and `update_codec` compresses
+        f"""In these runs {LEARNERS} learners make {STEPS} steps without failures.
+`codec` compresses the contributions that learners send up to the syncer, and `update_codec` compresses
 the updates that it sends down. The byte counts exclude the initial weights. *Cost at most* is the upper end of the
 interval, as a share of the loss.""",
         table(head, (row(*pair) for pair in trained)),
     ]
-    int4 = gaps["int4", "bf16"]
-    claims: tuple[Claim, ...] = (
-        Claim("int4 costs nothing", "loss +0.09 %, under failures", f"loss {int4}", if_no_cost(int4)),
-    )
     if results.has(STUDIES["few-bits"]):
-        paragraph, claim = _few_bits(results, gaps)
-        paragraphs.append(paragraph)
-        claims += (claim,)
-    return Section("How few bits does a contribution need?", paragraphs, claims)
+        paragraphs.append(_at_equal_learning_rates(results))
+    return Section("How few bits does a contribution need?", paragraphs)
 
 
-def grace(results: Results, picture: Picture) -> Section:
-    adaptive, no_grace, all_learners = WAITING
-    gaps = {name: gap(results, with_mixed_speeds(adaptive), with_mixed_speeds(name)) for name in WAITING}
+def codecs_under_failures(results: Results, picture: Picture) -> Section:
+    reference = without_feedback("bf16")
+    gaps = {codec: gap(results, without_feedback(codec), reference) for codec in PAPERS_COSTS}
+    rows = (
+        [f"`{codec}`", f"{cost}", percent(cost.largest_cost, 2), f"{100 * PAPERS_COSTS[codec]:g} %"]
+        for codec, cost in gaps.items()
+    )
+    paragraphs = [
+        f"""As in the paper's experiment, these runs have the failures of 1.2M chips. They process the tokens of {STEPS}
+steps, and no codec has error feedback. All keep the hyperparameters of `bf16` without failures, so tuning cannot make
+up for a codec. With `bf16` the loss is {loss(results, reference)}.""",
+        table(["`codec`", "difference from `bf16`", "cost at most", "cost in the paper"], rows),
+        """Our [codecs](../reference/parts.md) scale each block of values separately, and the paper's may quantise in
+another way. To repeat the study, run
+`workbench sweep paper/codecs --no-tune --set "cluster=paper codec.feedback=false lr=0.02"`.""",
+    ]
+    few_bits = {codec: cost for codec, cost in gaps.items() if codec != "int4"}
+    is_milder = all(cost.largest_cost < PAPERS_COSTS[codec] for codec, cost in few_bits.items())
+    costs = " and ".join(f"+{percent(cost.largest_cost, 1)}" for cost in few_bits.values())
+    claims = (
+        Claim("int4 costs nothing under failures", "loss +0.09 %", f"loss {gaps['int4']}", if_no_cost(gaps["int4"])),
+        Claim(
+            "Two bits and one bit ruin training",
+            "loss +32 % and +83 %",
+            f"at most {costs}, under failures and without error feedback",
+            f"{DIFFERS}, with our codecs" if is_milder else UNDECIDED,
+        ),
+    )
+    return Section("Do few bits suffice under failures?", paragraphs, claims)
+
+
+def _grace_table(results: Results, side_of: Callable[[str], Side]) -> str:
+    adaptive = side_of(next(iter(WAITING)))
 
     def row(name: str) -> list[str]:
-        side = with_mixed_speeds(name)
+        side = side_of(name)
         return [
             name,
             f"{mean_of(results, side, 'time_s') / STEP_S:.0f}",
-            f"{mean_of(results, side, 'merges'):.0f}",
+            f"{mean_of(results, side, 'merges'):,.0f}",
             f"{mean_of(results, side, 'learners_per_merge'):.1f}",
+            tuned_values(results, side),
             f"{loss(results, side)}",
-            "" if name == adaptive else f"{gaps[name]}",
+            "" if side == adaptive else f"{gap(results, adaptive, side)}",
         ]
 
-    head = ["", "time [fast steps]", "merges", "learners in a merge", "loss", "the first row differs by"]
+    head = ["", "time [fast steps]", "merges", "learners in a merge", "learning rates, momentum", "loss"]
+    return table([*head, "the first row differs by"], map(row, WAITING))
+
+
+def grace(results: Results, picture: Picture) -> Section:
+    adaptive, no_grace, all_learners = map(at_papers_pace, WAITING)
+    against_none, against_all = (gap(results, adaptive, side) for side in (no_grace, all_learners))
+    more_merges = mean_of(results, no_grace, "merges") / mean_of(results, adaptive, "merges")
+    rate_factor = (results.best(no_grace) or {})[INNER] / (results.best(adaptive) or {})[INNER]
+    time_saved = 1 - mean_of(results, adaptive, "time_s") / mean_of(results, all_learners, "time_s")
     paragraphs = [
         f"""Here {LEARNERS // 2} of the {LEARNERS} learners are 18 % slower than the others, and step times vary by
-10 %. Every run processes the tokens of {STEPS} steps. K is the quorum, so with K = M the fast learners wait for the
-slow ones.""",
-        table(head, map(row, WAITING)),
-        """The grace window helps here for a different reason than in the paper, where a syncer without one merges
-too often. Our syncer merges at most once in a step. Without a grace window it therefore merges about as often as
-with one, but each merge includes only the first learner that is ready.""",
+10 %. Every run processes the tokens of {STEPS} steps, with as many fragments as steps in a sync interval. K is the
+quorum, so with K = M the fast learners wait for the slow ones. With K = 1 the runs have
+[the paper's pace](../design/protocol.md#pace-by-any-step), at which any learner's step makes a round ready. The
+learning rates of each row were tuned on two seeds.""",
+        _grace_table(results, at_papers_pace),
+        f"""Without a grace window the syncer merges {more_merges:.1f} times as often, one learner at a time. That is
+the mechanism that the paper describes, but here tuning makes up for it: the search moves to an inner learning rate
+that is {rate_factor:g} times that of adaptive grace, and to a lower outer learning rate. What the grace window saves in
+this study is therefore merges, not loss. The links here have no limit, so further merges cost no time.""",
+        f"""At the workbench's default pace, the syncer merges at most once in a step. Without a grace window it then
+merges about as often as with one, but each merge includes only the first learner that is ready. These runs have
+{results.common["fragments"]} fragments:""",
+        _grace_table(results, with_mixed_speeds),
     ]
-    adaptive_s, waiting_s = (mean_of(results, with_mixed_speeds(name), "time_s") for name in (adaptive, all_learners))
     claims = (
         Claim(
             "With mixed speeds, adaptive grace beats none",
             "text score 55.3 against 51.4",
-            f"loss {gaps[no_grace]}; without grace our syncer leaves most learners out",
-            "same direction, different cause" if gaps[no_grace].difference.sign < 0 else if_lower(gaps[no_grace]),
+            f"loss {against_none} with both tuned; without grace there are {more_merges:.1f} times as many merges",
+            if_lower(against_none),
         ),
         Claim(
             "Adaptive grace is as good as waiting for all",
             "text score 55.3 against 54.4",
-            f"loss {gaps[all_learners]} at equal tokens, in {percent(1 - adaptive_s / waiting_s)} less time",
-            if_no_cost(gaps[all_learners]),
+            f"loss {against_all} at equal tokens, in {percent(time_saved)} less time",
+            if_no_cost(against_all),
         ),
     )
     return Section("What if half of the learners are slower?", paragraphs, claims)

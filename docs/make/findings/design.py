@@ -265,11 +265,11 @@ STUDIES: Mapping[str, list[Side]] = {
     "rules": [*(with_rule(m, merge) for m in RULE_LEARNERS for merge in ("rda", "mean")), with_rule(16, "rda_all")],
     "grace": list(map(with_mixed_speeds, WAITING)),
     "papers-pace": list(map(at_papers_pace, WAITING)),
-    "second-size": [larger(1), larger(LEARNERS)],
+    "second-size": [*failure_sides(STEPS), larger(1), larger(LEARNERS)],
     "scavenging": [scavenging(method, scavenged) for method in (PAPER, ELASTIC) for scavenged in SCAVENGED],
     "no-feedback": [without_feedback(up) for up, down in CODECS if down == "bf16"],
     "experts": [with_experts(1), with_experts(LEARNERS)],
-    "images": [with_images(1), with_images(LEARNERS)],
+    "images": [model(learners) for model in (healthy, with_images) for learners in (1, LEARNERS)],
     "far-learners": [lagging(lag, max_staleness) for lag in LAGS for max_staleness in (0, 1)],
     "methods": [neighbour(method, scenario) for scenario in LINKS for method in NEIGHBOURS],
 }

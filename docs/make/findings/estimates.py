@@ -90,8 +90,13 @@ def gap(results: Results, side: Side, reference: Side) -> Gap:
     return Gap.of(losses(results, side), losses(results, reference))
 
 
+def values_of(results: Results, side: Side, name: str) -> np.ndarray:
+    """Return one of the stored numbers (seed,) of a side."""
+    return np.array([result[name] for result in results.of(side)])
+
+
 def mean_of(results: Results, side: Side, name: str) -> float:
-    return fmean(result[name] for result in results.of(side))
+    return fmean(values_of(results, side, name))
 
 
 def token_share(results: Results, side: Side) -> float:

@@ -9,11 +9,24 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from docs.make.findings import ablations, main_study, neighbours, staleness
-from docs.make.findings.design import GAP_LEARNERS, LENGTHS, STEPS, STUDIES, UNTIL_ALL_TOKENS, failure_sides, gap_sides
-from docs.make.findings.estimates import percent, table, tuned_values
+from docs.make.findings import ablations, main_study, neighbours, other_models, scavenged_learners, staleness
+from docs.make.findings.design import (
+    CODECS,
+    DETUNED_ELASTIC,
+    GAP_LEARNERS,
+    LENGTHS,
+    STEPS,
+    STUDIES,
+    UNTIL_ALL_TOKENS,
+    bf16_tuned_as,
+    failing,
+    failure_sides,
+    gap_sides,
+    with_codecs,
+)
+from docs.make.findings.estimates import gap, percent, table, tuned_values
 from docs.make.findings.results import Results
-from docs.make.findings.section import Claim, Picture, Section
+from docs.make.findings.section import Picture, Section
 from docs.make.findings.sides import OUTAGE_SEEDS, PARAMS, PARITY, SEEDS, TUNING_SEED
 
 DOCS = Path(__file__).parents[2]
@@ -21,33 +34,32 @@ CURVES = DOCS.parent / "data" / "method-curves.csv"
 LINE, NO_BREAK = 120, "\N{NO-BREAK SPACE}"
 SECTIONS: Mapping[Callable[[Results, Picture], Section], str] = {
     main_study.failures: "main",
+    other_models.second_size: "second-size",
     main_study.equal_tokens: "main",
+    other_models.experts: "experts",
+    other_models.images: "images",
     ablations.rules: "rules",
     ablations.codecs: "codecs",
-    ablations.grace: "grace",
+    ablations.codecs_under_failures: "no-feedback",
+    ablations.grace: "papers-pace",
+    scavenged_learners.time_saved: "scavenging",
     staleness.held_back: "staleness",
     staleness.far_learners: "far-learners",
     neighbours.methods: "methods",
 }
 """Sections in their order, each with the study that it needs."""
-SCAVENGING = Claim(
-    "Scavenged learners shorten training more than under data parallel",
-    "0.62 against 0.80 of the time",
-    "the study `paper/scavenging` has no stored results",
-    "not tested",
-)
 
 
 def _opening(sections: list[Section]) -> Iterator[str]:
     yield "# Findings"
     yield f"""[The paper](https://arxiv.org/abs/2604.21428) makes its claims for models of 2B to 5B parameters. This
-page tests them on a one-layer model of {PARAMS:,} parameters, trained on English text. Each verdict applies only to
-this model size and batch size, so it neither proves nor refutes the paper."""
+page tests them on a one-layer model of {PARAMS:,} parameters, trained on English text, unless a claim names another
+model. Each verdict applies only to its model size and batch size, so it neither proves nor refutes the paper."""
     claims = [
         claim._replace(claim=f"[{claim.claim}](#{section.anchor})") for section in sections for claim in section.claims
     ]
-    yield table(["claim", "the paper", "here", "verdict"], [*claims, SCAVENGING])
-    yield f"""All losses are validation losses in nats per character, so lower is better, and ± gives a 95 %
+    yield table(["claim", "the paper", "here", "verdict"], claims)
+    yield f"""All losses are validation losses in nats per character or image, so lower is better, and ± gives a 95 %
 confidence interval over seeds. Differences are paired by seed, and are printed in bold if their interval excludes
 0. Two configurations tie, or are at **parity**, if the whole interval lies within {percent(PARITY)} of the loss. A
 claim that something costs nothing holds if the upper end of the interval is below that margin. The verdict
@@ -55,21 +67,28 @@ claim that something costs nothing holds if the upper end of the interval is bel
 comparisons, so about one in twenty misses its true value."""
 
 
+def _tuning_error(results: Results) -> str:
+    """Return a sentence on the largest gain that a neighbour of a tuned point had on the evaluation seeds."""
+    pairs = [(side, failing(1, STEPS)) for side in DETUNED_ELASTIC]
+    pairs += [(bf16_tuned_as(*pair), with_codecs(*CODECS[0])) for pair in CODECS[3:]]
+    gains = [-gap(results, *pair).difference.mean for pair in pairs if results.has(pair)]
+    if not gains:
+        return ""
+    return f"Where we tried a neighbouring point on the evaluation seeds, its loss was up to {max(gains):.3f} lower."
+
+
 def _method(results: Results) -> Iterator[str]:
-    runs = [result for stored in results.sides.values() for result in stored["runs"].values()]
     common = results.common
     model = " ".join(f"{key}={value}" for key, value in common.items() if key.startswith("model."))
     yield "## How the studies are run"
-    yield """**To repeat a study**, on this model or on your own, run it
+    yield """**To repeat a study**, on the small model or on your own, run it
 [by name](../analyse/sweeps.md#the-papers-studies), as in `workbench sweep paper/failures`. With `--no-tune` it has the
-hyperparameters and seeds of this page. Only `paper/grace` differs: it has the
-[paper's pace](../design/protocol.md#pace-by-any-step), and
-`--set pace=steps --set fragments=4` gives the runs above."""
-    yield f"""[findings.json](findings.json) holds the numbers of {len(runs):,} runs, which took
-{sum(result.get("cpu_s", 0) for result in runs) / 3600:.1f} CPU hours on x86-64. Their tapes were not kept.
-`make science` writes this page from that file, and first trains through `wb.sweep` whatever the file lacks.
-`python -m docs.make.findings --check "staleness 1"` trains one stored run again with its tape, and compares the
-digits. On another machine the last digits of a loss can differ.
+hyperparameters and seeds of this page. It tells you how long it will take before it starts."""
+    yield """[findings.json](findings.json) holds the numbers of each run, from CPUs of the x86-64 family. The tapes are
+not in the repository. `make science` writes this page from that file, and first trains through `wb.sweep` whatever the
+file lacks. `python -m docs.make.findings --check "staleness 1"` trains one stored run again with its tape, and compares
+the digits, while `--retrain` replaces the stored runs of a study and keeps its hyperparameters. On another machine the
+last digits of a loss can differ, and more of them behind a lossy codec.
 To repeat a section from scratch and write its page beside a new results file, run
 `python -m docs.make.findings main --results runs/again/findings.json`. With `--on ray` it trains on a
 [Ray cluster](../analyse/sweeps.md#on-several-machines)."""
@@ -82,20 +101,20 @@ To repeat a section from scratch and write its page beside a new results file, r
 - **Corpus.** The GNU Collaborative International Dictionary of English, from Debian's package `dict-gcide`, in 32
   symbols. No run sees a token of the validation set, and each is evaluated on
   {common["eval_batches"] * common["eval_batch"] * common["model.seq_len"]:,} tokens of it.
-- **Tuning.** The hyperparameters of each stored configuration were tuned on seed {TUNING_SEED} by a local search on an
-  unbounded grid, which stopped when no neighbouring point improved the loss by 0.002. A neighbouring point has
-  half or twice the inner learning rate, or an outer learning rate that is 1.41 times lower or higher. The main
-  study and the studies of merge rules and staleness also tune the outer momentum: they halve or double its distance
-  to 1, and move the outer learning rate to compensate. All other variants keep the momentum of the configuration
-  that they are derived from. The [local search](../analyse/sweeps.md#a-fair-comparison) of a sweep uses two other
-  seeds, so a study that you tune again may choose other values.
+- **Tuning.** Hyperparameters were tuned by a local search, which stops when no neighbouring point is better. A
+  neighbouring point has half or twice the inner learning rate, or an outer learning rate that is 1.41 times lower or
+  higher. Sections that speak of two seeds used the [search of a sweep](../reference/sweep-details.md#tuning). The
+  others were tuned on seed {TUNING_SEED} alone, where a move had to gain 0.002, so a study that you tune again may
+  choose other values. The main study and the studies of merge rules and staleness also tune the outer momentum: they
+  halve or double its distance to 1, and move the outer learning rate to compensate. All other variants keep the
+  momentum of the configuration that they are derived from.
 - **Seeds.** Verdicts use seeds {SEEDS[0]} to {SEEDS[-1]}, and the comparison at equal time under chip failures uses
   seeds up to {OUTAGE_SEEDS[-1]}. None of these seeds was used for tuning, and the margin of parity was fixed before
   they ran. We decided on ten seeds after five runs of elastic data parallel, and before any run of Decoupled
-  DiLoCo. Tuning on a single seed can select suboptimal hyperparameters: where we tried a neighbouring point on the
-  evaluation seeds, its mean loss was up to 0.015 lower. The intervals do not include this error.
-- **The batch size was selected.** We searched for a small model and a batch size with which the paper's main result
-  appears. It may not appear at another batch size."""
+  DiLoCo. Tuning on a single seed can select suboptimal hyperparameters. {_tuning_error(results)}
+  The intervals do not include this error.
+- **The small model's batch size was selected.** We searched for a small model and a batch size with which the
+  paper's main result appears. It may not appear at another batch size."""
 
 
 def _tuned_values(results: Results) -> Iterator[str]:

@@ -42,7 +42,7 @@ def if_lower(gap: Gap) -> str:
         return HOLDS
     if gap.is_parity:
         return f"{DIFFERS}: a tie"
-    return DIFFERS if gap.difference.sign else UNDECIDED
+    return f"{DIFFERS}: it is worse" if gap.difference.sign else UNDECIDED
 
 
 def if_no_cost(cost: Gap) -> str:
