@@ -110,7 +110,7 @@ def experts(results: Results, picture: Picture) -> Section:
     paragraphs = [
         f"""Here a router sends each token to {EXPERTS["model.moe_top_k"]} of {EXPERTS["model.experts"]} experts, and
 those that it chooses are together as large as the dense model's MLP.
-{LEARNERS} learners make {steps:,} steps without failures, which is the
+The {LEARNERS} learners make {steps:,} steps without failures, which is the
 length at which the dense model reaches parity. Both methods keep the hyperparameters that were tuned for the dense
 model, so either of them might gain from tuning. The experts of a layer are stacked in one tensor, and RDA takes one
 norm over all of them.""",
@@ -133,8 +133,9 @@ def images(results: Results, picture: Picture) -> Section:
     points = Estimate.of(accuracy - baseline_accuracy)
     paragraphs = [
         f"""A vision transformer with the sizes of the small text model classifies the clothes of Fashion-MNIST (Xiao,
-Rasul and Vollgraf, arXiv 1708.07747), with {SEQ_LEN} patches in an image. {LEARNERS} learners make {STEPS} steps
-without failures, on a global batch of {LARGE_BATCH // SEQ_LEN} images. The validation set is
+Rasul and Vollgraf, arXiv 1708.07747), with {SEQ_LEN} patches in an image.
+The {LEARNERS} learners make {STEPS} steps without failures, on a global batch
+of {LARGE_BATCH // SEQ_LEN} images. The validation set is
 {results.common["eval_batches"] * results.common["eval_batch"]:,} of the test images, and its loss is in nats per
 image. The learning rates of both methods were tuned on two seeds.""",
         _parity_table(results, {"text": healthy, "images": with_images}),
