@@ -37,7 +37,8 @@ SPARE_COPIES = 15
 FLOWING_BYTES = 15
 SEVERAL_DONORS = 16
 FRESH_OPTAX_STATE = 17
-NEWEST = FRESH_OPTAX_STATE
+HEALTHY_WORK = 18
+NEWEST = HEALTHY_WORK
 """Revision of new runs."""
 
 
@@ -140,6 +141,9 @@ class RuleFlags:
 
         self.renews_optax_state: Final = revision >= FRESH_OPTAX_STATE
         """Another ``outer.name`` under ``outer = optax`` starts with a fresh state, as another ``outer`` does."""
+
+        self.pulls_all_clean: Final = revision >= HEALTHY_WORK
+        """With ``early_pull``, the end of an adaptive grace window pulls every clean learner, fresh or not."""
 
 
 @functools.cache

@@ -98,6 +98,21 @@ ELIGIBILITY: dict[str, Callable[[SyncerState, Member, Round], bool]] = {"fresh":
 """Rules by name: is a clean learner admitted? The quorum always counts ready learners."""
 
 
+def pulls_all_clean(state: SyncerState) -> bool:
+    """Return whether the end of a grace window also admits the clean learners that ended no step within it.
+
+    Long rounds shrink an adaptive window below one step. Such a learner can answer from its host copy at once, whereas
+    the next fold would erase its work.
+    """
+    policy = state.book.policy
+    return (
+        state.flags.pulls_all_clean
+        and policy.early_pull
+        and policy.grace == "adaptive"
+        and policy.eligibility == "fresh"
+    )
+
+
 def _pacing_step(state: SyncerState, member: Member) -> int | None:
     is_pacing = member.healed and member.connected and not member.quarantined
     return any_step_pace.reached(state, member) if is_pacing else None

@@ -31,10 +31,10 @@ BACKLOG_ROUND_TRIPS = 2
 
 
 def classify(state: SyncerState, round_: Round) -> None:
-    """Decide after a round which learners lag. Only one that missed a round starts to, and K learners never do."""
+    """Decide after a round which learners lag. Only one that was late for it starts to, and K learners never do."""
     policy = state.book.policy
-    merged = set(round_.merging)
-    suspects = {m.learner for m in state.members.values() if m.lagging or m.learner not in merged}
+    in_time = set(round_.merging) - set(round_.not_fresh or ())
+    suspects = {m.learner for m in state.members.values() if m.lagging or m.learner not in in_time}
     for member in state.members.values():
         never_clean = member.missed_why.get("base_behind", 0) >= MISSED_ROUNDS
         if never_clean and not member.lagging:

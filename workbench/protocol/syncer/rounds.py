@@ -142,7 +142,10 @@ def _from_grace(core: SyncerCore, round_: Round) -> bool:
     some_not_admitted = bool(standings[NOT_ADMITTED])
     if not window_is_over and (some_not_admitted or standings[AWAITED]):
         return False
-    admitted = core.roster.members(standings[READY], standings[BEHIND])
+    not_fresh = standings[NOT_ADMITTED] if admission.pulls_all_clean(core.state) else set()
+    if not_fresh:
+        round_.not_fresh = sorted(not_fresh)
+    admitted = core.roster.members(standings[READY], standings[BEHIND], not_fresh)
     try:
         is_declined = trigger.declines(core.state, round_, admitted)
     except RuleFailed as error:

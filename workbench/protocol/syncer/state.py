@@ -125,6 +125,7 @@ class Round(msgspec.Struct):
     enough_at: int = UNSET  # when K fragments had arrived
     kept_bases: list[int] = []  # versions that its merge keeps for reservations
     options: Unvalidated[Detail] = {}  # settings of its merge that are recorded only where they act
+    not_fresh: list[int] | msgspec.UnsetType = msgspec.UNSET  # pulled although they ended no step in the window
 
 
 RECENT_STEPS = 50
