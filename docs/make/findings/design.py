@@ -7,7 +7,17 @@ from dataclasses import replace
 from typing import Any
 
 from docs.make.findings import fashion_mnist
-from docs.make.findings.sides import DATA_PARALLEL, INNER, MOMENTUM, OUTER, THRESHOLD, Budget, Hyperparameters, Side
+from docs.make.findings.sides import (
+    DATA_PARALLEL,
+    DEFAULT_TIMING,
+    INNER,
+    MOMENTUM,
+    OUTER,
+    THRESHOLD,
+    Budget,
+    Hyperparameters,
+    Side,
+)
 
 PAPER, ELASTIC = "decoupled_paper", "elastic_data_parallel"
 RATES, RATES_AND_MOMENTUM = (INNER, OUTER), (INNER, OUTER, MOMENTUM)
@@ -202,6 +212,29 @@ def lagging(lag: str, max_staleness: int) -> Side:
     return replace(side, budget="time", default_timing=True)
 
 
+# Folds: the default method at both sizes
+
+FOLDS = ("overwrite", "delay_corrected")
+ROUND_STEPS = (0.1, 1.7)
+"""Times from a PULL to its UPDATE [steps]."""
+FOLD_LEARNERS, FOLD_BATCH = 4, 1024
+
+
+def folding(fold: str, round_steps: float, is_larger: bool) -> Side:
+    """Return the default method with a fold, and with rounds of which a fifth is spent on the links."""
+    round_s = round_steps * DEFAULT_TIMING["virtual.step_s"]
+    settings = {"fold": fold, "virtual.delay_s": round(0.1 * round_s, 4), "virtual.merge_s": round(0.8 * round_s, 4)}
+    name = f"fold={fold}, rounds of {round_steps} steps"
+    start: Side | Hyperparameters = {INNER: 0.005 if is_larger else 0.02, OUTER: 0.5, MOMENTUM: 0.5}
+    if is_larger:
+        name += ", larger model"
+        settings |= LARGER_MODEL | PAPERS_SYNC | {"eval_every": STEPS}
+    if (fold, round_steps) != (FOLDS[0], ROUND_STEPS[0]):
+        start = folding(FOLDS[0], ROUND_STEPS[0], is_larger)
+    side = Side(name, "decoupled", FOLD_LEARNERS, FOLD_BATCH, STEPS, RATES, start, settings=settings)
+    return replace(side, default_timing=True)
+
+
 # Neighbouring methods
 
 NEIGHBOUR_LEARNERS, NEIGHBOUR_BATCH, NEIGHBOUR_STEPS = 4, 2048, 288
@@ -271,5 +304,8 @@ STUDIES: Mapping[str, list[Side]] = {
     "experts": [with_experts(1), with_experts(LEARNERS)],
     "images": [model(learners) for model in (healthy, with_images) for learners in (1, LEARNERS)],
     "far-learners": [lagging(lag, max_staleness) for lag in LAGS for max_staleness in (0, 1)],
+    "folds": [
+        folding(fold, steps, is_larger) for is_larger in (False, True) for steps in ROUND_STEPS for fold in FOLDS
+    ],
     "methods": [neighbour(method, scenario) for scenario in LINKS for method in NEIGHBOURS],
 }
