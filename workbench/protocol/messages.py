@@ -124,7 +124,9 @@ class Refused(FromMember, tag="refused", gc=False):
 
 
 class Heartbeat(FromMember, tag="heartbeat", gc=False):
-    """Heartbeat of a learner."""
+    """Heartbeat of a learner; ``is_busy`` while it encodes, decodes or folds a fragment."""
+
+    is_busy: bool = False
 
 
 class Receiving(FromMember, tag="receiving", gc=False):

@@ -144,6 +144,12 @@ class RuleFlags:
 
         self.pulls_all_clean: Final = revision >= HEALTHY_WORK
         """With ``early_pull``, the end of an adaptive grace window pulls every clean learner, fresh or not."""
+        self.replaces_silent_donor: Final = revision >= HEALTHY_WORK
+        """A peer that neither copies nor sends its state is replaced after the heartbeat limit and two steps."""
+        self.awaits_flowing_part: Final = revision >= HEALTHY_WORK
+        """A learner's part of a checkpoint has no time limit while its bytes flow."""
+        self.waits_for_encoding: Final = revision >= HEALTHY_WORK
+        """A PULL that the quorum needs does not count as lost while its learner is busy encoding."""
 
 
 @functools.cache

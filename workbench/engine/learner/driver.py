@@ -7,6 +7,7 @@ when a PULL is answered, and the training thread waits for no socket.
 The network thread sends the heartbeats, so it never waits for a device. Where params are not in host memory, a third
 thread brings the machine what has arrived, in order, since a message may make it read them. Under an all-gather
 one more thread takes the bulk channel, since repeating a merge may take longer than the syncer waits for a heartbeat.
+While the network thread encodes or decodes a fragment, or waits for the lock, `BusyHeartbeats` stands in for it.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ import numpy as np
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.config import registry
 from workbench.config.requirements import ALL_GATHER
+from workbench.engine.learner.busy_heartbeats import BusyHeartbeats
 from workbench.engine.learner.state_copy import SerializedState, StateCopier, StateProvider
 from workbench.engine.processes import child
 from workbench.engine.transport.blocks import BlockDescriptor
@@ -35,7 +37,7 @@ from workbench.faults.active import TO_LEARNER, ActiveFault, Corruptions
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.learner.machine import LearnerMachine
-from workbench.protocol.messages import BULK, Fragment, Marker, PeerState, Pull, StateCopy, Update
+from workbench.protocol.messages import BULK, Fragment, Marker, PeerState, Pull, StateCopy, SyncerMessage, Update
 from workbench.training.learner_arithmetic import IncomingFragment, LearnerArithmetic
 from workbench.training.script.trainer import ScriptTrainer
 
@@ -110,6 +112,7 @@ class LearnerDriver:
         self._gathers = arithmetic.config.topology == ALL_GATHER
         self._bulk: queue.SimpleQueue[ev.Received | None] = queue.SimpleQueue()
         self._is_decoding = False
+        self._busy_heartbeats = BusyHeartbeats(self._send_busy_heartbeat)
 
     def now(self) -> int:
         """Return the time since the run began [ns]."""
@@ -118,6 +121,7 @@ class LearnerDriver:
     def begin(self) -> None:
         """Start training thread and machine."""
         self._trainer.start()
+        self._busy_heartbeats.start(self.machine.state.fixed.heartbeat_ns / 1e9)
         if not self.arithmetic.trainer.in_host_memory:
             threading.Thread(target=self._receive, name="receive", daemon=True).start()
         if self._gathers:
@@ -129,15 +133,19 @@ class LearnerDriver:
     def halt(self) -> None:
         """Stop training after the current step, without notifying the syncer; the caller then owns ``arithmetic``."""
         self._halted = True
-        self._jobs.put(None)
-        self._arrivals.put(None)
-        self._bulk.put(None)
+        self._end_threads()
         self._trainer.join()
         with self._lock:  # the thread that receives may still be in the machine
             self._updates.clear()
             self._differences.clear()
             self._peers.clear()
             self._copies.clear()
+
+    def _end_threads(self) -> None:
+        self._jobs.put(None)
+        self._arrivals.put(None)
+        self._bulk.put(None)
+        self._busy_heartbeats.stop()
 
     def signalled(self, number: int) -> None:
         """Let the learner leave, from the handler of a signal: after its step for Ctrl-C, else with its work merged."""
@@ -149,15 +157,26 @@ class LearnerDriver:
 
     def turn(self) -> None:
         """Wait until something arrives or is due; send what waits."""
-        if self._signal:
-            number, self._signal = signal.Signals(self._signal), 0
-            notice_ns = int(self.arithmetic.config.machine.notice_s * 1e9)
-            if number == signal.SIGINT:
-                self.give(ev.LeaveRequested("interrupted"))
-            else:
-                self.give(ev.LeaveRequested(number.name, notice_ns))
         due_at = (self.machine.wake_at, self.links.next_at, self._flows_due_at)
         messages = self.wire.poll(wait_ms(self.now(), POLL_MAX_MS, *due_at))
+        with self._busy_heartbeats.covering():
+            self._handle_signal()
+            self._handle_arrivals(messages)
+        self._flush()
+        if self._error is not None:
+            raise self._error
+
+    def _handle_signal(self) -> None:
+        if not self._signal:
+            return
+        number = signal.Signals(self._signal)
+        self._signal = 0
+        if number == signal.SIGINT:
+            self.give(ev.LeaveRequested("interrupted"))
+        else:
+            self.give(ev.LeaveRequested(number.name, int(self.arithmetic.config.machine.notice_s * 1e9)))
+
+    def _handle_arrivals(self, messages: list[tuple[int, SyncerMessage]]) -> None:
         self._report_flows()
         if self._is_decoding and 0 <= self.machine.wake_at <= self.now():
             self.give(ev.StillDecoding())
@@ -179,9 +198,10 @@ class LearnerDriver:
             self._arrived(ev.Disconnected(connection))
         if 0 <= self.machine.wake_at <= self.now():
             self.give(ev.Woken())
-        self._flush()
-        if self._error is not None:
-            raise self._error
+
+    def _send_busy_heartbeat(self) -> None:
+        if (order := self.machine.busy_heartbeat()) is not None:
+            self.wire.send(order.connection, order.channel, order.message)
 
     def _report_flows(self) -> None:
         """Tell the machine of a payload that is still arriving, if that is due."""
@@ -330,9 +350,7 @@ class LearnerDriver:
             self._out.connect = True
         elif kind is act.Leave:
             self.left = action.reason
-            self._jobs.put(None)
-            self._arrivals.put(None)
-            self._bulk.put(None)
+            self._end_threads()
             self.wire.wake()
 
     def _send(self, action: act.Send) -> None:

@@ -8,7 +8,7 @@ import msgspec
 
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
-from workbench.protocol.actions import Action, Connect, Release
+from workbench.protocol.actions import Action, Connect, Release, Send
 from workbench.protocol.learner import boundary, folding, state_copy
 from workbench.protocol.learner.state import LearnerCore, LearnerState, shift
 from workbench.protocol.records import UNSET, Kind
@@ -58,6 +58,17 @@ class LearnerMachine:
         if handler is not None:
             handler(core, event)
         return self._settle()
+
+    def busy_heartbeat(self) -> Send | None:
+        """Return a heartbeat for a driver that is still carrying out the last actions; None without a membership.
+
+        It has no records and no clock, and changes no state, so it is not an input and any thread may ask for it.
+        """
+        state = self.core.state
+        if not state.welcomed or state.left:
+            return None
+        message = msg.Heartbeat(learner=state.learner, incarnation=state.incarnation, is_busy=True)
+        return Send(state.connection, msg.CONTROL, message)
 
     def _begin(self, now: int) -> LearnerCore:
         self.core.now = now

@@ -77,6 +77,8 @@ def on_message(core: SyncerCore, event: Received) -> None:
         state_transfers.copy_came(core, member, message)
     elif isinstance(message, msg.Receiving):
         link_flow.on_download(core, member, message)
+    elif isinstance(message, msg.Heartbeat) and message.is_busy:
+        link_flow.on_busy(core, member)
     elif isinstance(message, msg.Mark):
         checkpoints.mark_came(core, member, message)
     elif isinstance(message, msg.StateUnusable) and message.snapshot:
@@ -160,7 +162,9 @@ def take_records(core: SyncerCore, member: Member, records: list[Record]) -> Non
         elif record.kind == Kind.STATE_ADOPTED and record.reason != "initial":
             state_transfers.on_state_adopted(core, member)
         elif record.kind == Kind.STATE_COPIED:
-            state_transfers.on_state_copied(core, member)
+            state_transfers.on_state_copied(core, member, int(record.value))
+        elif record.kind == Kind.STATE_LEFT and record.peer != SYNCER:
+            state_transfers.on_state_left(core, int(record.value))
 
 
 def note_step(state: SyncerState, member: Member, record: Record) -> None:

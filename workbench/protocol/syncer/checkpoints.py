@@ -301,7 +301,7 @@ def expire(core: SyncerCore) -> None:
 def _deadlines(state: SyncerState, checkpoint: CheckpointInProgress) -> dict[int, tuple[int, str]]:
     """Return for each missing part until when it is waited for [ns], and what its learner counts as from then on."""
     limit = state.fixed.state_limit_ns
-    latest = (checkpoint.started_at + LIMITS_MAX * limit, "slow")
+    latest = (FOREVER if state.flags.awaits_flowing_part else checkpoint.started_at + LIMITS_MAX * limit, "slow")
     if state.save_until != UNSET:
         latest = min(latest, (state.save_until, "stop"))
     return {

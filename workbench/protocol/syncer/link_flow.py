@@ -21,6 +21,12 @@ def on_upload(core: SyncerCore, event: BytesArrived) -> None:
     state_transfers.on_flow(core, member, event.is_state, is_upload=True)
 
 
+def on_busy(core: SyncerCore, member: Member) -> None:
+    """Count the time in which a learner encodes a fragment as part of its upload."""
+    if core.state.flags.waits_for_encoding:
+        member.flow = LinkFlow(core.now, member.downloaded_at)
+
+
 def on_download(core: SyncerCore, member: Member, message: Receiving) -> None:
     """Handle a learner's report that bytes of the syncer reach it."""
     member.flow = LinkFlow(member.uploaded_at, core.now)

@@ -445,6 +445,8 @@ class StateTransfer(msgspec.Struct):
     relayed: bool = False  # whether the state was sent to the joiner
     handle: int = UNSET  # its payload until it has arrived
     paused_ns: int | msgspec.UnsetType = msgspec.UNSET  # time since then in which the link carried other payloads
+    is_copying: bool | msgspec.UnsetType = msgspec.UNSET  # whether the donor has begun its copy, and not finished it
+    silent: list[int] | msgspec.UnsetType = msgspec.UNSET  # peers that stayed silent once, and may be asked again
 
 
 class CheckpointParticipant(msgspec.Struct):

@@ -78,20 +78,24 @@ def begin(core: SyncerCore, member: Member) -> None:
         _ask_next(core, transfer)
 
 
-def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
-    """Return the peers that can give their state: first those with all current versions, then by load and speed.
+def _has_usable_state(state: SyncerState, member: Member) -> bool:
+    # After a refused contribution a learner's whole state may be bad, until it is merged again.
+    is_suspect = member.suspect and state.flags.skips_suspect_donors
+    return member.connected and member.healed and not member.quarantined and not is_suspect
 
-    A learner with a refused contribution since its last merge is left out, because its whole state may be bad.
-    """
+
+def _silent_donors(state: SyncerState, transfer: StateTransfer) -> list[Member]:
+    """Return the peers that get a second request: the first may have been lost, or have met a long step."""
+    asked_once = (state.members[learner] for learner in transfer.silent or () if transfer.tried.count(learner) == 1)
+    return [member for member in asked_once if _has_usable_state(state, member)]
+
+
+def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
+    """Return the peers that can give their state: first those with all current versions, then by load and speed."""
     state = core.state
     excluded = {joiner, *tried}
-    if state.flags.skips_suspect_donors:
-        excluded.update(m.learner for m in state.members.values() if m.suspect)
-    candidates = [
-        m
-        for m in state.members.values()
-        if m.connected and m.healed and not m.stalled and not m.quarantined and m.learner not in excluded
-    ]
+    untried = (member for member in state.members.values() if member.learner not in excluded)
+    candidates = [member for member in untried if _has_usable_state(state, member) and not member.stalled]
 
     # The state of a learner that is still sending its part of a checkpoint would queue behind that.
     parts = state.snapshot.parts if state.snapshot is not None else {}
@@ -115,10 +119,12 @@ def _ask_next(core: SyncerCore, transfer: StateTransfer, timed_out: bool = False
     _let_go(core, transfer)
     transfer.donor = UNSET
     transfer.relayed = False
+    if transfer.is_copying:
+        transfer.is_copying = False
     _restart_limit(core, transfer)
     if state.snapshot is not None and not (state.snapshot.writing or state.flags.checkpoint_in_background):
         return
-    donors = _donors(core, transfer.joiner, transfer.tried)
+    donors = _donors(core, transfer.joiner, transfer.tried) or _silent_donors(state, transfer)
     if not donors:
         _give_up(core, transfer, why)
         return
@@ -167,10 +173,21 @@ def send_begin(core: SyncerCore, member: Member) -> None:
     core.send(member, Begin, source=member.source, snapshot=checkpoint_for(core.state, member), origin=origin)
 
 
-def on_state_copied(core: SyncerCore, member: Member) -> None:
-    """Acknowledge a copy's boundary at once, because its donor may be idle."""
+def on_state_copied(core: SyncerCore, member: Member, number: int) -> None:
+    """Note that a donor has begun to copy for a request; acknowledge that at once, because it may be idle."""
+    for transfer in core.state.transfers.values():
+        if transfer.number == number and core.state.flags.replaces_silent_donor:
+            transfer.is_copying = True
     if member.connected:
         core.send(member, Beat)
+
+
+def on_state_left(core: SyncerCore, number: int) -> None:
+    """Note that the copy for a request is finished, so that its bytes should begin to flow."""
+    for transfer in core.state.transfers.values():
+        if transfer.number == number and transfer.is_copying:
+            transfer.is_copying = False
+            _restart_limit(core, transfer)
 
 
 def copy_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
@@ -275,11 +292,21 @@ def _restart_limit(core: SyncerCore, transfer: StateTransfer) -> None:
         transfer.paused_ns = 0
 
 
+def _expects_prompt_answer(state: SyncerState, transfer: StateTransfer) -> bool:
+    """Return whether a donor has no reason for silence: only copying a state takes long without a sign of it."""
+    is_first_request = transfer.donor not in (transfer.silent or ())
+    return state.flags.replaces_silent_donor and is_first_request and not (transfer.is_copying or transfer.relayed)
+
+
 def _deadline(state: SyncerState, transfer: StateTransfer) -> int:
     """Return when a transfer counts as standing still [ns]."""
     if transfer.donor == UNSET:
         return FOREVER
-    deadline = transfer.asked_at + state.fixed.state_limit_ns + (transfer.paused_ns or 0)
+    limit_ns = state.fixed.state_limit_ns
+    if _expects_prompt_answer(state, transfer):
+        round_trip_ns = max(state.members[transfer.donor].recent_pulls, default=0)
+        limit_ns = min(limit_ns, max(state.fixed.heartbeat_limit_ns, 2 * round_trip_ns))
+    deadline = transfer.asked_at + limit_ns + (transfer.paused_ns or 0)
     if state.flags.waits_while_bytes_flow and not transfer.relayed:
         return deadline + DONOR_STEPS * state.members[transfer.donor].median_ns
     return deadline
@@ -289,6 +316,8 @@ def expire(core: SyncerCore) -> None:
     """Ask the next peer after a timeout of donor or joiner."""
     for transfer in list(core.state.transfers.values()):
         if core.now >= _deadline(core.state, transfer):
+            if _expects_prompt_answer(core.state, transfer):
+                transfer.silent = [*(transfer.silent or ()), transfer.donor]
             _ask_next(core, transfer, timed_out=True)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from workbench.protocol.records import DECLINED, FOREVER, SYNCER, Kind, Record
-from workbench.protocol.settings import LIMITS_MAX, SECOND
+from workbench.protocol.settings import SECOND
 from workbench.virtual.fuzz.journal_checks import broken
 
 if TYPE_CHECKING:
@@ -18,9 +18,9 @@ SLACK_NS = SECOND // 10
 class CheckpointAgeChecker:
     """Time for which a checkpoint has been due, by the journal's complete checkpoints alone.
 
-    A due checkpoint is complete within ``state_limit_s`` after the last bytes of a part, and within `LIMITS_MAX` times
-    that in any case. The time counts while the syncer runs and has a learner with a state. A suspended syncer merges
-    nothing, so its suspension ages no checkpoint, complete or in progress.
+    A due checkpoint is complete within ``state_limit_s`` after the last bytes of a part. The time counts while the
+    syncer runs and has a learner with a state. A suspended syncer merges nothing, so its suspension ages no checkpoint,
+    complete or in progress.
     """
 
     def __init__(self) -> None:
@@ -72,6 +72,6 @@ class CheckpointAgeChecker:
         self._waits_since = min(self._waits_since, world.now)
         time_due_at = self._newest[0] + fixed.snapshot_every_ns if fixed.snapshot_every_ns else FOREVER
         due_at = max(min(time_due_at, self._rounds_due_at), self._waits_since)
-        limit = min(max(due_at, self._flowed_at) + fixed.state_limit_ns, due_at + LIMITS_MAX * fixed.state_limit_ns)
+        limit = max(due_at, self._flowed_at) + fixed.state_limit_ns
         if world.now > limit + SLACK_NS:
             broken("19: a checkpoint is overdue", f"due since {due_at / SECOND:.3f} s, at {world.now / SECOND:.3f} s")
