@@ -5,21 +5,18 @@ from __future__ import annotations
 import gc
 import os
 import signal
-from collections import Counter
 from collections.abc import Generator
-from itertools import chain
 from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import settings
 
-from tests import process_cleanup, skips, tiers, xla_optimizations
+from tests import cpu_seconds, process_cleanup, skips, tiers, xla_optimizations
+from tests.shared_runs import SharedRuns
 from workbench.host.cores import compiled
 
 ROOT = Path(__file__).parents[1]
-FILES_SHOWN = 25
-SHOWN_FROM_S = 5.0
 COMPUTING_NICE = 5
 
 os.environ.setdefault("JAX_PLATFORMS", "cpu")
@@ -51,6 +48,7 @@ _watcher = process_cleanup.watch()
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(skips)
+    config.pluginmanager.register(cpu_seconds)
 
 
 def pytest_unconfigure() -> None:
@@ -77,6 +75,23 @@ def real_processes() -> None:
     """Put a test into the tier ``processes``, in which it may start real runs and other interpreters."""
 
 
+@pytest.fixture(scope="session")
+def shared_runs(tmp_path_factory: pytest.TempPathFactory, worker_id: str) -> SharedRuns:
+    own_folder = tmp_path_factory.getbasetemp()
+    session_folder = own_folder if worker_id == "master" else own_folder.parent
+    return SharedRuns(session_folder / "shared-runs", tmp_path_factory.mktemp)
+
+
+@pytest.fixture(scope="session")
+def corpus_path(shared_runs: SharedRuns) -> Path:
+    """File in which the next byte follows from the one before it. Shared runs name it, so all workers have one path."""
+
+    def write(folder: Path) -> None:
+        (folder / "counting.bin").write_bytes(bytes(index % 256 for index in range(20_000)))
+
+    return shared_runs.original("text", write) / "counting.bin"
+
+
 @pytest.fixture(scope="module")
 def optimized_xla() -> Generator[None]:
     """Compile as users do, for the rest of a file; see `xla_optimizations`."""
@@ -85,14 +100,18 @@ def optimized_xla() -> Generator[None]:
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by the markers
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Mark tiers and groups, and put expensive groups first, so that the workers end together."""
     rank_of_file: dict[Path, int] = {}
+    config.stash[tiers.REAL_TIME_COUNT] = 0
     for item in items:
         tier = tiers.assign_tier(item)
         item.user_properties.append(("tier", tier))
         if tier != "slow":
-            item.add_marker(pytest.mark.xdist_group(tiers.group_of(item.nodeid, tier)))
+            group = tiers.group_of(item.nodeid, tier)
+            item.add_marker(pytest.mark.xdist_group(group))
+            if group == tiers.REAL_TIME:
+                config.stash[tiers.REAL_TIME_COUNT] += 1
             rank = tiers.TIERS.index(tier)
             rank_of_file[item.path] = min(rank, rank_of_file.get(item.path, rank))
     items.sort(key=lambda item: rank_of_file.get(item.path, 0))  # stable: a file's tests stay together and in order
@@ -112,21 +131,3 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, Any]:
         return (yield)
     with tiers.expensive_commands_forbidden():
         return (yield)
-
-
-def pytest_terminal_summary(terminalreporter: Any) -> None:
-    """Print the time of each tier and of the slowest files, so that what grows is seen."""
-    seconds_of_tier: Counter[str] = Counter()
-    seconds_of_file: Counter[str] = Counter()
-    for report in chain.from_iterable(terminalreporter.stats.values()):
-        if isinstance(report, pytest.TestReport):
-            seconds_of_tier[dict(report.user_properties).get("tier", "unknown")] += report.duration
-            seconds_of_file[report.nodeid.partition("::")[0]] += report.duration
-    if seconds_of_tier.total() < SHOWN_FROM_S:
-        return
-    terminalreporter.section("time by tier and slowest files, summed over the workers")
-    for tier, seconds in seconds_of_tier.most_common():
-        terminalreporter.write_line(f"{seconds / 60:7.1f} min  {tier}")
-    for file, seconds in seconds_of_file.most_common(FILES_SHOWN):
-        if seconds >= SHOWN_FROM_S:
-            terminalreporter.write_line(f"{seconds:7.1f} s    {file}")

@@ -56,6 +56,16 @@ def test_clusters_and_browsers_share_one_worker():
     assert tiers.group_of("tests/models/test_a.py::test_x", "processes") == "tests/models/test_a.py"
 
 
+def test_the_serial_group_stays_within_its_cap(pytestconfig):
+    advice = "replace a test with a cluster or a browser, add assertions to one, or test in virtual time"
+    assert pytestconfig.stash[tiers.REAL_TIME_COUNT] <= tiers.REAL_TIME_MAX, advice
+
+
+@pytest.mark.parametrize("kernel", ["cudnn"])
+def test_a_parameter_with_the_name_of_a_fixture_sets_no_tier(kernel, request):
+    assert request.node.get_closest_marker("notebook") is None
+
+
 def test_a_quick_test_cannot_launch_a_run(tmp_path):
     with pytest.raises(pytest.fail.Exception, match=r'usefixtures\("real_processes"\)'):
         launch(tiny(rounds=1), tmp_path / "run")

@@ -156,8 +156,19 @@ REPRESENTATIVES = (
 """Tests that `make test` runs although their tier is an expensive one."""
 
 WITHOUT_CLUSTER = (
+    "tests/algorithms",
+    "tests/analysis/test_gpu_compile.py",
+    "tests/analysis/test_new_metric.py",
+    "tests/cli/test_doctor.py",
     "tests/cli/test_interrupted_runs.py",
+    "tests/compat/test_import_paths.py",
+    "tests/config/test_declarations.py",
+    "tests/config/test_stored_method.py",
+    "tests/dashboard/test_start_warnings.py",
+    "tests/datasets/test_formats.py",
     "tests/datasets/test_records.py",
+    "tests/datasets/test_saved.py",
+    "tests/datasets/test_token_cache.py",
     "tests/docs/test_custom_models.py",
     "tests/docs/test_site.py",
     "tests/exporters",
@@ -174,14 +185,24 @@ WITHOUT_CLUSTER = (
     "tests/replay/test_standalone_child.py",
     "tests/scripts/test_surfaces.py",
     "tests/tape",
+    "tests/test_find_python.py",
+    "tests/test_installed.py",
     "tests/test_workbench.py",
+    "tests/training/test_environment.py",
     "tests/training/test_mesh.py",
+    "tests/training/test_process_setup.py",
+    "tests/training/test_step.py",
     "tests/training/test_threads.py",
+    "tests/views/test_cards.py",
 )
 """Tests of the tier ``processes`` that start other interpreters, but no run in real time."""
 
 REAL_TIME = "real-time"
 """xdist group of the tests with a cluster or a browser. One worker runs them all, so that they never compete."""
+REAL_TIME_MAX = 411
+"""Cap on the tests of that group, which no further core makes faster."""
+REAL_TIME_COUNT = pytest.StashKey[int]()
+"""Number of them that pytest collected, including those that it then deselected."""
 
 
 def is_listed(node_id: str, table: Sequence[str]) -> bool:
@@ -191,7 +212,10 @@ def is_listed(node_id: str, table: Sequence[str]) -> bool:
 
 def assign_tier(item: pytest.Item) -> str:
     """Add the markers of its tiers to a test, and return the tier whose time it counts for."""
-    markers = {MARKER_OF_FIXTURE[name] for name in getattr(item, "fixturenames", ()) if name in MARKER_OF_FIXTURE}
+    # pytest lists a test's parameters among its fixtures, and a parameter `kernel` starts no notebook.
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    fixtures = set(getattr(item, "fixturenames", ())) - set(parameters)
+    markers = {MARKER_OF_FIXTURE[name] for name in fixtures if name in MARKER_OF_FIXTURE}
     if item.get_closest_marker("slow"):
         markers.add("slow")
     if not markers and is_listed(item.nodeid, LONG):

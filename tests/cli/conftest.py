@@ -9,9 +9,9 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-import numpy as np
 import pytest
 
+from tests.shared_runs import SharedRuns
 from workbench.cli.main import main
 
 SMALL = (
@@ -52,21 +52,22 @@ def stand_in(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
 
 
 @pytest.fixture(scope="session")
-def small_words(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+def small_words(corpus_path: Path) -> list[str]:
     """Flags of a run that takes seconds: a tiny model on a text in which the next byte follows from the last."""
-    text = tmp_path_factory.mktemp("text") / "counting.bin"
-    text.write_bytes(np.arange(20_000, dtype=np.int64).astype(np.uint8).tobytes())
-    return ["--clock", "virtual", *(word for key in SMALL for word in ("--set", key)), "--data", str(text)]
+    return ["--clock", "virtual", *(word for key in SMALL for word in ("--set", key)), "--data", str(corpus_path)]
 
 
 @pytest.fixture(scope="session")
-def small_run(small_words: list[str], tmp_path_factory: pytest.TempPathFactory) -> Path:
+def small_run(small_words: list[str], shared_runs: SharedRuns) -> Path:
     """Folder of a real run of three learners with faults of several kinds."""
-    folder = tmp_path_factory.mktemp("runs")
-    (folder / "faults.toml").write_text(SCENARIO, encoding="utf-8")
-    words = ["--set", "learners=3", "--set", "quorum=2", "--set", "rounds=60", "--faults", str(folder / "faults.toml")]
-    assert main(["train", *small_words, *words, "--out", str(folder / "run")]) == 0
-    return folder / "run"
+
+    def train(folder: Path) -> None:
+        faults = folder / "faults.toml"
+        faults.write_text(SCENARIO, encoding="utf-8")
+        words = ["--set", "learners=3", "--set", "quorum=2", "--set", "rounds=60", "--faults", str(faults)]
+        assert main(["train", *small_words, *words, "--out", str(folder / "run")]) == 0
+
+    return shared_runs.copy("small", train) / "run"
 
 
 @pytest.fixture
