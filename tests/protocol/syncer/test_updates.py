@@ -9,6 +9,7 @@ from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.state import SentUpdate
+from workbench.protocol.syncer.updates import note_difference
 
 T = 2
 
@@ -168,3 +169,15 @@ def test_a_lost_fold_anew_is_sent_again() -> None:
     again = talk.to(0, msg.Update)[count:]
     assert [(u.version, u.anew) for u in again] == [(0, 1)]
     assert [r.value for r in talk.of(Kind.UPDATE_SENT)][-1] == 1.0
+
+
+def test_only_the_first_sending_of_a_gathered_update_leaves_out_the_learners_own_contribution() -> None:
+    talk = begun()
+    talk.state.versions[0] = 1
+    sizes = {"update_bytes": 100, "whole_bytes": 1000, "gathered_bytes": [[0, 30], [1, 70]]}
+    note_difference(talk.state, 0, 1, sizes)
+    talk.member(0).send_ema = 10.0 * MS
+    talk.step(0, MS)
+    talk.step(0, 20 * MS)
+    sendings = [(update.without, update.nbytes) for update in talk.to(0, msg.Update) if update.version == 1]
+    assert sendings == [(0, 70), (-1, 100)]

@@ -6,6 +6,7 @@ import pytest
 
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol.messages import BULK, CONTROL
+from workbench.protocol.records import SYNCER, Kind, Record, process_of
 from workbench.replay.what_if.fault_spans import FaultSpans
 from workbench.replay.what_if.links import TimedMessage, estimate_link
 from workbench.replay.what_if.messages import clock_offsets
@@ -60,3 +61,25 @@ def test_distance_is_told_from_another_clock(latency_ms, offset_ms):
     up = TimedMessage(0, TO_SYNCER, CONTROL, -offset_ms * MS, latency_ms * MS)
     down = TimedMessage(0, TO_LEARNER, CONTROL, 0, (latency_ms - offset_ms) * MS)
     assert clock_offsets([up, down])[0] == offset_ms * MS
+
+
+@pytest.mark.parametrize("from_ns", [0, 2000 * MS])
+def test_an_injected_delay_is_no_part_of_the_latency(from_ns):
+    delay_ns = 150 * MS
+    detail = {"fault": 0, "effect": True, "delay_ns": delay_ns, "until_ns": 60_000 * MS}
+    injection = Record(
+        kind=Kind.FAULT_INJECTED,
+        process=SYNCER,
+        incarnation=1,
+        seq=0,
+        time_ns=from_ns,
+        peer=process_of(0),
+        reason="delay",
+        detail=detail,
+    )
+    messages = [
+        message._replace(arrived_ns=message.arrived_ns + delay_ns) if message.sent_ns >= from_ns else message
+        for message in traffic(0, TO_SYNCER)
+    ]
+    link = estimate_link(messages, FaultSpans([injection]))
+    assert (link.latency_ns, link.bytes_per_s) == (LATENCIES_NS[0], BANDWIDTHS[0][TO_SYNCER])
