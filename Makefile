@@ -12,10 +12,12 @@ DEMO := runs/demo
 RAY_VERSION := 2.61.0
 # JAX's CUDA plugin gets a folder of its own: in .venv, every process would try to load it.
 CUDA_PLUGIN ?= build/cuda
-# Each test target writes the duration and the tier of every test to a file of its own name in this folder.
+# Each test target writes the result, the tier and the cost of every test to files of its own name in this folder.
 TEST_REPORTS ?= build/test-reports
 PYTEST = $(PY) -m pytest --junitxml="$(TEST_REPORTS)/$@.xml"
 INSTALL_TESTS := tests/test_plain_install.py
+# Digest of the dependencies and the packaging with which all plain installs last passed.
+TESTED_PACKAGING := tests/packaging_digest.txt
 RAY_TESTS := tests/engine/remote/test_on_ray.py tests/sweeps/test_on_ray.py
 SIDE_BY_SIDE := --dist loadgroup --no-loadscope-reorder
 LOCK_FLAGS := --universal --python-version 3.11 --no-emit-index-url --no-annotate --no-header
@@ -25,16 +27,18 @@ LOCK_UPGRADE := $(if $(UPGRADE),$(addprefix --upgrade-package=,$(UPGRADE)),--upg
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
-.PHONY: test quick test-rest test-slow test-all test-install test-ray test-gpu-compile
-.PHONY: help setup demo check bench science format docs reference pictures notebooks lock clean
+.PHONY: test quick test-rest test-ci test-slow test-all test-install test-install-all test-ray test-gpu-compile
+.PHONY: help setup demo check bench science format docs reference pictures notebooks cpu-seconds lock clean
 
 help:
 	@echo "make demo    train tiny-4 in real processes, kill two learners, replay the tape, report"
 	@echo "make test    the quick tests, one real kill-and-replay and one browser test; make quick is the same"
 	@echo "make test-rest  the other tests of CI: processes, browser, notebooks, long ones, the manual's commands"
+	@echo "make test-ci    test and test-rest in one run, which is faster"
 	@echo "make test-slow  soaks, searches, large downloads, and further seeds and variants of tests in CI"
 	@echo "make test-all   test, test-rest and test-slow"
-	@echo "make test-install  the main job after plain installs, with the newest and the lowest versions allowed"
+	@echo "make test-install  the main job after one plain install; after all three if the packaging has changed"
+	@echo "make test-install-all  the main job after three plain installs, with the newest and the lowest versions allowed"
 	@echo "make test-ray   tests on Ray clusters, in a network namespace with only loopback (Linux)"
 	@echo "make test-gpu-compile  compile the self-test and the presets for T4, A100 and H100; needs no GPU (Linux)"
 	@echo "make check   format, lint, words, types, import order"
@@ -45,6 +49,7 @@ help:
 	@echo "make reference  write the manual's reference pages anew, from the code"
 	@echo "make pictures   take the manual's screenshots anew"
 	@echo "make notebooks  run the notebooks, and store their text and figures"
+	@echo "make cpu-seconds  store what each file of tests cost in the last .ci/run"
 	@echo "make lock    pin the newest versions that pyproject.toml allows; UPGRADE='jax jaxlib' moves only those"
 	@echo "make clean   remove .venv, caches and the demo's run"
 
@@ -80,15 +85,26 @@ quick: test
 test-rest: $(STAMP)
 	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) --numprocesses 3 -m "not quick and not slow" tests
 
+test-ci: $(STAMP)
+	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) --numprocesses 3
+
 # One at a time: soaks and storms need the cores for themselves.
 test-slow: $(STAMP)
 	$(PYTEST) -m slow $(addprefix --ignore=,$(INSTALL_TESTS) $(RAY_TESTS))
 
 test-all: $(STAMP)
-	@$(MAKE) --no-print-directory --keep-going --jobs=1 test test-rest test-slow
+	@$(MAKE) --no-print-directory --keep-going --jobs=1 test-ci test-slow
 
+# The lowest versions are furthest from those of the other tests, so a change of the code breaks them first.
 test-install: $(STAMP)
-	$(PYTEST) --numprocesses 3 --dist loadgroup -m slow $(INSTALL_TESTS)
+	if $(PY) -m tests.packaging_digest | cmp -s - $(TESTED_PACKAGING); \
+	then $(PYTEST) -m slow -k wheel-lowest $(INSTALL_TESTS); \
+	else $(MAKE) --no-print-directory test-install-all; fi
+
+# With CI set, an install that lacks its Python fails instead of counting as tested.
+test-install-all: $(STAMP)
+	CI=true $(PYTEST) --numprocesses 3 --dist loadgroup -m slow $(INSTALL_TESTS)
+	$(PY) -m tests.packaging_digest > $(TESTED_PACKAGING)
 
 test-ray: $(STAMP)
 	$(PY) -m pip -qq --disable-pip-version-check install --constraint requirements.lock ray==$(RAY_VERSION)
@@ -131,6 +147,9 @@ pictures: $(STAMP)
 
 notebooks: $(STAMP)
 	$(PY) -m docs.make.notebooks
+
+cpu-seconds: $(STAMP)
+	$(PY) -m tests.cpu_seconds $(foreach target,test-ci test-install test-ray,$(wildcard $(TEST_REPORTS)/$(target).jsonl))
 
 lock: $(STAMP)
 	$(BIN)/uv pip compile --quiet $(LOCK_UPGRADE) --python-preference only-system $(LOCK_FLAGS) \

@@ -1,7 +1,7 @@
 """The main job after a plain install: in an empty folder, without the lock, at both ends of the declared ranges.
 
-``make test-install`` runs it. It needs a package index. This process, which has the lock's versions, makes the inputs
-and reads the results.
+``make test-install-all`` runs it. It needs a package index. This process, which has the lock's versions, makes the
+inputs and reads the results.
 """
 
 import json

@@ -30,7 +30,7 @@ jobs:
         target: >-
           ${{ fromJSON(
             (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')
-            && '["test-slow", "test-install", "demo"]'
+            && '["test-slow", "test-install-all", "demo"]'
             || '["test", "test-rest", "test-install", "test-ray"]'
           ) }}
     steps:
