@@ -10,7 +10,7 @@ from workbench.analysis.tables import tables_of_records
 from workbench.faults.kinds import Fault
 from workbench.protocol.events import CheckpointRequested, StopRequested
 from workbench.protocol.records import FOREVER, SYNCER, Kind, learner_of
-from workbench.protocol.rules import DRAINED_LINKS, NEWEST
+from workbench.protocol.rules import DRAINED_LINKS, HEALTHY_WORK, NEWEST
 from workbench.protocol.syncer.checkpoints import LIMITS_MAX
 from workbench.protocol.syncer.status import StatusTracker
 from workbench.virtual.backend import SymbolicBackend
@@ -71,12 +71,13 @@ def test_a_part_that_flows_is_awaited_and_costs_its_learner_no_merge():
     assert not completed(finished(small_world(narrow_link(4000), DRAINED_LINKS, **keys)))
 
 
-def test_a_trickle_delays_a_checkpoint_by_a_bounded_time():
-    world = small_world(narrow_link(400), state_limit_s=1.5, period=400, rounds=1)  # no fragment is under way
+@pytest.mark.parametrize(("rules", "late"), [(NEWEST, {}), (HEALTHY_WORK - 1, {"L1": "slow"})])
+def test_a_part_that_trickles_expires_only_under_earlier_rules(rules, late):
+    world = small_world(narrow_link(400), rules, state_limit_s=1.5, period=400, rounds=1)  # no fragment is under way
     world.at(50 * SECOND, world.ask, (CheckpointRequested("test"),))
     (record,) = completed(finished(world))
-    assert list(record.detail["parts"]) == ["0"] and record.detail["late"] == {"L1": "slow"}
-    assert record.time_ns < (51 + LIMITS_MAX * 1.5) * SECOND
+    assert record.detail.get("late", {}) == late and len(record.detail["parts"]) == 2 - len(late)
+    assert (record.time_ns < (51 + LIMITS_MAX * 1.5) * SECOND) == bool(late)
 
 
 def test_a_checkpoint_completes_without_a_learner_in_a_long_step_and_can_be_returned_to():

@@ -112,7 +112,7 @@ def test_a_peer_whose_step_is_longer_than_the_limit_gives_its_state():
 
 
 @pytest.mark.parametrize(
-    ("step_s", "fragment_bytes", "within_s"), [(4.0, 1000, 30 + 2 * 4.5), (2.0, 400_000_000, LIMITS_MAX * 30 + 5)]
+    ("step_s", "fragment_bytes", "within_s"), [(4.0, 1000, 2 + 3 * 4.5), (2.0, 400_000_000, LIMITS_MAX * 30 + 5)]
 )
 def test_a_state_that_was_lost_is_given_up_on_an_idle_and_on_a_full_link(step_s, fragment_bytes, within_s):
     world = world_of(Fault("kill", 100 * SECOND, 1, SECOND), step_s=step_s, fragment_bytes=fragment_bytes)
@@ -124,7 +124,7 @@ def test_a_state_that_was_lost_is_given_up_on_an_idle_and_on_a_full_link(step_s,
     world.run(until_ns=first.time_ns + int(within_s * SECOND), until=states_on_links)
     _, second = of_kind(world, Kind.STATE_ASKED)
     assert second.detail["timed_out"] == first.value and second.peer != first.peer
-    assert second.time_ns - first.time_ns >= 30 * SECOND
+    assert second.time_ns - first.time_ns >= (world.config.heartbeat_limit_s + 1.8 * step_s) * SECOND
 
 
 @pytest.mark.parametrize(("fault", "at_s"), [("kill", 40), ("stall", 40), ("stall", 100)])

@@ -127,6 +127,11 @@ def _functions_of(value: str) -> _CodecFunctions:
     return _CodecFunctions(_with_context(encode), _with_context(decode), max_bytes)
 
 
+def payload_bound(value: str, size: int) -> int:
+    """Return the most bytes that a codec declares for ``size`` parameters."""
+    return _functions_of(value).max_bytes(size)
+
+
 def _with_context(function: Callable[..., Any]) -> Callable[[np.ndarray, Any, TensorContext], Any]:
     """Return ``encode`` or ``decode`` with the context as a third argument, which it gets if it declares ``ctx``."""
     if takes_context(function):

@@ -6,7 +6,6 @@ A report answers a reader's first questions (totals, spreads, causes, remedies).
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -27,15 +26,15 @@ from workbench.analysis.metrics import (
 from workbench.analysis.metrics.faults import fault_effects, uninjected_faults
 from workbench.analysis.metrics.geometry import cancelled
 from workbench.analysis.metrics.goodput import time_shares
-from workbench.analysis.metrics.participation import advice_of, participation_of
+from workbench.analysis.metrics.lost_work import advice_for_starved, long_rounds, lost_work
+from workbench.analysis.metrics.participation import participation_of
 from workbench.analysis.metrics.staleness import staleness_of
 from workbench.analysis.presence import presences
 from workbench.analysis.run_summary import RUNNING, facts, processes_started, step_times
 from workbench.analysis.statistics import spread
 from workbench.analysis.tables import NS, Tables, TableSource, or_none, tables_of
 from workbench.faults.plan import plan_clock
-from workbench.protocol.syncer.admission import EARLIER_REMEDIES, cause_of
-from workbench.protocol.syncer.advice import TOO_LATE
+from workbench.health.changes import changes_text
 
 
 class MetricReport(NamedTuple):
@@ -87,6 +86,8 @@ def overview(source: TableSource, *, written: bool = False) -> dict[str, Any]:
         "faults": fault_effects(tables),
         "faults_unstruck": [] if run["state"] == RUNNING else uninjected_faults(tables, scenario, clock),
         "incidents": {
+            "lost_work": lost_work(tables),
+            "long_rounds": long_rounds(tables, run["clock"]),
             "starved": _starved(tables, parts["participation"]),
             "stalled": incidents.stalled(tables),
             "quorums_lost": [row for row in lost if not row["awaited"]],
@@ -111,21 +112,15 @@ def overview(source: TableSource, *, written: bool = False) -> dict[str, Any]:
 
 
 def _starved(tables: Tables, participation: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return starved learners with the most frequent cause of each over the run, as in the table of participation."""
+    """Return the learners that missed many rounds in a row, with advice under the settings of that time.
+
+    The cause of each is its most frequent one over the run, as in the table of participation.
+    """
     rows = incidents.starved(tables)
     for row in rows:
-        causes = participation["by_learner"][row["learner"]]["left_out"]
-        cause = next(iter(causes), row["cause"])
-        # a learner past the bound is left out for several causes in turn, and only the bound helps
-        bound = re.match(r"max_staleness = (\d+)", row["remedy"])
-        remedy, settings = advice_of(tables, cause_of(cause))
-        is_outdated = row["remedy"] == EARLIER_REMEDIES["base_behind"] or row["cause"] in TOO_LATE
-        if is_outdated or (cause_of(cause) != row["cause"] and not bound):  # else keep the one that fits the link
-            row["remedy"] = remedy
-        if "max_staleness" in settings and "max_staleness" not in row["remedy"]:
-            settings = {}
-        row["cause"] = cause
-        row["settings"] = {"max_staleness": int(bound[1])} if bound else settings
+        row["settings"] = advice_for_starved(tables, row["learner"], row["first_s"], row["cause"])
+        row["remedy"] = changes_text(row["settings"])
+        row["cause"] = next(iter(participation["by_learner"][row["learner"]]["left_out"]), row["cause"])
     return rows
 
 

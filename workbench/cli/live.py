@@ -24,6 +24,7 @@ from workbench.cli import output
 from workbench.config.budgets import has_total
 from workbench.errors import ConfigError
 from workbench.faults.plan import skipped_line
+from workbench.health.text import health_notes
 from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus
 from workbench.utils.files import typed
@@ -227,6 +228,8 @@ def new_notices(status: Status) -> dict[tuple[str, int], str]:
         for learner in status["learners"]
         if (fresh_at_s := learner.get("fresh_opt_state_at_s")) is not None
     }
+    # Their figures change with every sync interval, so they count as new only if their advice is of another kind.
+    notes |= {(f"{label} {note.learners} {list(note.settings)}", 0): note.line for label, note in health_notes(status)}
     return (
         failures(status) | checkpoints | opt_states | skipped_news | {key: note for key, note in notes.items() if note}
     )

@@ -137,7 +137,8 @@ def participation(report: Report, width: int) -> Iterator[Any]:
         yield ""
         yield _why_not_in(report)
         for reason, remedy in report["remedies"].items():
-            yield Text(f"excluded ({word(reason)})? Try {remedy}", style="yellow")
+            if remedy:
+                yield Text(f"excluded ({word(reason)})? Try {remedy}", style="yellow")
 
 
 def _participation_over_time(report: Report) -> Any:

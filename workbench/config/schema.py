@@ -264,10 +264,9 @@ class RunConfig:
     )
     early_pull: bool = setting(
         True,
-        "pull far and slow learners ahead of the round, by their measured round trip",
+        "pull far and slow learners ahead of the round, and all clean ones when an adaptive grace window ends",
         live="policy",
         what_if="start",
-        acts_with=("lead", None),
     )
     correct: str = setting("none", "correction of each contribution before the merge", slot="corrections", **MERGE)
     pace: str = setting(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 
 class LinkStatus(TypedDict, total=False):
@@ -25,6 +25,36 @@ class StarvedStatus(TypedDict):
     cause: str
     remedy: str
     rounds: int  # missed
+
+
+class LostWork(TypedDict):
+    """Learner that loses half of its work, or whose link is too narrow. Steps are those that set the pace."""
+
+    learner: int
+    cause: str  # see `workbench.health.diagnosis`
+    merged_share: float
+    settings: dict[str, Any]  # that would help, by key
+
+    # unknown of an unreachable learner
+    bytes_per_s: NotRequired[float | None]  # of its link; None if that is too fast to measure
+    is_upper_bound: NotRequired[bool]  # whether no payload got through in time, so that the link may be slower still
+    needed_bytes_per_s: NotRequired[float]
+    round_trip_steps: NotRequired[float]
+    slowdown: NotRequired[float]  # duration of its own step [steps]
+
+    first_s: NotRequired[float]  # on a tape: start of the first window with this cause, from the start of training
+    last_s: NotRequired[float]  # end of the last one
+
+
+class LongRounds(TypedDict):
+    """Rounds that stretch the sync interval."""
+
+    round_steps: float
+    period: int  # sync interval as it was set [steps]
+    interval_steps: float  # as it is
+    run_steps: int | None  # length of the run, if that outlasts the learning rate schedule
+    schedule_steps: int | None  # length of that schedule
+    settings: dict[str, Any]  # that would help, by key
 
 
 class MemberStatus(TypedDict, total=False):
@@ -111,6 +141,8 @@ class TrainingStatus(TypedDict, total=False):
     added: list[int]  # learners
     removed: list[int]
     checkpoint: CheckpointStatus
+    lost_work: list[LostWork]  # in the last few sync intervals, like the next
+    long_rounds: LongRounds | None
     refused: dict[str, int]  # frames and connections, by reason
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from workbench.faults.kinds import COUNTED_KINDS, LASTING_KINDS
+from workbench.health.text import HealthNote, health_notes
 from workbench.protocol.records import RENEWED
 from workbench.utils import formatting
 from workbench.views import tape_text
@@ -98,15 +99,22 @@ def _some(lines: list[tuple[str, str]], rest: str) -> Iterator[tuple[str, str]]:
         yield "", more
 
 
+def lost_work_of(incidents: Mapping[str, Any]) -> list[tuple[str, HealthNote]]:
+    """Return labelled notes on lost work and long rounds, and on further learners that missed many rounds in a row."""
+    notes = health_notes(incidents)
+    named = {learner for _, note in notes for learner in note.learners}
+    for row in incidents["starved"]:
+        if row["learner"] not in named:
+            rounds = formatting.plural(row["rounds_missed"], "round")
+            why = tape_text.REASONS.get(row["cause"], tape_text.word(row["cause"]))
+            problem = f"{tape_text.label(row['learner'])} was in no merge for {rounds}: {why}"
+            notes.append(("starved", HealthNote(problem, [row["learner"]], row["settings"])))
+    return notes
+
+
 def sentences(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
     """Yield the syncer's incidents, by kind; ``rest`` says where those are that are not shown."""
-    causes = dict.fromkeys(row["cause"] for row in incidents["starved"])
-    for cause in causes:
-        rows = [row for row in incidents["starved"] if row["cause"] == cause]
-        who = ", ".join(f"{tape_text.label(row['learner'])} {row['rounds_missed']:,}" for row in rows)
-        remedy = f"; try {rows[0]['remedy']}" if rows[0]["remedy"] else ""
-        because = f"{who} rounds, most often because: {tape_text.word(cause)}{remedy}"
-        yield "starved", f"in no merge for two periods or more: {because}"
+    yield from _some([(label, note.line) for label, note in lost_work_of(incidents)], rest)
     if incidents["stalled"]:
         who = ", ".join(f"{tape_text.label(row['learner'])} {times(row['reports'])}" for row in incidents["stalled"])
         yield "stalled", f"made no step for so long that rounds stopped waiting for it: {who}"

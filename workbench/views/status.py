@@ -6,6 +6,7 @@ import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from workbench.health.text import health_notes
 from workbench.protocol.records import label_of
 from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
 from workbench.protocol.syncer_status import LinkStatus, StarvedStatus
@@ -80,6 +81,7 @@ def troubles(status: RunStatus) -> list[tuple[str, str]]:
     candidates = [("in no merge", left_out(status)), ("syncer", syncer_silence(status))]
     candidates += [("storage", status.get("storage_full", "")), ("merge rule", status.get("rule_failed", ""))]
     candidates += [("mirror", mirror_lag(status))]
+    candidates += [(label, note.line) for label, note in health_notes(status)]
     return [(name, text) for name, text in candidates if text]
 
 
@@ -150,8 +152,15 @@ def left_out(status: RunStatus) -> str:
     >>> left_out({"learners": [{"learner": 0}, {"learner": 2, "starved": starved}]})
     'L2 (timed out; try overlap = 7)'
     """
-    starved = {learner["learner"]: row for learner in status["learners"] if (row := learner.get("starved"))}
+    starved = _undiagnosed(status)
     return ", ".join(f"L{m} ({tape_text.word(row['cause'])}{_helps(row)})" for m, row in starved.items())
+
+
+def _undiagnosed(status: RunStatus) -> dict[int, StarvedStatus]:
+    """Return the learners that have missed many rounds in a row, and that ``lost_work`` does not explain."""
+    diagnosed = {row["learner"] for row in status.get("lost_work", ())}
+    others = (learner for learner in status["learners"] if learner["learner"] not in diagnosed)
+    return {learner["learner"]: row for learner in others if (row := learner.get("starved"))}
 
 
 def _helps(starved: StarvedStatus) -> str:
@@ -366,8 +375,8 @@ OPT_STATE_S = 600.0
 class Alert(NamedTuple):
     """One alert.
 
-    kind: ``stalled``, ``diverging``, ``dead``, ``starved``, ``opt_state``, ``disk`` (nearly full), ``full``,
-      ``mirror``, ``checkpoint`` or ``silent``; of a run that is over, ``died`` or ``failed``
+    kind: ``stalled``, ``diverging``, ``dead``, ``starved``, ``long_rounds``, ``opt_state``, ``disk`` (nearly full),
+      ``full``, ``mirror``, ``checkpoint`` or ``silent``; of a run that is over, ``died`` or ``failed``
     learner: -1: the whole run
     """
 
@@ -396,14 +405,15 @@ class AlertTracker:
             # A run that has merged, and now waits for its syncer or its learners to return, is stalled all the same.
             has_run = status["phase"] == "starting" and self._merges >= 0
             return [*(self._stalled(status, now_s, why) if has_run else ()), *_storage_alerts(status, free)]
-        alerts = [*self._stalled(status, now_s, why), *self._diverging(status)]
+        alerts = [*self._stalled(status, now_s, why), *self._diverging(status), *_health_alerts(status)]
+        undiagnosed = _undiagnosed(status)
         for learner in learners:
             m, state = learner["learner"], state_of(learner)
             if state not in DEAD:
                 self._gone_s.pop(m, None)
             elif now_s - self._gone_s.setdefault(m, now_s) >= DEAD_S:
                 alerts.append(Alert("dead", m, f"L{m} is {state}"))
-            if starved := learner.get("starved"):
+            if starved := undiagnosed.get(m):
                 under = f" under {', '.join(map(tape_text.word, learner['acting']))}" if learner.get("acting") else ""
                 why = tape_text.REASONS.get(starved["cause"], tape_text.word(starved["cause"]))
                 alerts.append(Alert("starved", m, f"L{m} is in no merge{under}: {why}{_helps(starved)}"))
@@ -434,6 +444,14 @@ class AlertTracker:
         if math.isfinite(loss) and loss <= WORSE * abs(self._lowest):
             return []
         return [Alert("diverging", -1, f"the validation loss is {loss:.3f}, and was {self._lowest:.3f}")]
+
+
+def _health_alerts(status: RunStatus) -> list[Alert]:
+    alerts = []
+    for _, note in health_notes(status):
+        starved = [Alert("starved", learner, note.line) for learner in note.learners]
+        alerts += starved or [Alert("long_rounds", -1, note.line)]
+    return alerts
 
 
 def _storage_alerts(status: RunStatus, free: int) -> list[Alert]:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from workbench.config.budgets import has_total
 from workbench.protocol.divergence import FAILED
 from workbench.utils import formatting
 from workbench.utils.formatting import median_p95_max, percent, plural, seconds
-from workbench.views.tape_text import word
+from workbench.views.tape_text import label, word
 
 if TYPE_CHECKING:
     from workbench.analysis.compare.comparison import Comparison
@@ -180,7 +180,7 @@ def summary_rows(report: Report) -> dict[str, SummaryRow]:
     rows = [
         *_training(report),
         _merges(report["run"]),
-        _merged_share(report["ledger"]),
+        _merged_share(report["ledger"], report["learners"]),
         _goodput(report["goodput"]),
         SummaryRow("uptime", percent(report["goodput"]["uptime"]), "of the time some learner made progress"),
         _merge_availability(report),
@@ -217,9 +217,15 @@ def _merges(run: Report) -> SummaryRow:
     return SummaryRow("merges", value, caption=f"{state}in {seconds(run['duration_s'])}{clock}")
 
 
-def _merged_share(ledger: Report) -> SummaryRow:
-    caption = f"of {ledger['processed']:,.0f} tokens processed"
-    return SummaryRow("merged_share", percent(ledger["shares"]["merged"]), "of the tokens processed", caption=caption)
+def _merged_share(ledger: Report, learners: Sequence[Report]) -> SummaryRow:
+    """Return the merged share of the run, with that of the learner that has the lowest."""
+    shares = [(row["merged_share"], row["learner"]) for row in learners if row["merged_share"] is not None]
+    details: tuple[str, ...] = ()
+    if len(shares) > 1:
+        share, learner = min(shares)
+        details = (f"lowest: {label(learner)} with {percent(share)}",)
+    caption = "; ".join([f"of {ledger['processed']:,.0f} tokens", *details])
+    return SummaryRow("merged_share", percent(ledger["shares"]["merged"]), "of the tokens processed", details, caption)
 
 
 def _goodput(goodput: Report) -> SummaryRow:
@@ -263,7 +269,7 @@ def not_due(report: Report) -> str:
 
 def participation_row(participation: Report) -> SummaryRow:
     counts = f"{participation['contributed']:,} of {participation['possible']:,}"
-    details = [of_expected(participation)]
+    details = []
     if excluded := [f"{word(reason)} {number:,}" for reason, number in participation["left_out"].items()]:
         details.append(f"excluded: {', '.join(excluded)}")
     return SummaryRow(

@@ -71,7 +71,7 @@ def because(reason: str) -> str:
     return f"{REASONS[reason]} ({reason})" if reason in REASONS else reason
 
 
-USUAL_WORDS = {"left_out": "excluded", "not_fresh": "too slow", "pull_limit": "timed out", "healing": "syncing weights"}
+USUAL_WORDS = {"left_out": "excluded", "not_fresh": "too late", "pull_limit": "timed out", "healing": "syncing weights"}
 
 
 def word(reason: str) -> str:

@@ -21,7 +21,8 @@ from workbench.datasets.prepare import data_warnings, resolve
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import REAL, facts_of, numbered, plan_clock, skipped_line
-from workbench.faults.scenario import FaultPlanLike
+from workbench.faults.scenario import FaultPlanLike, plan_of
+from workbench.health.forecast import narrow_link_notes
 from workbench.models.custom import constants_note
 from workbench.protocol.details import Detail
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED, DivergenceDetector
@@ -245,6 +246,9 @@ def train_virtual(
     began = time.monotonic()
     program = checked_program(requested_config(config, settings, "virtual", trust=trust))
     log_notes(logger, data_warnings(program.config.data, program.corpus), logging.WARNING)
+    faults = plan_of(faults, program.config)
+    link_notes = narrow_link_notes(program.config, sum(program.fragmentation.sizes), faults.faults, "virtual")
+    log_notes(logger, [note.line for note in link_notes], logging.WARNING)
     return train_program(program, out, faults, progress, began)
 
 

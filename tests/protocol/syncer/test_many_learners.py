@@ -73,11 +73,12 @@ def test_a_merge_costs_no_more_for_each_of_many_learners(settings, warm_up_merge
     assert many < 1.2 * few
 
 
-@pytest.mark.parametrize(("round_steps", "least", "most"), [(0.7, 7.5, 8), (1.7, 1, 4)])
-def test_a_round_of_more_than_three_quarters_of_a_step_uses_up_the_grace_window(round_steps, least, most):
+@pytest.mark.parametrize(("round_steps", "steps_between_merges"), [(0.7, 1.0), (1.7, 1.0), (3.0, 1.5)])
+def test_rounds_within_the_overlap_keep_every_learner_and_the_sync_interval(round_steps, steps_between_merges):
     """The manual's estimate of what one syncer machine serves rests on this limit."""
     config = RunConfig().set(SETTINGS | {"learners": 8, "virtual.merge_s": round_steps, "heartbeat_limit_s": 10.0})
     world = World(config, SymbolicBackend(config.fragments))
     world.run(until_ns=70 * SECOND)
     merges = [record for record in world.records if record.kind == Kind.MERGED and record.time_ns > 30 * SECOND]
-    assert least <= mean(len(merge.detail["learners"]) for merge in merges) <= most
+    assert mean(len(merge.detail["learners"]) for merge in merges) == 8
+    assert 40 / len(merges) == pytest.approx(steps_between_merges, rel=0.1)

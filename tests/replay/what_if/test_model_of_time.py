@@ -72,6 +72,12 @@ def test_a_drawn_pair_agrees_with_a_fresh_run(oracle, drawn_pairs, subject):
     assert result.is_within and not result.is_flagged and result.effect > 0.1
 
 
+@pytest.mark.parametrize("change", [{"settings": {"codec": "int4", "update_codec": "int4"}}, {"without": (2,)}])
+def test_a_what_if_under_long_rounds_agrees_with_a_fresh_run(oracle, change):
+    result = oracle.check(RunAndChange("long rounds", "long_rounds", **change))
+    assert result.is_within and result.effect > 0.05
+
+
 def test_a_codec_does_not_shorten_distance(oracle):
     result = oracle.check(RunAndChange("codec", "far", {"codec": "int4", "update_codec": "int4"}))
     assert result.effect == 0 and result.errors["participation"] == 0 and largest(result.errors) < 0.01

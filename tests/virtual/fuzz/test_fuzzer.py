@@ -9,7 +9,7 @@ import pytest
 from workbench.faults.kinds import FAULT_KINDS
 from workbench.protocol.syncer.state import RoundState
 from workbench.virtual.fuzz import fuzzer, random_schedules
-from workbench.virtual.fuzz.random_schedules import ROUNDS, draw
+from workbench.virtual.fuzz.random_schedules import ROUNDS, draw, draw_in_regime
 
 pytestmark = pytest.mark.timeout(1800)
 """A hang guard."""
@@ -65,7 +65,9 @@ def test_every_invariant_holds_in_many_more_schedules() -> None:
 
 
 def test_schedules_are_as_wide_as_promised() -> None:
-    drawn = [draw(seed) for seed in range(SCHEDULES)]
+    drawn = [draw_in_regime(seed) for seed in range(SCHEDULES)]
+    timings = [schedule.virtual for schedule in drawn]
+    assert sum(timing["merge_s"] + 2 * timing["delay_s"] > timing["step_s"] for timing in timings) >= SCHEDULES / 3
     assert min(len(schedule.faults) for schedule in drawn) >= 3
     assert {schedule.config["learners"] for schedule in drawn} == {2, 3, 4, 5, 6}
     assert {schedule.config["quorum"] for schedule in drawn} >= {1, 2, 3, 4, 5, 6}
@@ -85,14 +87,14 @@ def test_every_kind_of_fault_meets_every_state_of_a_round(report: fuzzer.Explore
 
 @pytest.mark.parametrize("seed", REGRESSIONS)
 def test_a_seed_that_failed_once(seed: int) -> None:
-    assert fuzzer.run_seed(seed).failure == ""
+    assert fuzzer.run(draw(seed)).failure == ""
     then = draw(seed, without=LATER)
     assert fuzzer.run(then).failure == "", "the schedule that it was then"
 
 
 def test_a_schedule_is_its_line() -> None:
     for seed in range(50):
-        schedule = draw(seed)
+        schedule = draw_in_regime(seed)
         assert random_schedules.parse(schedule.text()) == schedule
 
 

@@ -18,20 +18,36 @@ from workbench.algorithms.custom_codecs import (
     load_custom,
     names_codec,
     needed,
+    payload_bound,
 )
 from workbench.algorithms.interfaces import Codec
-from workbench.config.registry import complete, members
+from workbench.config.registry import complete, members, read_part
 
 CODECS: dict[str, Codec] = {"f32": F32, "bf16": BF16}
 """Codecs with one element for each parameter, by their names in configuration and tape."""
 
-__all__ = ["CODECS", "EncodedContribution", "code", "decode", "encode", "load_codec"]
+__all__ = ["CODECS", "EncodedContribution", "bytes_per_param", "code", "decode", "encode", "load_codec"]
 
 
 def load_codec(value: Any, key: str = "codec") -> None:
     """Load the codec of a setting if it is a plain function, as `custom_codecs.load_custom` does; accept the others."""
     if (name := complete("codecs", key, value)) not in CODECS:
         load_custom(name, key)
+
+
+def bytes_per_param(codec: str) -> float | None:
+    """Return the size of a codec's payloads; None if only a run can tell it, as for a custom codec.
+
+    >>> bytes_per_param("bf16"), bytes_per_param("int4"), bytes_per_param("dct_topk")
+    (2.0, 0.5625, None)
+    """
+    if codec in CODECS:
+        return float(CODECS[codec].dtype.itemsize)
+    if read_part(codec).digest:
+        return None
+    size = 1 << 20
+    bound = payload_bound(codec, size) / size
+    return bound if bound < F32.dtype.itemsize else None  # chunked codecs depend on shapes, and have a loose bound
 
 
 def code(

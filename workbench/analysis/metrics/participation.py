@@ -14,6 +14,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis import spans
+from workbench.analysis.metrics.lost_work import advice_at
 from workbench.analysis.presence import faults, presences
 from workbench.analysis.tables import (
     Array,
@@ -26,9 +27,9 @@ from workbench.analysis.tables import (
     tables_of,
     variable,
 )
+from workbench.health.changes import Changes, changes_text
 from workbench.protocol.records import FIRST_LEARNER, Kind, process_of
-from workbench.protocol.syncer.admission import REMEDIES, cause_of, remedy_of
-from workbench.protocol.syncer.advice import TOO_LATE, advice_for_late
+from workbench.protocol.syncer.admission import REMEDIES, cause_of
 
 
 @dataclass(frozen=True)
@@ -248,14 +249,16 @@ def report(source: TableSource) -> dict[str, Any]:
     """
     tables = tables_of(source)
     masks = participation_of(tables)
-    standing_counts = counts(standings(tables, masks))
+    standing = standings(tables, masks)
+    standing_counts = counts(standing)
     by_time, share, contributors = participation_over_time(tables, masks, BINS)
     learners = [
         _of_learner(learner, learner_counts, masks) | {"over_time": list(map(or_none, by_time[learner]))}
         for learner, learner_counts in enumerate(standing_counts)
     ]
     left_out = _sum(row["left_out"] for row in learners)
-    remedies = {cause: advice_of(tables, cause) for cause in left_out if cause in REMEDIES}
+    reasons = _sum(standing_counts)
+    advice = {cause: _advice_for(tables, standing, reasons, cause) for cause in left_out if cause in REMEDIES}
     return {
         "merges": len(masks.included),
         "of_possible": or_none(masks.of_possible),
@@ -266,8 +269,8 @@ def report(source: TableSource) -> dict[str, Any]:
         "included": int((masks.included & masks.expected).sum()),
         "left_out": left_out,
         "not_expected": _sum(row["not_expected"] for row in learners),
-        "remedies": {cause: remedy for cause, (remedy, _) in remedies.items()},
-        "remedy_settings": {cause: settings for cause, (_, settings) in remedies.items() if settings},
+        "remedies": {cause: changes_text(settings) for cause, settings in advice.items()},
+        "remedy_settings": {cause: settings for cause, settings in advice.items() if settings},
         "by_learner": learners,
         "over_time": {
             "edges_s": tables.since_began(tables.edges_ns(BINS)).tolist(),
@@ -305,17 +308,12 @@ def _sum(parts: Iterable[Mapping[str, int]]) -> dict[str, int]:
     return dict(sum(map(Counter, parts), Counter[str]()).most_common())
 
 
-def advice_of(tables: Tables, cause: str) -> tuple[str, dict[str, Any]]:
-    """Return what would help against a cause, and the values that it proposes.
+def _advice_for(tables: Tables, standing: Array, reasons: Iterable[str], cause: str) -> Changes:
+    """Return the advice for the learner that a cause kept out most often, at the median of these merges.
 
-    If the grace window was changed live, the advice is for the settings under which merges lacked most learners.
+    ``standing`` (merge, learner) is from `standings`, and ``reasons`` are the words in it.
     """
-    config, merges = tables.config, tables["merges"]
-    if cause not in TOO_LATE:
-        return remedy_of(cause, config, config.lead)
-    absences = np.bincount(np.maximum(merges["setting"], 0), (merges["included"] != 1).sum(1), minlength=1)
-    settings: dict[str, Any] = {"grace": config.grace, "eligibility": config.eligibility}
-    for event, detail in tables.details_of(Kind.SETTING_CHANGED).items():
-        if tables.events["setting"][event] <= absences.argmax():
-            settings |= detail.get("values", {})
-    return advice_for_late(cause, settings["grace"], settings["eligibility"])
+    is_left_out = np.isin(standing, [reason for reason in reasons if cause_of(reason) == cause])
+    learner = int(is_left_out.sum(0).argmax())
+    merges = np.flatnonzero(is_left_out[:, learner])
+    return advice_at(tables, int(merges[len(merges) // 2]), learner, cause)

@@ -18,7 +18,7 @@ from workbench.dashboard.live.commands import add
 from workbench.dashboard.live.controls import Controls
 from workbench.dashboard.live.feed import LiveTimelineFeed
 from workbench.dashboard.live.history import EVENTS_KEPT
-from workbench.dashboard.live.run_state import STALE_S, RunBanner, resume_html, run_banner, was_lost
+from workbench.dashboard.live.run_state import STALE_S, RunBanner, alerts_text, resume_html, run_banner, was_lost
 from workbench.dashboard.live.steering import ACTIONS, actions_for
 from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.session import Session
@@ -29,7 +29,7 @@ from workbench.tape.notes import read_note
 from workbench.views.markup import html, join
 from workbench.views.page_parts import StateTone, heading_html
 from workbench.views.run_heading import heading_of
-from workbench.views.status import ended_cell, live_cell, state_of
+from workbench.views.status import Alert, ended_cell, live_cell, state_of
 
 SHEET = (
     ("1 … 9", "choose L0 … L8"),
@@ -124,6 +124,7 @@ class LiveView:
         self._with_merges = False
         self._layout_note = ""
         self._notifies: bool | None = None
+        self._announced: list[tuple[str, int]] = []
         events = style.card(self._events_note, style.scrolled(320, self.events))
         contents = {
             "status": self._status,
@@ -261,8 +262,15 @@ class LiveView:
             if time.monotonic() - self._drawn_s >= CALM_S - TICK_MS / 2e3:
                 self._drawn_s = time.monotonic()
                 self.feed.update(now_s)
-            self.browser.notice = "; ".join(alert.text for alert in watcher.alerts)
+            self._announce(watcher.alerts)
             self.browser.commands = commands(range(watcher.learners), may_control=self.controls.may_control)
+
+    def _announce(self, alerts: list[Alert]) -> None:
+        """Have the browser tell of alerts when one comes or goes, and not whenever the figures in its text move."""
+        subjects = [(alert.kind, alert.learner) for alert in alerts]
+        if subjects != self._announced:
+            self._announced = subjects
+            self.browser.notice = alerts_text(alerts)
 
     def _recent(self, now_s: float) -> vitals.RecentMetrics:
         history, status = self.watcher.history, self.watcher.status

@@ -79,7 +79,7 @@ def alerts_text(alerts: Sequence[Alert]) -> str:
     'each of L0, L2 is in no merge'
     """
     groups: dict[str, list[Alert]] = {}
-    for alert in alerts:
+    for alert in {alert.text: alert for alert in alerts}.values():  # one text may name several learners
         text = alert.text.removeprefix(f"L{alert.learner} is ") if alert.kind == "starved" else alert.text
         groups.setdefault(text, []).append(alert)
     return "; ".join(

@@ -287,7 +287,7 @@ class ReplayView:
             "tab": lambda: self._open(text("name")),
             "choose": lambda: self._choose_options(message),
             "lanes": lambda: self._arrange_lanes(message),
-            "ask": lambda: self._ask(text("key"), text("to"), text("without")),
+            "ask": lambda: self._ask(text("key"), text("to"), text("without"), text("more")),
             "draw": lambda: self._draw_what_if(text("name")),
         }
         if what in actions:
@@ -367,13 +367,13 @@ class ReplayView:
         learners = self.recording.tape.wb.learners
         self._lane_box.object = lanes_html(choice_in(self.at.lanes), learners, unfolded=True, late=self._late)
 
-    def _ask(self, key: str, to: str, without: str) -> None:
-        """Ask what a fault cost, or put a proposed setting into the form."""
+    def _ask(self, key: str, to: str, without: str, more: str) -> None:
+        """Ask what a fault cost, or put proposed settings into the form."""
         if without:
             self.timeline.ask(without)
             self.browser.reveal("timeline")
         else:
-            self.fork.fill(key, to)
+            self.fork.fill(key, to, more=more)
 
     def _draw_what_if(self, name: str) -> None:
         self.timeline.what_if = name

@@ -10,13 +10,13 @@ from typing import Any
 from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.reports import imported, overview
 from workbench.analysis.tables import NS, tables_of
-from workbench.config.aliases import documented_key
 from workbench.dashboard.components import style
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.replay.what_if_form import KEYS
 from workbench.dashboard.session import Session
 from workbench.effects.findings import fault_incident
 from workbench.errors import ConfigError
+from workbench.health.changes import changes_text
 from workbench.protocol.divergence import DIVERGED
 from workbench.protocol.records import process_of
 from workbench.tape import TapeError
@@ -118,7 +118,7 @@ def story_html(report: Report, recording: Recording, *, asks: bool) -> str:
     """Return what each fault cost, and what else happened; ``asks``: with buttons for a what-if."""
     faults, incidents = report["faults"], report["incidents"]
     never = report["faults_unstruck"]
-    lines = list(incident_text.sentences({**incidents, "starved": []}, " (workbench inspect has all)"))
+    lines = list(incident_text.sentences(incidents, " (workbench inspect has all)"))
     lines += [("never injected", incident_text.uninjected_text(never))] if never else []
     if not report["ledger"]["balanced"]:
         lines.insert(0, ("token accounting", f"does not balance: {report['ledger']['fault']}"))
@@ -132,7 +132,7 @@ def story_html(report: Report, recording: Recording, *, asks: bool) -> str:
 def remedies_html(report: Report, *, asks: bool) -> str:
     """Return the settings that would help, if there are any; ``asks``: with buttons for a what-if."""
     helps = join(
-        html("<li>{}: try {} {}</li>", what, remedy, _ask(settings) if asks else "")
+        html("<li>{}; try {} {}</li>", what, remedy, _ask(settings) if asks else "")
         for what, remedy, settings in _remedies(report)
     )
     return html('<h2 class="next">What would help</h2><ul class="plain">{}</ul>', helps) if helps else ""
@@ -171,13 +171,11 @@ def _remedies(report: Report) -> Iterator[tuple[str, str, Report]]:
     if report["run"]["state_reason"] == DIVERGED:  # who was excluded on the way is then beside the point
         yield "The run diverged", "a lower inner.learning_rate or outer_learning_rate", {}
         return
-    seen = set()
-    for row in report["incidents"]["starved"]:
-        if row["remedy"] and row["remedy"] not in seen:
-            seen.add(row["remedy"])
-            who, rounds = tape_text.label(row["learner"]), formatting.plural(row["rounds_missed"], "round")
-            why = tape_text.REASONS.get(row["cause"], tape_text.word(row["cause"]))
-            yield f"{who} in no merge for {rounds}: {why}", row["remedy"], row["settings"]
+    seen = {""}
+    for _, note in incident_text.lost_work_of(report["incidents"]):
+        if (remedy := changes_text(note.settings)) not in seen:
+            seen.add(remedy)
+            yield note.problem, remedy, note.settings
     part = report["participation"]
     for reason, remedy in part["remedies"].items():
         if remedy not in seen:
@@ -187,12 +185,13 @@ def _remedies(report: Report) -> Iterator[tuple[str, str, Report]]:
 
 
 def _ask(settings: Report) -> str:
-    """Return buttons that put the changeable settings of a remedy into the what-if form."""
-    return join(
-        style.do("ask", "what if?", f"what if? The run with {documented_key(key)} = {value}", key=key, to=value)
-        for key, value in settings.items()
-        if key in KEYS
-    )
+    """Return a button that puts the settings of a remedy into the what-if form, if that can change them all."""
+    if not settings or not settings.keys() <= set(KEYS):
+        return ""
+    (key, value), *others = settings.items()
+    title = f"what if? The run with {changes_text(settings)}"
+    more = ", ".join(changes_text(dict([other])) for other in others)
+    return style.do("ask", "what if?", title, key=key, to=str(value).lower(), more=more)
 
 
 def imported_html(report: Report) -> str:

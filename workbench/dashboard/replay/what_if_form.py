@@ -113,11 +113,11 @@ class ForkForm:
             self._event = event
             self._check()
 
-    def fill(self, key: str = "", to: str = "", without: str = "") -> None:
-        """Put a question about the whole run into the fields: a setting with its value, or a fault to leave out."""
+    def fill(self, key: str = "", to: str = "", without: str = "", more: str = "") -> None:
+        """Put a question about the whole run into the fields: a setting and ``more`` changes, or a fault to omit."""
         known = key in KEYS
         self.texts |= {"change": key if known else NOTHING, "to": to, "from": START if known else CURSOR}
-        self.texts |= {"without": without or NOTHING, "with": ""}
+        self.texts |= {"without": without or NOTHING, "with": more}
         self._show()
 
     def _show(self) -> None:

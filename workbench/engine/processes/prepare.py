@@ -26,6 +26,7 @@ from workbench.engine.syncer.mergers import mapped_arithmetic
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.errors import ConfigError
 from workbench.faults.plan import REAL, facts_of
+from workbench.health.forecast import narrow_link_notes
 from workbench.host.cores import compiled
 from workbench.models.custom import constants_note
 from workbench.protocol.details import CheckpointCut
@@ -141,16 +142,18 @@ def prepare(folder: RunFolder) -> PreparedMessage:
     if not initial_path(folder.path).exists():  # learners read them, also those that the settings could make again
         save_initial(folder.path, weights)
         save_frozen(folder.path, program.frozen)
-    header = run_header(config, corpus, program, REAL, facts_of(read_plan(folder.path), config, REAL))
+    plan = read_plan(folder.path)
+    header = run_header(config, corpus, program, REAL, facts_of(plan, config, REAL))
     JournalWriter(folder.journal, header).close()
     skipped = corpus.skipped_files(config.data.path) if config.data.source == "path" else ""
     note = "; ".join(script_warnings(program)) or constants_note(config.model)
     note = note or ("" if elsewhere else kernel_note(config.model))
     memory_note = autosave_note(program, learners) if isinstance(program, TrainingProgram) else ""
+    link_notes = narrow_link_notes(config, sum(program.fragmentation.sizes), plan.faults, REAL)
     return {
         "prepared": header["fingerprint"],
         "run_id": header["run_id"],
         "skipped_files": skipped,
         "evaluates": program.evaluates,
-        "model_note": "; ".join(filter(None, (memory_note, note))),
+        "model_note": "; ".join(filter(None, (memory_note, note, *(link_note.line for link_note in link_notes)))),
     }

@@ -35,6 +35,7 @@ from workbench.engine.transport.control_link import ProcessLink
 from workbench.engine.transport.frames import RunInfo, RunInfoRequest
 from workbench.engine.transport.syncer_end import RefusalLog, SyncerWire
 from workbench.errors import ConfigError
+from workbench.health.monitor import HealthMonitor
 from workbench.protocol import events as ev
 from workbench.protocol.details import CheckpointCut
 from workbench.protocol.records import Record
@@ -185,7 +186,8 @@ class SyncerProcess:
             runtime,
         )
         self.telemetry = TelemetrySender(runtime, history.events)
-        self.driver.on_journalled = self.telemetry.note
+        self.health = HealthMonitor(self.config, self.sizes, "real")
+        self.driver.on_journalled = self._note_journalled
         for table in arguments["acting"]:
             self.driver.links.take(table)
         again = "resume" if arguments["resume"] else "restart"
@@ -202,6 +204,10 @@ class SyncerProcess:
         self.known: dict[int, int] = {}
         self.asked_late: list[ToSyncer] = []
         self.refusal_log = RefusalLog()
+
+    def _note_journalled(self, records: list[Record]) -> None:
+        self.telemetry.note(records)
+        self.health.note(records)
 
     def _open_wire(self, header: dict[str, Any], address: str, state: SyncerState) -> SyncerWire:
         """Open the wire for learners of this machine, or at an address for standalone ones."""
@@ -439,6 +445,7 @@ class SyncerProcess:
 
     def _status(self) -> SyncerStatus:
         status = self.book.status(self.driver.machine.state, self.driver.now())
+        self.health.add_to(status, self.driver.machine.state)
         for learner, link_stats in self.wire.measured().items():
             if str(learner) in status["learners"]:
                 status["learners"][str(learner)]["link"] |= link_stats

@@ -19,7 +19,6 @@ from workbench.protocol.records import (
     learner_of,
     process_of,
 )
-from workbench.protocol.syncer.advice import TOO_LATE, advice_for_late
 from workbench.protocol.syncer.checkpoint_notices import notice_of, why_given_up
 from workbench.protocol.syncer.fresh_opt_states import FreshOptStates, expects_opt_state, loses_opt_state
 from workbench.protocol.syncer.guards import ROUNDS_RUNNING, expected_learners
@@ -357,7 +356,7 @@ class StatusTracker(msgspec.Struct):
             "step": member.n,
             "g": member.g,
             "behind": behind / total,
-            "starved": _advised(notes.starved, state) if member.connected else None,
+            "starved": notes.starved if member.connected else None,
             "fresh_opt_state_at_s": self._fresh_opt_state_at_s(state, learner),
             "loss": notes.loss,
             "tokens_per_s": notes.tokens_per_s,
@@ -379,11 +378,3 @@ def _checkpoint_interval_s(state: SyncerState, running_s: float, autosave_s: flo
     if fixed.snapshot_every_merges:
         intervals_s.append(fixed.snapshot_every_merges * running_s / max(state.rounds_done, 1))
     return min(intervals_s, default=None)
-
-
-def _advised(starved: StarvedStatus | None, state: SyncerState) -> StarvedStatus | None:
-    """Return a report of starvation with the remedy that fits the settings of now."""
-    if starved is None or starved["cause"] not in TOO_LATE:
-        return starved
-    policy = state.book.policy
-    return {**starved, "remedy": advice_for_late(starved["cause"], policy.grace, policy.eligibility)[0]}

@@ -22,7 +22,7 @@ from workbench.supervisor.machine import AGAINST
 from workbench.virtual import lifecycle
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz.invariants import InvariantChecker
-from workbench.virtual.fuzz.random_schedules import Schedule, ScheduledOutage, draw
+from workbench.virtual.fuzz.random_schedules import Schedule, ScheduledOutage, draw_in_regime
 from workbench.virtual.lifecycle import lose_everything, resume_run
 from workbench.virtual.network import SECOND
 from workbench.virtual.world import Journal, World
@@ -286,7 +286,7 @@ class ExploreReport(NamedTuple):
 
 
 def run_seed(seed: int) -> ScheduleOutcome:
-    return run(draw(seed))
+    return run(draw_in_regime(seed))
 
 
 def explore(
@@ -309,7 +309,7 @@ def explore(
             for state in set(states):
                 coverage[kind][RoundState(state).name] += 1
         if outcome.failure:
-            small = shrink(draw(outcome.seed))
+            small = shrink(draw_in_regime(outcome.seed))
             command = f"workbench explore --schedule {shlex.quote(small.text())}"
             failures.append(ScheduleFailure(outcome.seed, outcome.failure, command))
         if progress is not None:
@@ -338,7 +338,7 @@ def trace_schedule(schedule: Schedule) -> ScheduleTrace:
 
 
 def run_one(seed: int) -> ScheduleTrace:
-    return trace_schedule(draw(seed))
+    return trace_schedule(draw_in_regime(seed))
 
 
 def line_of(record: Record) -> str:

@@ -13,6 +13,8 @@ from workbench.config import RunConfig, VirtualConfig
 from workbench.faults.kinds import FAULTS, PART_KINDS, PARTS, Fault
 from workbench.faults.scenario import fault_of
 from workbench.protocol.syncer.state import RoundState
+from workbench.virtual.backend import FRAGMENT_BYTES
+from workbench.virtual.fuzz.long_rounds import LongRoundRegime
 from workbench.virtual.network import SECOND
 
 
@@ -89,6 +91,20 @@ def draw(seed: int, without: Collection[str] = ()) -> Schedule:
     ordered = tuple(sorted(faults, key=lambda f: f.at_ns))
     ended = draw_crashes(seed, learners, horizon) if "crashes" not in without else ()
     return Schedule(seed, config, virtual, ordered, changes, losses, wanted, released, ended)
+
+
+def draw_in_regime(seed: int) -> Schedule:
+    """Return the schedule that the explorer runs for a seed: every third one has the timing of `LongRoundRegime`."""
+    schedule = draw(seed)
+    if seed % 3:
+        return schedule
+    config = schedule.config
+    step_s = schedule.virtual["step_s"]
+    regime = LongRoundRegime.draw(seed, config["learners"])
+    merge_every_s = config["period"] * step_s / config["fragments"]
+    narrow_link = regime.narrow_link(FRAGMENT_BYTES / merge_every_s, int(ROUNDS * merge_every_s * SECOND))
+    faults = tuple(sorted([*schedule.faults, narrow_link], key=lambda fault: fault.at_ns))
+    return msgspec.structs.replace(schedule, virtual=schedule.virtual | regime.timing(step_s), faults=faults)
 
 
 def draw_staleness(

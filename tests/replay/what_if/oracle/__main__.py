@@ -11,7 +11,7 @@ from statistics import median
 
 import tests.conftest  # noqa: F401  # paces real learners and caches compiled programs, as in a test
 from tests.replay.what_if.oracle.pairs import draw_pairs
-from tests.replay.what_if.oracle.real import STEP_S, check_real
+from tests.replay.what_if.oracle.real import STEP_S, check_real, train_parents
 from tests.replay.what_if.oracle.virtual import FIGURES, TOLERANCE, VirtualOracle, meets_bound
 
 
@@ -38,6 +38,9 @@ def report_virtual(corpus: Path, folder: Path, count: int, seed: int) -> bool:
 
 def report_real(corpus: Path, folder: Path) -> None:
     os.environ["STEP_S"] = str(STEP_S)
+    merged = train_parents(corpus, folder)
+    spread = max(merged) / min(merged) - 1
+    print(f"merged tokens of the parent's repetitions: {[round(tokens) for tokens in merged]}, {spread:.1%} apart")
     print_row("change", *(f"{name} (noise) [%]" for name in FIGURES), "the parent [%]", "caveats")
     for pair, result, noise in check_real(corpus, folder):
         errors = (f"{100 * result.errors[name]:+.1f} ({100 * abs(noise[name]):.1f})" for name in FIGURES)

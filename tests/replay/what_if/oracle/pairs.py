@@ -7,10 +7,12 @@ from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
-from tests.replay.runs import SECOND, config_of
+from tests.replay.runs import SECOND, SMALL, config_of
 from workbench.config import ConfigError, RunConfig
+from workbench.config.sizes import parameters_of
 from workbench.faults.kinds import FAULTS, Fault
 from workbench.faults.scenario import fault_of
+from workbench.virtual.fuzz.long_rounds import LongRoundRegime
 
 LEARNERS = 3
 COMMON = {"learners": LEARNERS, "rounds": 48, "period": 8, "fragments": 4, "heartbeat_limit_s": 10.0}
@@ -21,6 +23,12 @@ class ParentDesign(NamedTuple):
 
     settings: Mapping[str, Any]
     faults: tuple[Fault, ...] = ()
+
+
+def _in_long_rounds(regime: LongRoundRegime, step_s: float = 0.1) -> ParentDesign:
+    narrow_link = regime.narrow_link(4 * parameters_of(SMALL) / (COMMON["period"] * step_s))
+    kill = Fault("kill", 3 * SECOND, (regime.narrow_learner + 1) % LEARNERS, for_ns=1_030_000_000)  # a new phase
+    return ParentDesign({f"virtual.{key}": value for key, value in regime.timing(step_s).items()}, (narrow_link, kill))
 
 
 PARENTS = {
@@ -53,6 +61,7 @@ PARENTS = {
         {"method": "diloco", "virtual.bandwidth": 1e5, "virtual.far_s": (0.0, 0.0, 0.1), "merge": "mean"}
     ),
     "fedbuff": ParentDesign({"method": "fedbuff", "virtual.slow": (1.0, 1.3, 2.0), "virtual.bandwidth": 5e5}),
+    "long_rounds": _in_long_rounds(LongRoundRegime.draw(0, LEARNERS)),
 }
 
 
@@ -64,7 +73,7 @@ class Choices(NamedTuple):
     parents: tuple[str, ...] = tuple(PARENTS)
 
 
-LINKED = ("far", "narrow", "compressed", "noisy", "throttled", "diloco")
+LINKED = ("far", "narrow", "compressed", "noisy", "throttled", "diloco", "long_rounds")
 TWIN = {"method": "decoupled"}
 SETTING_CHOICES = {
     "learners": Choices((2,)),

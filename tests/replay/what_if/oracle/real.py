@@ -17,6 +17,7 @@ from workbench.faults.kinds import Fault, FaultPlan
 
 STEP_S = 0.1
 """Pace of the learners (`tests/paced`), at which other work on the machine matters little."""
+REPETITIONS = 5
 FAULTS = (
     Fault("delay", 0, learner=2, delay_ns=SECOND // 10),
     Fault("bandwidth", SECOND, learner=0, bytes_per_s=1e5),
@@ -38,18 +39,27 @@ def train(config: RunConfig, faults: Sequence[Fault], folder: Path) -> dict[str,
     return wb.open_tape(folder).wb.summary()
 
 
-def check_real(corpus: Path, folder: Path) -> Iterator[tuple[RunAndChange, OracleResult, dict[str, float]]]:
-    """Yield each pair, its errors against the mean of two fresh runs, and the relative difference between those."""
-    config = tiny(rounds=105, eval_batches=RunConfig().eval_batches).set(
+def parent_config(corpus: Path) -> RunConfig:
+    return tiny(rounds=105, eval_batches=RunConfig().eval_batches).set(
         {"data.source": "path", "data.path": str(corpus), "data.files": "all"}
     )
+
+
+def train_parents(corpus: Path, folder: Path) -> list[float]:
+    """Train the parent and its repetitions, and return the merged tokens of each."""
+    config = parent_config(corpus)
     # Else only the first run that needs a program would compile it.
     train(config.set(rounds=6, codec="int4", update_codec="int4"), (), folder / "warm-up")
-    train(config, FAULTS, folder / "parent")
+    return [train(config, FAULTS, folder / f"parent-{index}")["tokens_merged"] for index in range(REPETITIONS)]
+
+
+def check_real(corpus: Path, folder: Path) -> Iterator[tuple[RunAndChange, OracleResult, dict[str, float]]]:
+    """Yield each pair, its errors against the mean of two fresh runs, and the relative difference between those."""
+    config = parent_config(corpus)
     for index, pair in enumerate(PAIRS):
         faults = [*(fault for number, fault in enumerate(FAULTS, 1) if number not in pair.without), *pair.added]
         fresh = [train(config.set(dict(pair.settings)), faults, folder / f"fresh-{index}-{i}") for i in range(2)]
         out = folder / f"answer-{index}"
-        answer = wb.what_if(folder / "parent", pair.settings, without=pair.without, added=pair.added, out=out)
+        answer = wb.what_if(folder / "parent-0", pair.settings, without=pair.without, added=pair.added, out=out)
         truth = {name: mean(summary[name] for summary in fresh) for name in FIGURES}
         yield pair, result_of(answer, truth), relative_errors(*fresh)

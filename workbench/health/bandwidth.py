@@ -1,0 +1,95 @@
+"""Bandwidth that a run needs, and the codecs and the sync interval with which it fits into a link."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from workbench.algorithms.codecs import bytes_per_param
+from workbench.config.methods import is_joint
+from workbench.config.requirements import ALWAYS, STAR
+from workbench.health.changes import Changes, allowed, longer_interval
+from workbench.health.links import MeasuredLink
+
+ADVISED_CODECS = ("bf16", "int8", "int4")
+"""Codecs that cost no measurable loss (docs/results/findings.md), the mildest first."""
+LOAD_MAX = 0.5
+"""Share of a link that advice plans to use; the first weights, states and repeated updates need the rest."""
+EXCHANGE_SHARE_AIM = 1 / 8
+"""Share of a sync interval for a fragment's way up and down, at which a milder codec is good enough."""
+EXCHANGE_SHARE_MAX = 1 / 4
+"""Share above which the sync interval must grow too: an overwriting fold discards the steps of an exchange."""
+
+
+class LinkLoad(NamedTuple):
+    """Traffic of a learner that is in every merge.
+
+    Attributes
+    ----------
+    values : mapping
+        Settings, by dotted key.
+    params : int
+        Parameters of the model.
+    step_s : float
+        Duration of a step.
+    link : MeasuredLink
+        Its payload sizes count only for custom codecs.
+    """
+
+    values: Mapping[str, Any]
+    params: int
+    step_s: float
+    link: MeasuredLink
+
+    @property
+    def bytes_per_param(self) -> dict[str, float]:
+        """Size of the payloads of both directions, by the key of their codec."""
+        return {
+            "codec": bytes_per_param(self.values["codec"]) or self.link.up_bytes_per_param,
+            "update_codec": bytes_per_param(self.values["update_codec"]) or self.link.down_bytes_per_param,
+        }
+
+    @property
+    def needed_bytes_per_s(self) -> float:
+        """Bandwidth that the busier direction needs."""
+        return self.params * max(self.bytes_per_param.values()) / self._interval_s
+
+    @property
+    def utilisation(self) -> float:
+        return self.needed_bytes_per_s / self.link.bytes_per_s
+
+    @property
+    def exchange_share(self) -> float:
+        """Share of a sync interval for which a fragment of the mean size is on the link, up and down."""
+        fragment_bytes = self.params * sum(self.bytes_per_param.values()) / int(self.values["fragments"])
+        return fragment_bytes / self.link.bytes_per_s / self._interval_s
+
+    @property
+    def _interval_s(self) -> float:
+        return int(self.values["period"]) * self.step_s
+
+    def under(self, changes: Changes) -> LinkLoad:
+        return self._replace(values={**self.values, **changes})
+
+
+def has_regular_traffic(values: Mapping[str, Any]) -> bool:
+    """Return whether each link carries the model once in a sync interval, in both directions."""
+    return values["topology"] == STAR and values["trigger"] == ALWAYS and not is_joint(values)
+
+
+def with_codec(load: LinkLoad, codec: str) -> Changes:
+    """Return ``codec`` for each direction that it would shrink."""
+    larger_keys = (key for key, size in load.bytes_per_param.items() if size > (bytes_per_param(codec) or 0.0))
+    return allowed(load.values, dict.fromkeys(larger_keys, codec))
+
+
+def changes_that_fit(load: LinkLoad) -> Changes:
+    """Return the mildest codec that fits into a link, with a longer sync interval if none does."""
+    for codec in ADVISED_CODECS:
+        changes = with_codec(load, codec)
+        compressed = load.under(changes)
+        if compressed.utilisation <= LOAD_MAX and compressed.exchange_share <= EXCHANGE_SHARE_AIM:
+            return changes
+    growth = max(compressed.utilisation / LOAD_MAX, compressed.exchange_share / EXCHANGE_SHARE_MAX)
+    return changes | longer_interval(load.values, math.ceil(growth * load.values["period"]))

@@ -1,0 +1,50 @@
+"""Changes of settings that advice may propose: only those that differ, and that the run's other settings allow."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from workbench.config.aliases import documented_key
+from workbench.config.budgets import has_total
+from workbench.config.combinations import check_combinations
+from workbench.config.keys import convert
+from workbench.config.validate import check_gradient_payload, check_staleness
+from workbench.errors import ConfigError
+
+Changes = dict[str, Any]
+"""New values by dotted key."""
+
+
+def allowed(values: Mapping[str, Any], changes: Changes) -> Changes:
+    """Return those of ``changes`` that differ from ``values``; none if they conflict with the other settings."""
+    try:
+        changed = {**values, **{key: convert(key, value) for key, value in changes.items()}}
+        check_staleness(changed)
+        check_combinations(changed, changed["learners"])
+        if changed["inner.payload"] == "gradient":
+            check_gradient_payload(changed)
+    except ConfigError:
+        return {}
+    return {key: value for key, value in changes.items() if changed[key] != values[key]}
+
+
+def longer_interval(values: Mapping[str, Any], period: int) -> Changes:
+    """Return a longer sync interval, with the number of merges that keeps the run's steps."""
+    is_fixed_by_method = values["inner.payload"] == "gradient" or values["pace"] == "any_step"
+    if period <= values["period"] or is_fixed_by_method:
+        return {}
+    changes = {"period": period}
+    if has_total(values["rounds"]) and not values["script.command"]:  # a script's loop has its own length
+        changes["rounds"] = math.ceil(values["rounds"] * values["period"] / period)
+    return allowed(values, changes)
+
+
+def changes_text(changes: Mapping[str, Any]) -> str:
+    """Return changes as ``--set`` takes them.
+
+    >>> changes_text({"period": 24, "early_pull": True, "lead": None})
+    'sync_interval=24 early_pull=true lead=none'
+    """
+    return " ".join(f"{documented_key(key)}={str(value).lower()}" for key, value in changes.items())

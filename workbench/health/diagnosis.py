@@ -1,0 +1,186 @@
+"""Causes of lost work in a window, and the settings that remove them. All advice on lost work comes from here."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from workbench.config import RunConfig
+from workbench.config.budgets import has_total, horizon_of
+from workbench.config.requirements import ALWAYS
+from workbench.health.bandwidth import LinkLoad, changes_that_fit, has_regular_traffic
+from workbench.health.changes import Changes, allowed, longer_interval
+from workbench.health.window import LearnerWork, MeasuredWindow
+from workbench.protocol.syncer.admission import FAR_STEPS
+from workbench.protocol.syncer.early_pulls import SLOW_FACTOR
+from workbench.protocol.syncer.guards import POISON
+from workbench.protocol.syncer_status import LongRounds, LostWork
+
+NARROW_LINK = "narrow_link"
+FAR_LINK = "far_link"
+SLOW_STEPS = "slow_steps"
+MISSED_WINDOW = "missed_window"
+OVERWRITTEN = "overwritten"
+REFUSED = "refused"
+FIRST_WEIGHTS = "first_weights"
+UNREACHABLE = "unreachable"
+
+STARVED_SHARE = 0.5
+"""Merged share up to which a learner is starved."""
+TOO_LATE = ("not_ready", "not_fresh")
+"""Reasons for which a round leaves out a learner that has valid work."""
+MISSED_SHARE_MAX = 0.2
+"""Share of the merges that a learner may miss without that being the cause of its lost work."""
+OVERWRITTEN_SHARE_MAX = 1 / 3
+"""Share of a learner's steps that advice leaves to be overwritten."""
+STRETCH_MIN = 1.15
+"""Factor from which a sync interval counts as stretched, and a learning rate schedule as outrun."""
+REJOINS_MAX = 3
+"""Rejoins without a fold in between from which a learner is unreachable."""
+HEARTBEAT_LIMIT_FACTOR = 5
+"""Advised growth of ``heartbeat_limit_s``: the round trip of an unreachable learner cannot be measured."""
+HEADROOM = 1.25
+"""Factor by which advice exceeds the measured need."""
+
+
+def lost_work(window: MeasuredWindow, values: Mapping[str, Any], params: int) -> list[LostWork]:
+    """Return the steady learners that lose half of their work, or whose link cannot carry their traffic.
+
+    ``values`` are the settings in force by dotted key, and ``params`` is the number of the model's parameters.
+    """
+    return [
+        diagnose(window, learner, values, params)
+        for learner, work in window.learners.items()
+        if work.is_steady
+        and (work.merged_share <= STARVED_SHARE or _load(window, work, values, params).utilisation > 1)
+    ]
+
+
+def _load(window: MeasuredWindow, work: LearnerWork, values: Mapping[str, Any], params: int) -> LinkLoad:
+    link = work.link if has_regular_traffic(values) else work.link._replace(bytes_per_s=math.inf)
+    return LinkLoad(values, params, window.step_s, link)
+
+
+def diagnose(window: MeasuredWindow, learner: int, values: Mapping[str, Any], params: int) -> LostWork:
+    """Return why a learner loses work, however little, and what would help; see `lost_work` for the arguments."""
+    work = window.learners[learner]
+    load = _load(window, work, values, params)
+    round_trip_steps = work.link.round_trip_s / window.step_s
+    slowdown = work.step_s / window.step_s
+    cause = _cause(work, load, round_trip_steps, slowdown)
+    changes: Changes = {}
+    if cause == NARROW_LINK:
+        changes = changes_that_fit(load)
+    if cause != REFUSED:  # a narrow link may be far as well
+        changes |= _changes_that_admit(window, work, cause, load.under(changes))
+        if work.is_starting and not changes and load.utilisation <= 1:
+            cause = FIRST_WEIGHTS
+    return {
+        "learner": learner,
+        "cause": cause,
+        "merged_share": work.merged_share,
+        "bytes_per_s": load.link.bytes_per_s if math.isfinite(load.link.bytes_per_s) else None,
+        "is_upper_bound": load.link.is_upper_bound,
+        "needed_bytes_per_s": load.needed_bytes_per_s,
+        "round_trip_steps": round_trip_steps,
+        "slowdown": slowdown,
+        "settings": changes,
+    }
+
+
+def unreachable(learner: int, values: Mapping[str, Any]) -> LostWork:
+    """Return the row of a learner that has rejoined `REJOINS_MAX` times, and got no update through."""
+    changes = allowed(values, {"heartbeat_limit_s": HEARTBEAT_LIMIT_FACTOR * values["heartbeat_limit_s"]})
+    return {"learner": learner, "cause": UNREACHABLE, "merged_share": 0.0, "settings": changes}
+
+
+def _cause(work: LearnerWork, load: LinkLoad, round_trip_steps: float, slowdown: float) -> str:
+    period = load.values["period"]
+    transfer_steps = load.exchange_share * period
+    misses_merges = work.missed_share > MISSED_SHARE_MAX
+    if work.missed_because in (*POISON, "quarantined") and misses_merges:
+        return REFUSED
+    if load.utilisation > 1:
+        return NARROW_LINK
+    if work.missed_because in TOO_LATE and misses_merges:
+        return MISSED_WINDOW
+    # A link explains missed merges as soon as it is slow, but overwritten steps only if it takes much of an exchange.
+    link_steps_min = FAR_STEPS if misses_merges else work.exchange_s / load.step_s / 2
+    if round_trip_steps + transfer_steps > max(link_steps_min, slowdown - 1):
+        return NARROW_LINK if transfer_steps > round_trip_steps else FAR_LINK
+    return SLOW_STEPS if slowdown > SLOW_FACTOR else OVERWRITTEN
+
+
+def changes_for_late(values: Mapping[str, Any]) -> Changes:
+    """Return the change with which rounds pull a learner that has valid work, but ends its steps too late."""
+    would_pull_all = values["early_pull"] and values["eligibility"] == "fresh"
+    if would_pull_all and values["grace"] in ("none", "fixed"):
+        return {"grace": "adaptive"}
+    return allowed(values, {"eligibility": "paced"})
+
+
+def _changes_that_admit(window: MeasuredWindow, work: LearnerWork, cause: str, load: LinkLoad) -> Changes:
+    """Return the changes with which a learner is merged, and keeps its steps."""
+    values = load.values
+    slowdown = work.step_s / window.step_s
+    link_steps = work.link.round_trip_s / window.step_s + load.exchange_share * values["period"]
+    # An update waits for the end of a step, and the learner must make another one before it has anything to send.
+    exchange_steps = link_steps + window.merge_s / window.step_s + slowdown
+    staleness = math.floor((exchange_steps + slowdown) / values["period"])
+    changes: Changes = {}
+    if cause == MISSED_WINDOW or (cause == SLOW_STEPS and values["eligibility"] == "step"):
+        changes |= changes_for_late(values)
+    is_far = link_steps > (values["overlap"] if cause == MISSED_WINDOW else FAR_STEPS)
+    if work.missed_share > MISSED_SHARE_MAX and (is_far or staleness):
+        late_merges = {"max_staleness": max(staleness, values["max_staleness"], 1), "early_pull": True, "lead": None}
+        changes |= allowed(values, late_merges)
+    is_overwritten = exchange_steps > OVERWRITTEN_SHARE_MAX * values["period"] and values["lead"] != 0
+    if cause == OVERWRITTEN or is_overwritten:
+        changes |= allowed(values, {"fold": "delay_corrected"})
+    return changes
+
+
+def long_rounds(window: MeasuredWindow, values: Mapping[str, Any], params: int, clock: str) -> LongRounds | None:
+    """Return by how much rounds have stretched the sync interval, and what would help; None if they have not.
+
+    ``clock`` is ``real`` or ``virtual``; see `lost_work` for the other arguments.
+    """
+    period = values["period"]
+    fragments = values["fragments"]
+    if values["pace"] != "steps" or values["trigger"] != ALWAYS or window.interval_steps < STRETCH_MIN * period:
+        return None
+    round_steps = window.round_s / window.step_s
+    rounds_in_flight = round_steps * fragments / period
+    if rounds_in_flight <= min(max(values["overlap"], 1), fragments):  # it was something else, such as a lost quorum
+        return None
+    loads = (_load(window, work, values, params) for work in window.learners.values())
+    quorum_load = sorted(loads, key=lambda load: load.utilisation)[: values["quorum"]][-1]
+    overlap = math.ceil(HEADROOM * rounds_in_flight)
+    # A real syncer merges one fragment at a time, so further rounds in flight would only queue.
+    is_syncer_busy = clock == "real" and HEADROOM * window.merge_s * fragments > period * window.step_s
+    if quorum_load.utilisation > 1:
+        changes = changes_that_fit(quorum_load)
+    elif is_syncer_busy or overlap > min(fragments, period) / 2:
+        changes = longer_interval(values, math.ceil(HEADROOM * max(window.interval_steps, 2 * round_steps)))
+    else:
+        changes = {"overlap": overlap}
+    return {
+        "round_steps": round_steps,
+        "period": period,
+        "interval_steps": window.interval_steps,
+        "run_steps": None,
+        "schedule_steps": None,
+        "settings": changes,
+    }
+
+
+def with_schedule(stretch: LongRounds, config: RunConfig, global_step: int, merges_left: int) -> LongRounds:
+    """Add the steps of the run and of its learning rate schedule, if the stretched run outlasts that schedule."""
+    has_decay = config.inner.schedule in ("cosine", "wsd") and not config.script.command
+    if not has_decay or config.until.tokens or not has_total(config.rounds):
+        return stretch
+    run_steps = round(global_step + merges_left * stretch["interval_steps"] / config.fragments)
+    if run_steps < STRETCH_MIN * horizon_of(config):
+        return stretch
+    return {**stretch, "run_steps": run_steps, "schedule_steps": horizon_of(config)}

@@ -1,0 +1,180 @@
+"""Measurements of a window: the records of a few sync intervals in which the settings stayed the same."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
+from statistics import fmean, median
+from typing import Any, NamedTuple
+
+from workbench.health.links import ARRIVALS, LinkMeter, MeasuredLink
+from workbench.protocol.records import FIRST_LEARNER, NEVER, SYNCER, Kind, Record, learner_of
+from workbench.protocol.settings import POLICY_KEYS, SECOND
+from workbench.protocol.syncer.admission import cause_of
+
+WINDOW_INTERVALS = 4
+"""Length of a window [sync intervals]."""
+WINDOW_INTERVALS_MIN = 3
+"""Length of the shortest window that is judged [sync intervals]."""
+TIMING_KEYS = frozenset({*POLICY_KEYS, "fold", "lead", "codec", "inner.batch", "inner.accumulation"})
+"""Live settings whose change ends a window."""
+WINDOW_KINDS = frozenset(
+    {
+        *ARRIVALS,
+        Kind.STEP_ENDED,
+        Kind.UPDATE_FOLDED,
+        Kind.FRAGMENT_CAPTURED,
+        Kind.PULL_SENT,
+        Kind.UPDATE_SENT,
+        Kind.REFUSAL_ARRIVED,
+        Kind.GRACE_ENDED,
+        Kind.MERGED,
+        Kind.LEARNER_JOINED,
+        Kind.LEARNER_LOST,
+    }
+)
+"""Kinds of the records that `measure` reads."""
+PAUSE_STEPS = 3
+"""Time without a step that counts as a pause, if it is also longer than a sync interval [steps]."""
+
+
+class LearnerWork(NamedTuple):
+    """A learner in a window."""
+
+    is_steady: bool  # whether it was connected and stepping throughout
+    is_starting: bool  # whether it was still receiving its first weights
+    step_s: float  # median
+    merged_share: float  # of the steps that left its fragments at a fold, weighted by the fragments' sizes
+    exchange_s: float  # from the step of a merged contribution to the fold of that merge, median; 0 without any
+    missed_share: float  # of the merges
+    missed_because: str  # most frequent reason for which a round left it out, "" if none did
+    link: MeasuredLink
+
+
+class MeasuredWindow(NamedTuple):
+    """Learners that made a step in a window, by id, and its rounds."""
+
+    learners: dict[int, LearnerWork]
+    step_s: float  # of the learner that sets the pace
+    interval_steps: float  # of that learner between two merges of a fragment
+    round_s: float  # from the quorum to the merged version, median
+    merge_s: float  # for which a merge kept the syncer from the next one, mean
+
+
+class _LearnerMeter:
+    def __init__(self, sizes: Sequence[int]) -> None:
+        self._sizes = sizes
+        self.link = LinkMeter(sizes)
+        self.steps: list[Record] = []
+        self.reported_at: list[int] = []  # of these, on the syncer's clock [ns]
+        self.reasons = Counter[str]()
+        self._was_away = False
+        self._is_starting = False
+        self._merged_work = 0  # steps times parameters, like the next
+        self._discarded_work = 0
+        self._exchange_steps: list[int] = []
+
+    def note(self, record: Record) -> None:
+        self.link.note(record)
+        if record.kind == Kind.UPDATE_FOLDED:
+            self._note_fold(record)
+        elif record.kind in (Kind.FRAGMENT_DROPPED, Kind.REFUSAL_ARRIVED):
+            self.reasons[cause_of(record.reason)] += 1
+        elif record.kind in (Kind.LEARNER_JOINED, Kind.LEARNER_LOST):
+            self._was_away = True
+
+    def _note_fold(self, fold: Record) -> None:
+        self._is_starting |= fold.base_version < 0
+        unmerged_steps = fold.steps
+        if (captured_step := fold.detail.get("reference", -1)) >= 0:
+            unmerged_steps = min(fold.step - captured_step, fold.steps)
+            self._exchange_steps.append(unmerged_steps)
+        self._merged_work += (fold.steps - unmerged_steps) * self._sizes[fold.fragment]
+        if fold.reason != "delay_corrected":
+            self._discarded_work += unmerged_steps * self._sizes[fold.fragment]
+
+    def result(self, missed_share: float, span_ns: tuple[int, int], fold_wait_steps: int) -> LearnerWork:
+        durations_ns = [step.time_ns - step.detail["start_ns"] for step in self.steps]
+        step_ns = max(median(durations_ns), 1)
+        first_ns, last_ns = span_ns
+        pause_ns = max(later - earlier for earlier, later in pairwise([first_ns, *self.reported_at, last_ns]))
+        has_paused = pause_ns > max(PAUSE_STEPS * step_ns, (last_ns - first_ns) / WINDOW_INTERVALS)
+        settled_work = self._merged_work + self._discarded_work
+        # A learner that keeps its steps at every fold has lost none of them, provided that it is merged at all.
+        merged_share = self._merged_work / settled_work if settled_work else float(missed_share < 1)
+        return LearnerWork(
+            is_steady=not (self._was_away or has_paused),
+            is_starting=self._is_starting,
+            step_s=step_ns / SECOND,
+            merged_share=merged_share,
+            exchange_s=median(self._exchange_steps or [0]) * step_ns / SECOND,
+            missed_share=missed_share,
+            missed_because=max(self.reasons, key=self.reasons.__getitem__, default=""),
+            link=self.link.result(span_ns, fold_wait_steps * step_ns),
+        )
+
+
+def measure(records: Sequence[Record], sizes: Sequence[int], values: Mapping[str, Any]) -> MeasuredWindow | None:
+    """Measure a window; None if it has no step or fewer than two merges.
+
+    Parameters
+    ----------
+    records : sequence of Record
+        Those of `WINDOW_KINDS`, in journal order.
+    sizes : sequence of int
+        Parameters of each fragment.
+    values : mapping
+        Settings in force, by dotted key.
+    """
+    merges = [record for record in records if record.kind == Kind.MERGED]
+    meters = {learner: meter for learner, meter in sorted(_meters(records, sizes).items()) if meter.steps}
+    if len(merges) < 2 or not meters:
+        return None
+    span_ns = (merges[0].time_ns, merges[-1].time_ns)
+    contributions = Counter(learner for merge in merges for learner in merge.detail["learners"])
+    fold_wait_steps = 1 + (values["overlap"] if values["fold_at"] == "due" else 0)
+    learners = {
+        learner: meter.result(1 - contributions[learner] / len(merges), span_ns, fold_wait_steps)
+        for learner, meter in meters.items()
+    }
+    fastest_first = sorted(meters, key=lambda learner: -len(meters[learner].steps))
+    pacer = fastest_first[: values["quorum"]][-1]
+    pacer_steps = sum(span_ns[0] < at <= span_ns[1] for at in meters[pacer].reported_at)
+    previous_ends_ns = [NEVER, *(merge.time_ns for merge in merges[:-1])]
+    merge_times_ns = [
+        merge.time_ns - max(merge.detail["pull_ns"], previous_ns)
+        for merge, previous_ns in zip(merges, previous_ends_ns, strict=True)
+    ]
+    return MeasuredWindow(
+        learners=learners,
+        step_s=learners[pacer].step_s,
+        interval_steps=pacer_steps * len(sizes) / (len(merges) - 1),
+        round_s=median(merge.time_ns - merge.detail["quorum_ns"] for merge in merges) / SECOND,
+        merge_s=fmean(merge_times_ns) / SECOND,
+    )
+
+
+def _meters(records: Sequence[Record], sizes: Sequence[int]) -> dict[int, _LearnerMeter]:
+    meters: dict[int, _LearnerMeter] = defaultdict(lambda: _LearnerMeter(sizes))
+    new_steps: list[Record] = []  # since the syncer's last record, at ``syncer_ns``
+    syncer_ns = NEVER
+    for record in records:
+        if record.kind == Kind.STEP_ENDED:
+            new_steps.append(record)
+            continue
+        if record.process != SYNCER:
+            meters[learner_of(record.process)].note(record)
+            continue
+        for step in new_steps:
+            meter = meters[learner_of(step.process)]
+            meter.steps.append(step)
+            meter.reported_at.append(min(max(step.time_ns, syncer_ns), record.time_ns))
+            meter.link.note_report(step, syncer_ns, record.time_ns)
+        new_steps.clear()
+        syncer_ns = record.time_ns
+        if record.peer >= FIRST_LEARNER:
+            meters[learner_of(record.peer)].note(record)
+        for learner, reason in (record.detail.get("left_out") or {}).items():
+            meters[int(learner)].reasons[cause_of(reason)] += 1
+    return meters
