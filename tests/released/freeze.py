@@ -1,8 +1,8 @@
 """Freeze a release: ``PYTHONPATH=RELEASED PJRT_NPROC=1 python tests/released/freeze.py COMMIT EMPTY_FOLDER``.
 
-It writes the release's runs, answers and public surface to ``tests/released/COMMIT``, for `test_frozen.py`.
-Every stored format gets a sample. After ``--few`` name the methods that changed since the last frozen release: then
-only those and the runs of `FEW` are trained. Remove EMPTY_FOLDER afterwards, or the stored script would run in it.
+It writes the release's public surface to ``tests/released/COMMIT``, for `test_frozen.py`, with the run ``faults``, from
+which that is read. After ``--runs`` name only the runs that show a new rule or format. ``--samples`` adds a sample of
+each stored format. Remove EMPTY_FOLDER afterwards, or a stored script would run in it.
 """
 
 from __future__ import annotations
@@ -74,9 +74,11 @@ RESUMED = (
     "frozen_tensors",
     "update_codec",
     "script",
+    "long_rounds",
 )
 """Runs that keep their checkpoints."""
-FEW = ("imported_rule", "published_model", "frozen_tensors", "update_codec")
+FOR_SAMPLES = ("imported_rule", "published_model", "update_codec")
+"""Runs from which the samples are made."""
 FAULTS = """
 fault = [
     { kind = "kill", learner = 1, at_s = 1.0, down_s = 0.5 },
@@ -100,8 +102,32 @@ def relocatable(config):
     return dataclasses.replace(config, model=model)
 
 
-def train_runs(small, few):
-    """Train in the working folder; return the names of the finished runs."""
+def train_optax_switch(small):
+    """Change the outer optimiser to one whose state has the same form, which revision 17 starts afresh."""
+    import workbench as wb
+    from workbench.virtual.train import resume_virtual
+
+    # With a small eps, Adam would magnify the last bits in which machines differ.
+    outer = "optax(name='adam', rate=0.01, more='eps=0.01')"
+    wb.train_virtual(wb.RunConfig().set(small).set(outer=outer, snapshot_every=4), "optax_switch")
+    resume_virtual("optax_switch", 1, settings={"outer.name": "adabelief"})
+
+
+def train_long_rounds(small):
+    """Train with rounds of 1.7 steps, which before revision 18 leave a learner out for good after a stall."""
+    import workbench as wb
+
+    config = wb.RunConfig().set(small).set(rounds=24, snapshot_every=8)
+    config = config.set({"virtual.jitter": 0.0, "virtual.merge_s": 0.17})
+    wb.train_virtual(config, "long_rounds", faults=[{"kind": "stall", "learner": 1, "at_s": 0.5, "for_s": 0.25}])
+
+
+SCENARIOS = {"optax_switch": train_optax_switch, "long_rounds": train_long_rounds}
+"""Runs that need more than a configuration."""
+
+
+def train_runs(small, names):
+    """Train ``faults`` and the named runs in the working folder; return the names of all."""
     import corpora
 
     import workbench as wb
@@ -132,20 +158,28 @@ def train_runs(small, few):
         "frozen_tensors": load(**small, snapshot_every=4).set({"model.frozen": "embedding,*.mlp.*"}),
         "update_codec": load(**small, snapshot_every=4, update_codec="int4"),
     }
-    if few is not None:
-        configs = {name: configs[name] for name in (*FEW, *few)}
-    for name, config in configs.items():
-        wb.train_virtual(config, name)
+    for name in names:
+        if name in SCENARIOS:
+            SCENARIOS[name](small)
+        else:
+            wb.train_virtual(configs[name], name)
     faulty = load(**small).set(rounds=24, quorum=1, codec="int4", fold="delay_corrected", snapshot_every=8)
     wb.train_virtual(faulty, "faults", faults="faults.toml")
-    for run in [*configs, "faults"]:
+    for run in names:
         if run not in RESUMED:
             shutil.rmtree(Path(run, "snapshots"), ignore_errors=True)
+    return [*names, "faults"]
+
+
+def write_export_and_mirror(small):
+    import workbench as wb
+    from workbench.config import load
+
+    small = {**small, "rounds": 12, "data.files": "all"}
     wb.export("published_model", "safetensors", "exported.safetensors")
     with wb.launch(load(**small).set(learners=2), "mirrored", mirror="mirror") as run:
         run.wait()
     shutil.rmtree("mirrored")
-    return [*configs, "faults"]
 
 
 def import_paths(surface):
@@ -174,7 +208,7 @@ def public_surface(surface):
     }
 
 
-def freeze(commit, folder, few):
+def freeze(commit, folder, names, with_samples):
     import make_runs
     import samples
     import surface
@@ -183,7 +217,12 @@ def freeze(commit, folder, few):
 
     os.chdir(folder)
     os.environ["XDG_CACHE_HOME"] = str(folder / "cache")
-    runs = train_runs(make_runs.SMALL, few) + samples.write(make_runs.SMALL)
+    if with_samples:
+        runs = train_runs(make_runs.SMALL, sorted({*names, *FOR_SAMPLES}))
+        write_export_and_mirror(make_runs.SMALL)
+        runs += samples.write(make_runs.SMALL)
+    else:
+        runs = train_runs(make_runs.SMALL, names)
     for path in Path("cache/workbench").iterdir():
         if path.name != "data":  # the token cache has a format; compiled programs are for one machine
             shutil.rmtree(path)
@@ -195,13 +234,14 @@ def freeze(commit, folder, few):
         what_if = make_runs.ask("what-if", "faults", "--set", "merge=mean", "--out", f"{scratch}/answer")
     frozen = {
         "version": wb.__version__,
-        "samples": {name: read() for name, read in samples.READERS.items()},
         "surface": public_surface(surface),
         "imports": import_paths(surface),
         "replay": {run: make_runs.ask("replay", run, "--trust") for run in runs},
         "inspect": surface.shape(make_runs.ask("inspect", "faults")),
         "what-if": surface.shape(what_if),
     }
+    if with_samples:
+        frozen["samples"] = {name: read() for name, read in samples.READERS.items()}
     (HERE / commit / "frozen.json.xz").write_bytes(lzma.compress(json.dumps(frozen, sort_keys=True).encode()))
 
 
@@ -209,6 +249,7 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commit")
     parser.add_argument("folder", type=Path)
-    parser.add_argument("--few", nargs="*", metavar="METHOD")
+    parser.add_argument("--runs", nargs="*", default=[], metavar="NAME")
+    parser.add_argument("--samples", action="store_true")
     arguments = parser.parse_args()
-    freeze(arguments.commit, arguments.folder.resolve(), arguments.few)
+    freeze(arguments.commit, arguments.folder.resolve(), arguments.runs, arguments.samples)

@@ -6,6 +6,7 @@ import importlib
 import json
 import os
 import shutil
+from pathlib import Path
 from unittest import mock
 
 import numpy as np
@@ -22,17 +23,18 @@ from tests.released.comparisons import (
 )
 from tests.released.freeze import RESUMED, public_surface
 from tests.released.make_runs import ask
-from tests.released.releases import FROZEN
+from tests.released.releases import FROZEN, ORIGINALS, REPEATS
 from workbench.config import registry
 from workbench.config.script_trust import trust_command
 from workbench.engine.run_files import read_config
+from workbench.protocol.rules import flags_of, recorded_rules
 from workbench.replay.machines import rerun_machines
 from workbench.replay.report import ReplayReport
 from workbench.virtual.train import resume_virtual
 
-RUNS = [(commit, run) for commit in sorted(FROZEN) for run in FROZEN[commit]["replay"]]
-RECENT = [commit for commit in sorted(FROZEN) if "imports" in FROZEN[commit]]
-"""Releases that were frozen with their import paths, a mirror, a token cache and an export."""
+WITH_IMPORTS = [commit for commit in sorted(FROZEN) if "imports" in FROZEN[commit]]
+WITH_SAMPLES = ["b06c32c", "9d5ad028", "2ec32ecf", *(commit for commit in FROZEN if "samples" in FROZEN[commit])]
+"""Releases that were frozen with stored code, a mirror, a token cache and an export."""
 
 
 pytestmark = pytest.mark.usefixtures("among_its_runs")
@@ -60,7 +62,21 @@ def test_the_frozen_what_if_keeps_the_schedule_and_so_lists_no_durations(commit,
     assert surface.missing(expected, surface.shape(what_if["json"])) == []
 
 
-@pytest.mark.parametrize(("commit", "run"), RUNS)
+@pytest.mark.parametrize(("commit", "run"), REPEATS)
+def test_a_repeated_run_opens_and_its_machines_decide_as_recorded(commit, run):
+    registry.trust(registry.stored(Path(run)))
+    report = rerun_machines(wb.open_tape(run))
+    assert report.equal, report.first_difference
+    assert report.records == FROZEN[commit]["replay"][run]["json"]["machine_records"]
+
+
+@pytest.mark.parametrize("commit", ["8eb6303f"])
+def test_revision_18_would_decide_otherwise_in_the_run_with_long_rounds(commit, monkeypatch):
+    monkeypatch.setattr(flags_of(17), "pulls_all_clean", True)
+    assert not rerun_machines("long_rounds").equal
+
+
+@pytest.mark.parametrize(("commit", "run"), ORIGINALS)
 def test_a_run_replays_as_recorded(commit, run):
     recorded = FROZEN[commit]["replay"][run]
     assert recorded["code"] == 0
@@ -76,7 +92,7 @@ def test_a_run_replays_as_recorded(commit, run):
     assert list(unlike(recorded["json"], answer, bits=True)) == []
 
 
-@pytest.mark.parametrize(("commit", "run"), [(commit, run) for commit, run in RUNS if run in RESUMED])
+@pytest.mark.parametrize(("commit", "run"), [(commit, run) for commit, run in ORIGINALS if run in RESUMED])
 def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path):
     copy = shutil.copytree(run, tmp_path / "run")
     shutil.rmtree(copy / "tape")
@@ -86,6 +102,7 @@ def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path):
     resume_virtual(copy, 1)
     tape = wb.open_tape(copy)
     assert tape.wb.summary()["merges"] > wb.open_tape(run).wb.summary()["merges"]
+    assert recorded_rules(tape.wb.records()) == recorded_rules(wb.open_tape(run).wb.records())
     assert rerun_machines(tape).equal
     report = wb.replay(tape, trust=True).report
     assert_weights_agree(copy, flat(report.weights()))
@@ -93,7 +110,7 @@ def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path):
     assert report.bit_exact, report.first_difference
 
 
-@pytest.mark.parametrize("commit", [commit for commit in RECENT if "modules" in FROZEN[commit]["imports"]])
+@pytest.mark.parametrize("commit", [commit for commit in WITH_IMPORTS if "modules" in FROZEN[commit]["imports"]])
 def test_modules_and_exported_names_can_be_imported(commit):
     frozen = FROZEN[commit]["imports"]
     modules = {name: importlib.import_module(name) for name in frozen["modules"]}
@@ -101,21 +118,22 @@ def test_modules_and_exported_names_can_be_imported(commit):
     assert [(module, name) for module, name in exported if not hasattr(modules[module], name)] == []
 
 
-@pytest.mark.parametrize("commit", RECENT)
+@pytest.mark.parametrize("commit", WITH_IMPORTS)
 def test_imports_of_manual_apps_and_stored_code_keep_their_arguments(commit):
     frozen = FROZEN[commit]["imports"]["imported"]
-    assert any(path.endswith(":merge_rule") for path in frozen), "the code stored with the runs was read"
+    if commit in WITH_SAMPLES:
+        assert any(path.endswith(":merge_rule") for path in frozen), "the code stored with the runs was read"
     assert surface.missing(frozen, {path: surface.arguments_at(*path.split(":")) for path in frozen}) == []
 
 
-@pytest.mark.parametrize("commit", RECENT)
+@pytest.mark.parametrize("commit", WITH_SAMPLES)
 def test_a_mirror_opens_with_all_its_merges(commit):
     tape = wb.open_tape(f"file://{os.getcwd()}/mirror")
     assert tape.wb.summary()["merges"] == 12
     assert rerun_machines(tape).equal
 
 
-@pytest.mark.parametrize("commit", RECENT)
+@pytest.mark.parametrize("commit", WITH_SAMPLES)
 def test_an_export_starts_a_run_with_its_weights(commit, tmp_path):
     data = {"data.path": "inputs/documents.jsonl", "data.tokenizer": "inputs/llama"}
     config = wb.RunConfig().set({"model.pretrained": "exported.safetensors", **data})
@@ -124,7 +142,7 @@ def test_an_export_starts_a_run_with_its_weights(commit, tmp_path):
     np.testing.assert_equal(wb.load_weights(tmp_path / "run").params, wb.load_weights("published_model").params)
 
 
-@pytest.mark.parametrize("commit", RECENT)
+@pytest.mark.parametrize("commit", WITH_SAMPLES)
 def test_a_token_cache_serves_its_run_without_tokenizing_again(commit, tmp_path, monkeypatch):
     cache = shutil.copytree("cache", tmp_path / "cache")
     monkeypatch.setenv("XDG_CACHE_HOME", str(cache))
