@@ -81,8 +81,7 @@ def test_a_starved_learner_has_the_cause_that_participation_names(
     for row in overview["incidents"]["starved"]:
         mine = table["by_learner"][row["learner"]]
         assert mine["left_out"][row["cause"]] == max(mine["left_out"].values())
-        knows_the_link = "its link takes" in row["remedy"]  # then the syncer named numbers that fit it
-        assert knows_the_link or row["remedy"] == table["remedies"].get(row["cause"], "")
+        assert row["settings"] == table["remedy_settings"][row["cause"]]
         counted: Counter[str] = Counter()
         for record in of_kind(world, Kind.LEARNER_STARVED):
             if record.peer == process_of(row["learner"]):

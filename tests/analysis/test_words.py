@@ -88,7 +88,8 @@ def test_participation_is_of_merges_times_learners_on_every_surface(tape, inspec
     assert attendance == result["participation"] > raw + 0.01
 
     for text in (inspect(), inspect("participation")):
-        assert f"participation {raw * 100:.1f} %" in text and f"attendance {attendance * 100:.1f} %" in text
+        assert f"participation {raw * 100:.1f} %" in text
+    assert f"attendance {attendance * 100:.1f} %" in inspect("participation") and "attendance" not in inspect()
     assert f"participation {raw * 100:.1f} %" in hv.render(views.participation(tape)).title.text
     for key, word in (("participation_of_possible", "participation"), ("participation", "attendance")):
         assert quantity(key).label == word and VARIABLES[key].about.startswith(word)

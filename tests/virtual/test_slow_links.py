@@ -84,7 +84,7 @@ def test_the_participation_table_proposes_settings_that_help() -> None:
     world = finished(world_of(config.set({"virtual.far_s": (0, 0, 0.2)})))
     report = participation.report(tables_of_records(world.records, config))
     proposed = report["remedy_settings"]["base_behind"]
-    assert proposed == {"max_staleness": 1, "early_pull": True, "anchor": "current"}
+    assert proposed == {"max_staleness": 1, "early_pull": True, "fold": "delay_corrected"}
     assert run(config, "200 ms").shares[FAR] == 0
     assert run(config.set(proposed), "200 ms").shares[FAR] > 0.4
 

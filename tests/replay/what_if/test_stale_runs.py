@@ -59,7 +59,7 @@ def test_what_if_late_work_had_been_dropped(far: ParentRun, tmp_path: Path) -> N
 def test_the_overview_names_the_bound_that_merges_a_starved_learner(corpus_path: Path, tmp_path: Path) -> None:
     config = config_of(corpus_path, rounds=48, heartbeat_limit_s=30.0).set({"virtual.far_s": (0.0, 0.0, 0.45)})
     (starved,) = overview(tape_of(live(config), tmp_path / "run"))["incidents"]["starved"]
-    assert (starved["learner"], starved["settings"]) == (2, {"max_staleness": 3})
+    assert (starved["learner"], starved["settings"]) == (2, {"max_staleness": 2, "fold": "delay_corrected"})
     merges = [r for r in live(config.set(starved["settings"])).records if r.kind == Kind.MERGED]
     assert sum(2 in r.detail["learners"] for r in merges) > 4
 

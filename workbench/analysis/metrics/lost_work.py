@@ -74,13 +74,12 @@ def long_rounds(tables: Tables, clock: str) -> LongRounds | None:
 def advice_at(tables: Tables, merge: int, learner: int, reason: str) -> Changes:
     """Return what would have helped a learner that a row of /merges lacks for a reason, under the settings of then."""
     values = values_at(tables, merge)
-    if reason in diagnosis.TOO_LATE:
-        return diagnosis.changes_for_late(values)
+    changes = diagnosis.changes_for_late(values) if reason in diagnosis.TOO_LATE else {}
     window = window_of(tables, span_around(tables, merge))
     if window is None or learner not in window.learners:
-        return {}
+        return changes
     row = diagnosis.diagnose(window, learner, values, sum(tables.sizes))
-    return {} if row["cause"] == diagnosis.OVERWRITTEN else row["settings"]  # another fold admits nobody
+    return changes if row["cause"] == diagnosis.OVERWRITTEN else changes | row["settings"]  # a fold admits nobody
 
 
 def advice_for_starved(tables: Tables, learner: int, time_s: float, reason: str) -> Changes:
