@@ -96,7 +96,8 @@ class LinkMeter:
     def _delays_ns(self) -> tuple[float, float]:
         """Return the delay of a small message to the learner and from it; both include the offset of the clocks."""
         lower_bounds, upper_bounds = zip(*self._report_delays_ns or [(0, 0)], strict=True)
-        down_ns = min(self._pull_delays_ns or upper_bounds)
+        surely_ns = min(max(*lower_bounds, 0), *upper_bounds)  # for a learner that no round pulls
+        down_ns = min(self._pull_delays_ns, default=surely_ns)
         # The directions count as equally long, as far as the order of the journal allows: clocks drift apart.
         return down_ns, min(max(down_ns, _upper_quartile(lower_bounds)), *upper_bounds)
 
