@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cache
 
 import msgspec
+import numpy as np
 import pytest
 
 from tests.health.worlds import (
@@ -21,11 +22,13 @@ from tests.health.worlds import (
     tables_of_world,
 )
 from tests.virtual.worlds import SECOND, finished, of_kind
+from workbench.algorithms.codecs import encode
 from workbench.analysis.metrics import participation
 from workbench.analysis.metrics.lost_work import long_rounds, lost_work
 from workbench.analysis.reports import overview
 from workbench.config.budgets import horizon_of
 from workbench.config.load import parse_sets
+from workbench.health.bandwidth import BYTES_PER_PARAM
 from workbench.health.changes import changes_text
 from workbench.health.forecast import narrow_link_notes
 from workbench.health.monitor import HealthMonitor
@@ -260,6 +263,13 @@ def test_a_configured_bandwidth_gets_the_same_advice_before_the_start(name):
     assert narrow_link_notes(following(config, settings), params, faults, "virtual") == []
     (paced,) = narrow_link_notes(config.set({"machine.min_step_s": 1.0}), params, faults, "real")
     assert paced == note
+
+
+@pytest.mark.parametrize("codec", BYTES_PER_PARAM)
+def test_advice_plans_with_the_real_size_of_a_codec(codec):
+    values = np.linspace(0, 1, 4096, dtype=np.float32)
+    payload = encode(0, values, np.zeros_like(values), codec)
+    assert payload.nbytes / values.size == pytest.approx(BYTES_PER_PARAM[codec], rel=1e-3)
 
 
 def test_before_the_start_unknown_steps_get_their_lower_limit():

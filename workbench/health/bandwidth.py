@@ -6,12 +6,14 @@ import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from workbench.algorithms.codecs import bytes_per_param
 from workbench.config.methods import is_joint
+from workbench.config.registry import read_part
 from workbench.config.requirements import ALWAYS, STAR
 from workbench.health.changes import Changes, allowed, longer_interval
 from workbench.health.links import MeasuredLink
 
+BYTES_PER_PARAM = {"f32": 4.0, "bf16": 2.0, "int8": 1.0625, "int4": 0.5625}
+"""Sizes of the usual codecs with blocks of 64. Asking the codecs would load Numba into every reader of a tape."""
 ADVISED_CODECS = ("bf16", "int8", "int4")
 """Codecs that cost no measurable loss (docs/results/findings.md), the mildest first."""
 LOAD_MAX = 0.5
@@ -34,7 +36,7 @@ class LinkLoad(NamedTuple):
     step_s : float
         Duration of a step.
     link : MeasuredLink
-        Its payload sizes count only for custom codecs.
+        Its payload sizes count only for codecs that `BYTES_PER_PARAM` lacks.
     """
 
     values: Mapping[str, Any]
@@ -46,8 +48,8 @@ class LinkLoad(NamedTuple):
     def bytes_per_param(self) -> dict[str, float]:
         """Size of the payloads of both directions, by the key of their codec."""
         return {
-            "codec": bytes_per_param(self.values["codec"]) or self.link.up_bytes_per_param,
-            "update_codec": bytes_per_param(self.values["update_codec"]) or self.link.down_bytes_per_param,
+            "codec": _size_of(self.values["codec"], self.link.up_bytes_per_param),
+            "update_codec": _size_of(self.values["update_codec"], self.link.down_bytes_per_param),
         }
 
     @property
@@ -73,6 +75,12 @@ class LinkLoad(NamedTuple):
         return self._replace(values={**self.values, **changes})
 
 
+def _size_of(codec: str, measured: float) -> float:
+    part = read_part(codec)
+    is_usual = not part.digest and part.options.get("block", 64) == 64
+    return BYTES_PER_PARAM.get(part.name, measured) if is_usual else measured
+
+
 def has_regular_traffic(values: Mapping[str, Any]) -> bool:
     """Return whether each link carries the model once in a sync interval, in both directions."""
     return values["topology"] == STAR and values["trigger"] == ALWAYS and not is_joint(values)
@@ -80,7 +88,7 @@ def has_regular_traffic(values: Mapping[str, Any]) -> bool:
 
 def with_codec(load: LinkLoad, codec: str) -> Changes:
     """Return ``codec`` for each direction that it would shrink."""
-    larger_keys = (key for key, size in load.bytes_per_param.items() if size > (bytes_per_param(codec) or 0.0))
+    larger_keys = (key for key, size in load.bytes_per_param.items() if size > BYTES_PER_PARAM[codec])
     return allowed(load.values, dict.fromkeys(larger_keys, codec))
 
 

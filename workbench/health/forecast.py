@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
+from workbench.algorithms.codecs import bytes_per_param
 from workbench.config import RunConfig, flatten
 from workbench.faults.kinds import Fault
 from workbench.health.bandwidth import ADVISED_CODECS, LinkLoad, changes_that_fit, has_regular_traffic, with_codec
@@ -24,10 +25,12 @@ def narrow_link_notes(config: RunConfig, params: int, faults: Sequence[Fault], c
     if not has_regular_traffic(values):
         return []
     step_s = _step_s(config, clock)
+    # Only the run can tell what a custom codec sends, so its direction counts as free here.
+    up = bytes_per_param(config.codec) or 0.0
+    down = bytes_per_param(config.update_codec) or 0.0
     notes = []
     for bytes_per_s, learners in _limited_links(config, faults, clock).items():
-        # Only the run can tell what a custom codec sends, so its direction counts as free here.
-        load = LinkLoad(values, params, step_s or 1.0, MeasuredLink(0.0, bytes_per_s, 0.0, 0.0))
+        load = LinkLoad(values, params, step_s or 1.0, MeasuredLink(0.0, bytes_per_s, up, down))
         if not step_s:
             notes.append(HealthNote(f"{learners_text(learners)}: {_shortest_step_text(load)}", learners, {}))
         elif load.utilisation > 1 or load.exchange_share >= STARVED_SHARE:
