@@ -68,10 +68,11 @@ $(STAMP): requirements.lock pyproject.toml .ci/install.py
 $(RUNTIME): requirements.lock pyproject.toml .ci/install.py
 	@python="$$(sh .ci/find-python "$(PYTHON)")" && "$$python" .ci/install.py runtime $(if $(PYTHON),explicit)
 
+# With faster steps the run would be over before its second killed learner is back.
 demo: $(RUNTIME)
 	@$(PY) .ci/install.py accelerator
 	rm -rf $(DEMO)
-	$(BIN)/workbench train --preset tiny-4 --faults data/demo-faults.toml --out $(DEMO)
+	$(BIN)/workbench train --preset tiny-4 --set machine.min_step_s=0.05 --faults data/demo-faults.toml --out $(DEMO)
 	$(BIN)/workbench replay $(DEMO)
 	$(BIN)/workbench inspect $(DEMO)
 	$(PY) -m tests.benchmarks.bar $(DEMO)

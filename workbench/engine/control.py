@@ -71,6 +71,11 @@ class ControlServer:
             self.clients.remove(client)
         return accepted
 
+    def flush(self) -> bool:
+        """Send on the answers that did not fit into a socket's buffer; return whether any still waits."""
+        self.clients = [client for client in self.clients if client.flush() or not client.closed]
+        return any(client.waiting for client in self.clients)
+
     def close(self) -> None:
         for client in self.clients:
             client.close()

@@ -7,6 +7,7 @@ import fcntl
 import json
 import os
 import shutil
+import tempfile
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
@@ -182,6 +183,7 @@ def create_run_folder(path: str | Path, config_toml: str) -> RunFolder:
         if any(folder.path.iterdir()):
             check_free(folder.path)
             clear(folder)
+        _require_hard_links(folder.path)
         folder.snapshots.mkdir(mode=0o700)
         folder.logs.mkdir(mode=0o700)
         with open(folder.config, "x", encoding="utf-8", opener=private) as file:
@@ -194,6 +196,23 @@ def create_run_folder(path: str | Path, config_toml: str) -> RunFolder:
             f"{folder.path} cannot be made a run folder: {error.strerror}; give another with --out"
         ) from error
     return folder
+
+
+def _require_hard_links(path: Path) -> None:
+    """Refuse a folder in which Icechunk cannot commit, before a run trains in it and ends without a tape."""
+    with tempfile.TemporaryDirectory(dir=path) as scratch:
+        Path(scratch, "file").touch()
+        try:
+            os.link(Path(scratch, "file"), Path(scratch, "link"))
+        except OSError as error:
+            if error.errno in FULL:
+                raise
+            raise ConfigError(
+                f"{path} is on a file system without hard links, such as Google Drive or exFAT, and a tape needs them; "
+                "give a folder on a local disk with --out",
+                code="conflict",
+                key="out",
+            ) from error
 
 
 def open_run_folder(path: str | Path) -> RunFolder:

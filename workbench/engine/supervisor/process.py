@@ -47,6 +47,8 @@ from workbench.utils.logs import NO_PREFIX
 logger = logging.getLogger("workbench.engine.supervisor.process")  # with python -m, __name__ is __main__
 
 TURN_S = 0.5
+SENDING_TURN_S = 0.002
+"""Longest wait while an answer is being sent in pieces: a socket of macOS takes 8 KiB at a time [s]."""
 VERBS = get_args(ControlVerb)
 """Requests, each a method of `RequestHandler`."""
 
@@ -153,7 +155,8 @@ class SupervisorProcess:
 
     def _turn(self) -> None:
         next_s = self.driver.timers.run(blocking=False)
-        timeout_s = TURN_S if next_s is None else min(TURN_S, next_s)
+        turn_s = SENDING_TURN_S if self.control.flush() else TURN_S
+        timeout_s = turn_s if next_s is None else min(turn_s, next_s)
         # Exits are handled after the sockets are read: the last message of a process may say why it ended.
         gone = self.driver.local.ended()
         for key, _ in self.selector.select(0 if gone else timeout_s):
