@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import resource
 import signal
@@ -12,6 +13,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -65,6 +67,13 @@ def test_no_room_for_the_run_folder(
     assert "no room" in capsys.readouterr().err
 
 
+def test_a_folder_without_hard_links_is_refused_and_left_empty(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "link", Mock(side_effect=OSError(errno.EOPNOTSUPP, "Operation not supported")))
+    with pytest.raises(ConfigError) as refusal:
+        create_run_folder(tmp_path / "run", to_toml(RunConfig()))
+    assert (refusal.value.key, list((tmp_path / "run").iterdir())) == ("out", [])
+
+
 def when_begun(run: Path, act: Callable[[], None]) -> None:
     """Do something as soon as a run has some merges behind it."""
     until = time.monotonic() + 120
@@ -77,17 +86,20 @@ def when_begun(run: Path, act: Callable[[], None]) -> None:
 ENDLESS = ("--set", "rounds=1000000", "--set", "learners=2")
 
 
-def test_ctrl_c_closes_the_tape(small_words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_ctrl_c_or_sigterm_saves_and_closes_the_tape(number, small_words, tmp_path, capsys):
     run = tmp_path / "run"
     capsys.readouterr()
     with ThreadPoolExecutor(1) as pool:
-        pressed = pool.submit(when_begun, run, lambda: os.kill(os.getpid(), signal.SIGINT))
+        pressed = pool.submit(when_begun, run, lambda: os.kill(os.getpid(), number))
         assert main(["train", *small_words, *ENDLESS, "--out", str(run)]) == 130
         pressed.result()
     _corpus, _leak, *lines = [line for line in capsys.readouterr().err.splitlines() if line.startswith("workbench: ")]
     assert len(lines) == 1
     assert_mentions(lines[0], "interrupted", f"workbench inspect {run}")
     assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+    assert (run / "snapshots" / "1" / "manifest.json").exists()
     tape = open_tape(run)
     assert tape.wb.closed and tape.wb.reasons(tape.wb.events(Kind.RUN_ENDED)).tolist() == ["interrupted"]
     merges = tape["evals"].dataset["merges"].values.tolist()

@@ -28,6 +28,7 @@ from workbench.health.text import health_notes
 from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus
 from workbench.utils.files import typed
+from workbench.utils.interrupts import Terminated
 from workbench.views.checkpoint_text import checkpoint_age_text, checkpoint_ages
 from workbench.views.status import (
     STATES,
@@ -345,7 +346,7 @@ def _end(run: Run) -> None:
 
 
 def see_through(run: Run, first: Callable[[], None] = lambda: None) -> tuple[int, dict[str, Any]]:
-    """Watch a run to its end, after ``first``; Ctrl-C stops it gracefully.
+    """Watch a run to its end, after ``first``; Ctrl-C or SIGTERM stops it gracefully.
 
     It returns the run's exit code, and results that the tape lacks (``digest`` of the weights, ``wall_s``), empty if
     there is no tape.
@@ -359,8 +360,10 @@ def see_through(run: Run, first: Callable[[], None] = lambda: None) -> tuple[int
     try:
         first()
         watch(run)
-    except KeyboardInterrupt:
+    except KeyboardInterrupt as interrupt:
         interrupted = True
+        if isinstance(interrupt, Terminated):
+            run.give_up()  # passes the signal on: the checkpoint must fit the notice, and a standby may take over
         print("stopping in order …", file=sys.stderr, flush=True)
     loading = threading.Thread(target=_load, daemon=True)  # imports take a second, the end of a run too
     loading.start()

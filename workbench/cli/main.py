@@ -12,7 +12,7 @@ import shlex
 import sys
 import traceback
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from inspect import cleandoc
 from itertools import takewhile
 from typing import TYPE_CHECKING
@@ -105,6 +105,9 @@ HOMES = {
 }
 """Modules of verbs that share one; the others have one of their name."""
 
+TRAINING_VERBS = ("train", "resume", "syncer", "sweep", "what-if")
+"""Verbs that take SIGTERM as Ctrl-C; a standalone learner handles it as a notice of preemption."""
+
 WRONG_PATHS = (FileNotFoundError, FileExistsError, NotADirectoryError, IsADirectoryError, PermissionError)
 """Errors of the operating system that the request caused; others, such as a full disk, lose the run."""
 
@@ -147,6 +150,7 @@ def _dispatch(words: list[str]) -> int:
 
     from workbench.errors import ConfigError
     from workbench.host.cores import keep_compiled
+    from workbench.utils.interrupts import sigterm_as_interrupt
 
     try:
         os.getcwd()
@@ -158,7 +162,8 @@ def _dispatch(words: list[str]) -> int:
     parser.flag("--debug", "show the traceback of an error")
     keep_compiled()
     arguments = parser.parse_args(words[1:])
-    return int(arguments.verb(arguments))
+    with sigterm_as_interrupt() if words[0] in TRAINING_VERBS else nullcontext():
+        return int(arguments.verb(arguments))
 
 
 def parser_of(name: str) -> Parser:

@@ -53,7 +53,8 @@ def fork(main: Callable[[], int], tied: bool = True, kept: int = -1) -> int:
             if kept >= 0:
                 gc.freeze()  # else collecting an inherited object could close a reused file descriptor
                 os.closerange(3, kept)
-                os.closerange(kept + 1, os.sysconf("SC_OPEN_MAX"))
+                # Not up to SC_OPEN_MAX, which is 2**63 - 1 on macOS without a limit.
+                os.closerange(kept + 1, max(map(int, os.listdir("/dev/fd"))) + 1)
             return main()
 
         run_and_leave(entry_point)
@@ -83,12 +84,12 @@ def name_process(name: str) -> None:
 
 
 def default_signals() -> None:
-    """Ignore Ctrl-C and SIGUSR1, which the supervisor handles; let SIGTERM end this process."""
+    """Leave Ctrl-C and the notices to the supervisor, which needs this process for the last checkpoint."""
     # A fork inherits the supervisor's wake-up fd, which is closed here: signals would be written to whatever reuses it.
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGUSR1, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.signal(signal.SIGTERM, lambda number, frame: None)  # SIG_IGN would pass on to a user's script
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
 
 
