@@ -3,7 +3,6 @@
 import json
 import logging
 import subprocess
-import sys
 import tempfile
 
 import jax.numpy as jnp
@@ -11,8 +10,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from tests.loop_client.fake_run import SCRIPTS, environment, require_package, write_script
-from tests.reference_libraries import PYTHON
+from tests.loop_client.fake_run import SCRIPTS, write_script
 from tests.scripts.runs import steps_of
 from workbench.protocol.records import Kind, learner_of
 from workbench.tape.checkpoints.weights import stored_weights
@@ -27,17 +25,9 @@ KILL = [{"kind": "kill", "learner": 1, "at_merge": 2, "down_s": 0.1}]
 
 
 @pytest.fixture(scope="module")
-def command(real_processes):
+def command(forked_python):
     """A function that returns the command of a form with its words."""
-    require_package(PYTHON, "lightning")
-    with tempfile.TemporaryDirectory() as folder:
-        server = [str(SCRIPTS / "fork_server.py"), f"{folder}/socket"]
-        with subprocess.Popen([PYTHON, "-u", *server], env=environment(), stdout=subprocess.PIPE, text=True) as process:
-            try:
-                assert process.stdout.readline() == "ready\n"
-                yield lambda form: [sys.executable, "-S", *server, str(SCRIPTS / "forms.py"), *form.split()]
-            finally:
-                process.kill()
+    return lambda form: [forked_python, str(SCRIPTS / "forms.py"), *form.split()]
 
 
 @pytest.fixture(autouse=True)

@@ -44,9 +44,9 @@ def accelerate(real_processes):
     require_package(PYTHON, "accelerate")
 
 
-def test_a_joiner_goes_on_as_its_peer(tmp_path):
+def test_a_joiner_goes_on_as_its_peer(tmp_path, forked_python):
     script = (LOOPS / "train_hf.py", "--save", tmp_path / "out")
-    with started(*script, python=PYTHON) as peer, started(*script, python=PYTHON) as joiner:
+    with started(*script, python=forked_python) as peer, started(*script, python=forked_python) as joiner:
         assert peer.joined["tied"] == {"lm_head.weight": "model.embed_tokens.weight"}
         assert_a_joiner_goes_on_as_its_peer(peer, joiner)
         loss = peer.ask("evaluate", seed=0).head["loss"]
@@ -54,11 +54,11 @@ def test_a_joiner_goes_on_as_its_peer(tmp_path):
         assert peer.output()[1].splitlines()[-1] == f"validation loss {loss:.4f}"
 
 
-def test_a_run_of_the_first_revision_chooses_examples_rate_and_end(tmp_path):
+def test_a_run_of_the_first_revision_chooses_examples_rate_and_end(tmp_path, forked_python):
     folder, out = tmp_path / "own", tmp_path / "out"
     script = write_script(tmp_path, REGRESSION)
     with started(
-        script, out, "{}", python=PYTHON, plan=CopyPlan(FIRST_REVISION), **{wire.FOLDER_VARIABLE: str(folder)}
+        script, out, "{}", python=forked_python, plan=CopyPlan(FIRST_REVISION), **{wire.FOLDER_VARIABLE: str(folder)}
     ) as copy:
         for n in range(1, 10):  # alone it would end after 5 steps
             reply = copy.step(n, {"bias": np.zeros(1, "f4")}, learner=1, global_step=n % 5, read=["bias"])
@@ -71,14 +71,14 @@ def test_a_run_of_the_first_revision_chooses_examples_rate_and_end(tmp_path):
     assert (out / "model.safetensors").exists() and not list(out.glob("checkpoint*"))
 
 
-def test_a_copy_that_is_finished_before_its_first_step_makes_none(tmp_path):
-    with started(write_script(tmp_path, REGRESSION), tmp_path / "out", "{}", python=PYTHON) as copy:
+def test_a_copy_that_is_finished_before_its_first_step_makes_none(tmp_path, forked_python):
+    with started(write_script(tmp_path, REGRESSION), tmp_path / "out", "{}", python=forked_python) as copy:
         copy.ask("finish", {"bias": np.full(1, 7, "f4")})
         code, printed = copy.output()
         assert (code, printed.splitlines()[-1]) == (0, "7.0")
 
 
-def test_an_argument_that_starts_the_training_again_is_refused(tmp_path):
+def test_an_argument_that_starts_the_training_again_is_refused(tmp_path, forked_python):
     settings = json.dumps({"auto_find_batch_size": True})
-    with started(write_script(tmp_path, REGRESSION), tmp_path / "out", settings, python=PYTHON) as copy:
+    with started(write_script(tmp_path, REGRESSION), tmp_path / "out", settings, python=forked_python) as copy:
         assert copy.joined["code"] == "trainer_argument"

@@ -72,7 +72,9 @@ def distance(left, right):
         ),
     ],
 )
-def test_a_killed_learner_takes_its_peers_state_and_the_run_replays(workbench, tmp_path, script):
+def test_a_killed_learner_takes_its_peers_state_and_the_run_replays(workbench, tmp_path, script, request):
+    if script[1] == FEATURES:  # the examples start in new interpreters, as for a user
+        script = (request.getfixturevalue("forked_python"), *script[1:])
     if script[1] == LOOPS / "train_hf.py":
         require_package(PYTHON, "accelerate")
     (tmp_path / "kill.toml").write_text(KILL)
@@ -93,8 +95,8 @@ def test_a_killed_learner_takes_its_peers_state_and_the_run_replays(workbench, t
 
 
 @needs_reference
-def test_diloco_is_that_of_a_plain_implementation_and_of_torchft_in_both_clocks(workbench):
-    script = (PYTHON, GPT_LOOP, "workbench", "--save")
+def test_diloco_is_that_of_a_plain_implementation_and_of_torchft_in_both_clocks(workbench, forked_python):
+    script = (forked_python, GPT_LOOP, "workbench", "--save")
     virtual = workbench(f"train {DILOCO} {OUTER} --clock virtual --out virtual", *script, "virtual.npz")
     real = workbench(f"train {DILOCO} {OUTER} --out real", *script, "real.npz")
     assert real["digest"] == virtual["digest"]
@@ -102,8 +104,8 @@ def test_diloco_is_that_of_a_plain_implementation_and_of_torchft_in_both_clocks(
     for saved_by_script in ("virtual.npz", "real.npz"):
         with np.load(saved_by_script) as file:
             assert distance(weights, dict(file)) == 0
-    off = distance(weights, weights_of(PYTHON, GPT_LOOP, "diloco"))
-    control = distance(weights, weights_of(PYTHON, GPT_LOOP, "diloco", "--same-data"))
+    off = distance(weights, weights_of(forked_python, GPT_LOOP, "diloco"))
+    control = distance(weights, weights_of(forked_python, GPT_LOOP, "diloco", "--same-data"))
     print(f"differs by {off:.1e}; with equal data by {control:.1e}")
     assert off < 1e-6 and control > 1e-2
 
@@ -113,9 +115,9 @@ def test_diloco_is_that_of_a_plain_implementation_and_of_torchft_in_both_clocks(
 
 
 @needs_reference
-def test_one_learner_of_local_sgd_is_the_bare_loop(workbench):
+def test_one_learner_of_local_sgd_is_the_bare_loop(workbench, forked_python):
     settings = "--method local_sgd --set learners=1 --set sync_interval=5 --set rounds=6"
-    workbench(f"train {settings} --clock virtual --out run", PYTHON, GPT_LOOP, "workbench")
-    off = distance(exported(workbench, "run"), weights_of(PYTHON, GPT_LOOP, "bare"))
+    workbench(f"train {settings} --clock virtual --out run", forked_python, GPT_LOOP, "workbench")
+    off = distance(exported(workbench, "run"), weights_of(forked_python, GPT_LOOP, "bare"))
     print(f"differs by {off:.1e}")
     assert off < 1e-6

@@ -31,11 +31,11 @@ def test_torch_state(tracebacks, check):
 
 
 @pytest.mark.parametrize("flags", ["--amp --compile aot_eager", "--wrap ddp", "--wrap fsdp2"])
-def test_a_wrapped_model_is_read_written_and_joined(flags):
+def test_a_wrapped_model_is_read_written_and_joined(flags, forked_python):
     plan = replace(PLAN, counters=["layers.1.num_batches_tracked"])
     with (
-        started(FEATURES, *flags.split(), python=PYTHON, plan=plan) as peer,
-        started(FEATURES, *flags.split(), python=PYTHON, plan=plan) as joiner,
+        started(FEATURES, *flags.split(), python=forked_python, plan=plan) as peer,
+        started(FEATURES, *flags.split(), python=forked_python, plan=plan) as joiner,
     ):
         ranks = 2 if "--wrap" in flags else 1
         assert (peer.joined["ranks"], peer.joined["tied"]) == (ranks, {"head.weight": "embed.weight"})
@@ -58,7 +58,7 @@ def test_a_wrapped_model_is_read_written_and_joined(flags):
         assert (peer.output(), joiner.output()) == ((0, "left the loop\n" * ranks), (0, ""))
 
 
-def test_pipeline_stages_are_refused_also_when_rank_0_is_the_slower():
-    with started(FEATURES, "--wrap", "stages", python=PYTHON) as script:
+def test_pipeline_stages_are_refused_also_when_rank_0_is_the_slower(forked_python):
+    with started(FEATURES, "--wrap", "stages", python=forked_python) as script:
         assert (script.joined["kind"], script.joined["code"]) == ("refused", "pipeline_stages")
         assert script.output() == (1, "")

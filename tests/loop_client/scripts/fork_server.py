@@ -4,6 +4,7 @@
 that command's environment, folder and output, gives it its exit code, and ends when it is killed.
 """
 
+import contextlib
 import gc
 import json
 import os
@@ -22,7 +23,7 @@ def serve(address):
 
     torch.optim.AdamW([torch.zeros(1)]).step()  # imports the compiler
     gc.freeze()
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    signal.signal(signal.SIGCHLD, reap)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(address)
         listener.listen()
@@ -32,6 +33,13 @@ def serve(address):
                 if not os.fork():
                     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
                     supervise(connection)
+
+
+def reap(number, frame):
+    """Wait for the forks that have ended. Ignoring the signal would lose their CPU seconds."""
+    with contextlib.suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
 
 
 def supervise(connection):
@@ -52,8 +60,16 @@ def run_script(request, outputs):
     os.environ.update(request["environment"])
     sys.argv = request["command"]
     sys.path[0] = os.path.dirname(os.path.abspath(sys.argv[0]))
+    # New interpreters differ in their random states, and a replay must not depend on them.
+    sys.modules["torch"].seed()
+    sys.modules["numpy"].random.seed()
     try:
         runpy.run_path(sys.argv[0], run_name="__main__")
+    except SystemExit as ending:
+        if isinstance(ending.code, int | None):
+            os._exit(ending.code or 0)
+        print(ending.code, file=sys.stderr)
+        os._exit(1)
     except BaseException:
         traceback.print_exc()
         os._exit(1)

@@ -78,7 +78,7 @@ def train():
             dist.all_gather(batches, batch)
             measures["ranks_read_the_same"] = torch.equal(*batches)
         learner.step(loss, tokens=16, batch=batch, **measures)
-    print("left the loop", flush=True)
+    print("left the loop\n", end="", flush=True)  # one write, since the ranks share their output
 
 
 def train_rank(rank, store):
