@@ -44,6 +44,7 @@ class Meter:
         self.ended_s = 0.0
         self.running_s = 0.0
         self.read_at = 0.0
+        self.test_s = 0.0
 
     def lap(self):
         """Return the CPU seconds since the previous call."""
@@ -63,8 +64,10 @@ class Meter:
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self, item, call):
+        self.test_s += self.lap()  # in each phase, since a teardown may orphan what worked until then
         if call.when == "teardown":
-            item.user_properties.append(("cpu_s", round(self.lap(), 2)))
+            item.user_properties.append(("cpu_s", round(self.test_s, 2)))
+            self.test_s = 0.0
         return (yield)
 
 
