@@ -95,7 +95,7 @@ def test_the_machine_is_woken_for_heartbeats_while_a_pull_waits_for_an_accelerat
             answered.set()
         return []
 
-    fixed = SimpleNamespace(flow_report_ns=1, heartbeat_ns=10**9)
+    fixed = SimpleNamespace(flow_report_ns=1, heartbeat_ns=10**9, state_limit_ns=10**9)
     state = SimpleNamespace(learner=0, fixed=fixed, flags=flags_of(NEWEST))
     machine = Mock(wake_at=0, handle=handle, start=lambda now: [], state=state)
     wire = Mock(poll=lambda ms: [(1, Mock(Pull, fragment=0))], opened=list, flows=list, closed=lambda: [1])

@@ -180,6 +180,8 @@ def test_a_learner_that_no_rule_serves_does_not_slow_the_others(name):
         *(({}, [fault_at(kind, 50, 2, 40)]) for kind in ("kill", "stall", "cut")),
         ({}, [fault_at("kill_syncer", 50, -1, 40)]),
         ({"quorum": 3}, [fault_at("kill", 50, 2, 40)]),
+        ({"virtual.far_s": (0, 0, 45), "max_staleness": 7, "rounds": 200} | KEEP_STEPS, []),
+        ({"method": "fedasync", "fragments": 1, "virtual.slow": (1, 1, 5), "rounds": 100}, []),
         ({"pace": "arrivals", "max_staleness": 64, "rounds": 144}, []),
         ({"quorum": 3, "lead": 0, "heartbeat_s": 1, "virtual.far_s": (0, 0, 4)}, []),
     ],
@@ -187,6 +189,35 @@ def test_a_learner_that_no_rule_serves_does_not_slow_the_others(name):
 def test_healthy_runs_and_passing_faults_get_no_advice(values, faults):
     tables = tables_of_world(run_of(values, faults))
     assert (lost_work(tables), long_rounds(tables, "virtual")) == ([], None)
+
+
+@pytest.mark.parametrize(
+    ("values", "faults", "causes"),
+    [
+        (
+            {"virtual.loss": 0.3, "heartbeat_s": 0.5, "heartbeat_limit_s": 2, "pull_limit_min_s": 0.25},
+            [],
+            {"interrupted"},
+        ),
+        ({"topology": "ring", "merge": "mean", "max_staleness": 0}, [narrow(2, 0.1)], {"unknown"}),
+        ({}, [narrow(2, 0.05 * NEEDED)], {"narrow_link"}),
+    ],
+    ids=["lost messages", "emulated links", "nothing fits"],
+)
+def test_work_that_no_setting_saves_is_named_without_advice(values, faults, causes):
+    rows = lost_work(tables_of_world(run_of(values, faults)))
+    assert {row["cause"] for row in rows} == causes and not any(row["settings"] for row in rows)
+
+
+def test_a_run_that_is_shorter_than_a_window_names_its_starved_learner():
+    row = row_of(2, lost_work(tables_of_world(run_of(SLOWER | {"eligibility": "step", "rounds": 10}))))
+    assert (row["merged_share"], row["settings"]) == (0, {"eligibility": "paced"})
+
+
+def test_a_brief_or_harmless_limit_gets_no_warning_before_the_start():
+    config = even_config(SMALL)
+    assert narrow_link_notes(config, MB, [fault_at("bandwidth", 9, 2, 2, bytes_per_s=1e3)], "virtual") == []
+    assert narrow_link_notes(config, MB, [narrow(2, 10_000)], "real") == []
 
 
 def test_refused_work_is_named_and_gets_no_advice_on_timing():

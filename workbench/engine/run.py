@@ -354,7 +354,7 @@ class Run(FaultActions):
         return control.ask(self.path, request, timeout_s)
 
     def give_up(self) -> None:
-        """Cancel a run that does not listen yet: it shuts down gracefully."""
+        """Send SIGTERM to the supervisor, even before it listens: the run shuts down gracefully."""
         if self._supervisor is not None:
             self._supervisor.terminate()
 

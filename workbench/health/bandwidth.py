@@ -22,6 +22,9 @@ EXCHANGE_SHARE_AIM = 1 / 8
 """Share of a sync interval for a fragment's way up and down, at which a milder codec is good enough."""
 EXCHANGE_SHARE_MAX = 1 / 4
 """Share above which the sync interval must grow too: an overwriting fold discards the steps of an exchange."""
+GROWTH_MIN = 1.1
+"""Smallest growth of the sync interval that is worth advising."""
+SYNCS_MIN = 8
 
 
 class LinkLoad(NamedTuple):
@@ -93,11 +96,18 @@ def with_codec(load: LinkLoad, codec: str) -> Changes:
 
 
 def changes_that_fit(load: LinkLoad) -> Changes:
-    """Return the mildest codec that fits into a link, with a longer sync interval if none does."""
+    """Return the mildest codec that fits into a link, with a longer sync interval if none does.
+
+    The result is empty if that interval would leave the run fewer than `SYNCS_MIN` merges of each fragment.
+    """
+    if load.link.is_upper_bound:
+        load = load._replace(link=load.link._replace(bytes_per_s=load.link.bytes_per_s / 2))
     for codec in ADVISED_CODECS:
         changes = with_codec(load, codec)
         compressed = load.under(changes)
         if compressed.utilisation <= LOAD_MAX and compressed.exchange_share <= EXCHANGE_SHARE_AIM:
             return changes
     growth = max(compressed.utilisation / LOAD_MAX, compressed.exchange_share / EXCHANGE_SHARE_MAX)
-    return changes | longer_interval(load.values, math.ceil(growth * load.values["period"]))
+    if growth > GROWTH_MIN:
+        changes |= longer_interval(load.values, math.ceil(growth * load.values["period"]))
+    return changes if changes.get("rounds", math.inf) >= SYNCS_MIN * load.values["fragments"] else {}

@@ -25,6 +25,8 @@ OVERWRITTEN = "overwritten"
 REFUSED = "refused"
 FIRST_WEIGHTS = "first_weights"
 UNREACHABLE = "unreachable"
+INTERRUPTED = "interrupted"
+UNKNOWN = "unknown"
 
 STARVED_SHARE = 0.5
 """Merged share up to which a learner is starved."""
@@ -49,12 +51,17 @@ def lost_work(window: MeasuredWindow, values: Mapping[str, Any], params: int) ->
 
     ``values`` are the settings in force by dotted key, and ``params`` is the number of the model's parameters.
     """
-    return [
-        diagnose(window, learner, values, params)
-        for learner, work in window.learners.items()
-        if work.is_steady
-        and (work.merged_share <= STARVED_SHARE or _load(window, work, values, params).utilisation > 1)
-    ]
+    rows = []
+    for learner, work in window.learners.items():
+        is_narrow = _load(window, work, values, params).utilisation > 1
+        if not work.is_steady or (work.merged_share > STARVED_SHARE and not is_narrow):
+            continue
+        row = diagnose(window, learner, values, params)
+        # Such a learner needs longer than a window to be merged, and the settings allow for that already.
+        is_pending = row["cause"] in (FAR_LINK, SLOW_STEPS, UNKNOWN) and not row["settings"]
+        if not (is_pending and (work.is_starting or values["fold"] == "delay_corrected")):
+            rows.append(row)
+    return rows
 
 
 def _load(window: MeasuredWindow, work: LearnerWork, values: Mapping[str, Any], params: int) -> LinkLoad:
@@ -72,10 +79,10 @@ def diagnose(window: MeasuredWindow, learner: int, values: Mapping[str, Any], pa
     changes: Changes = {}
     if cause == NARROW_LINK:
         changes = changes_that_fit(load)
-    if cause != REFUSED:  # a narrow link may be far as well
+    if cause not in (REFUSED, INTERRUPTED, UNKNOWN) and load.under(changes).utilisation <= 1:
         changes |= _changes_that_admit(window, work, cause, load.under(changes))
-        if work.is_starting and not changes and load.utilisation <= 1:
-            cause = FIRST_WEIGHTS
+    if cause == NARROW_LINK and work.is_starting and not changes and load.utilisation <= 1:
+        cause = FIRST_WEIGHTS
     return {
         "learner": learner,
         "cause": cause,
@@ -101,6 +108,8 @@ def _cause(work: LearnerWork, load: LinkLoad, round_trip_steps: float, slowdown:
     misses_merges = work.missed_share > MISSED_SHARE_MAX
     if work.missed_because in (*POISON, "quarantined") and misses_merges:
         return REFUSED
+    if work.has_rejoined or not work.is_steady:
+        return INTERRUPTED
     if load.utilisation > 1:
         return NARROW_LINK
     if work.missed_because in TOO_LATE and misses_merges:
@@ -109,7 +118,9 @@ def _cause(work: LearnerWork, load: LinkLoad, round_trip_steps: float, slowdown:
     link_steps_min = FAR_STEPS if misses_merges else work.exchange_s / load.step_s / 2
     if round_trip_steps + transfer_steps > max(link_steps_min, slowdown - 1):
         return NARROW_LINK if transfer_steps > round_trip_steps else FAR_LINK
-    return SLOW_STEPS if slowdown > SLOW_FACTOR else OVERWRITTEN
+    is_overwritten = work.missed_share <= STARVED_SHARE and load.values["fold"] != "delay_corrected"
+    remaining = OVERWRITTEN if is_overwritten else UNKNOWN
+    return SLOW_STEPS if slowdown > SLOW_FACTOR else remaining
 
 
 def changes_for_late(values: Mapping[str, Any]) -> Changes:
@@ -131,11 +142,13 @@ def _changes_that_admit(window: MeasuredWindow, work: LearnerWork, cause: str, l
     changes: Changes = {}
     if cause == MISSED_WINDOW or (cause == SLOW_STEPS and values["eligibility"] == "step"):
         changes |= changes_for_late(values)
+    if values["lead"] == 0:  # a method in lock step would become another one
+        return changes
     is_far = link_steps > (values["overlap"] if cause == MISSED_WINDOW else FAR_STEPS)
     if work.missed_share > MISSED_SHARE_MAX and (is_far or staleness):
         late_merges = {"max_staleness": max(staleness, values["max_staleness"], 1), "early_pull": True, "lead": None}
         changes |= allowed(values, late_merges)
-    is_overwritten = exchange_steps > OVERWRITTEN_SHARE_MAX * values["period"] and values["lead"] != 0
+    is_overwritten = exchange_steps > OVERWRITTEN_SHARE_MAX * values["period"]
     if cause == OVERWRITTEN or is_overwritten:
         changes |= allowed(values, {"fold": "delay_corrected"})
     return changes
@@ -161,7 +174,7 @@ def long_rounds(window: MeasuredWindow, values: Mapping[str, Any], params: int, 
     is_syncer_busy = clock == "real" and HEADROOM * window.merge_s * fragments > period * window.step_s
     if quorum_load.utilisation > 1:
         changes = changes_that_fit(quorum_load)
-    elif is_syncer_busy or overlap > min(fragments, period) / 2:
+    elif is_syncer_busy or values["fold_at"] == "due" or overlap > min(fragments, period) / 2:
         changes = longer_interval(values, math.ceil(HEADROOM * max(window.interval_steps, 2 * round_steps)))
     else:
         changes = {"overlap": overlap}

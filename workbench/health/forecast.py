@@ -7,13 +7,18 @@ from collections.abc import Sequence
 
 from workbench.algorithms.codecs import bytes_per_param
 from workbench.config import RunConfig, flatten
+from workbench.config.budgets import horizon_of
 from workbench.faults.kinds import Fault
 from workbench.health.bandwidth import ADVISED_CODECS, LinkLoad, changes_that_fit, has_regular_traffic, with_codec
 from workbench.health.changes import changes_text
 from workbench.health.diagnosis import STARVED_SHARE
 from workbench.health.links import MeasuredLink
-from workbench.health.text import HealthNote, bandwidth_text, learners_text, speed_text
+from workbench.health.text import NOTHING_FITS, HealthNote, bandwidth_text, learners_text, speed_text
+from workbench.protocol.settings import SECOND
 from workbench.utils.formatting import seconds
+
+STEP_MIN_S = 0.01
+"""Duration below which real steps are not expected [s]."""
 
 
 def narrow_link_notes(config: RunConfig, params: int, faults: Sequence[Fault], clock: str) -> list[HealthNote]:
@@ -32,11 +37,13 @@ def narrow_link_notes(config: RunConfig, params: int, faults: Sequence[Fault], c
     for bytes_per_s, learners in _limited_links(config, faults, clock).items():
         load = LinkLoad(values, params, step_s or 1.0, MeasuredLink(0.0, bytes_per_s, up, down))
         if not step_s:
-            notes.append(HealthNote(f"{learners_text(learners)}: {_shortest_step_text(load)}", learners, {}))
+            if load.utilisation * load.step_s >= STEP_MIN_S:
+                notes.append(HealthNote(f"{learners_text(learners)}: {_shortest_step_text(load)}", learners, {}))
         elif load.utilisation > 1 or load.exchange_share >= STARVED_SHARE:
             shortage = bandwidth_text(bytes_per_s, load.needed_bytes_per_s)
             problem = f"{learners_text(learners)}: at steps of {seconds(step_s)}, {shortage}"
-            notes.append(HealthNote(problem, learners, changes_that_fit(load)))
+            changes = changes_that_fit(load)
+            notes.append(HealthNote(problem if changes else problem + NOTHING_FITS, learners, changes))
     return notes
 
 
@@ -54,8 +61,10 @@ def _limited_links(config: RunConfig, faults: Sequence[Fault], clock: str) -> di
     """Return the learners by the lowest bandwidth that their link will have [B/s]."""
     has_common_limit = clock == "virtual" and config.virtual.bandwidth > 0
     lowest = dict.fromkeys(range(config.learners), config.virtual.bandwidth) if has_common_limit else {}
+    half_run_ns = horizon_of(config) * (_step_s(config, clock) or STEP_MIN_S) / 2 * SECOND
     for fault in faults:
-        if fault.kind == "bandwidth":
+        is_brief = 0 < fault.for_ns < half_run_ns  # then it is an outage, to which nobody would fit the whole run
+        if fault.kind == "bandwidth" and not is_brief:
             lowest[fault.learner] = min(fault.bytes_per_s, lowest.get(fault.learner, math.inf))
     learners: dict[float, list[int]] = {}
     for learner, bytes_per_s in sorted(lowest.items()):

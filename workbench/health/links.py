@@ -61,7 +61,7 @@ class LinkMeter:
         elif record.kind in ARRIVALS and (capture := self._captures.pop(exchange, None)):
             self._uploads.append(self._transfer(capture, record, capture.detail.get("bytes", 0)))
         elif record.kind == Kind.UPDATE_SENT:
-            self._updates.setdefault(version, record)
+            self._updates[version] = record  # an earlier sending may have been lost
         elif record.kind == Kind.UPDATE_FOLDED and (update := self._updates.pop(version, None)):
             self._downloads.append(self._transfer(update, record, update_bytes(update, self._sizes)))
 

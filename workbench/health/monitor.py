@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from collections import Counter, deque
 from collections.abc import Sequence
@@ -17,8 +18,10 @@ from workbench.protocol.settings import values_in_force
 from workbench.protocol.syncer.state import SyncerState
 from workbench.protocol.syncer_status import LongRounds, LostWork, SyncerStatus
 
+logger = logging.getLogger(__name__)
+
 INTERVAL_RECORDS_MAX = 100_000
-"""Records after which an interval is given up: without merges it would grow for ever."""
+"""Records after which an interval is given up: measuring more would hold the syncer up."""
 
 
 class HealthMonitor:
@@ -67,9 +70,13 @@ class HealthMonitor:
         """Add the diagnosis of the last window to a status, and give its starved learners the same advice."""
         if self._has_moved and len(self._intervals) >= WINDOW_INTERVALS_MIN:
             self._has_moved = False
-            self._diagnose(state)
-        rejoining = (learner for learner, count in self._rejoins.items() if count >= diagnosis.REJOINS_MAX)
-        rows = [*self._lost_work, *(diagnosis.unreachable(learner, flatten(self._config)) for learner in rejoining)]
+            try:
+                self._diagnose(state)
+            except Exception:  # a report is not worth the syncer
+                logger.exception("the last sync intervals could not be diagnosed")
+        rejoining = [learner for learner, count in self._rejoins.items() if count >= diagnosis.REJOINS_MAX]
+        rows = [row for row in self._lost_work if row["learner"] not in rejoining]
+        rows += [diagnosis.unreachable(learner, flatten(self._config)) for learner in rejoining]
         status["lost_work"] = [row for row in rows if state.members[row["learner"]].connected]
         status["long_rounds"] = self._long_rounds
         remedies = {str(row["learner"]): changes_text(row["settings"]) for row in rows}

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from workbench.health import diagnosis
 from workbench.health.changes import changes_text
 from workbench.protocol.syncer_status import LongRounds, LostWork
-from workbench.utils.formatting import listed, speed_unit
+from workbench.utils.formatting import listed, plain, speed_unit
 
 NAMED_MAX = 8
 """Most learners that a sentence names."""
@@ -20,7 +20,10 @@ CAUSE_TEXTS = {
     diagnosis.REFUSED: "contributions are refused by a guard or a quarantine",
     diagnosis.FIRST_WEIGHTS: "the first weights are still arriving, and no codec compresses these",
     diagnosis.UNREACHABLE: "the connection is renewed again and again, because no answer of the syncer arrives in time",
+    diagnosis.INTERRUPTED: "the connection or the steps keep being interrupted",
+    diagnosis.UNKNOWN: "contributions miss their merges; workbench inspect RUN participation has the reasons",
 }
+NOTHING_FITS = "; no codec or sync interval that suits this run closes the gap"
 
 
 class HealthNote(NamedTuple):
@@ -47,7 +50,7 @@ def learners_text(learners: Sequence[int]) -> str:
 
 def speed_text(bytes_per_s: float) -> str:
     scale, unit = speed_unit(bytes_per_s)
-    return f"{bytes_per_s / scale:,.3g} {unit}"
+    return f"{plain(float(f'{bytes_per_s / scale:.3g}'))} {unit}"
 
 
 def bandwidth_text(bytes_per_s: float, needed_bytes_per_s: float, is_upper_bound: bool = False) -> str:
@@ -61,7 +64,8 @@ def bandwidth_text(bytes_per_s: float, needed_bytes_per_s: float, is_upper_bound
 
 def _cause_text(row: LostWork) -> str:
     if row["cause"] == diagnosis.NARROW_LINK:
-        return bandwidth_text(row["bytes_per_s"] or 0.0, row["needed_bytes_per_s"], row["is_upper_bound"])
+        shortage = bandwidth_text(row["bytes_per_s"] or 0.0, row["needed_bytes_per_s"], row["is_upper_bound"])
+        return shortage if row["settings"] else shortage + NOTHING_FITS
     return CAUSE_TEXTS[row["cause"]].format_map(row)
 
 
@@ -78,7 +82,10 @@ def _note_of(rows: Sequence[LostWork]) -> HealthNote:
     worst = min(rows, key=lambda row: row["merged_share"])
     lost = f"{100 * (1 - worst['merged_share']):.0f} %"
     subject = learners_text(learners)
-    subject += f" loses {lost} of its work" if len(rows) == 1 else f" lose up to {lost} of their work"
+    if worst["merged_share"] > diagnosis.STARVED_SHARE:  # it waits, or its work is merged late
+        subject += " is held up" if len(rows) == 1 else " are held up"
+    else:
+        subject += f" loses {lost} of its work" if len(rows) == 1 else f" lose up to {lost} of their work"
     if "first_s" in worst:
         subject += f" from {min(row['first_s'] for row in rows):,.0f} to {max(row['last_s'] for row in rows):,.0f} s"
     return HealthNote(f"{subject}: {_cause_text(worst)}", learners, worst["settings"])

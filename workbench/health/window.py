@@ -31,7 +31,6 @@ WINDOW_KINDS = frozenset(
         Kind.GRACE_ENDED,
         Kind.MERGED,
         Kind.LEARNER_JOINED,
-        Kind.LEARNER_LOST,
     }
 )
 """Kinds of the records that `measure` reads."""
@@ -42,7 +41,8 @@ PAUSE_STEPS = 3
 class LearnerWork(NamedTuple):
     """A learner in a window."""
 
-    is_steady: bool  # whether it was connected and stepping throughout
+    is_steady: bool  # whether one process of it was stepping and reporting throughout
+    has_rejoined: bool
     is_starting: bool  # whether it was still receiving its first weights
     step_s: float  # median
     merged_share: float  # of the steps that left its fragments at a fold, weighted by the fragments' sizes
@@ -69,7 +69,9 @@ class _LearnerMeter:
         self.steps: list[Record] = []
         self.reported_at: list[int] = []  # of these, on the syncer's clock [ns]
         self.reasons = Counter[str]()
-        self._was_away = False
+        self._was_restarted = False
+        self._has_rejoined = False
+        self._was_passed_over = False  # whether it folded an update without its work, or had a contribution dropped
         self._is_starting = False
         self._merged_work = 0  # steps times parameters, like the next
         self._discarded_work = 0
@@ -81,8 +83,10 @@ class _LearnerMeter:
             self._note_fold(record)
         elif record.kind in (Kind.FRAGMENT_DROPPED, Kind.REFUSAL_ARRIVED):
             self.reasons[cause_of(record.reason)] += 1
-        elif record.kind in (Kind.LEARNER_JOINED, Kind.LEARNER_LOST):
-            self._was_away = True
+            self._was_passed_over |= record.kind == Kind.FRAGMENT_DROPPED
+        elif record.kind == Kind.LEARNER_JOINED:
+            self._has_rejoined |= record.reason == "rejoin"
+            self._was_restarted |= record.reason != "rejoin"
 
     def _note_fold(self, fold: Record) -> None:
         self._is_starting |= fold.base_version < 0
@@ -90,6 +94,8 @@ class _LearnerMeter:
         if (captured_step := fold.detail.get("reference", -1)) >= 0:
             unmerged_steps = min(fold.step - captured_step, fold.steps)
             self._exchange_steps.append(unmerged_steps)
+        else:
+            self._was_passed_over = True
         self._merged_work += (fold.steps - unmerged_steps) * self._sizes[fold.fragment]
         if fold.reason != "delay_corrected":
             self._discarded_work += unmerged_steps * self._sizes[fold.fragment]
@@ -101,10 +107,12 @@ class _LearnerMeter:
         pause_ns = max(later - earlier for earlier, later in pairwise([first_ns, *self.reported_at, last_ns]))
         has_paused = pause_ns > max(PAUSE_STEPS * step_ns, (last_ns - first_ns) / WINDOW_INTERVALS)
         settled_work = self._merged_work + self._discarded_work
-        # A learner that keeps its steps at every fold has lost none of them, provided that it is merged at all.
-        merged_share = self._merged_work / settled_work if settled_work else float(missed_share < 1)
+        # Steps that a learner has kept, or that are still on their way, are lost only if it is never merged.
+        is_shut_out = missed_share == 1 and self._was_passed_over
+        merged_share = self._merged_work / settled_work if settled_work else float(not is_shut_out)
         return LearnerWork(
-            is_steady=not (self._was_away or has_paused),
+            is_steady=not (self._was_restarted or has_paused),
+            has_rejoined=self._has_rejoined,
             is_starting=self._is_starting,
             step_s=step_ns / SECOND,
             merged_share=merged_share,

@@ -46,7 +46,8 @@ def sigterm_as_interrupt() -> Iterator[None]:
 def first_interrupt() -> Iterator[Callable[[], bool]]:
     """Yield a function that returns whether Ctrl-C or SIGTERM came; a second Ctrl-C raises `KeyboardInterrupt`.
 
-    With another handler installed, or outside the main thread, a signal stays as it is.
+    SIGTERM counts only within `sigterm_as_interrupt`, so it still ends a user's program. With another handler
+    installed, or outside the main thread, a signal stays as it is.
     """
     is_interrupted = False
 
@@ -58,7 +59,6 @@ def first_interrupt() -> Iterator[Callable[[], bool]]:
 
     with (
         _replaced(signal.SIGINT, signal.default_int_handler, note),
-        sigterm_as_interrupt(),
         _replaced(signal.SIGTERM, _raise_terminated, note),
     ):
         yield lambda: is_interrupted

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import numpy as np
 
+from workbench.analysis.metrics.ledger import by_learner, ledger_of
 from workbench.analysis.metrics.windows import MergeSpan, is_start_up, sampled_spans, span_around, values_at, window_of
 from workbench.analysis.tables import Tables, once
 from workbench.config import flatten
@@ -15,6 +16,7 @@ from workbench.health.changes import Changes
 from workbench.health.window import MeasuredWindow
 from workbench.protocol.records import Kind, learner_of
 from workbench.protocol.syncer_status import LongRounds, LostWork
+from workbench.tape.ledger.book import BLENDED, MERGED, NOT_MERGED, OVERWRITTEN
 
 
 def _windows(tables: Tables) -> Iterator[tuple[MergeSpan, MeasuredWindow]]:
@@ -40,7 +42,32 @@ def lost_work(tables: Tables) -> list[LostWork]:
         if key in lasting:
             typical = sorted(rows, key=lambda row: row["merged_share"])[len(rows) // 2]
             summaries.append({**typical, "first_s": rows[0]["first_s"], "last_s": rows[-1]["last_s"]})
-    return [*summaries, *_unreachable(tables)]
+    summaries += _unreachable(tables)
+    return [*summaries, *_starved_by_ledger(tables, {row["learner"] for row in summaries})]
+
+
+def _starved_by_ledger(tables: Tables, named: set[int]) -> Iterator[LostWork]:
+    """Yield the further learners that lost half of their work over the whole run, which no window need show."""
+    merges = len(tables["merges"]["event"])
+    if merges < 2 * len(tables.sizes):  # the first contribution to a fragment may hold a single step
+        return
+    for account in by_learner(ledger_of(tables)):
+        learner = account["learner"]
+        settled = sum(account["fates"][fate] for fate in (MERGED, OVERWRITTEN, NOT_MERGED, BLENDED))
+        if learner in named or not settled or (share := account["fates"][MERGED] / settled) > diagnosis.STARVED_SHARE:
+            continue
+        row = _diagnosis_at(tables, merges // 2, learner)
+        if row is not None and row["merged_share"] <= diagnosis.STARVED_SHARE:
+            yield {**row, "merged_share": share}
+        else:
+            yield {"learner": learner, "cause": diagnosis.UNKNOWN, "merged_share": share, "settings": {}}
+
+
+def _diagnosis_at(tables: Tables, merge: int, learner: int) -> LostWork | None:
+    window = window_of(tables, span_around(tables, merge))
+    if window is None or learner not in window.learners:
+        return None
+    return diagnosis.diagnose(window, learner, values_at(tables, merge), sum(tables.sizes))
 
 
 def _unreachable(tables: Tables) -> Iterator[LostWork]:
@@ -73,13 +100,11 @@ def long_rounds(tables: Tables, clock: str) -> LongRounds | None:
 
 def advice_at(tables: Tables, merge: int, learner: int, reason: str) -> Changes:
     """Return what would have helped a learner that a row of /merges lacks for a reason, under the settings of then."""
-    values = values_at(tables, merge)
-    changes = diagnosis.changes_for_late(values) if reason in diagnosis.TOO_LATE else {}
-    window = window_of(tables, span_around(tables, merge))
-    if window is None or learner not in window.learners:
+    changes = diagnosis.changes_for_late(values_at(tables, merge)) if reason in diagnosis.TOO_LATE else {}
+    row = _diagnosis_at(tables, merge, learner)
+    if row is None or list(row["settings"]) == ["fold"]:  # another fold alone admits nobody
         return changes
-    row = diagnosis.diagnose(window, learner, values, sum(tables.sizes))
-    return changes if row["cause"] == diagnosis.OVERWRITTEN else changes | row["settings"]  # a fold admits nobody
+    return changes | row["settings"]
 
 
 def advice_for_starved(tables: Tables, learner: int, time_s: float, reason: str) -> Changes:

@@ -21,9 +21,12 @@ class BusyHeartbeats:
         self._busy_since_s: float | None = None
         self._stopped = threading.Event()
 
-    def start(self, interval_s: float) -> None:
-        """Send a heartbeat every ``interval_s`` of a busy stretch; one shorter than half of that gets none."""
-        threading.Thread(target=self._run, args=(interval_s,), name="heartbeats", daemon=True).start()
+    def start(self, interval_s: float, limit_s: float) -> None:
+        """Send a heartbeat every ``interval_s`` of a busy stretch; one shorter than half of that gets none.
+
+        After ``limit_s`` the heartbeats end, so that a learner that hangs is declared lost.
+        """
+        threading.Thread(target=self._run, args=(interval_s, limit_s), name="heartbeats", daemon=True).start()
 
     def stop(self) -> None:
         self._stopped.set()
@@ -39,8 +42,9 @@ class BusyHeartbeats:
             with self._lock:
                 self._busy_since_s = None
 
-    def _run(self, interval_s: float) -> None:
+    def _run(self, interval_s: float, limit_s: float) -> None:
         while not self._stopped.wait(interval_s):
             with self._lock:
-                if self._busy_since_s is not None and time.monotonic() - self._busy_since_s >= interval_s / 2:
+                busy_s = 0.0 if self._busy_since_s is None else time.monotonic() - self._busy_since_s
+                if interval_s / 2 <= busy_s <= limit_s:
                     self._send_heartbeat()

@@ -38,6 +38,7 @@ from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.learner.machine import LearnerMachine
 from workbench.protocol.messages import BULK, Fragment, Marker, PeerState, Pull, StateCopy, SyncerMessage, Update
+from workbench.protocol.settings import LIMITS_MAX
 from workbench.training.learner_arithmetic import IncomingFragment, LearnerArithmetic
 from workbench.training.script.trainer import ScriptTrainer
 
@@ -121,7 +122,8 @@ class LearnerDriver:
     def begin(self) -> None:
         """Start training thread and machine."""
         self._trainer.start()
-        self._busy_heartbeats.start(self.machine.state.fixed.heartbeat_ns / 1e9)
+        fixed = self.machine.state.fixed
+        self._busy_heartbeats.start(fixed.heartbeat_ns / 1e9, LIMITS_MAX * fixed.state_limit_ns / 1e9)
         if not self.arithmetic.trainer.in_host_memory:
             threading.Thread(target=self._receive, name="receive", daemon=True).start()
         if self._gathers:
