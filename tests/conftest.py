@@ -13,6 +13,7 @@ import pytest
 from hypothesis import settings
 
 from tests import cpu_seconds, process_cleanup, skips, tiers, xla_optimizations
+from tests.one_worker import use_one_worker
 from tests.shared_runs import SharedRuns
 from workbench.host.cores import compiled
 
@@ -90,6 +91,12 @@ def corpus_path(shared_runs: SharedRuns) -> Path:
         (folder / "counting.bin").write_bytes(bytes(index % 256 for index in range(20_000)))
 
     return shared_runs.original("text", write) / "counting.bin"
+
+
+@pytest.fixture
+def one_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the sweeps and effects of a test cheaper, if its subject is not their workers."""
+    use_one_worker(monkeypatch)
 
 
 @pytest.fixture(scope="module")

@@ -252,6 +252,7 @@ def test_every_command_and_code_block_is_understood(page: Path) -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("page", TESTED, ids=lambda page: page.stem)
+@pytest.mark.usefixtures("one_worker")
 def test_every_command_and_code_block_runs(page: Path, workspace: Workspace) -> None:
     if page.stem not in ORDER:
         workspace.close()

@@ -112,6 +112,7 @@ def test_data_parallel_reads_the_sequences_of_all_learners_in_each_step(corpus):
     assert sequences(1) == sequences(2) == sequences(8)
 
 
+@pytest.mark.usefixtures("one_worker")
 def test_a_side_that_the_results_lack_is_trained_by_a_sweep(corpus, tmp_path, monkeypatch):
     monkeypatch.setattr(WorkerPool, "run", lambda self, function, *arguments: function(*arguments))
     monkeypatch.setattr(catalog, "corpus_folder", lambda: corpus)

@@ -48,6 +48,7 @@ FEWER_RUNS = {
     "rounds=12, total_steps=240": "total_steps=12",  # after the line above: a study has one length
     ".set(far)": ".set(far, rounds=24)",
 }
+ONE_WORKER = "import pytest, tests.one_worker\ntests.one_worker.use_one_worker(pytest.MonkeyPatch())"
 
 
 @pytest.fixture(scope="module", params=NOTEBOOKS, ids=lambda path: path.stem)
@@ -62,6 +63,8 @@ def kernel(tmp_path_factory: pytest.TempPathFactory, optimized_xla: None) -> Ite
     folder = tmp_path_factory.mktemp("notebooks")
     client = NotebookClient(nbformat.v4.new_notebook(), timeout=int(10 * LIMIT_S), kernel_name="python3")
     with client.setup_kernel(cwd=str(folder)):
+        client.nb.cells.append(nbformat.v4.new_code_cell(ONE_WORKER))
+        client.execute_cell(client.nb.cells[0], 0)
         yield client, folder
 
 

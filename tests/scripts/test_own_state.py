@@ -215,6 +215,7 @@ def test_each_pair_of_an_effect_has_other_batches(train):
     assert first[0].loss == second[0].loss and abs(first[-1].loss - second[-1].loss) > 0.1
 
 
+@pytest.mark.usefixtures("one_worker")
 def test_an_effect_says_that_a_stream_has_no_other_batches(train):
     run = train(EVALUATED.format("iter(range(99))"), **DECOUPLED)
     with pytest.raises(wb.ConfigError, match="range_iterator"):

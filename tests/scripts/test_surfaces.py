@@ -193,6 +193,7 @@ def test_a_sweep_that_only_a_budget_ends_counts_its_merges_without_a_total(monke
     assert progress._left_by_finished_runs(progress.began + 70) == pytest.approx(30)
 
 
+@pytest.mark.usefixtures("one_worker")
 def test_a_sweep_trains_again_after_an_imported_module_has_changed(real_processes, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     shutil.copy(SCRIPT, tmp_path / "regression.py")

@@ -67,6 +67,7 @@ def test_a_run_that_cannot_start_refuses_the_sweep_before_any_trains(small: dict
     assert not list(Path().glob("runs/sweep/*"))
 
 
+@pytest.mark.usefixtures("one_worker")
 def test_a_changed_module_or_file_of_a_custom_part_is_trained_again(small: dict[str, Any], capsys: Any) -> None:
     plan, out = planned({"merge": ["rules.py:scaled"]}, **small), Path("runs")
     before = plan.run(out)["val_loss"].item()

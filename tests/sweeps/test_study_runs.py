@@ -31,6 +31,7 @@ def text_file(tmp_path, monkeypatch):
     Path("text.txt").write_bytes(np.random.default_rng(0).choice([32, 97, 101], 20_000).astype(np.uint8).tobytes())
 
 
+@pytest.mark.usefixtures("one_worker")
 def test_failures_by_name_give_a_study_beside_the_papers_figures(capsys):
     sizes = [f"model.{key}={value}" for key, value in SMALL["model"].items()]
     sets = [*sizes, "inner.batch_size=2", "eval_batches=1", "eval_batch=8", "learners=2", "total_steps=36"]
@@ -57,12 +58,14 @@ def test_failures_by_name_give_a_study_beside_the_papers_figures(capsys):
     assert Path(capsys.readouterr().err.split()[-1]).resolve() == Path(runs[0]["run"]).resolve()
 
 
+@pytest.mark.usefixtures("one_worker")
 def test_the_printed_replay_of_a_run_with_a_custom_part_trusts_it():
     options = {"total_steps": 12, "seeds": 1, "tune": False, **SMALL}
     runs = wb.sweep("paper/staleness", arms=["staleness 0", "staleness 1"], data="text.txt", **options)["run"]
     assert [next_commands(run, has_script=False)[-1].endswith("--trust") for run in runs.values.flat] == [False, True]
 
 
+@pytest.mark.usefixtures("one_worker")
 def test_scavenged_learners_fetch_their_state_train_and_leave():
     arms = ["Decoupled DiLoCo", "Decoupled DiLoCo + 100 %"]
     options = {"learners": 2, "total_steps": 96, "seeds": 1, "tune": False, **SMALL}
