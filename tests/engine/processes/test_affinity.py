@@ -110,7 +110,7 @@ def test_steps_have_cores_that_nothing_else_uses(tmp_path: Path) -> None:
     assert step.isdisjoint(beside)
     for pid, threads in seen.items():
         for name, tid, cores in threads:
-            steps = pid == learner and tid != pid and not name.startswith("ZMQ")
+            steps = pid == learner and tid != pid and not name.startswith(("ZMQ", "wb-heartbeats"))
             assert cores == (step if steps else beside), (pid == learner, name, tid == pid)
     assert any(name.startswith("tf_XLA") for name, _, _ in seen[learner])
     assert replay(run.path).bit_exact

@@ -29,7 +29,7 @@ from workbench.analysis.tables import (
 )
 from workbench.health.changes import Changes, changes_text
 from workbench.protocol.records import FIRST_LEARNER, Kind, process_of
-from workbench.protocol.syncer.admission import REMEDIES, cause_of
+from workbench.protocol.syncer.admission import REMEDIES, cause_of, remedy_of
 
 
 @dataclass(frozen=True)
@@ -259,6 +259,9 @@ def report(source: TableSource) -> dict[str, Any]:
     left_out = _sum(row["left_out"] for row in learners)
     reasons = _sum(standing_counts)
     advice = {cause: _advice_for(tables, standing, reasons, cause) for cause in left_out if cause in REMEDIES}
+    # Programs rely on these entries, so a cause without a diagnosis keeps the general proposal of earlier releases.
+    config = tables.config
+    proposals = {cause: settings or remedy_of(cause, config, config.lead)[1] for cause, settings in advice.items()}
     return {
         "merges": len(masks.included),
         "of_possible": or_none(masks.of_possible),
@@ -270,7 +273,7 @@ def report(source: TableSource) -> dict[str, Any]:
         "left_out": left_out,
         "not_expected": _sum(row["not_expected"] for row in learners),
         "remedies": {cause: changes_text(settings) for cause, settings in advice.items()},
-        "remedy_settings": {cause: settings for cause, settings in advice.items() if settings},
+        "remedy_settings": {cause: settings for cause, settings in proposals.items() if settings},
         "by_learner": learners,
         "over_time": {
             "edges_s": tables.since_began(tables.edges_ns(BINS)).tolist(),

@@ -7,6 +7,8 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from workbench.engine.processes import child
+
 
 class BusyHeartbeats:
     """Thread that calls ``send_heartbeat`` while the network thread is away from its sockets.
@@ -43,6 +45,7 @@ class BusyHeartbeats:
                 self._busy_since_s = None
 
     def _run(self, interval_s: float, limit_s: float) -> None:
+        child.name_process("wb-heartbeats")  # this thread alone
         while not self._stopped.wait(interval_s):
             with self._lock:
                 busy_s = 0.0 if self._busy_since_s is None else time.monotonic() - self._busy_since_s
