@@ -15,7 +15,7 @@ from workbench.engine.launch import launch
 ROOT = Path(__file__).parents[1]
 
 
-@pytest.mark.parametrize("entry", [*tiers.LONG, *tiers.REPRESENTATIVES, *tiers.WITHOUT_CLUSTER])
+@pytest.mark.parametrize("entry", [*tiers.REPRESENTATIVES, *tiers.WITHOUT_CLUSTER])
 def test_an_entry_of_a_table_exists(entry):
     path, _, test = entry.partition("::")
     assert (ROOT / path).exists()
@@ -33,13 +33,11 @@ def test_an_entry_of_a_table_exists(entry):
         ("a/test_long.py::test_x[10]", [], "long", {"long"}),
         ("a/test_long.py::test_x[1]", [], "long", {"long", "quick"}),
         ("a/test_long.py::test_x[1]", ["browser"], "browser", {"browser", "quick"}),
-        ("a/test_long.py::test_x_and_y", [], "quick", {"quick"}),
-        ("b/test_any.py::test_x", [], "long", {"long"}),
         ("b/test_slow.py::test_x", [], "slow", {"slow"}),
     ],
 )
 def test_fixtures_and_tables_set_the_markers(node_id, fixtures, tier, markers, monkeypatch):
-    monkeypatch.setattr(tiers, "LONG", ("a/test_long.py::test_x", "b"))
+    monkeypatch.setattr(tiers, "LONG", {"a/test_long.py", "b/test_slow.py"})
     monkeypatch.setattr(tiers, "REPRESENTATIVES", ("a/test_long.py::test_x[1]", "b/test_slow.py"))
     added = set()
     item = SimpleNamespace(
@@ -47,6 +45,11 @@ def test_fixtures_and_tables_set_the_markers(node_id, fixtures, tier, markers, m
     )
     assert tiers.assign_tier(item) == tier
     assert added == markers
+
+
+def test_the_cheapest_files_are_quick_while_the_budget_lasts():
+    stored = {"a": {"computing": 9}, "b": {"computing": 2, "browser": 50}, "c": {"computing": 3}, "d": {"browser": 7}}
+    assert [tiers.files_beyond(budget_s, stored) for budget_s in (4, 5, 14)] == [{"a", "c"}, {"a"}, set()]
 
 
 def test_clusters_and_browsers_share_one_worker():

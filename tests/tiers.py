@@ -1,10 +1,9 @@
 """Tiers of the tests: which tests `make test` runs, and which ones `make test-rest` or `make test-slow`.
 
 A test's tier follows from the fixtures that it requests, directly or through other fixtures.  All other tests
-are quick, unless `LONG` lists them or they are marked ``slow``.
+are quick, unless their file is in `LONG` or they are marked ``slow``.
 
-An entry of a table is a folder, a file, a test or one case of a test, written as pytest prints it.  To tune
-the tables, read the durations that each target of the Makefile writes to ``build/test-reports``.
+An entry of a table is a folder, a file, a test or one case of a test, written as pytest prints it.
 """
 
 from __future__ import annotations
@@ -12,131 +11,30 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from itertools import pairwise
+from itertools import accumulate, pairwise
 
 import pytest
+
+from tests import cpu_seconds
 
 TIERS = ("slow", "notebook", "browser", "processes", "long", "quick")
 """Markers of the tiers, from the most expensive to the cheapest."""
 MARKER_OF_FIXTURE = {"kernel": "notebook", "browser": "browser", "real_processes": "processes"}
 
-LONG = (
-    # Every frozen run, method and built-in part
-    "tests/released/test_frozen.py",
-    "tests/released/test_pinned.py::test_a_method_under_faults_keeps_its_schedule_and_weights",
-    "tests/released/test_pinned.py::test_the_settings_of_an_earlier_release_give_its_schedule_and_weights",
-    "tests/released/test_stored_runs.py",
-    "tests/released/test_surface.py",
-    "tests/replay/test_any_step_pace.py",
-    "tests/replay/test_async_methods.py",
-    "tests/replay/test_coordination.py",
-    "tests/replay/test_loss_gain.py",
-    "tests/replay/what_if/test_comparisons.py",
-    "tests/replay/test_rolled_back_runs.py",
-    "tests/replay/test_every_algorithm.py",
-    "tests/virtual/test_compressed_methods.py",
-    "tests/virtual/test_related_methods.py",
-    # Several trained runs in each test
-    "tests/analysis/compare/test_caveats.py",
-    "tests/analysis/run_sets/test_open_runs.py",
-    "tests/analysis/test_evaluation_points.py",
-    "tests/cli/test_inspect.py",
-    "tests/dashboard/test_demo.py::test_a_what_if_about_the_kill_starts_at_the_checkpoint",
-    "tests/cli/test_what_if.py",
-    "tests/dashboard/test_comparison_html.py",
-    "tests/dashboard/test_studies.py",
-    "tests/datasets/test_leaks.py",
-    "tests/docs/test_extending.py",
-    "tests/docs/test_findings_runs.py",
-    "tests/sweeps/test_study_runs.py",
-    "tests/replay/test_audit.py",
-    "tests/replay/test_custom_parts.py",
-    "tests/replay/test_from_checkpoint.py",
-    "tests/replay/test_gathered_updates.py",
-    "tests/replay/test_global_batch.py",
-    "tests/replay/test_gradient_payload.py",
-    "tests/replay/test_random_runs.py",
-    "tests/replay/test_recovery.py",
-    "tests/replay/test_rules.py",
-    "tests/replay/test_session.py",
-    "tests/replay/test_standalone_child.py",
-    "tests/replay/test_streaming_diloco.py",
-    "tests/replay/test_update_codec.py",
-    "tests/replay/what_if/test_arithmetic.py",
-    "tests/replay/what_if/test_branch.py",
-    "tests/replay/what_if/test_from_checkpoint.py",
-    "tests/replay/what_if/test_plan.py",
-    "tests/effects/test_effect.py",
-    "tests/replay/what_if/test_method_change.py",
-    "tests/replay/what_if/test_model_of_time.py",
-    "tests/replay/what_if/test_real_parent.py",
-    "tests/replay/what_if/test_recovery_and_checkpoints.py",
-    "tests/replay/what_if/test_schedule.py",
-    "tests/replay/what_if/test_stale_runs.py",
-    "tests/scripts/test_failures.py",
-    "tests/scripts/test_length.py",
-    "tests/scripts/test_loop_end.py",
-    "tests/scripts/test_lost_state.py",
-    "tests/scripts/test_own_state.py",
-    "tests/scripts/test_virtual.py",
-    "tests/sweeps/test_failed_cells.py",
-    "tests/sweeps/test_sweep.py",
-    "tests/virtual/test_data_parallel_equivalence.py",
-    "tests/virtual/test_resuming.py",
-    # Models and optimisers that XLA compiles for these tests alone
-    "tests/cli/test_doctor_target.py",
-    "tests/datasets/test_bos.py",
-    "tests/datasets/test_runs.py",
-    "tests/exporters/test_model_export.py",
-    "tests/inference/test_source_settings.py",
-    "tests/models/test_decoder.py",
-    "tests/models/test_experts.py",
-    "tests/models/test_flash_attention.py",
-    "tests/models/test_pretrained.py",
-    "tests/training/test_accelerated_step.py",
-    "tests/training/test_attention.py",
-    "tests/training/test_cpu_options.py",
-    "tests/training/test_custom_loss_and_data.py",
-    "tests/training/test_custom_models.py",
-    "tests/training/test_flax_idioms.py",
-    "tests/training/test_frozen.py",
-    "tests/training/test_lowering.py",
-    "tests/training/test_model_kinds.py",
-    "tests/training/test_optax_inner.py",
-    # Many schedules, states or events
-    "tests/cluster_sim/test_tapes.py",
-    "tests/model_checking/test_search.py",
-    "tests/replay/test_columns.py",
-    "tests/sweeps/test_setting_routes.py",
-    "tests/tape/causality/test_causality.py",
-    "tests/tape/causality/test_state_at.py",
-    "tests/tape/checkpoints/test_resume_checks.py",
-    "tests/tape/test_reader.py",
-    "tests/tape/test_recorder.py",
-    "tests/tape/test_slices.py",
-    "tests/virtual/fuzz/test_coordinated_schedules.py",
-    "tests/virtual/fuzz/test_fuzzer.py",
-    "tests/virtual/fuzz/test_injected_bugs.py",
-    "tests/virtual/fuzz/test_narrow_schedules.py",
-    "tests/virtual/fuzz/test_shrinking.py",
-    "tests/virtual/test_concurrent_steps.py",
-    "tests/virtual/test_corruption_recovery.py",
-    "tests/virtual/test_failed_runs.py",
-    "tests/virtual/test_late_merges.py",
-    "tests/virtual/test_paper_goodput.py",
-    "tests/virtual/test_published_code.py",
-    "tests/virtual/test_slow_links.py",
-    "tests/virtual/test_stops.py",
-    "tests/virtual/test_storm.py",
-    # Several files, each with its figures
-    "tests/cli/test_export.py",
-    "tests/views/test_figures.py",
-    "tests/views/test_sharing.py",
-    "tests/views/test_timeline_output.py",
-    # A build of the whole manual
-    "tests/docs/test_site.py",
-)
-"""Tests that start no real run, but compute too long for `make test`."""
+QUICK_BUDGET_S = 400
+"""CPU seconds for the quick tests. With `REPRESENTATIVES` and the collection, that is five minutes of two cores."""
+
+
+def files_beyond(budget_s: float, stored: dict[str, dict[str, float]]) -> frozenset[str]:
+    """Return the files that are left when the cheapest ones have used up a budget of CPU seconds."""
+    seconds_of_file = {file: parts.get(cpu_seconds.COMPUTING, 0.0) for file, parts in stored.items()}
+    files = sorted(seconds_of_file, key=seconds_of_file.get)
+    totals_s = accumulate(seconds_of_file[file] for file in files)
+    return frozenset(file for file, total_s in zip(files, totals_s, strict=True) if total_s > budget_s)
+
+
+LONG = files_beyond(QUICK_BUDGET_S, cpu_seconds.read_stored())
+"""Files that compute too long for `make test`. A file is quick until its CPU seconds are stored."""
 
 REPRESENTATIVES = (
     # The real kill-and-replay, and the browser test
@@ -218,7 +116,7 @@ def assign_tier(item: pytest.Item) -> str:
     markers = {MARKER_OF_FIXTURE[name] for name in fixtures if name in MARKER_OF_FIXTURE}
     if item.get_closest_marker("slow"):
         markers.add("slow")
-    if not markers and is_listed(item.nodeid, LONG):
+    if not markers and item.nodeid.partition("::")[0] in LONG:
         markers.add("long")
     if not markers or ("slow" not in markers and is_listed(item.nodeid, REPRESENTATIVES)):
         markers.add("quick")
