@@ -7,7 +7,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from docs.make.findings import design, main_study, neighbours, page, staleness
+from docs.make.findings import design, folds, main_study, neighbours, page, staleness
 from docs.make.findings.estimates import Estimate, Gap, gap
 from docs.make.findings.results import Results
 from docs.make.findings.section import DIFFERS, HOLDS, UNDECIDED, if_lower, if_no_cost
@@ -70,6 +70,13 @@ def test_the_curves_of_the_methods_notebook_are_those_of_the_results():
 
 def test_the_default_bound_is_the_last_staleness_that_pays():
     assert RunConfig().max_staleness == staleness.last_that_pays(Results())
+
+
+def test_the_default_fold_is_beaten_in_no_row():
+    gaps = [
+        folds.against_overwriting(Results(), steps, larger) for larger in (False, True) for steps in design.ROUND_STEPS
+    ]
+    assert (RunConfig().fold, [row.difference.sign for row in gaps]) == ("overwrite", [0, 0, 1, 1])
 
 
 def test_the_readme_quotes_the_main_result():

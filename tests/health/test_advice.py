@@ -69,12 +69,12 @@ CASES = {
         "unreachable",
         {"heartbeat_limit_s": 10},
     ),
-    "very slow": ({"virtual.slow": (1, 1, 20)}, [], "slow_steps", {"max_staleness": 3} | KEEP_STEPS),
+    "very slow": ({"virtual.slow": (1, 1, 20)}, [], "slow_steps", {"max_staleness": 3}),
     "no grace": (SLOWER | {"grace": "none"}, [], "missed_window", {"grace": "adaptive"}),
     "short grace": (SLOWER | {"grace": "fixed", "grace_s": 0.1}, [], "missed_window", {"grace": "adaptive"}),
     "only ready learners": (SLOWER | {"eligibility": "step"}, [], "missed_window", {"eligibility": "paced"}),
     "long rounds of the paper": (PAPER | SLOWER | rounds_of(1.7), [], "missed_window", {"eligibility": "paced"}),
-    "short interval": ({"period": 4} | rounds_of(1.7), [], "overwritten", KEEP_STEPS),
+    "short interval": ({"period": 4} | rounds_of(1.7), [], "overwritten", {"period": 12, "rounds": 16}),
 }
 """Settings and faults under which L2 loses work, the cause, and the advice."""
 

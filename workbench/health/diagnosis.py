@@ -9,7 +9,7 @@ from typing import Any
 from workbench.config import RunConfig
 from workbench.config.budgets import has_total, horizon_of
 from workbench.config.requirements import ALWAYS
-from workbench.health.bandwidth import LinkLoad, changes_that_fit, has_regular_traffic
+from workbench.health.bandwidth import EXCHANGE_SHARE_MAX, LinkLoad, changes_that_fit, has_regular_traffic
 from workbench.health.changes import Changes, allowed, longer_interval
 from workbench.health.window import LearnerWork, MeasuredWindow
 from workbench.protocol.syncer.admission import FAR_STEPS
@@ -34,8 +34,6 @@ TOO_LATE = ("not_ready", "not_fresh")
 """Reasons for which a round leaves out a learner that has valid work."""
 MISSED_SHARE_MAX = 0.2
 """Share of the merges that a learner may miss without that being the cause of its lost work."""
-OVERWRITTEN_SHARE_MAX = 1 / 3
-"""Share of a learner's steps that advice leaves to be overwritten."""
 STRETCH_MIN = 1.15
 """Factor from which a sync interval counts as stretched, and a learning rate schedule as outrun."""
 REJOINS_MAX = 3
@@ -135,7 +133,8 @@ def _changes_that_admit(window: MeasuredWindow, work: LearnerWork, cause: str, l
     """Return the changes with which a learner is merged, and keeps its steps."""
     values = load.values
     slowdown = work.step_s / window.step_s
-    link_steps = work.link.round_trip_s / window.step_s + load.exchange_share * values["period"]
+    round_trip_steps = work.link.round_trip_s / window.step_s
+    link_steps = round_trip_steps + load.exchange_share * values["period"]
     # An update waits for the end of a step, and the learner must make another one before it has anything to send.
     exchange_steps = link_steps + window.merge_s / window.step_s + slowdown
     staleness = math.floor((exchange_steps + slowdown) / values["period"])
@@ -148,8 +147,10 @@ def _changes_that_admit(window: MeasuredWindow, work: LearnerWork, cause: str, l
     if work.missed_share > MISSED_SHARE_MAX and (is_far or staleness):
         late_merges = {"max_staleness": max(staleness, values["max_staleness"], 1), "early_pull": True, "lead": None}
         changes |= allowed(values, late_merges)
-    is_overwritten = exchange_steps > OVERWRITTEN_SHARE_MAX * values["period"]
-    if cause == OVERWRITTEN or is_overwritten:
+    # Keeping the steps of an exchange pays for a far learner, but not where all lose alike (docs/results/findings.md).
+    if cause == OVERWRITTEN:
+        changes |= longer_interval(values, round(work.exchange_s / window.step_s / EXCHANGE_SHARE_MAX))
+    elif round_trip_steps > EXCHANGE_SHARE_MAX * values["period"]:
         changes |= allowed(values, {"fold": "delay_corrected"})
     return changes
 

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from docs.make.findings import ablations, main_study, neighbours, other_models, scavenged_learners, staleness
+from docs.make.findings import ablations, folds, main_study, neighbours, other_models, scavenged_learners, staleness
 from docs.make.findings.design import (
     CODECS,
     DETUNED_ELASTIC,
@@ -45,6 +45,7 @@ SECTIONS: Mapping[Callable[[Results, Picture], Section], str] = {
     scavenged_learners.time_saved: "scavenging",
     staleness.held_back: "staleness",
     staleness.far_learners: "far-learners",
+    folds.delay_correction: "folds",
     neighbours.methods: "methods",
 }
 """Sections in their order, each with the study that it needs."""

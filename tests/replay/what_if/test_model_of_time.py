@@ -66,9 +66,11 @@ def test_all_drawn_pairs_agree_with_fresh_runs(oracle, drawn_pairs):
     assert meets_bound([oracle.check(pair) for pair in drawn_pairs])
 
 
-@pytest.mark.parametrize("subject", ["update_codec", "period", "cut"])
-def test_a_drawn_pair_agrees_with_a_fresh_run(oracle, drawn_pairs, subject):
-    result = oracle.check(next(pair for pair in drawn_pairs if pair.subject == subject))
+@pytest.mark.parametrize(
+    ("subject", "parent"), [("update_codec", "compressed"), ("period", "noisy"), ("cut", "compressed")]
+)
+def test_a_drawn_pair_agrees_with_a_fresh_run(oracle, drawn_pairs, subject, parent):
+    result = oracle.check(next(pair for pair in drawn_pairs if (pair.subject, pair.parent) == (subject, parent)))
     assert result.is_within and not result.is_flagged and result.effect > 0.1
 
 

@@ -102,8 +102,8 @@ def advice_at(tables: Tables, merge: int, learner: int, reason: str) -> Changes:
     """Return what would have helped a learner that a row of /merges lacks for a reason, under the settings of then."""
     changes = diagnosis.changes_for_late(values_at(tables, merge)) if reason in diagnosis.TOO_LATE else {}
     row = _diagnosis_at(tables, merge, learner)
-    if row is None or list(row["settings"]) == ["fold"]:  # another fold alone admits nobody
-        return changes
+    if row is None or row["cause"] == diagnosis.OVERWRITTEN or list(row["settings"]) == ["fold"]:
+        return changes  # advice against overwriting admits nobody
     return changes | row["settings"]
 
 
