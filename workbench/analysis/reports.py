@@ -26,8 +26,8 @@ from workbench.analysis.metrics import (
 from workbench.analysis.metrics.faults import fault_effects, uninjected_faults
 from workbench.analysis.metrics.geometry import cancelled
 from workbench.analysis.metrics.goodput import time_shares
-from workbench.analysis.metrics.lost_work import advice_for_starved, long_rounds, lost_work
-from workbench.analysis.metrics.participation import participation_of
+from workbench.analysis.metrics.lost_work import long_rounds, lost_work
+from workbench.analysis.metrics.participation import advice_for, participation_of, standings
 from workbench.analysis.metrics.staleness import staleness_of
 from workbench.analysis.presence import presences
 from workbench.analysis.run_summary import RUNNING, facts, processes_started, step_times
@@ -117,10 +117,13 @@ def _starved(tables: Tables, participation: dict[str, Any]) -> list[dict[str, An
     The cause of each is its most frequent one over the run, as in the table of participation.
     """
     rows = incidents.starved(tables)
+    if not rows:
+        return rows
+    standing = standings(tables, participation_of(tables))
     for row in rows:
-        row["settings"] = advice_for_starved(tables, row["learner"], row["first_s"], row["cause"])
-        row["remedy"] = changes_text(row["settings"])
         row["cause"] = next(iter(participation["by_learner"][row["learner"]]["left_out"]), row["cause"])
+        row["settings"] = advice_for(tables, standing, row["learner"], row["cause"])
+        row["remedy"] = changes_text(row["settings"])
     return rows
 
 

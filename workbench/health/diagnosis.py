@@ -118,7 +118,8 @@ def _cause(work: LearnerWork, load: LinkLoad, round_trip_steps: float, slowdown:
         return NARROW_LINK if transfer_steps > round_trip_steps else FAR_LINK
     is_overwritten = work.missed_share <= STARVED_SHARE and load.values["fold"] != "delay_corrected"
     remaining = OVERWRITTEN if is_overwritten else UNKNOWN
-    return SLOW_STEPS if slowdown > SLOW_FACTOR else remaining
+    is_slow = slowdown > SLOW_FACTOR or (misses_merges and slowdown - 1 > FAR_STEPS)
+    return SLOW_STEPS if is_slow else remaining
 
 
 def changes_for_late(values: Mapping[str, Any]) -> Changes:

@@ -101,16 +101,10 @@ def long_rounds(tables: Tables, clock: str) -> LongRounds | None:
 def advice_at(tables: Tables, merge: int, learner: int, reason: str) -> Changes:
     """Return what would have helped a learner that a row of /merges lacks for a reason, under the settings of then."""
     changes = diagnosis.changes_for_late(values_at(tables, merge)) if reason in diagnosis.TOO_LATE else {}
-    row = _diagnosis_at(tables, merge, learner)
+    time_s = tables.since_began(tables.merged_ns[[merge]])[0]
+    reported = (row for row in lost_work(tables) if row["learner"] == learner and "first_s" in row)
+    covering = (row for row in reported if row["first_s"] <= time_s <= row["last_s"])
+    row = next(covering, None) or _diagnosis_at(tables, merge, learner)
     if row is None or row["cause"] == diagnosis.OVERWRITTEN or list(row["settings"]) == ["fold"]:
         return changes  # advice against overwriting admits nobody
     return changes | row["settings"]
-
-
-def advice_for_starved(tables: Tables, learner: int, time_s: float, reason: str) -> Changes:
-    """Return what would have helped a learner that had missed many rounds at a time [s from the start of training]."""
-    for row in lost_work(tables):
-        if row["learner"] == learner and row["first_s"] <= time_s <= row["last_s"]:
-            return row["settings"]
-    merges = int(np.searchsorted(tables.since_began(tables.merged_ns), time_s, "right"))
-    return advice_at(tables, merges - 1, learner, reason) if merges else {}

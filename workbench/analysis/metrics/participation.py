@@ -257,8 +257,10 @@ def report(source: TableSource) -> dict[str, Any]:
         for learner, learner_counts in enumerate(standing_counts)
     ]
     left_out = _sum(row["left_out"] for row in learners)
-    reasons = _sum(standing_counts)
-    advice = {cause: _advice_for(tables, standing, reasons, cause) for cause in left_out if cause in REMEDIES}
+    advice = {}
+    for cause in (cause for cause in left_out if cause in REMEDIES):
+        most_affected = int(np.argmax([row["left_out"].get(cause, 0) for row in learners]))
+        advice[cause] = advice_for(tables, standing, most_affected, cause)
     # Programs rely on these entries, so a cause without a diagnosis keeps the general proposal of earlier releases.
     config = tables.config
     proposals = {cause: settings or remedy_of(cause, config, config.lead)[1] for cause, settings in advice.items()}
@@ -311,12 +313,11 @@ def _sum(parts: Iterable[Mapping[str, int]]) -> dict[str, int]:
     return dict(sum(map(Counter, parts), Counter[str]()).most_common())
 
 
-def _advice_for(tables: Tables, standing: Array, reasons: Iterable[str], cause: str) -> Changes:
-    """Return the advice for the learner that a cause kept out most often, at the median of these merges.
+def advice_for(tables: Tables, standing: Array, learner: int, cause: str) -> Changes:
+    """Return the advice for a learner at the median of the merges from which a cause kept it out.
 
-    ``standing`` (merge, learner) is from `standings`, and ``reasons`` are the words in it.
+    ``standing`` (merge, learner) is from `standings`.
     """
-    is_left_out = np.isin(standing, [reason for reason in reasons if cause_of(reason) == cause])
-    learner = int(is_left_out.sum(0).argmax())
-    merges = np.flatnonzero(is_left_out[:, learner])
-    return advice_at(tables, int(merges[len(merges) // 2]), learner, cause)
+    words = standing[:, learner]
+    merges = np.flatnonzero(np.isin(words, [word for word in set(words) if cause_of(word) == cause]))
+    return advice_at(tables, int(merges[len(merges) // 2]), learner, cause) if len(merges) else {}
