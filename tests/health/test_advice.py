@@ -130,6 +130,15 @@ def test_a_live_run_names_the_learner_within_five_sync_intervals_of_its_first_re
     assert (row["cause"], row["settings"]) == (cause, settings)
 
 
+def test_a_link_that_barely_suffices_is_the_cause_while_its_first_weights_queue():
+    world = phased_world(even_config(SMALL), [narrow(2, 1.4 * NEEDED)])
+    causes = set()
+    for intervals in range(3, 8):
+        world.run(until_ns=intervals * world.config.period * SECOND)
+        causes |= {row["cause"] for row in live_status(world)["lost_work"]}
+    assert causes == {"narrow_link"}
+
+
 @pytest.mark.parametrize("name", ["narrow", "far", "no grace", "short interval"])
 def test_the_reported_share_is_that_of_the_steps_themselves(name):
     values, faults, _, _ = CASES[name]

@@ -112,8 +112,10 @@ def _cause(work: LearnerWork, load: LinkLoad, round_trip_steps: float, slowdown:
         return NARROW_LINK
     if work.missed_because in TOO_LATE and misses_merges:
         return MISSED_WINDOW
-    # A link explains missed merges as soon as it is slow, but overwritten steps only if it takes much of an exchange.
-    link_steps_min = FAR_STEPS if misses_merges else work.exchange_s / load.step_s / 2
+    # A link explains missed merges as soon as it is slow, but overwritten steps only if it takes much of an exchange
+    # or of the sync interval: such a link is slow to clear a queue, which lengthens the exchange further.
+    long_link_steps = min(work.exchange_s / load.step_s / 2, EXCHANGE_SHARE_MAX * period)
+    link_steps_min = FAR_STEPS if misses_merges else long_link_steps
     if round_trip_steps + transfer_steps > max(link_steps_min, slowdown - 1):
         return NARROW_LINK if transfer_steps > round_trip_steps else FAR_LINK
     is_overwritten = work.missed_share <= STARVED_SHARE and load.values["fold"] != "delay_corrected"
