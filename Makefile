@@ -27,14 +27,13 @@ LOCK_UPGRADE := $(if $(UPGRADE),$(addprefix --upgrade-package=,$(UPGRADE)),--upg
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
-.PHONY: test quick test-rest test-ci test-slow test-all test-install test-install-all test-ray test-gpu-compile
+.PHONY: test quick test-rest test-slow test-all test-install test-install-all test-ray test-gpu-compile
 .PHONY: help setup demo check bench science format docs reference pictures notebooks cpu-seconds lock clean
 
 help:
 	@echo "make demo    train tiny-4 in real processes, kill two learners, replay the tape, report"
 	@echo "make test    the quick tests, one real kill-and-replay and one browser test; make quick is the same"
 	@echo "make test-rest  the other tests of CI: processes, browser, notebooks, long ones, the manual's commands"
-	@echo "make test-ci    test and test-rest in one run, which is faster"
 	@echo "make test-slow  soaks, searches, large downloads, and further seeds and variants of tests in CI"
 	@echo "make test-all   test, test-rest and test-slow"
 	@echo "make test-install  the main job after one plain install; after all three if the packaging has changed"
@@ -86,15 +85,12 @@ quick: test
 test-rest: $(STAMP)
 	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) --numprocesses 3 -m "not quick and not slow" tests
 
-test-ci: $(STAMP)
-	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) --numprocesses 3
-
 # One at a time: soaks and storms need the cores for themselves.
 test-slow: $(STAMP)
 	$(PYTEST) -m slow $(addprefix --ignore=,$(INSTALL_TESTS) $(RAY_TESTS))
 
 test-all: $(STAMP)
-	@$(MAKE) --no-print-directory --keep-going --jobs=1 test-ci test-slow
+	@$(MAKE) --no-print-directory --keep-going --jobs=1 test test-rest test-slow
 
 # The lowest versions are furthest from those of the other tests, so a change of the code breaks them first.
 test-install: $(STAMP)
@@ -150,7 +146,8 @@ notebooks: $(STAMP)
 	$(PY) -m docs.make.notebooks
 
 cpu-seconds: $(STAMP)
-	$(PY) -m tests.cpu_seconds $(foreach target,test-ci test-install test-ray,$(wildcard $(TEST_REPORTS)/$(target).jsonl))
+	$(PY) -m tests.cpu_seconds \
+		$(foreach target,test test-rest test-install test-ray,$(wildcard $(TEST_REPORTS)/$(target).jsonl))
 
 lock: $(STAMP)
 	$(BIN)/uv pip compile --quiet $(LOCK_UPGRADE) --python-preference only-system $(LOCK_FLAGS) \
