@@ -8,7 +8,7 @@ import pytest
 from tests.health.worlds import MB, PATIENT, even_config, fault_at, merged_shares, narrow, phased_world, rounds_of
 from tests.virtual.worlds import SECOND, of_kind
 from workbench.config.presets import LARGE_MODEL_TIMEOUTS
-from workbench.protocol.records import Kind
+from workbench.protocol.records import Kind, process_of
 from workbench.protocol.rules import HEALTHY_WORK, NEWEST
 
 BEFORE = HEALTHY_WORK - 1
@@ -123,6 +123,15 @@ def test_a_peer_that_never_heard_the_request_costs_the_heartbeat_limit_and_two_s
     assert [len(of_kind(world, Kind.STATE_ASKED)) for world in (heard, unheard)] == [1, 2]
     first, second = of_kind(unheard, Kind.STATE_ASKED)
     assert (second.time_ns - first.time_ns) / SECOND == unheard.config.heartbeat_limit_s + 2
+
+
+def test_a_far_peer_is_asked_for_its_state_before_a_faster_one_behind_a_narrow_link():
+    values = {"learners": 3, "virtual.jitter": 0, "virtual.far_s": (0, 0, 1), "virtual.slow": (1, 1, 1.01)}
+    regime = (PATIENT | values, [narrow(0, 1.4), fault_at("kill", 3 * KILL_AT_S, 1, 5)])
+    before, now = (world_in(regime, 0, rules) for rules in (BEFORE, NEWEST))
+    for world in (before, now):
+        world.run(until_ns=70 * SECOND)
+    assert [of_kind(world, Kind.STATE_ASKED)[0].peer for world in (before, now)] == [process_of(0), process_of(2)]
 
 
 def test_the_only_peer_gives_its_state_after_a_long_step():

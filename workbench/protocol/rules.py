@@ -146,6 +146,8 @@ class RuleFlags:
         """With ``early_pull``, the end of an adaptive grace window pulls every clean learner, fresh or not."""
         self.replaces_silent_donor: Final = revision >= HEALTHY_WORK
         """A peer that neither copies nor sends its state is replaced after the heartbeat limit and two steps."""
+        self.avoids_narrow_donors: Final = revision >= HEALTHY_WORK
+        """A peer behind a narrow link is the last one to be asked for its state."""
         self.awaits_flowing_part: Final = revision >= HEALTHY_WORK
         """A learner's part of a checkpoint has no time limit while its bytes flow."""
         self.waits_for_encoding: Final = revision >= HEALTHY_WORK

@@ -186,7 +186,7 @@ def _dispatch(core: SyncerCore, handler: Callable[[SyncerCore, Any], None], even
     """
     state, loop_end = core.state, core.state.loop_end
     handler(core, event)
-    if isinstance(event, ev.UpdateHandedOff):  # it changes nothing that a rule reads
+    if isinstance(event, ev.UpdateHandedOff):  # it makes no rule due
         return
     message = event.message if isinstance(event, ev.Received) else None
     if isinstance(message, FromMember) and message.learner in state.members and state.loop_end == loop_end:

@@ -214,6 +214,8 @@ class Member(msgspec.Struct):
     unusable_parts: list[int] = []  # checkpoints whose part its present process could not use
     reached_round: int | msgspec.UnsetType = msgspec.UNSET  # with pace = any_step: for which its last step counts
     flow: LinkFlow | msgspec.UnsetType = msgspec.UNSET  # unset, it leaves stored states as they were
+    in_hand_since: int | msgspec.UnsetType = msgspec.UNSET
+    hand_off_ema: float | msgspec.UnsetType = msgspec.UNSET  # moving average of an UPDATE's time at the transport [ns]
 
     @property
     def uploaded_at(self) -> int:
@@ -232,6 +234,13 @@ class Member(msgspec.Struct):
         self.unanswered = 0
         self.pull_ema = ema(self.pull_ema, round_trip_ns)
         self.recent_pulls = [*self.recent_pulls, round_trip_ns][-RECENT_PULLS:]
+
+    def sample_hand_off(self, now: int) -> None:
+        """Sample the time that an UPDATE took to leave, which tells a narrow link from a long one."""
+        if self.in_hand_since is not msgspec.UNSET:
+            average = -1.0 if self.hand_off_ema is msgspec.UNSET else self.hand_off_ema
+            self.hand_off_ema = ema(average, now - self.in_hand_since)
+            self.in_hand_since = msgspec.UNSET
 
     def sample_step(self, step_ns: int) -> None:
         """Sample a local step: the moving average (xi_step is the median of these) and the median."""
@@ -419,6 +428,8 @@ def shift(state: SyncerState, gap: int, heard_least: int = NEVER) -> None:
         member.last_heard = max(member.last_heard, heard_least)
         if isinstance(member.flow, LinkFlow):
             move(member.flow, "uploaded_at", "downloaded_at")
+        if member.in_hand_since is not msgspec.UNSET:
+            move(member, "in_hand_since")
         member.asked = {t: moved(at) for t, at in member.asked.items()}
         member.asked_early = {p: (t, moved(at)) for p, (t, at) in member.asked_early.items()}
         for reservation in member.reserved.values():

@@ -13,10 +13,13 @@ from workbench.protocol.details import Detail
 from workbench.protocol.messages import Beat, Begin, CopyAsked, CopyCancelled, Join, PeerState, StateCopy, StateUnusable
 from workbench.protocol.records import FOREVER, UNSET, Kind, process_of
 from workbench.protocol.settings import LIMITS_MAX
+from workbench.protocol.syncer.admission import FAR_STEPS
 from workbench.protocol.syncer.state import Member, StateTransfer, SyncerCore, SyncerState
 
 DONOR_STEPS = 2
 """Steps that a donor may need beyond the time limit: the one in progress, and one in which its versions arrive."""
+NARROW_FACTOR = 2
+"""Time for an UPDATE to leave above which a peer's link is narrow, as a multiple of the shortest among the peers."""
 
 
 def choose_source(core: SyncerCore, member: Member, message: Join | None) -> None:
@@ -91,7 +94,7 @@ def _silent_donors(state: SyncerState, transfer: StateTransfer) -> list[Member]:
 
 
 def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
-    """Return the peers that can give their state: first those with all current versions, then by load and speed."""
+    """Return the peers that can give their state, ordered by link, current versions, load and speed."""
     state = core.state
     excluded = {joiner, *tried}
     untried = (member for member in state.members.values() if member.learner not in excluded)
@@ -103,11 +106,15 @@ def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
     requests = Counter[int]()
     if state.flags.spreads_state_requests:
         requests.update(transfer.donor for transfer in state.transfers.values() if not transfer.relayed)
+    shortest_hand_off_ns = min((member.hand_off_ema or 0.0 for member in candidates), default=0.0)
 
-    def rank(member: Member) -> tuple[bool, bool, int, float, int]:
+    def rank(member: Member) -> tuple[bool, bool, bool, int, float, int]:
         behind = any(base < version for base, version in zip(member.base, state.versions, strict=True))
         is_slow = bool(member.lagging) or member.learner in sending
-        return is_slow, behind, requests[member.learner], member.step_ema, member.learner
+        # A state is as large as many fragments, so bandwidth matters more than distance.
+        narrow_from_ns = max(NARROW_FACTOR * shortest_hand_off_ns, FAR_STEPS * member.step_ema)
+        is_narrow = (member.hand_off_ema or 0.0) > narrow_from_ns
+        return is_narrow, is_slow, behind, requests[member.learner], member.step_ema, member.learner
 
     return sorted(candidates, key=rank)
 

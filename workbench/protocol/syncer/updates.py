@@ -93,6 +93,8 @@ def pump(core: SyncerCore, member: Member) -> None:
     p = next(iter(member.pending))
     version = member.pending.pop(p)
     member.in_hand = p
+    if state.flags.avoids_narrow_donors:
+        member.in_hand_since = core.now
     member.offered[p] = version
     anew = member.anew[p]
     was_buffered = member.merged_buffered.get(p) == member.last_merged[p]
@@ -143,6 +145,7 @@ def on_handed_off(core: SyncerCore, connection: int, p: int, version: int) -> No
     for member in core.roster.members(core.roster.groups(_connection)[connection]):
         if member.connected and member.in_hand == p:
             member.in_hand = UNSET
+            member.sample_hand_off(core.now)
             tries = _tries(member, p, version) + 1 if state.difference_bytes else 0
             member.sent[p] = SentUpdate(version, core.now, tries)
             if version == state.versions[p] and state.sync_since[p] != UNSET:
