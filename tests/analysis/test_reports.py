@@ -7,10 +7,12 @@ import pytest
 
 from tests.analysis.runs import CONFIG, FAULTS, SECOND, began, ended, joined, simulated, step, with_evals
 from workbench.analysis import ACCESSORS, summary
+from workbench.analysis.metrics.windows import WINDOWS_MAX
 from workbench.analysis.reports import REPORTS, ROWS
 from workbench.analysis.run_summary import facts
 from workbench.analysis.tables import tables_of_records
 from workbench.faults.kinds import Fault
+from workbench.health.window import WINDOW_INTERVALS
 from workbench.protocol.records import Kind
 
 
@@ -107,7 +109,8 @@ def test_every_table_has_rows_behind_it() -> None:
 
 
 def test_a_longer_run_takes_hardly_more_operations_to_report() -> None:
-    rounds = (100, 100, 400)  # the first time modules are loaded
+    diagnosed_rounds = WINDOWS_MAX * WINDOW_INTERVALS * CONFIG.fragments  # this many are read record by record
+    rounds = (100, diagnosed_rounds, diagnosed_rounds + 300)  # the first time modules are loaded
     calls = [_calls(tables_of_records(simulated((), CONFIG.set(rounds=number)), CONFIG)) for number in rounds]
     assert (calls[2] - calls[1]) / (rounds[2] - rounds[1]) < CALLS_A_ROUND
 
