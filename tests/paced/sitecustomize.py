@@ -7,7 +7,6 @@ The environment variable STEP_S sets another pace [s].
 
 from __future__ import annotations
 
-import atexit
 import gc
 import os
 import sys
@@ -33,7 +32,6 @@ def pace() -> None:
 
 
 gc.set_threshold(50_000)  # these processes are short-lived, and spend their time on imports, which leave no garbage
-atexit.register(gc.freeze)  # or Python would look through all of it at the end, twice
 
 PACED = [
     "workbench.engine.supervisor.process",
