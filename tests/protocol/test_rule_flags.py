@@ -45,7 +45,13 @@ INTRODUCED = {
     },
     16: {"spreads_state_requests"},
     17: {"renews_optax_state"},
-    18: {"pulls_all_clean", "replaces_silent_donor", "awaits_flowing_part", "waits_for_encoding"},
+    18: {
+        "pulls_all_clean",
+        "replaces_silent_donor",
+        "awaits_flowing_part",
+        "waits_for_encoding",
+        "avoids_narrow_donors",
+    },
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
 
