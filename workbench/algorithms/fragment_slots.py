@@ -20,6 +20,7 @@ import numpy as np
 from workbench.algorithms.digest import combine, digest
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.pages import prefer_huge_pages
+from workbench.config.sizes import slots_needed as slots_needed
 from workbench.errors import ConfigError
 
 VERSION, RULE, STEPS = 0, 1, 2
@@ -87,11 +88,6 @@ class FragmentSlots(NamedTuple):
             high = (row.ctypes.data - begin + row.nbytes) // mmap.PAGESIZE * mmap.PAGESIZE
             if low < high:
                 self.file.madvise(mmap.MADV_DONTNEED, low, high - low)
-
-
-def slots_needed(anchor: str, anchors_kept: int) -> int:
-    """Return the slots of a fragment: 2, or ``anchors_kept`` + 2 with anchor ``base``."""
-    return anchors_kept + 2 if anchor == "base" else 2
 
 
 def allocate_slots(size: int, slots: int, vectors: int) -> FragmentSlots:

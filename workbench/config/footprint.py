@@ -1,0 +1,172 @@
+"""The memory and disk that work on a run takes over its whole life; nothing here loads JAX.
+
+`estimate_footprint` is the expected peak, by which pools are sized and users are warned. `least_footprint` is the part
+of it that is certain, by which work is refused. ``python -m tests.benchmarks.bench_life`` measures both on a CPU.
+"""
+
+from __future__ import annotations
+
+import math
+from enum import StrEnum
+from typing import NamedTuple
+
+from workbench.config.checkpoint_schedule import autosave_interval_s
+from workbench.config.requirements import has_rows
+from workbench.config.schema import RunConfig
+from workbench.config.sizes import ModelSizes, activation_bytes, opt_state_bytes, sizes_of, slots_needed
+from workbench.host.cores import MODEL, parse_mesh, size_of
+
+
+class Work(StrEnum):
+    """What is done with a run's settings on one machine."""
+
+    REAL = "run"
+    SYNCER = "syncer"
+    LEARNER = "learner"
+    VIRTUAL = "virtual run"
+    REPLAY = "replay"
+    WHAT_IF = "what-if"
+    EFFECT = "effect"
+    """One worker of an effect."""
+
+
+class Footprint(NamedTuple):
+    """Peaks of one piece of work [bytes].
+
+    Attributes
+    ----------
+    host_bytes
+        Memory of all its processes, without mapped files, which the system can drop.
+    device_bytes
+        Memory that one of its processes takes on each of its accelerators; 0 on a CPU.
+    disk_bytes
+        Weights and checkpoints in its folder, without journal and tape.
+    """
+
+    host_bytes: int
+    device_bytes: int
+    disk_bytes: int
+
+
+class _Overhead(NamedTuple):
+    """Host memory beside the learners' states and steps, as measured with jaxlib 0.10."""
+
+    fixed_bytes: int  # interpreters, libraries and compiled programs
+    copies: float  # of the params in float32: at the syncer and the evaluator, and what the allocator keeps
+    copies_per_learner: float  # bases, contributions, and a state on its way to the disk
+
+
+OVERHEADS = {
+    Work.REAL: _Overhead(400_000_000, 5, 6),
+    Work.SYNCER: _Overhead(400_000_000, 5, 0),
+    Work.LEARNER: _Overhead(200_000_000, 0, 6),
+    Work.VIRTUAL: _Overhead(350_000_000, 6, 2),
+    Work.REPLAY: _Overhead(350_000_000, 9, 2),
+    Work.WHAT_IF: _Overhead(450_000_000, 10, 4),
+    Work.EFFECT: _Overhead(450_000_000, 10, 5),
+}
+LEARNER_BYTES = 110_000_000
+"""Memory of a learner's process beside what it shares with the others and what grows with the model."""
+SCRIPT_BYTES = 300_000_000
+"""Assumed memory of a script's process without its model."""
+TRAINING = (Work.REAL, Work.SYNCER, Work.VIRTUAL)
+"""Work that keeps the merged weights and the checkpoints of a run."""
+
+
+def estimate_footprint(
+    config: RunConfig,
+    work: Work,
+    sizes: ModelSizes | None = None,
+    *,
+    on_accelerator: bool = False,
+    device_groups: int = 1,
+) -> Footprint:
+    """Return the expected peaks of some work, including evaluations, checkpoints and recoveries.
+
+    Parameters
+    ----------
+    config
+        Settings of the run.
+    work
+        What is done with them.
+    sizes
+        By default those that follow from the settings, in which a custom model or a script has no parameters.
+        `workbench.config.sizes.recorded_sizes` has those of a run.
+    on_accelerator
+        Whether learners keep their states and make their steps on accelerators.
+    device_groups
+        Groups of accelerators, each of one mesh, over which the learners of one process are spread.
+    """
+    sizes = _with_guesses(config, sizes or sizes_of(config))
+    least = least_footprint(config, work, sizes, on_accelerator=on_accelerator, device_groups=device_groups)
+    overhead = OVERHEADS[work]
+    learners = learners_here(config, work)
+    copies = overhead.copies + learners * overhead.copies_per_learner
+    host_bytes = least.host_bytes + overhead.fixed_bytes + round(4 * sizes.params * copies) + 8 * sizes.frozen
+    if config.script.command:
+        host_bytes += (learners + 1) * SCRIPT_BYTES
+    disk_bytes = _weights_on_disk(config, work, sizes) + _checkpoints(config, work) * checkpoint_bytes(config, sizes)
+    return Footprint(host_bytes, least.device_bytes, disk_bytes)
+
+
+def least_footprint(
+    config: RunConfig, work: Work, sizes: ModelSizes, *, on_accelerator: bool = False, device_groups: int = 1
+) -> Footprint:
+    """Return what some work certainly takes; the arguments are those of `estimate_footprint`."""
+    learners = learners_here(config, work)
+    processes = learners if work in (Work.REAL, Work.LEARNER) else 0
+    stepping = processes or min(learners, 1)
+    waiting = 0 if processes else max(0, math.ceil(learners / (device_groups if on_accelerator else 1)) - 1)
+    devices = size_of(config.inner.mesh)
+    state_bytes = sizes.device_state_bytes or (4 * sizes.params + (sizes.opt_state_bytes or 0)) // devices
+    step_bytes = sizes.step_bytes or state_bytes + 4 * (sizes.params + sizes.frozen) // devices
+    device_bytes = step_bytes + waiting * state_bytes if learners else 0
+
+    host_bytes = processes * LEARNER_BYTES + stepping * 4 * sizes.params
+    if not on_accelerator:
+        host_bytes += stepping * devices * device_bytes
+    if work != Work.LEARNER:
+        host_bytes += 2 * _rows_bytes(config, sizes)  # before and after a merge
+    disk_bytes = _weights_on_disk(config, work, sizes)
+    return Footprint(host_bytes, device_bytes if on_accelerator else 0, disk_bytes)
+
+
+def learners_here(config: RunConfig, work: Work) -> int:
+    """Return the number of learners whose states are on the machine of some work."""
+    return {Work.SYNCER: 0, Work.LEARNER: 1}.get(work, config.learners)
+
+
+def checkpoint_bytes(config: RunConfig, sizes: ModelSizes) -> int:
+    """Return the size of a checkpoint: the syncer's params and outer state; each learner's params, base, opt_state."""
+    learner_bytes = 8 * sizes.params + (sizes.opt_state_bytes or 0)
+    return 8 * sizes.params + _rows_bytes(config, sizes) + config.learners * learner_bytes
+
+
+def _with_guesses(config: RunConfig, sizes: ModelSizes) -> ModelSizes:
+    """Return sizes in which what was neither traced nor compiled is estimated."""
+    opt_bytes = opt_state_bytes(config.inner, sizes.params) if sizes.opt_state_bytes is None else sizes.opt_state_bytes
+    devices = size_of(config.inner.mesh)
+    shards = parse_mesh(config.inner.mesh).get(MODEL, 1)  # the axis data replicates params and grads
+    state_bytes = sizes.device_state_bytes or 4 * sizes.params // shards + opt_bytes // devices
+    # Params are never donated, so a step holds the new ones beside its grads.
+    step_bytes = state_bytes + (8 * sizes.params + 4 * sizes.frozen) // shards + activation_bytes(config) // devices
+    return ModelSizes(sizes.params, sizes.frozen, opt_bytes, state_bytes, sizes.step_bytes or step_bytes)
+
+
+def _rows_bytes(config: RunConfig, sizes: ModelSizes) -> int:
+    """Return the size of the params and outer states that the syncer keeps for each learner under gossip."""
+    return config.learners * 8 * sizes.params if has_rows(config.topology) else 0
+
+
+def _weights_on_disk(config: RunConfig, work: Work, sizes: ModelSizes) -> int:
+    if work not in (*TRAINING, Work.WHAT_IF):
+        return 0
+    initial_bytes = 4 * sizes.params if work in (Work.REAL, Work.SYNCER) else 0
+    return initial_bytes + slots_needed(config.anchor, config.anchors_kept) * 8 * sizes.params + 4 * sizes.frozen
+
+
+def _checkpoints(config: RunConfig, work: Work) -> int:
+    """Return the checkpoints for which a disk needs room: older ones make room for the next, but never the last."""
+    if work not in TRAINING:
+        return 0
+    return 2 if config.snapshot_every or config.snapshot_every_s or autosave_interval_s(config) else 1
