@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 
 from workbench.host.cores import usable_cores
 from workbench.utils.environ import child_environment
-from workbench.utils.interrupts import first_interrupt
+from workbench.utils.interrupts import first_interrupt, leave_interrupts_to_parent
 
 
 class WorkerDied(RuntimeError):
@@ -84,7 +84,7 @@ class WorkerPool:
 
 def serve() -> None:
     """Serve the requests on stdin until it is closed; only the parent handles Ctrl-C."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    leave_interrupts_to_parent()
     answers = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # native code and child processes print too
     sys.stdout = sys.stderr

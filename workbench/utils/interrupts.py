@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
 Handler = Callable[[int, FrameType | None], Any]
+
+PARENT_FIRST_S = 2.0
+"""Time that a worker leaves its parent to act on a SIGTERM to both [s]."""
 
 
 class Terminated(KeyboardInterrupt):
@@ -46,19 +50,33 @@ def sigterm_as_interrupt() -> Iterator[None]:
 def first_interrupt() -> Iterator[Callable[[], bool]]:
     """Yield a function that returns whether Ctrl-C or SIGTERM came; a second Ctrl-C raises `KeyboardInterrupt`.
 
-    SIGTERM counts only within `sigterm_as_interrupt`, so it still ends a user's program. With another handler
-    installed, or outside the main thread, a signal stays as it is.
+    A SIGTERM that would have ended the program raises `Terminated` after the block, so that a user's program does not
+    go on with a partial result. With a handler of the application, or outside the main thread, a signal stays as it is.
     """
-    is_interrupted = False
+    received: set[int] = set()
+    is_fatal = signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
     def note(number: int, frame: FrameType | None) -> None:
-        nonlocal is_interrupted
-        if is_interrupted and number == signal.SIGINT:
+        if received and number == signal.SIGINT:
             raise KeyboardInterrupt
-        is_interrupted = True
+        received.add(number)
 
     with (
         _replaced(signal.SIGINT, signal.default_int_handler, note),
-        _replaced(signal.SIGTERM, _raise_terminated, note),
+        _replaced(signal.SIGTERM, signal.SIG_DFL if is_fatal else _raise_terminated, note),
     ):
-        yield lambda: is_interrupted
+        yield lambda: bool(received)
+    if is_fatal and signal.SIGTERM in received:
+        raise Terminated
+
+
+def leave_interrupts_to_parent() -> None:
+    """Ignore Ctrl-C in a worker, and delay its end by SIGTERM: its parent would take an earlier one for a crash."""
+
+    def end_later(number: int, frame: FrameType | None) -> None:
+        time.sleep(PARENT_FIRST_S)
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
+
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, end_later)
