@@ -59,8 +59,6 @@ def main() -> None:
         TAPE.mkdir()
         for name in KEPT:
             shutil.move(made / name, TAPE / name)
-    for marker in TAPE.glob("snapshots/*/*/commit_success.txt"):
-        marker.write_text("Checkpoint commit was successful\n", encoding="utf-8")  # Orbax adds the absolute path
     size = sum(path.stat().st_size for path in TAPE.rglob("*") if path.is_file())
     print(f"{TAPE}: {run.merges} merges in {run.virtual_s:.1f} s of virtual time, {size:,} bytes")
 

@@ -116,7 +116,7 @@ def test_a_donor_gets_its_next_step_while_its_state_is_being_copied():
     def arrays(fragmentation):
         copying.set()
         released.wait(GUARD_S)
-        return Mock(to_bytes=lambda: np.zeros(8, np.uint8))
+        return Mock(pieces=[np.zeros(8, np.uint8)], nbytes=8)
 
     step = StartStep(1, 0, 2, 1, 1.0, 0, 1.0)
     handle = Mock(side_effect=[[CopyState(1, False)], [step], []])

@@ -43,7 +43,7 @@ def without_checkpoints(run: Path, out: Path) -> Path:
 
 def flip_a_byte(run: Path, number: int, part: str) -> None:
     """Damage every file of a part's arrays."""
-    for path in (run / "snapshots" / str(number) / part).rglob("d/*"):
+    for path in (run / "snapshots" / str(number) / part).iterdir():
         content = bytearray(path.read_bytes())
         content[len(content) // 2] ^= 1
         path.write_bytes(content)
@@ -54,7 +54,9 @@ def change_a_weight(run: Path, number: int, learner: int) -> None:
     folder = run / "snapshots"
     manifest = read_manifest(folder, number)
     parts = {name: read_part(folder, number, name) for name in manifest["digests"]}
-    parts[learner_part(learner)]["parameters/0"][0] += np.float32(1.0)
+    params = parts[learner_part(learner)]["parameters/0"].copy()
+    params[0] += np.float32(1.0)
+    parts[learner_part(learner)]["parameters/0"] = params
     write_checkpoint(folder, number, manifest, parts)
 
 

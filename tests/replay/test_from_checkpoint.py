@@ -7,6 +7,7 @@ import json
 import shutil
 from pathlib import Path
 
+import numpy as np
 import orbax.checkpoint as ocp
 import pytest
 
@@ -114,7 +115,10 @@ def test_a_damaged_or_foreign_checkpoint_gives_way_to_the_one_before(name, late_
     assert [(passed.checkpoint, passed.code) for passed in report.start.passed_over] == [(3, code)]
 
 
-def test_no_read_outlives_the_error_of_a_damaged_part(late_run, monkeypatch):
+def test_no_read_outlives_the_error_of_a_damaged_part_in_format_1(tmp_path, monkeypatch):
+    with ocp.PyTreeCheckpointer() as checkpointer:
+        checkpointer.save(tmp_path / "3" / "syncer", {f"theta.{p}": np.zeros(2, np.float32) for p in range(3)})
+    (tmp_path / "3" / "manifest.json").write_text('{"snapshot": 3, "digests": {"syncer": ""}}')
     names, ended = [], []
 
     async def failing(handler, infos, args=None):
@@ -126,7 +130,7 @@ def test_no_read_outlives_the_error_of_a_damaged_part(late_run, monkeypatch):
 
     monkeypatch.setattr(ocp.type_handlers.NumpyHandler, "deserialize", failing)
     with pytest.raises(CheckpointDamaged):
-        read_part(late_run / "snapshots", 3, "syncer")
+        read_part(tmp_path, 3, "syncer")
     assert len(names) > 1 and ended == names
 
 

@@ -120,7 +120,7 @@ def test_a_failed_checkpoint_is_reported_with_its_reason_and_setting():
     assert (status["number"], status["age_s"], status["due_s"], len(status["notices"])) == (None, None, 10.0, 2)
     assert status["unprotected_s"] == pytest.approx(25.0, abs=1.0)
     reasons = [row["reason"] for row in checkpoints_taken(tables_of_records(world.records))["given_up"]]
-    assert all(FullDisk.REASON in line and "checkpoints_kept" in line for line in (status["failed"], *reasons))
+    assert all(FullDisk.REASON in line and "two checkpoints" in line for line in (status["failed"], *reasons))
     assert len(reasons) == 2
 
 

@@ -920,8 +920,10 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "draw_spoilt": "draw_corruptions",
     },
     "virtual.jax_backend": {
-        "InMemory": "MemoryCheckpointStore",
+        "Arrays": "virtual.checkpoint_stores.Arrays",
+        "InMemory": "virtual.checkpoint_stores.TemporaryCheckpointStore",
         "Incomplete": "PartialCheckpoint",
+        "MemoryCheckpointStore": "virtual.checkpoint_stores.TemporaryCheckpointStore",
         "Numbers": "JaxBackend",
         "OnDisk": "DiskCheckpointStore",
         "Outgoing": "InFlightContribution",

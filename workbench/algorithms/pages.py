@@ -39,6 +39,12 @@ def make_writable(*vectors: np.ndarray) -> None:
             _madvise()(vector.ctypes.data - into_page, into_page + vector.nbytes, POPULATE_WRITE)
 
 
+def trim_heap() -> None:
+    """Return the heap's free pages to the system, after a whole state has been in it."""
+    with suppress(AttributeError):  # only glibc has it
+        ctypes.CDLL(None).malloc_trim(0)
+
+
 @cache
 def _madvise() -> Callable[[int, int, int], int]:
     """Return the C function: unlike `mmap.mmap.madvise`, it may wait for a disk without the interpreter lock."""

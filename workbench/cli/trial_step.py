@@ -63,7 +63,7 @@ def _other_environments(environment: dict[str, str]) -> Iterator[tuple[str, dict
 def main() -> None:
     """Load the libraries of a run's processes, make a learner's step on one batch, and print its losses [nat]."""
     import numpy as np
-    import orbax.checkpoint  # noqa: F401  # a run needs it at its first checkpoint
+    import orbax.checkpoint  # noqa: F401  # for exports, and checkpoints of format 1
 
     import workbench.tape.recorder  # noqa: F401  # Icechunk and Zarr
     from workbench.algorithms.syncer_arithmetic import warm_up

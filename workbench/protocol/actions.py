@@ -165,6 +165,7 @@ class TakeCheckpoint(msgspec.Struct, tag="take_snapshot", gc=False):
 
     snapshot: int
     versions: list[int]
+    previous: int = -1  # checkpoint that must stay until this one is complete, -1 for none
 
 
 class KeepCheckpointPart(msgspec.Struct, tag="keep_part", gc=False):

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import cached_property
+from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -22,8 +23,8 @@ from workbench.tape.run_folder import RunFolder
 from workbench.tape.store import to_records
 from workbench.tape.store.row_builders import COMPLETE
 from workbench.training.checkpoint_files import SYNCER as SYNCER_PART
-from workbench.training.checkpoint_files import learner_part, read_manifest, read_part
-from workbench.training.states import StateArrays, SyncerArrays, learner_state, state_digest, syncer_part
+from workbench.training.checkpoint_files import read_manifest, read_part, read_state_bytes
+from workbench.training.states import StateArrays, SyncerArrays, from_bytes, state_digest, syncer_part
 
 logger = logging.getLogger(__name__)
 
@@ -130,17 +131,16 @@ class StoredCheckpoints:
     def syncer(self, number: int) -> SyncerArrays:
         """Return Theta and outer state."""
         rules = self.manifest(number).get("outer", [])
-        part = self._read(number, SYNCER_PART, lambda arrays: syncer_part(arrays, rules))
+        part = self._read(lambda folder: syncer_part(read_part(folder, number, SYNCER_PART), rules))
         self._check(number, SYNCER, part.digest)
         return part
 
     def learner(self, number: int, process: int) -> tuple[StateArrays, np.ndarray]:
         """Return a learner's state, and its bytes (nbytes,)."""
         self.manifest(number)
-        state = self._read(number, learner_part(learner_of(process)), learner_state)
-        data = state.to_bytes()
+        data = self._read(lambda folder: read_state_bytes(folder, number, learner_of(process)))
         self._check(number, process, state_digest(data))
-        return state, data
+        return from_bytes(data), data
 
     def facts(self, number: int, process: int) -> dict[str, Any]:
         """Return the counters in a learner's part as the syncer received them: no digest covers the manifest's."""
@@ -166,10 +166,10 @@ class StoredCheckpoints:
         assert self._folder is not None
         return foreign_checkpoints(self._folder) if self._folder.journal.exists() else {}
 
-    def _read(self, number: int, name: str, convert: Callable[[Mapping[str, np.ndarray]], Result]) -> Result:
+    def _read(self, read: Callable[[Path], Result]) -> Result:
         assert self._folder is not None
         try:
-            return convert(read_part(self._folder.snapshots, number, name))
+            return read(self._folder.snapshots)
         except (ValueError, LookupError, TypeError) as error:
             raise UnusableCheckpoint(DAMAGED, str(error)) from error
 

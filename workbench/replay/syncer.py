@@ -21,6 +21,7 @@ from workbench.protocol.details import MergeDetail
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_of, process_of
 from workbench.replay.program import Programs, ProgramStep, RecordedContribution, pulled_for
 from workbench.replay.report import UNFIT, DifferenceLog
+from workbench.training.disk_arrays import move_to_disk
 from workbench.training.gradients import inner_step_of
 from workbench.training.states import StateArrays, SyncerArrays, from_bytes, state_digest
 
@@ -79,7 +80,8 @@ class StateStore:
         return copy_of(r) in self._wanted
 
     def put(self, r: Record, copied: CopiedState) -> None:
-        self._copies[copy_of(r)] = copied
+        (data,) = move_to_disk([copied.data])  # that of a worker has come through a pipe
+        self._copies[copy_of(r)] = copied._replace(data=data)
 
     def taken(self, r: Record) -> CopiedState | None:
         """Return the state that a record takes; None if it was not copied."""

@@ -344,7 +344,7 @@ class WriteMessage(_WriteKey):
     """Request of the syncer, passed on to the checkpoint writer."""
 
     manifest: dict[str, Any]
-    parts: object  # `BlockDescriptor` by name
+    parts: dict[str, str]  # name of each part's file in the folder of states
 
 
 @final

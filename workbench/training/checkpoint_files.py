@@ -1,7 +1,8 @@
-"""Checkpoints on disk: arrays by Orbax, everything else as JSON; complete or absent.
+"""Checkpoints on disk: arrays as safetensors, everything else as JSON; complete or absent.
 
 A checkpoint is the folder ``snapshots/N`` with ``manifest.json`` and a folder of arrays for the syncer and for each
 learner. It is written under another name, synced, and renamed. Remains of a crash under other names are removed.
+In format 1, which is only read, each of those folders is an Orbax checkpoint.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from zipfile import BadZipFile
@@ -19,10 +21,15 @@ import psutil
 
 from workbench.algorithms.digest import combine, digest
 from workbench.errors import ConfigError
+from workbench.training.state_files import MakeRoom, StateFile, write_arrays
+from workbench.training.states import learner_state
 from workbench.utils.files import private, sync_to_disk
-from workbench.utils.orbax_errors import orbax_errors
 
+FORMAT = 2
 MANIFEST = "manifest.json"
+ARRAYS = "state.safetensors"
+STATES = ".states"
+"""Folder beside the checkpoints for states on their way to one, or to a peer."""
 HISTORY = "history"
 MANIFEST_BYTES_MAX = 256 << 20
 DRAFT = ".draft-"
@@ -48,21 +55,22 @@ def write_checkpoint(
     folder: Path,
     number: int,
     manifest: Mapping[str, Any],
-    parts: Mapping[str, Mapping[str, np.ndarray]],
+    parts: Mapping[str, Mapping[str, np.ndarray] | Path],
     history: bytes = b"",
+    make_room: MakeRoom = bool,
 ) -> None:
     """Write a checkpoint, whole or not at all, below ``folder`` (the run's ``snapshots``).
 
-    The machines' description, plain values, becomes the manifest; ``parts`` are arrays by part and name. ``history``
-    is from `workbench.tape.checkpoints.history_file`. `OSError` if there is no room; the other checkpoints stay.
+    The machines' description, plain values, becomes the manifest; each of the ``parts`` is arrays by name, or a file
+    in `STATES`, which is linked. ``history`` is from `workbench.tape.checkpoints.history_file`. `OSError` if the disk
+    is full even after ``make_room``.
     """
     sweep(folder)
     draft = folder / f"{DRAFT}{number}-{os.getpid()}"
     try:
         draft.mkdir(mode=0o700, parents=True)
-        _save(draft, parts)
-        digests = {name: f"{arrays_digest(arrays):016x}" for name, arrays in parts.items()}
-        text = msgspec.json.format(msgspec.json.encode({**manifest, "digests": digests}), indent=1)
+        digests = {name: f"{_save(draft / name, part, make_room):016x}" for name, part in parts.items()}
+        text = msgspec.json.format(msgspec.json.encode({**manifest, "format": FORMAT, "digests": digests}), indent=1)
         (draft / MANIFEST).write_bytes(text)
         if history:
             (draft / HISTORY).write_bytes(history)
@@ -76,6 +84,11 @@ def write_checkpoint(
         raise
 
 
+def why_unwritten(error: Exception) -> str:
+    """Return the reason that the tape records for a checkpoint which could not be written."""
+    return f"it could not be written: {getattr(error, 'strerror', None) or error}"
+
+
 def sweep(folder: Path) -> None:
     """Remove the remains of dead writers; those of living processes stay."""
     for stale in folder.glob(f"{DRAFT}*"):
@@ -83,6 +96,19 @@ def sweep(folder: Path) -> None:
         if pid.isdigit() and int(pid) != os.getpid() and psutil.pid_exists(int(pid)):
             continue
         shutil.rmtree(stale, ignore_errors=True)
+
+
+def clear_states(folder: Path) -> None:
+    """Remove `STATES` below ``folder``. Checkpoints keep what they have linked, and readers what they have mapped."""
+    shutil.rmtree(folder / STATES, ignore_errors=True)
+
+
+def remove_checkpoint(folder: Path, number: int) -> None:
+    """Remove a checkpoint. It loses its name first, so that a kill leaves a draft and not a damaged checkpoint."""
+    path = folder / str(number)
+    with suppress(OSError):
+        path = path.rename(folder / f"{DRAFT}removed-{number}-{os.getpid()}")
+    shutil.rmtree(path, ignore_errors=True)
 
 
 def list_checkpoints(folder: Path) -> list[int]:
@@ -94,7 +120,7 @@ def list_checkpoints(folder: Path) -> list[int]:
 def keep_newest(folder: Path, count: int) -> None:
     """Remove all but the newest ``count`` checkpoints; 0 keeps all."""
     for number in list_checkpoints(folder)[: -count if count else 0]:
-        shutil.rmtree(folder / str(number), ignore_errors=True)
+        remove_checkpoint(folder, number)
 
 
 def read_manifest(folder: Path, number: int) -> dict[str, Any]:
@@ -111,39 +137,55 @@ def read_manifest(folder: Path, number: int) -> dict[str, Any]:
         raise CheckpointDamaged(f"{path} cannot be read: {error}") from error
     if manifest.get("snapshot") != number or not isinstance(manifest.get("digests"), dict):
         raise CheckpointDamaged(f"{path} is no manifest of checkpoint {number}")
+    if manifest.get("format", 1) not in (1, FORMAT):
+        raise CheckpointDamaged(f"{path} has format {manifest['format']!r:.20}, which needs a newer release")
     return manifest
 
 
 def read_part(folder: Path, number: int, part: str) -> dict[str, np.ndarray]:
-    """Return the arrays of one part by name; `CheckpointDamaged` if they are not there, or differ from their digest."""
-    expected = read_manifest(folder, number)["digests"].get(part)
+    """Return a part's arrays by name, read-only; `CheckpointDamaged` if they are missing, or not of their digest."""
+    manifest = read_manifest(folder, number)
+    expected = manifest["digests"].get(part)
     if expected is None:
         raise CheckpointDamaged(f"checkpoint {number} in {folder} holds nothing of {part}")
-    arrays = _load(folder / str(number) / part)
+    arrays = _load(folder / str(number) / part, manifest.get("format", 1))
     actual = f"{arrays_digest(arrays):016x}"
     if actual != expected:
         raise CheckpointDamaged(f"{part} of checkpoint {number} in {folder} has hash {actual}; expected {expected}")
     return arrays
 
 
-def _save(folder: Path, parts: Mapping[str, Mapping[str, np.ndarray]]) -> None:
-    import orbax.checkpoint as ocp  # loaded where checkpoints are written, not by every process
+def read_state_bytes(folder: Path, number: int, learner: int) -> np.ndarray:
+    """Return a learner's part as the bytes that it sent, read-only uint8 (nbytes,); raises as `read_part` does."""
+    arrays = read_part(folder, number, learner_part(learner))
+    with suppress(FileNotFoundError):
+        file = StateFile(folder / str(number) / learner_part(learner) / ARRAYS)
+        if file.is_state:
+            return file.data
+    return learner_state(arrays).to_bytes()
 
-    with orbax_errors(), ocp.PyTreeCheckpointer() as checkpointer:
-        for part, arrays in parts.items():
-            named = {name.replace("/", "."): np.asarray(array) for name, array in arrays.items()}
-            checkpointer.save(folder.resolve() / part, named)
+
+def _save(folder: Path, part: Mapping[str, np.ndarray] | Path, make_room: MakeRoom) -> int:
+    """Make the folder of a part, and return its digest."""
+    folder.mkdir(mode=0o700)
+    if isinstance(part, Path):
+        os.link(part, folder / ARRAYS)
+        return arrays_digest(StateFile(part).arrays())
+    write_arrays(folder / ARRAYS, part, make_room)
+    return arrays_digest(part)
 
 
-def _load(path: Path) -> dict[str, np.ndarray]:
-    from workbench.training.checkpoint_reader import array_checkpointer  # which loads Orbax
-
+def _load(path: Path, checkpoint_format: int) -> dict[str, np.ndarray]:
     try:
+        if checkpoint_format == FORMAT:
+            return StateFile(path / ARRAYS).arrays()
+        from workbench.training.checkpoint_reader import array_checkpointer  # which loads Orbax
+
         with array_checkpointer() as checkpointer:
             restored = checkpointer.restore(path.resolve())
     except (ValueError, OSError, KeyError) as error:
         raise CheckpointDamaged(f"{path} cannot be read: {str(error).partition(chr(10))[0]}") from error
-    return {name.replace(".", "/"): np.array(array) for name, array in restored.items()}
+    return {name.replace(".", "/"): np.asarray(array) for name, array in restored.items()}
 
 
 def _sync(folder: Path) -> None:

@@ -1,4 +1,4 @@
-"""Orbax's reader of numpy arrays, changed so that no read outlives a failed restore."""
+"""Orbax's reader for checkpoints of format 1, changed so that no read outlives a failed restore."""
 
 from __future__ import annotations
 

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from workbench.training.checkpoint_files import list_checkpoints
+from workbench.training.checkpoint_files import list_checkpoints, remove_checkpoint
+from workbench.training.disk_arrays import has_room
 
+logger = logging.getLogger(__name__)
+
+GROWTH = 1.1
+"""Room for a checkpoint over the size of the one before: it may hold more captured copies, and the journal grows."""
 OLDER_MAX = 16
 """Most checkpoints that stay beside the newest, however small they are."""
 
@@ -50,7 +56,36 @@ def thin_out(folder: Path, newest_kept: int, budget_gb: float) -> None:
     budget_bytes = max(0.0, min(budget_gb * 1e9, room_bytes / 2))
     kept = thinned(older_bytes, numbers[-newest_kept], budget_bytes)
     for number in older_bytes.keys() - kept:
-        shutil.rmtree(folder / str(number), ignore_errors=True)
+        remove_checkpoint(folder, number)
+
+
+def remove_oldest(folder: Path, writing: int, previous: int) -> bool:
+    """Remove the oldest checkpoint to make room on a full disk, but never the last; return whether there was one.
+
+    Parameters
+    ----------
+    folder
+        The run's ``snapshots``.
+    writing
+        Number of the checkpoint that needs the room.
+    previous
+        Number of the checkpoint from which the run would resume. After a rollback it is not the highest.
+    """
+    earlier = [number for number in list_checkpoints(folder) if number < writing]
+    if len(earlier) < 2:
+        return False
+    earlier.remove(previous if previous in earlier else earlier[-1])
+    logger.warning("the disk is full, so checkpoint %d makes room for checkpoint %d", earlier[0], writing)
+    remove_checkpoint(folder, earlier[0])
+    return not (folder / str(earlier[0])).exists()
+
+
+def make_room_for_next(folder: Path, writing: int, previous: int) -> None:
+    """Call `remove_oldest` until a checkpoint like the ``previous`` one fits."""
+    needed_bytes = GROWTH * _size_of(folder / str(previous))
+    while needed_bytes and not has_room(folder, needed_bytes):
+        if not remove_oldest(folder, writing, previous):
+            return
 
 
 def _size_of(checkpoint: Path) -> int:

@@ -220,12 +220,15 @@ class LearnerArithmetic:
         self.load(state.parameters)
         self.load_opt_state(state.moments)
         if self._sends_gradient:
-            self._gradient.restore(state.moments)
+            self._gradient.restore([leaf.copy() for leaf in state.moments])
         self._n = n
-        self._bases = [state.bases.get(p) for p in range(len(self._layouts))]
-        self._received |= state.bases
+        # Copies, since a view would keep the checkpoint's file on the disk after its removal.
+        bases = {p: _own_copy(base) for p, base in state.bases.items()}
+        self._bases = [bases.get(p) for p in range(len(self._layouts))]
+        self._received |= bases
         self.base_versions = list(base_versions)
-        for (p, step), values in state.captured.items():
+        for (p, step), stored in state.captured.items():
+            values = _own_copy(stored)
             self._captured[p][step] = values
             if self._keeps_due:  # only the machine knows which of them a PULL may still ask for
                 self._due[p][step] = values

@@ -91,7 +91,7 @@ def prepare_process(
 def stay_on_cpu() -> None:
     """Leave the accelerators to other processes, until `prepare_process` says otherwise.
 
-    Orbax, for one, creates JAX's backend to read a checkpoint, and that would take all TPU chips.
+    Orbax, for one, creates JAX's backend to read a checkpoint of format 1, and that would take all TPU chips.
     """
     if not device_used() and (usable() or why_unlisted() or has_plugin(CUDA)):
         apply_variables(ON_CPU)

@@ -11,8 +11,10 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+import ml_dtypes  # noqa: F401 - registers bfloat16 with numpy
 import msgspec
 import numpy as np
+import xxhash
 
 from workbench.algorithms.digest import combine, digest
 from workbench.algorithms.flat_tensors import flatten
@@ -20,6 +22,7 @@ from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.outer import vectors_of
 from workbench.algorithms.syncer_arithmetic import OuterState
+from workbench.training.disk_arrays import as_bytes, join_on_disk
 
 LENGTH_BYTES = 8
 HEADER_BYTES_MAX = 16 << 20
@@ -28,6 +31,20 @@ DTYPES = ("float32", "int32", "uint32", "bfloat16", "float16", "int64", "bool", 
 
 TAKEN = 0
 """Own step under which the memory of a codec stands that belongs to the last contribution that was taken."""
+
+
+class ArraySpec(NamedTuple):
+    """Shape and type of a stored array."""
+
+    shape: tuple[int, ...]
+    dtype: str
+
+    @property
+    def nbytes(self) -> int:
+        """Its size; `ValueError` if no state has such an array."""
+        if self.dtype not in DTYPES or min(self.shape, default=0) < 0:
+            raise ValueError(f"an array of shape {self.shape} and type {self.dtype!r} is none of a learner's state")
+        return math.prod(self.shape) * np.dtype(self.dtype).itemsize
 
 
 class StateHeader(msgspec.Struct, frozen=True):
@@ -84,48 +101,68 @@ class StateArrays(NamedTuple):
         return list(learner_arrays(self).values())
 
     @property
-    def nbytes(self) -> int:
-        return LENGTH_BYTES + len(msgspec.msgpack.encode(self.header)) + sum(array.nbytes for array in self.arrays)
-
-    def to_bytes(self, out: np.ndarray | None = None) -> np.ndarray:
-        """Return the state as uint8 (nbytes,), written to ``out`` if that is given."""
+    def pieces(self) -> list[np.ndarray]:
+        """The arrays whose bytes, end to end, are those of the state; the first is the header."""
         header = msgspec.msgpack.encode(self.header)
-        out = np.empty(self.nbytes, np.uint8) if out is None else out
-        out[:LENGTH_BYTES] = np.frombuffer(len(header).to_bytes(LENGTH_BYTES, "little"), np.uint8)
-        at = LENGTH_BYTES + len(header)
-        out[LENGTH_BYTES:at] = np.frombuffer(header, np.uint8)
-        for array in self.arrays:
-            out[at : at + array.nbytes] = np.ascontiguousarray(array).reshape(-1).view(np.uint8)
-            at += array.nbytes
-        return out
+        return [np.frombuffer(len(header).to_bytes(LENGTH_BYTES, "little") + header, np.uint8), *self.arrays]
+
+    @property
+    def nbytes(self) -> int:
+        return sum(piece.nbytes for piece in self.pieces)
+
+    @property
+    def digest(self) -> int:
+        """The `state_digest` of the bytes, without making them."""
+        hasher = xxhash.xxh3_64()
+        for piece in self.pieces:
+            hasher.update(as_bytes(piece).data)
+        return hasher.intdigest()
+
+    def to_bytes(self) -> np.ndarray:
+        """Return the state as read-only uint8 (nbytes,); a large one lies in a temporary file."""
+        return join_on_disk(self.pieces)
+
+
+def header_end(data: np.ndarray) -> int:
+    """Return where the header ends whose length stands at the start of these bytes, uint8 (nbytes,)."""
+    return LENGTH_BYTES + int.from_bytes(data[:LENGTH_BYTES].tobytes(), "little")
+
+
+def layout_of(head: np.ndarray, nbytes: int) -> dict[str, ArraySpec]:
+    """Return the arrays of a state of ``nbytes`` by name, from its first bytes; `ValueError` if it is no state."""
+    end = header_end(head)
+    if end > min(LENGTH_BYTES + HEADER_BYTES_MAX, head.nbytes):
+        raise ValueError(f"{nbytes} bytes are no state of a learner: a header of {end} bytes does not fit")
+    try:
+        shapes = msgspec.msgpack.decode(head[LENGTH_BYTES:end].tobytes(), type=StateHeader).shapes
+    except (msgspec.MsgspecError, IndexError, TypeError) as error:
+        raise ValueError(f"{nbytes} bytes are no state of a learner: {error}") from error
+    layout = {name: ArraySpec(*spec) for name, spec in shapes.items()}
+    _check_size(layout, nbytes - end)
+    return layout
+
+
+def _check_size(layout: Mapping[str, ArraySpec], nbytes: int) -> None:
+    expected = sum(spec.nbytes for spec in layout.values())
+    if nbytes != expected:
+        raise ValueError(f"the arrays of a state have {nbytes} bytes; its header lists {expected}")
+
+
+def views_of(data: np.ndarray, layout: Mapping[str, ArraySpec]) -> dict[str, np.ndarray]:
+    """Return views of the arrays that lie end to end in uint8 (nbytes,); `ValueError` unless they fill it."""
+    _check_size(layout, data.nbytes)
+    arrays = {}
+    offset = 0
+    for name, spec in layout.items():
+        arrays[name] = data[offset : offset + spec.nbytes].view(spec.dtype).reshape(spec.shape)
+        offset += spec.nbytes
+    return arrays
 
 
 def from_bytes(data: np.ndarray) -> StateArrays:
-    """Read a state, uint8 (nbytes,), without allocating for unchecked sizes; `ValueError` if the bytes are none."""
-    length = int.from_bytes(data[:LENGTH_BYTES].tobytes(), "little")
-    at = LENGTH_BYTES + length
-    if data.nbytes < LENGTH_BYTES or length > min(HEADER_BYTES_MAX, data.nbytes - LENGTH_BYTES):
-        raise ValueError(f"{data.nbytes} bytes are no state of a learner: a header of {length} bytes does not fit")
-    try:
-        header = msgspec.msgpack.decode(data[LENGTH_BYTES:at].tobytes(), type=StateHeader)
-        shapes = header.shapes
-    except (msgspec.MsgspecError, IndexError, TypeError) as error:
-        raise ValueError(f"{data.nbytes} bytes are no state of a learner: {error}") from error
-    arrays = {}
-    for name, (shape, dtype) in shapes.items():
-        if dtype not in DTYPES or min(shape, default=0) < 0:
-            raise ValueError(f"an array of shape {shape} and type {dtype!r} is none of a learner's state")
-        kind = np.dtype(dtype)
-        nbytes = math.prod(shape) * kind.itemsize
-        if at + nbytes > data.nbytes:
-            raise ValueError(f"a state of {data.nbytes} bytes ends within an array of shape {shape}")
-        array = np.empty(shape, kind)
-        array.reshape(-1).view(np.uint8)[:] = data[at : at + nbytes]
-        arrays[name] = array
-        at += nbytes
-    if at != data.nbytes:
-        raise ValueError(f"a state of {data.nbytes} bytes has {data.nbytes - at} bytes too many")
-    return learner_state(arrays)
+    """Return views of a state's arrays in uint8 (nbytes,); `ValueError` if the bytes are no state."""
+    layout = layout_of(data, data.nbytes)
+    return learner_state(views_of(data[header_end(data) :], layout))
 
 
 class StateReferences(NamedTuple):
@@ -197,7 +234,8 @@ def syncer_part(arrays: Mapping[str, np.ndarray], rules: list[str]) -> SyncerArr
         count = vectors_of(rule)
         size = arrays[f"theta/{p}"].size
         vectors = [arrays[f"outer/{p}/vector/{index}"] for index in range(count)]
-        stacked = np.stack(vectors) if vectors else np.zeros((0, size), np.float32)
+        # One vector is the usual case, and needs no copy.
+        stacked = np.asarray(vectors[0] if count == 1 else vectors, np.float32).reshape(count, size)
         memory = arrays.get(f"outer/{p}/memory", np.zeros(0, np.uint8)).tobytes()
         outers.append(OuterState(rule, int(arrays[f"outer/{p}/steps"][0]), stacked, memory))
     return SyncerArrays([arrays[f"theta/{p}"] for p in range(len(rules))], outers)
@@ -217,7 +255,9 @@ def learner_state(arrays: Mapping[str, np.ndarray]) -> StateArrays:
     by_kind: dict[str, dict[tuple[int, ...], np.ndarray]] = {}
     for name, array in arrays.items():
         kind, *numbers = name.split("/")
-        by_kind.setdefault(kind, {})[tuple(map(int, numbers))] = array
+        # Behind an opt_state of odd size a view is unaligned, which the kernels of codecs do not take.
+        usable = np.require(array, requirements="A") if kind in ("bases", "captured") else array
+        by_kind.setdefault(kind, {})[tuple(map(int, numbers))] = usable
     return StateArrays(
         [array for _, array in sorted(by_kind.get("parameters", {}).items())],
         [array for _, array in sorted(by_kind.get("moments", {}).items())],

@@ -43,7 +43,7 @@ def do_for_syncer(world: World, process: VirtualSyncer, action: Any) -> None:
     elif kind is act.CancelState:
         cancel_state(world, action, TO_LEARNER)
     elif kind is act.TakeCheckpoint:
-        world.arithmetic.take_checkpoint(action.snapshot, action.versions)
+        world.arithmetic.take_checkpoint(action.snapshot, action.versions, action.previous)
     elif kind is act.KeepCheckpointPart:
         world.arithmetic.keep_part(action.snapshot, action.learner, action.handle)
     elif kind is act.WriteCheckpoint:

@@ -74,7 +74,7 @@ class Backend(Protocol):
     def evaluate(self) -> ValidationScores | None: ...  # of the committed fragments; None if nothing is computed
 
     # checkpoints
-    def take_checkpoint(self, snapshot: int, versions: list[int]) -> None: ...
+    def take_checkpoint(self, snapshot: int, versions: list[int], previous: int = -1) -> None: ...
     def keep_part(self, snapshot: int, learner: int, handle: int) -> None: ...
     def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]: ...  # digest, or the error
     def drop_checkpoint(self, snapshot: int) -> None: ...
@@ -328,7 +328,7 @@ class SymbolicBackend(PayloadStore):
             self.spoilt_opt_state.add(learner)
         return _digest_of(held), True
 
-    def take_checkpoint(self, snapshot: int, versions: list[int]) -> None:
+    def take_checkpoint(self, snapshot: int, versions: list[int], previous: int = -1) -> None:
         self.taken[snapshot] = list(self.versions)
 
     def keep_part(self, snapshot: int, learner: int, handle: int) -> None:

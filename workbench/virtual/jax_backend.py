@@ -1,20 +1,19 @@
-"""Real arithmetic for the virtual-time driver, by the executors of real processes; and its checkpoints."""
+"""Real arithmetic for the virtual-time driver, by the executors of real processes."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
-import msgspec
 import numpy as np
 
 from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.custom_parts import RuleFailed
-from workbench.algorithms.digest import digest
+from workbench.algorithms.digest import digest_of_weights
 from workbench.algorithms.fragment_slots import RuleMemory, mapped_slots, slots_needed
 from workbench.algorithms.gathered_updates import payload_for
 from workbench.algorithms.jit import aligned
+from workbench.algorithms.pages import trim_heap
 from workbench.algorithms.recent_differences import RecentDifferences
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, DecodedContribution, SyncerArithmetic
 from workbench.config import RunConfig
@@ -25,18 +24,14 @@ from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep,
 from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Update
 from workbench.protocol.records import RENEWED
-from workbench.tape.checkpoints.history_file import history_to_store
-from workbench.tape.checkpoints.machine_states import store_machine_states
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import (
     SYNCER,
     CheckpointDamaged,
     learner_part,
-    read_manifest,
-    read_part,
-    write_checkpoint,
+    why_unwritten,
 )
-from workbench.training.checkpoint_thinning import thin_out
+from workbench.training.disk_arrays import is_large
 from workbench.training.gradients import inner_step_of
 from workbench.training.learner_arithmetic import IncomingFragment, LearnerArithmetic
 from workbench.training.script.trainer import ScriptTrainer
@@ -44,13 +39,13 @@ from workbench.training.states import (
     StateArrays,
     SyncerArrays,
     from_bytes,
-    learner_arrays,
     learner_state,
     state_digest,
     syncer_part,
 )
 from workbench.training.trainer import Program, ValidationScores
 from workbench.virtual.backend import CaptureOutput, PayloadStore, StepOutput
+from workbench.virtual.checkpoint_stores import CheckpointStore, DiskCheckpointStore, Part
 
 
 class InFlightContribution(NamedTuple):
@@ -143,6 +138,8 @@ class JaxBackend(PayloadStore):
 
     def finish(self) -> None:
         """Give the program the final weights, and the trainer of a learner that was there at the end."""
+        if isinstance(self.snapshots, DiskCheckpointStore):
+            self.snapshots.clear()
         last = next(filter(_can_finish, self.learners.values()), self._last_to_leave)
         self.program.finish(self.current, None if last is None else last.trainer)
 
@@ -264,8 +261,12 @@ class JaxBackend(PayloadStore):
     def copy_state(self, learner: int, order: CopyState) -> CaptureOutput:
         executor = self.learners[learner]
         arrays = executor.hold(order.captured if order.snapshot else None).arrays(self.fragmentation)
-        data = arrays.to_bytes()
-        return CaptureOutput(state_digest(data), data.nbytes, self.keep(data), executor.is_sound(arrays))
+        data = self.snapshots.stage(arrays) if order.snapshot and self.snapshots is not None else arrays.to_bytes()
+        copied = CaptureOutput(arrays.digest, data.nbytes, self.keep(data), executor.is_sound(arrays))
+        del arrays
+        if is_large(data.nbytes):
+            trim_heap()
+        return copied
 
     def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
         executor = self.learners.get(learner)
@@ -294,7 +295,7 @@ class JaxBackend(PayloadStore):
             executor.load_opt_state(state.moments)
         else:
             return 0, False
-        return state_digest(state.to_bytes()), True
+        return state.digest, True
 
     def _stored(self, snapshot: int, learner: int) -> StateArrays | None:
         if self.snapshots is None:
@@ -304,7 +305,9 @@ class JaxBackend(PayloadStore):
         except CheckpointDamaged:
             return None
 
-    def take_checkpoint(self, snapshot: int, versions: list[int]) -> None:
+    def take_checkpoint(self, snapshot: int, versions: list[int], previous: int = -1) -> None:
+        if self.snapshots is not None:
+            self.snapshots.begin(snapshot, previous)
         outers = [self.syncer.outer_state(p) for p in range(len(versions))]
         self.incomplete[snapshot] = PartialCheckpoint(SyncerArrays(list(self.current), outers), {})
 
@@ -317,12 +320,12 @@ class JaxBackend(PayloadStore):
         taken = self.incomplete.pop(order.snapshot)
         if self.snapshots is None:
             return 0, "this run keeps no checkpoints"
-        parts = {SYNCER: taken.syncer.arrays()}
-        parts |= {learner_part(m): learner_arrays(from_bytes(data)) for m, data in sorted(taken.learners.items())}
+        parts: dict[str, Part] = {SYNCER: taken.syncer.arrays()}
+        parts |= {learner_part(m): data for m, data in sorted(taken.learners.items())}
         try:
             self.snapshots.write(order.snapshot, {**order.manifest, "outer": taken.syncer.rules}, parts)
         except OSError as error:
-            return 0, f"it could not be written: {error.strerror or error}"
+            return 0, why_unwritten(error)
         return taken.syncer.digest, ""
 
     def drop_checkpoint(self, snapshot: int) -> None:
@@ -349,78 +352,4 @@ class JaxBackend(PayloadStore):
 
     def digest(self) -> int:
         """Return the xxh3-64 of the committed weights in the order of the fragments."""
-        return digest(np.concatenate(self.current))
-
-
-Arrays = Mapping[str, np.ndarray]
-
-
-class CheckpointStore(Protocol):
-    """Checkpoints by number: a manifest, and parts of named arrays; `CheckpointDamaged` for one that is not there.
-
-    A checkpoint is written whole, or not at all with an `OSError`.
-    """
-
-    def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Arrays]) -> None: ...
-    def has(self, number: int) -> bool: ...
-    def manifest(self, number: int) -> dict[str, Any]: ...
-    def part(self, number: int, name: str) -> dict[str, np.ndarray]: ...
-
-
-class DiskCheckpointStore:
-    """Checkpoints in a folder, the newest ``kept`` of them (0: all), and older ones within ``budget_gb``."""
-
-    def __init__(self, folder: Path, kept: int, budget_gb: float = 0.0) -> None:
-        self.folder, self.kept, self.budget_gb = folder, kept, budget_gb
-
-    def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Arrays]) -> None:
-        write_checkpoint(self.folder, number, manifest, parts, history_to_store(RunFolder(self.folder.parent), number))
-        thin_out(self.folder, self.kept, self.budget_gb)
-        store_machine_states(RunFolder(self.folder.parent))
-
-    def has(self, number: int) -> bool:
-        return (self.folder / str(number)).exists()
-
-    def manifest(self, number: int) -> dict[str, Any]:
-        return read_manifest(self.folder, number)
-
-    def part(self, number: int, name: str) -> dict[str, np.ndarray]:
-        return read_part(self.folder, number, name)
-
-
-class MemoryCheckpointStore:
-    """Checkpoints in memory: the newest ``kept`` of them (0: all), and the ``pinned`` ones."""
-
-    def __init__(self, kept: int, pinned: frozenset[int] = frozenset()) -> None:
-        self.kept, self.pinned = kept, pinned
-        self._by_number: dict[int, tuple[bytes, Mapping[str, Arrays]]] = {}
-
-    def __deepcopy__(self, memo: dict[int, Any]) -> MemoryCheckpointStore:
-        """Return another store with the same checkpoints, whose arrays are never written."""
-        copied = MemoryCheckpointStore(self.kept, self.pinned)
-        copied._by_number = dict(self._by_number)
-        return copied
-
-    def write(self, number: int, manifest: Mapping[str, Any], parts: Mapping[str, Arrays]) -> None:
-        self._by_number[number] = msgspec.json.encode(dict(manifest)), parts
-        for old in set(sorted(self._by_number)[: -self.kept if self.kept else 0]) - self.pinned:
-            del self._by_number[old]
-
-    def has(self, number: int) -> bool:
-        return number in self._by_number
-
-    def manifest(self, number: int) -> dict[str, Any]:
-        manifest: dict[str, Any] = msgspec.json.decode(self._checkpoint(number)[0])
-        return manifest
-
-    def part(self, number: int, name: str) -> dict[str, np.ndarray]:
-        parts = self._checkpoint(number)[1]
-        if name not in parts:
-            raise CheckpointDamaged(f"checkpoint {number} holds nothing of {name}")
-        return {key: array.copy() for key, array in parts[name].items()}
-
-    def _checkpoint(self, number: int) -> tuple[bytes, Mapping[str, Arrays]]:
-        if number not in self._by_number:
-            available = ", ".join(map(str, sorted(self._by_number))) or "none"
-            raise CheckpointDamaged(f"there is no checkpoint {number}; there are: {available}")
-        return self._by_number[number]
+        return int(digest_of_weights(self.current), 16)

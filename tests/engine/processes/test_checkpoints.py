@@ -13,6 +13,7 @@ from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.engine.processes.checkpoint_writer import PREFIX, CheckpointCollector
 from workbench.engine.supervisor.coordinators import CheckpointCoordinator
+from workbench.engine.transport.incoming_states import StateFolder
 from workbench.protocol.actions import TakeCheckpoint, WriteCheckpoint
 from workbench.supervisor import machine as machines
 from workbench.supervisor.events import ManagedProcess
@@ -22,7 +23,7 @@ def test_the_end_of_one_checkpoint_leaves_the_next_alone(tmp_path: Path) -> None
     fragmentation = Fragmentation((TensorSpec("weight", (4,), "float32", "vector"),), (0,), 1)
     arithmetic = SyncerArithmetic(fragmentation, [np.zeros(4, np.float32)])
     woken = threading.Event()
-    taker = CheckpointCollector(arithmetic, None, tmp_path, woken.set)
+    taker = CheckpointCollector(arithmetic, None, StateFolder(tmp_path), woken.set)
     taker.take(TakeCheckpoint(1, [0]))
     taker.write(WriteCheckpoint(1, {}))
     orders: list[int] = []

@@ -15,6 +15,7 @@ from workbench.config import RunConfig
 from workbench.engine.syncer import driver as syncer_driver
 from workbench.engine.syncer.driver import PLAIN, FatalSyncerError, Inbox, SyncerDriver
 from workbench.engine.syncer.mergers import MergeThread
+from workbench.engine.transport.incoming_states import StateFolder
 from workbench.protocol.events import Received
 from workbench.protocol.messages import Fragment, Join, Update, Welcome
 from workbench.protocol.records import Kind
@@ -67,7 +68,7 @@ def made(tmp_path: Path, messages: list[str]) -> tuple[SyncerDriver, FakeWire]:
         StatusTracker([8]),
         0,
         messages.append,
-        tmp_path,
+        StateFolder(tmp_path),
     )
     driver.begin("new", [])
     return driver, wire

@@ -42,7 +42,7 @@ from workbench.protocol.syncer.budget import REACHED
 from workbench.supervisor.events import exit_code
 from workbench.supervisor.messages import FromLearner, ToLearner
 from workbench.training.attention import check_kernel, kernel_note
-from workbench.training.checkpoint_files import load_initial, read_manifest
+from workbench.training.checkpoint_files import STATES, load_initial, read_manifest
 from workbench.training.environment import fingerprint
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.memory import check_memory, device_memory
@@ -165,7 +165,9 @@ class LearnerProcess:
         # After compiling, so that XLA's threads stay on the step's cores; before the wire starts its own threads.
         step_cores = child.move_aside(arguments["beside"])
         sizes = list(arithmetic.fragmentation.sizes)
-        wire = LearnerWire(arguments["run_id"], sizes, self.learner, number, self.address, keys=keys)
+        wire = LearnerWire(
+            arguments["run_id"], sizes, self.learner, number, self.address, keys=keys, states=checkpoint_dir / STATES
+        )
         self.driver = LearnerDriver(machine, wire, arithmetic, arguments["origin_ns"], checkpoint_dir, step_cores)
         for table in arguments["acting"]:
             self.driver.links.take(table)

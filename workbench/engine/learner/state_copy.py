@@ -12,12 +12,14 @@ from typing import NamedTuple
 import numpy as np
 
 from workbench.algorithms.fragments import Fragmentation
+from workbench.algorithms.pages import trim_heap
 from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.protocol.actions import Adopt
 from workbench.protocol.events import Adopted
 from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.records import RENEWED
 from workbench.training.checkpoint_files import CheckpointDamaged, learner_part, read_part
+from workbench.training.disk_arrays import is_large
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.states import StateArrays, StateReferences, from_bytes, learner_state, state_digest
 from workbench.utils.logs import NO_PREFIX
@@ -28,7 +30,7 @@ NOT_WHOLE = Adopted(0, whole=False)
 
 
 class SerializedState(NamedTuple):
-    """A state in a mapped file or in memory."""
+    """A state in a file that its reader maps, or as bytes to send."""
 
     number: int
     digest: int
@@ -41,7 +43,7 @@ class StateCopier:
     """Serialiser of states in a background thread, which starts with the first state.
 
     Training waits only until a state has left the device.
-    ``is_sound`` checks a state for NaN and infinity, ``stage`` stores bytes where their reader finds them
+    ``is_sound`` checks a state for NaN and infinity, ``stage`` stores its pieces where their reader finds them
     (`LearnerWire.stage`). ``done`` receives the finished copy, ``failed`` the error, both called from the thread.
     """
 
@@ -49,7 +51,7 @@ class StateCopier:
         self,
         fragmentation: Fragmentation,
         is_sound: Callable[[StateArrays], bool],
-        stage: Callable[[np.ndarray], BlockDescriptor | np.ndarray],
+        stage: Callable[..., BlockDescriptor | np.ndarray],
         done: Callable[[SerializedState], None],
         failed: Callable[[BaseException], None],
     ) -> None:
@@ -68,16 +70,17 @@ class StateCopier:
     def _work(self) -> None:
         try:
             while True:
-                number, held = self._orders.get()
-                arrays = held.arrays(self._fragmentation)
-                data, sound = arrays.to_bytes(), self._is_sound(arrays)
-                # These are as large as the model, and would stay alive while the thread waits for the next order.
-                del held, arrays
-                serialized = SerializedState(number, state_digest(data), data.nbytes, self._stage(data), sound)
-                del data
-                self._done(serialized)
+                if is_large(self._copy(*self._orders.get())):
+                    trim_heap()
         except BaseException as error:
             self._failed(error)
+
+    def _copy(self, number: int, held: StateReferences) -> int:
+        """Store one state, and return its size [bytes]."""
+        arrays = held.arrays(self._fragmentation)
+        payload = self._stage(*arrays.pieces)
+        self._done(SerializedState(number, arrays.digest, arrays.nbytes, payload, self._is_sound(arrays)))
+        return arrays.nbytes
 
 
 class StateProvider:
@@ -105,13 +108,10 @@ class StateProvider:
             return NOT_WHOLE
 
     def _from_peer(self, order: Adopt, data: np.ndarray | None) -> Adopted:
-        """Take a peer's state from a copy of its bytes: the donor's file may change while it is read."""
-        if data is None:
+        """Take a peer's state from its bytes, whose file is never written again."""
+        if data is None or state_digest(data) != order.digest:
             return NOT_WHOLE
-        copied = np.array(data)
-        if state_digest(copied) != order.digest:
-            return NOT_WHOLE
-        state = from_bytes(copied)
+        state = from_bytes(data)
         if not self._arithmetic.is_sound(state):
             return NOT_WHOLE
         self._arithmetic.adopt_peer(state, order.fragments)
@@ -127,7 +127,7 @@ class StateProvider:
             self._arithmetic.load_opt_state(state.moments)
         else:
             return NOT_WHOLE
-        return Adopted(state_digest(state.to_bytes()))
+        return Adopted(state.digest)
 
     def _has(self, snapshot: int) -> bool:
         return self._checkpoints is not None and (self._checkpoints / str(snapshot)).exists()

@@ -78,12 +78,10 @@ def main(link: ProcessLink[FromPreparer, ToPreparer], arguments: ProcessArgument
 
 
 def _await_takeover(link: ProcessLink[FromPreparer, ToPreparer], folder: RunFolder) -> bool:
-    """Wait until a standby has won the lease, with the slow imports done; return False if the supervisor is gone.
+    """Wait until a standby has won the lease; return False if the supervisor is gone.
 
     Meanwhile the tape follows the downloaded journal, so that the recorder does not begin with the run's first record.
     """
-    import orbax.checkpoint  # noqa: F401
-
     with closing(StandbyRecorder(folder)) as recorder:
         while not link.closed:
             message = link.receive(recorder.pause_s)

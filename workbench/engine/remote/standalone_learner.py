@@ -253,8 +253,6 @@ class StandaloneLearner:
             program = partial(MultiHostProgram, hosts=hosts.count, send=hosts.send)
         arithmetic, weights = compiled_arithmetic(config, learner, corpus, program_of=program), initial_weights(config)
         arithmetic.load(weights)
-        if self.follower is not None:
-            import orbax.checkpoint  # noqa: F401  (seconds that a failover would otherwise wait for)
         return arithmetic, weights_claim(initial_digest(weights, arithmetic.program.frozen))
 
     def _script_arithmetic(self, corpus: Corpus) -> tuple[LearnerArithmetic, dict[str, str]]:

@@ -7,7 +7,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -18,6 +17,7 @@ from workbench.algorithms.recent_differences import RecentDifferences
 from workbench.algorithms.syncer_arithmetic import PayloadCheck, SyncerArithmetic
 from workbench.engine.processes.checkpoint_writer import CheckpointCollector
 from workbench.engine.syncer.mergers import MergeProcesses, MergeThread
+from workbench.engine.transport.incoming_states import StateFolder
 from workbench.engine.transport.link_faults import LinkFilter, SendPacer
 from workbench.engine.transport.sockets import wait_ms
 from workbench.faults.active import TO_SYNCER
@@ -97,7 +97,7 @@ class SyncerDriver:
 
     ``mergers`` check and merge contributions with this arithmetic. The run began at the monotonic time ``origin_ns``.
     ``no_room`` is called with the reason while the journal cannot be written; it raises `FatalSyncerError` to end the
-    run. ``runtime`` is for the parts of a checkpoint.
+    run. ``states`` is for the parts of a checkpoint.
 
     ``links`` applies link faults to received messages. ``finished`` says why the run is over, empty while it goes on.
     ``committed`` lists commits (fragment, version) since they were last taken. ``on_journalled`` is called with
@@ -114,7 +114,7 @@ class SyncerDriver:
         book: StatusTracker,
         origin_ns: int,
         no_room: Callable[[str], None],
-        runtime: Path,
+        states: StateFolder,
     ) -> None:
         self.machine, self.wire, self.arithmetic, self.journal, self.book = machine, wire, arithmetic, journal, book
         self.origin_ns, self.no_room = origin_ns, no_room
@@ -125,7 +125,7 @@ class SyncerDriver:
         self.mergers = mergers
         mergers.begin(wire)
         self.inbox = Inbox(self._passed)
-        self.checkpoints = CheckpointCollector(arithmetic, wire, runtime, wire.wake)
+        self.checkpoints = CheckpointCollector(arithmetic, wire, states, wire.wake)
         self.events: deque[Any] = deque()
         self.inputs: list[Input] = []
         self.noted: list[LoggedInput] = []

@@ -33,6 +33,7 @@ from workbench.engine.syncer.mergers import MergeProcesses, Merger, MergeThread,
 from workbench.engine.telemetry import TelemetrySender
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.engine.transport.frames import RunInfo, RunInfoRequest
+from workbench.engine.transport.incoming_states import StateFolder
 from workbench.engine.transport.syncer_end import RefusalLog, SyncerWire
 from workbench.errors import ConfigError
 from workbench.health.monitor import HealthMonitor
@@ -62,6 +63,7 @@ from workbench.tape.errors import StorageFull, TapeError, is_full, no_room
 from workbench.tape.journal.file import JournalWriter, read_header
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import RunFolder
+from workbench.training.checkpoint_files import STATES, clear_states
 from workbench.utils.logs import NO_PREFIX, log_notes
 
 logger = logging.getLogger(__name__)
@@ -79,13 +81,13 @@ class HandshakeResponder:
         self._fingerprint: dict[str, str] = header["fingerprint"]
         self._claims = claims_of_header(config, header)
 
-    def open(self, sizes: Sequence[int], address: str, state: SyncerState) -> SyncerWire:
+    def open(self, sizes: Sequence[int], address: str, state: SyncerState, states: StateFolder) -> SyncerWire:
         """Open the syncer's end of the wire for the present learners.
 
         `ConfigError` if the address is not available, or the keys cannot be read.
         """
         keys = server_keys(self._keys) if self._keys is not None else None
-        return SyncerWire(self._run_id, sizes, listen=address, keys=keys, learners=next_learner(state))
+        return SyncerWire(self._run_id, sizes, listen=address, keys=keys, learners=next_learner(state), states=states)
 
     def facts(self, ask: RunInfoRequest, state: SyncerState, book: StatusTracker, now: int) -> RunInfo | str:
         """Return the facts for a learner, or why it cannot take part."""
@@ -173,6 +175,9 @@ class SyncerProcess:
         mergers = self._mergers(arithmetic)  # may fork, so before the wire and the driver start their threads
         listening = read_listening(folder.path)
         self.reception = HandshakeResponder(listening, self.config, header) if listening is not None else None
+        clear_states(folder.snapshots)  # left by a syncer that was killed
+        self.states = StateFolder(folder.snapshots / STATES)
+        self.states.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.wire = self._open_wire(header, arguments["listen"], state)
         self.driver = SyncerDriver(
             syncer.SyncerMachine(state),
@@ -183,7 +188,7 @@ class SyncerProcess:
             self.book,
             arguments["origin_ns"],
             self._no_room,
-            runtime,
+            self.states,
         )
         self.telemetry = TelemetrySender(runtime, history.events)
         self.health = HealthMonitor(self.config, self.sizes, "real")
@@ -212,8 +217,10 @@ class SyncerProcess:
     def _open_wire(self, header: dict[str, Any], address: str, state: SyncerState) -> SyncerWire:
         """Open the wire for learners of this machine, or at an address for standalone ones."""
         if self.reception is None:
-            return SyncerWire(header["run_id"], list(self.sizes), folder=self.runtime, committed=self.folder.slots)
-        wire = self.reception.open(list(self.sizes), address, state)
+            return SyncerWire(
+                header["run_id"], list(self.sizes), folder=self.runtime, committed=self.folder.slots, states=self.states
+            )
+        wire = self.reception.open(list(self.sizes), address, state, self.states)
         wire.answer(self._facts)
         return wire
 
@@ -280,6 +287,7 @@ class SyncerProcess:
         self.driver.close()
         self.telemetry.close()
         self.wire.close()
+        clear_states(self.folder.snapshots)
         self.link.send({"closed": True})
         if self.orphaned:
             # The supervisor would have removed it; on tmpfs it would go on taking memory.

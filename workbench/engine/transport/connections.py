@@ -32,6 +32,7 @@ from workbench.engine.transport.frames import (
     kind_of,
     sizes_digest,
 )
+from workbench.engine.transport.incoming_states import StateFolder
 from workbench.engine.transport.receiver import ReceivedPayloads, Receiver, as_elements
 from workbench.engine.transport.shared_memory import remove_states, state_view
 from workbench.engine.transport.sockets import ReceivedFrame, Socket, block_name, nowhere, receive, transmit
@@ -138,7 +139,7 @@ class Connections:
     """Connections over a syncer's two sockets, control and bulk.
 
     ``folder`` is where learners' blocks are, None across machines; ``committed`` the file of the committed fragments,
-    empty there.
+    empty there. ``states`` is for the files of states.
 
     The owner empties ``messages``, ``closed`` (ended connections) and ``handed`` (sent updates). ``answer`` answers a
     learner's question before its greeting, with facts of the run or the reason for a refusal; ``learners`` is the most
@@ -147,7 +148,13 @@ class Connections:
     """
 
     def __init__(
-        self, sockets: Sequence[Socket], run_id: str, sizes: Sequence[int], folder: Path | None, committed: str
+        self,
+        sockets: Sequence[Socket],
+        run_id: str,
+        sizes: Sequence[int],
+        folder: Path | None,
+        committed: str,
+        states: StateFolder | None = None,
     ) -> None:
         self._sockets = sockets
         self._run_id = run_id
@@ -155,6 +162,7 @@ class Connections:
         self._sizes_digest = sizes_digest(sizes)
         self._folder = folder
         self._committed = committed
+        self._states = states
         self._links: dict[bytes, OpenConnection] = {}
         self._last_number = 0
         self._pending_connections = PendingConnections()
@@ -257,6 +265,7 @@ class Connections:
             partial(self._mapped, link),
             self.payloads,
             self._pool,
+            self._states,
         )
         self._links[identity] = self.numbers[link.number] = link
         opened = frame(FrameKind.OPENED, Opened(link.number, self._committed))
@@ -270,8 +279,11 @@ class Connections:
 
     def _mapped(self, link: OpenConnection, message: Any, descriptor: BlockDescriptor) -> int:
         if isinstance(message, StateCopy):
-            state = state_view(self._folder, descriptor, link.blocks.name if link.blocks else "")
-            return self.payloads.keep(state, partial(self._free, link, descriptor, descriptor.file), descriptor)
+            if link.blocks is None or self._states is None:
+                raise FrameError("reference")
+            state = state_view(self._states.path, descriptor, link.blocks.name)
+            free = partial(self._free, link, descriptor, descriptor.file)
+            return self.payloads.keep(state, free, descriptor, self._states.path / descriptor.file)
         view = link.reader(descriptor, 4 * max(self._sizes)).view(descriptor)
         if view is None:
             self._free(link, descriptor)
@@ -367,7 +379,8 @@ class Connections:
         if link.blocks is not None:
             # A killed learner cannot remove its own files. Payloads that are still mapped stay valid.
             link.blocks.unlink(missing_ok=True)
-            remove_states(link.blocks)
+            if self._states is not None:
+                remove_states(self._states.path, link.blocks.name)
         self.closed.append(link.number)
         for socket in self._sockets:
             with suppress(ChannelFull, PeerUnreachable):

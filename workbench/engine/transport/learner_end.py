@@ -50,6 +50,7 @@ from workbench.engine.transport.sockets import (
 from workbench.engine.transport.transfers import BufferPool, ChannelFull, PeerUnreachable, QueuedFrame, SendQueue
 from workbench.protocol.events import BytesArrived
 from workbench.protocol.messages import BULK, CONTROL, Fragment, LearnerMessage, PeerState, StateCopy, SyncerMessage
+from workbench.training.disk_arrays import join_on_disk
 
 KEY_REFUSED = (
     "the syncer's key check refused this process: its public key is not on the syncer's list, "
@@ -165,7 +166,7 @@ class LearnerWire:
 
     ``sizes`` are the parameters of each fragment, ``address`` is `SyncerWire.address`: a runtime folder, or
     ``tcp://HOST:PORT`` (`ConfigError` if it is neither). Up to ``slots`` captures may be on their way at once in mapped
-    memory; more than these travel in chunks.
+    memory; more than these travel in chunks. On one machine ``states`` is the same folder as the syncer's.
 
     ``refusal`` is the syncer's reason for refusing this process, empty again once it accepts it. ``refused`` counts
     dropped frames by reason.
@@ -181,9 +182,11 @@ class LearnerWire:
         *,
         slots: int = 6,
         keys: ClientKeys | None = None,
+        states: Path | None = None,
     ) -> None:
         self._addresses = endpoints(address)
         self._folder = None if "://" in address else Path(address)
+        self._state_folder = self._folder and (states or self._folder)
         self._sizes = list(sizes)
         self._hello = Hello(run_id, learner, process_number, sizes_digest(sizes), self._folder is not None)
         self._slots = slots
@@ -223,7 +226,7 @@ class LearnerWire:
         self._attempt = ConnectionAttempt(self._context, identity, self._addresses, self._keys)
         blocks = None if self._folder is None else self._folder / self._attempt.block_name
         self._captures = MappedCaptures(blocks, self._slots, 4 * max(self._sizes))
-        self._states = StateBlocks(blocks)
+        self._states = StateBlocks(self._state_folder and self._state_folder / self._attempt.block_name)
         self._updates = MappedUpdates(self._sizes)
         for socket in self._attempt.waited:
             self._waits.add(socket)
@@ -244,11 +247,9 @@ class LearnerWire:
         self._captures.close()
         self._states.close()
 
-    def stage(self, data: np.ndarray) -> BlockDescriptor | np.ndarray:
-        """Store a state, uint8 (nbytes,), where its reader maps it; return it unchanged if there is no such place.
-        Thread-safe.
-        """
-        return self._states.put(data) or data
+    def stage(self, *pieces: np.ndarray) -> BlockDescriptor | np.ndarray:
+        """Store the pieces of a state where its reader maps it, or else as bytes (nbytes,) to send. Thread-safe."""
+        return self._states.put(*pieces) or join_on_disk(pieces)
 
     def opened(self) -> list[int]:
         """Return the numbers of the connections that opened since the last call."""
@@ -329,7 +330,7 @@ class LearnerWire:
     def _mapped(self, message: Any, descriptor: BlockDescriptor) -> int:
         assert self._attempt is not None
         if isinstance(message, PeerState):
-            return self._payloads.keep(state_view(self._folder, descriptor), lambda: None)
+            return self._payloads.keep(state_view(self._state_folder, descriptor), lambda: None)
         if message.nbytes:  # the file has whole versions only
             raise FrameError("reference")
         buffer = self._pool.take(4 * self._sizes[message.fragment])

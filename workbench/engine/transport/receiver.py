@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -11,7 +12,6 @@ import zmq
 from workbench.algorithms.codecs import CODECS
 from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.engine.transport.frames import (
-    PIECE_BYTES,
     Buffer,
     Chunk,
     Chunked,
@@ -22,6 +22,7 @@ from workbench.engine.transport.frames import (
     decoded,
     payload_bytes,
 )
+from workbench.engine.transport.incoming_states import IncomingState, StateFolder
 from workbench.engine.transport.sockets import ReceivedFrame
 from workbench.engine.transport.tcp_info import received_bytes
 from workbench.engine.transport.transfers import BufferPool, IncomingTransfer
@@ -31,11 +32,15 @@ CHUNK_HEAD_MAX = 128
 
 
 class PayloadLease(NamedTuple):
-    """A payload in use, the function to call when it is released, and its place in a file of the runtime folder."""
+    """A payload in use, the function to call when it is released, and its place in a mapped file.
+
+    A state has its ``file``, or the error that kept it from getting one.
+    """
 
     array: np.ndarray
     give_back: Callable[[], None]
     place: BlockDescriptor | None
+    file: Path | OSError | None
 
 
 class ReceivedPayloads:
@@ -48,12 +53,18 @@ class ReceivedPayloads:
     def __len__(self) -> int:
         return len(self._held)
 
-    def keep(self, array: np.ndarray, give_back: Callable[[], None], place: BlockDescriptor | None = None) -> int:
+    def keep(
+        self,
+        array: np.ndarray,
+        give_back: Callable[[], None],
+        place: BlockDescriptor | None = None,
+        file: Path | OSError | None = None,
+    ) -> int:
         """Store a payload under a new handle; it is read-only, and its buffer is reused after its release."""
         self._next += 1
         view = array.view()
         view.flags.writeable = False
-        self._held[self._next] = PayloadLease(view, give_back, place)
+        self._held[self._next] = PayloadLease(view, give_back, place, file)
         return self._next
 
     def get(self, handle: int) -> np.ndarray:
@@ -63,6 +74,13 @@ class ReceivedPayloads:
     def place(self, handle: int) -> BlockDescriptor | None:
         """Return where another process of this machine finds a payload, None for one that came over the network."""
         return self._held[handle].place if handle in self._held else None
+
+    def file(self, handle: int) -> Path | None:
+        """Return the file of a state, if it has one; raise the `OSError` of one that could not be stored."""
+        file = self._held[handle].file
+        if isinstance(file, OSError):
+            raise file
+        return file
 
     def release(self, handle: int) -> None:
         """Release a payload; an unknown handle is ignored."""
@@ -75,7 +93,7 @@ class Receiver:
     """Messages from one peer, each with its payload.
 
     ``decode`` and ``check`` raise `FrameError` for an invalid message. ``mapped(message, descriptor)`` makes a payload
-    in a block usable and returns its handle. ``pool`` has buffers for payloads in chunks.
+    in a block usable and returns its handle. ``pool`` has buffers for payloads in chunks, and states go to ``states``.
     """
 
     def __init__(
@@ -86,6 +104,7 @@ class Receiver:
         mapped: Callable[[Any, BlockDescriptor], int],
         payloads: ReceivedPayloads,
         pool: BufferPool,
+        states: StateFolder | None = None,
     ) -> None:
         self._decode = decode
         self._check = check
@@ -93,8 +112,9 @@ class Receiver:
         self._mapped = mapped
         self._payloads = payloads
         self._pool = pool
+        self._states = states
         self._arriving: IncomingTransfer | None = None
-        self._state: IncomingTransfer | None = None
+        self._state: IncomingState | None = None
         self._chunk: Chunk | None = None
         self._stored_bytes = self._bytes_at_sample = 0
         self.fd = -1
@@ -106,8 +126,8 @@ class Receiver:
         """Return the memory for the second part of a frame: the payload's buffer for the expected chunk."""
         self._chunk = None
         kind = head[1] if 2 <= len(head) <= CHUNK_HEAD_MAX else 0
-        arriving = {int(FrameKind.CHUNK): self._arriving, int(FrameKind.PIECE): self._state}.get(kind)
-        if arriving is None:
+        arriving = self._state if kind == FrameKind.PIECE else self._arriving
+        if arriving is None or kind not in (FrameKind.CHUNK, FrameKind.PIECE):
             return None
         try:
             chunk = body_of(FrameKind(kind), head)
@@ -180,7 +200,7 @@ class Receiver:
 
     def _abandon_state(self) -> None:
         if self._state is not None:
-            self._pool.give(self._state.buffer)
+            self._state.discard()
             self._state = None
 
     def _begin_state(self, message: Any, part: ReceivedFrame, channel: int) -> None:
@@ -192,7 +212,7 @@ class Receiver:
             raise FrameError("size")
         self._abandon_state()
         message.handle = -1
-        self._state = IncomingTransfer(message, reference, self._pool.take(message.nbytes), PIECE_BYTES)
+        self._state = IncomingState(message, reference, self._states)
 
     def _take_piece(self, part: ReceivedFrame) -> Any:
         arriving, chunk = self._state, self._chunk
@@ -201,7 +221,12 @@ class Receiver:
         if not arriving.took(chunk, part.stored):
             return None
         self._state = None
-        return self._whole(arriving)
+        message = arriving.message
+        data = arriving.finish()
+        # The part of a checkpoint keeps its error, so that the checkpoint fails with the true cause.
+        if arriving.error is None or arriving.path is not None:
+            message.handle = self._payloads.keep(data, arriving.discard, file=arriving.error or arriving.path)
+        return message
 
     def _abandon_payload(self) -> None:
         if self._arriving is not None:

@@ -1,7 +1,7 @@
 """Payloads between processes of one machine, in mapped files: captures, committed fragments, states of learners.
 
 Only descriptors travel. The syncer reads captures in place, and none of a state's bytes; a joiner reads the donor's
-file.
+file. States lie on the run's disk, and only captures in shared memory.
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ from pathlib import Path
 import numpy as np
 
 from workbench.algorithms.fragment_slots import FragmentSlots, read_slots
-from workbench.engine.transport.blocks import BlockDescriptor, BlockError, BlockReader, BlockWriter
+from workbench.engine.transport.blocks import BlockDescriptor, BlockWriter
 from workbench.engine.transport.frames import Chunked, FrameError, FrameKind, FreeSlot, encode, message_frame
 from workbench.engine.transport.transfers import COMMITTED, QueuedFrame, QueuedState, SendQueue, StagedBuffer
 from workbench.errors import ConfigError
 from workbench.protocol.messages import StateCopy, records_ahead
+from workbench.training.state_files import StateFile, write_state
 
 
 class MappedCaptures:
@@ -114,60 +115,59 @@ def is_state_file(name: str, of: str) -> bool:
 
 
 class StateBlocks:
-    """States that one connection of a learner has sent, beside its block file; thread-safe.
+    """Files of the states that one connection of a learner has sent; thread-safe.
 
-    Across machines there is no such file.
+    Their paths begin with ``path``, which is None across machines.
     """
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
         self._lock = threading.Lock()
-        self._writers: dict[str, BlockWriter] = {}
+        self._files: dict[str, Path] = {}
         self._serial = 0
         self._closed = False
 
-    def put(self, data: np.ndarray) -> BlockDescriptor | None:
-        """Write bytes (nbytes,) into a file; return None if there is no room, or no reader."""
+    def put(self, *pieces: np.ndarray) -> BlockDescriptor | None:
+        """Write the pieces of a state into a file; return None if there is no room, or no reader."""
         with self._lock:
-            if self._path is None or self._closed or len(self._writers) >= FILES_MAX:
+            if self._path is None or self._closed or len(self._files) >= FILES_MAX:
                 return None
             self._serial += 1
             path = self._path.with_name(f"{self._path.name}{MARK}{self._serial}")
-        # Outside the lock: the copy is as large as the model, and the network thread needs the lock for `free`.
+        # Outside the lock: the file is as large as the model, and the network thread needs the lock for `free`.
         try:
-            writer = BlockWriter(path, 1, data.nbytes)
+            write_state(path, list(pieces))
         except OSError:
             return None
-        descriptor = writer.write(data, 0)
-        self._keep(path.name, writer)
-        return descriptor
+        self._keep(path)
+        return BlockDescriptor(path.name, 0, 1, sum(piece.nbytes for piece in pieces))
 
-    def _keep(self, name: str, writer: BlockWriter) -> None:
+    def _keep(self, path: Path) -> None:
         with self._lock:
             if not self._closed:
-                self._writers[name] = writer
+                self._files[path.name] = path
                 return
-        writer.close()  # the connection ended during the copy
+        path.unlink(missing_ok=True)  # the connection ended meanwhile
 
     def free(self, name: str) -> None:
         """Remove a file that is no longer needed."""
         with self._lock:
-            writer = self._writers.pop(name, None)
-        if writer is not None:
-            writer.close()
+            path = self._files.pop(name, None)
+        if path is not None:
+            path.unlink(missing_ok=True)
 
     def close(self) -> None:
         """Remove all files; existing mappings stay valid."""
         with self._lock:
             self._closed = True
-            writers, self._writers = self._writers, {}
-        for writer in writers.values():
-            writer.close()
+            names = list(self._files)
+        for name in names:
+            self.free(name)
 
 
-def remove_states(blocks: Path) -> None:
-    """Remove the states of an ended connection with this block file; existing mappings stay valid."""
-    for state in blocks.parent.glob(f"{blocks.name}{MARK}*"):
+def remove_states(folder: Path, block_name: str) -> None:
+    """Remove the states of an ended connection whose block file has this name; existing mappings stay valid."""
+    for state in folder.glob(f"{block_name}{MARK}*"):
         state.unlink(missing_ok=True)
 
 
@@ -194,8 +194,10 @@ def state_view(folder: Path | None, descriptor: BlockDescriptor, of: str | None 
     of_a_learner = head.startswith("l-") and "/" not in name
     if folder is None or not (of_a_learner and is_state_file(name, head if of is None else of)):
         raise FrameError("reference")
-    with suppress(OSError, BlockError):
-        view = BlockReader(folder / name, descriptor.nbytes, 1).view(descriptor)
-        if view is not None:
+    if (folder / name).is_symlink():
+        raise FrameError("reference")
+    with suppress(OSError, ValueError):
+        view = StateFile(folder / name, always_map=True).data
+        if view.nbytes == descriptor.nbytes:
             return view
     raise FrameError("late")

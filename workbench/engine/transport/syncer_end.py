@@ -53,6 +53,7 @@ from workbench.engine.remote.auth import CurveAuthenticator, ServerKeys, check_b
 from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.engine.transport.connections import LEARNERS_MAX, Connections, KeepAliveSchedule, OpenConnection
 from workbench.engine.transport.frames import Chunked, FrameKind, Peer, RunInfo, RunInfoRequest, encode, frame
+from workbench.engine.transport.incoming_states import StateFolder
 from workbench.engine.transport.sockets import (
     SOCKET_NAMES,
     Socket,
@@ -165,6 +166,7 @@ class SyncerWire:
     It is either for learners on this machine, with the runtime ``folder`` and the file of the ``committed`` fragments,
     where they read updates, or it listens on an address. Beyond loopback that needs ``keys``. Learners of another run,
     and those with a number from ``learners`` on, are refused. `ConfigError` if the address is not available.
+    The files of learners' states lie in ``states``, by default in ``folder``.
 
     ``across`` says whether it listens on an address; ``refused`` counts dropped frames by reason.
     """
@@ -179,6 +181,7 @@ class SyncerWire:
         listen: str = "",
         keys: ServerKeys | None = None,
         learners: int = LEARNERS_MAX,
+        states: StateFolder | None = None,
     ) -> None:
         if (folder is None) == (not listen):
             raise ConfigError("a wire is for one machine or across machines: give either a folder or an address")
@@ -195,7 +198,9 @@ class SyncerWire:
             self._context.destroy(0)
             self._waits.close()
             raise
-        self._connections = Connections(self._sockets, run_id, sizes, folder, self._publisher.committed)
+        if states is None and folder is not None:
+            states = StateFolder(folder)
+        self._connections = Connections(self._sockets, run_id, sizes, folder, self._publisher.committed, states)
         self.across = bool(listen)
         self._connections.learners = learners
         self.refused: Counter[str] = self._connections.refused
@@ -357,6 +362,10 @@ class SyncerWire:
     def place(self, handle: int) -> BlockDescriptor | None:
         """Return where another process of this machine finds a payload, None for one that came over the network."""
         return self._connections.payloads.place(handle)
+
+    def state_file(self, handle: int) -> Path | None:
+        """Return the file of a state, if it has one; raise the `OSError` of one that could not be stored."""
+        return self._connections.payloads.file(handle)
 
     def disconnect(self, connection: int) -> None:
         """Close a connection, and tell the peer if possible."""

@@ -244,21 +244,16 @@ class SendQueue:
 class IncomingTransfer:
     """A payload that arrives in chunks, in order, in one buffer of checked size."""
 
-    def __init__(self, message: Any, reference: Chunked, buffer: np.ndarray, piece_bytes: int = CHUNK_BYTES) -> None:
+    def __init__(self, message: Any, reference: Chunked, buffer: np.ndarray) -> None:
         self.message = message
         self.transfer = reference.transfer
         self.buffer = buffer
         self._filled = 0
-        self._piece_bytes = piece_bytes
-
-    @property
-    def arrived_bytes(self) -> int:
-        return self._filled
 
     def place(self, chunk: Chunk) -> memoryview:
         """Return the memory for the next chunk; `FrameError` ``chunk`` if it is not the expected one."""
         left = self.buffer.nbytes - self._filled
-        if (chunk.transfer, chunk.offset, chunk.nbytes) != (self.transfer, self._filled, min(left, self._piece_bytes)):
+        if (chunk.transfer, chunk.offset, chunk.nbytes) != (self.transfer, self._filled, min(left, CHUNK_BYTES)):
             raise FrameError("chunk")
         return memoryview(self.buffer)[self._filled : self._filled + chunk.nbytes]
 

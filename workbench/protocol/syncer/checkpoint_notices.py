@@ -23,7 +23,7 @@ def why_given_up(reason: str, detail: Detail) -> str:
         return "run ended"
     line = " ".join(str(detail.get("fault") or reason).split())
     is_full = "no space left" in line.lower() or "quota" in line.lower()
-    return f"{line}; free some space, or keep fewer (checkpoints_kept)" if is_full else line
+    return f"{line}; free some space on the run's disk, which must hold two checkpoints" if is_full else line
 
 
 def why_without(detail: Detail) -> str:

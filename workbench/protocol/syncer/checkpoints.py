@@ -91,7 +91,7 @@ def _start(core: SyncerCore) -> None:
     seq = core.record(Kind.SNAPSHOT_RECORDED, value=float(number), detail=manifest)
     parts = {m.learner: CheckpointParticipant(m.incarnation) for m in participants(state)}
     state.snapshot = CheckpointInProgress(number, seq, core.now, manifest, parts)
-    core.out.append(TakeCheckpoint(number, list(state.versions)))
+    core.out.append(TakeCheckpoint(number, list(state.versions), state.snapshot_done))
     last = bool(state.ending)
     for learner in parts:
         member = state.members[learner]

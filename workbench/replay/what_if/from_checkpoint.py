@@ -29,7 +29,8 @@ from workbench.replay.what_if.recompute import LearnerAtBranch, ScheduleReplay
 from workbench.replay.what_if.renumbering import ChangePoint, Renumbering
 from workbench.training.states import StateArrays, SyncerArrays
 from workbench.training.trainer import Program
-from workbench.virtual.jax_backend import InFlightContribution, JaxBackend, MemoryCheckpointStore
+from workbench.virtual.checkpoint_stores import TemporaryCheckpointStore
+from workbench.virtual.jax_backend import InFlightContribution, JaxBackend
 
 NOT_STORED = None
 """Payload of a message from before the checkpoint that cannot be made again."""
@@ -41,13 +42,13 @@ class CheckpointBackend(JaxBackend):
     Checkpoints up to that one are listed in ``snapshots`` as from the start, but read from the parent's folder.
     """
 
-    snapshots: MemoryCheckpointStore
+    snapshots: TemporaryCheckpointStore
 
     def __init__(
         self,
         config: RunConfig,
         program: Program,
-        snapshots: MemoryCheckpointStore,
+        snapshots: TemporaryCheckpointStore,
         stored: StoredCheckpoints,
         start: CheckpointStart,
     ) -> None:
@@ -105,9 +106,9 @@ class CheckpointBackend(JaxBackend):
 
     # checkpoints
 
-    def take_checkpoint(self, snapshot: int, versions: list[int]) -> None:
+    def take_checkpoint(self, snapshot: int, versions: list[int], previous: int = -1) -> None:
         if snapshot > self._number:
-            super().take_checkpoint(snapshot, versions)
+            super().take_checkpoint(snapshot, versions, previous)
         elif snapshot == self._number and self._start is not None:
             start, self._start = self._start, None
             self._install(*start.syncer)

@@ -29,7 +29,7 @@ from workbench.tape.run_files import folder_of
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.store import to_records
 from workbench.utils.paths import local_path
-from workbench.virtual.jax_backend import MemoryCheckpointStore
+from workbench.virtual.checkpoint_stores import TemporaryCheckpointStore
 
 EXOGENOUS = (
     ev.SettingsRequested,
@@ -214,9 +214,9 @@ class ParentRun:
     def checkpoints(self) -> StoredCheckpoints:
         return StoredCheckpoints(self.tape)
 
-    def checkpoint_store(self) -> MemoryCheckpointStore:
+    def checkpoint_store(self) -> TemporaryCheckpointStore:
         """Return an empty store for a counterfactual; it keeps the checkpoints to which the run returned."""
-        return MemoryCheckpointStore(self.config.snapshots_kept, frozenset(loss.snapshot for loss in self.losses))
+        return TemporaryCheckpointStore(self.config.snapshots_kept, frozenset(loss.snapshot for loss in self.losses))
 
     def decoded(self, number: int) -> Any:
         """Return an input of the syncer's machine; raises `TapeError` if the tape is of another version."""

@@ -246,7 +246,7 @@ class ScheduleReplay(SyncerRerun):
         for action in done:
             kind = type(action)
             if kind is act.TakeCheckpoint:
-                self.numbers.take_checkpoint(action.snapshot, action.versions)
+                self.numbers.take_checkpoint(action.snapshot, action.versions, action.previous)
             elif kind is act.KeepCheckpointPart:
                 self.numbers.keep_part(action.snapshot, action.learner, action.handle)
             elif kind is act.WriteCheckpoint:

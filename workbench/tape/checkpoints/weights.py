@@ -234,7 +234,7 @@ def _read_checkpoint(folder: RunFolder, number: int, log: MergeLog) -> list[np.n
         raise TapeError(str(error)) from error
     if number not in log.checkpoints:
         raise TapeError(f"checkpoint {number} of {folder.path} is not recorded as complete")
-    return [arrays[f"theta/{fragment}"] for fragment in range(len(log.current))]
+    return [arrays[f"theta/{fragment}"].copy() for fragment in range(len(log.current))]
 
 
 def _initial_digests(

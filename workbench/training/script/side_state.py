@@ -24,7 +24,7 @@ def checkpointed_opt_state(run: Path, checkpoint: int | None = None) -> tuple[li
             if learners := sorted(manifest["digests"].keys() - {SYNCER}):
                 arrays = read_part(folder, number, learners[0])
                 count = sum(name.startswith("moments/") for name in arrays)
-                return [arrays[f"moments/{index}"] for index in range(count)], number
+                return [arrays[f"moments/{index}"].copy() for index in range(count)], number
     return [], 0
 
 
