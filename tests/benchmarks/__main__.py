@@ -42,6 +42,7 @@ ASKED_FOR = (
     "bytes",
     "capacity",
     "corpus",
+    "life",
     "links",
     "loop",
     "loop_wait",
