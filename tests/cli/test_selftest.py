@@ -9,7 +9,7 @@ import pytest
 from tests.engine.real_runs import tiny
 from workbench.cli import selftest
 from workbench.cli.main import main
-from workbench.engine.processes.affinity import parameters_of
+from workbench.config.sizes import parameters_of
 from workbench.host.accelerators import Accelerator
 
 pytestmark = pytest.mark.usefixtures("real_processes")

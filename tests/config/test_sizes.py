@@ -3,7 +3,8 @@
 import pytest
 
 import workbench as wb
-from workbench.config import sizes
+from workbench.config.footprint import LEARNER_BYTES, Work
+from workbench.training import room
 
 
 @pytest.mark.parametrize("start", [wb.launch, wb.train_virtual])
@@ -15,9 +16,9 @@ def test_a_model_beyond_the_memory(start, tmp_path):
 
 
 def test_more_real_learners_than_the_memory_holds(tmp_path, monkeypatch):
-    monkeypatch.setattr(sizes, "total_memory", lambda: 20 * sizes.LEARNER_BYTES)
-    sizes.check_host_memory(wb.RunConfig(learners=20), processes=20)
-    sizes.check_host_memory(wb.RunConfig(learners=21), processes=0)
+    monkeypatch.setattr(room, "total_memory", lambda: 20 * LEARNER_BYTES)
+    room.refuse_oversized(room.Demand(wb.RunConfig(learners=18), Work.REAL))
+    room.refuse_oversized(room.Demand(wb.RunConfig(learners=21), Work.SYNCER))
     with pytest.raises(wb.ConfigError) as refusal:
         wb.launch(wb.RunConfig(learners=21), tmp_path / "run")
     assert refusal.value.key == "learners" and not (tmp_path / "run").exists()

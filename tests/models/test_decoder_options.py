@@ -12,7 +12,7 @@ import pytest
 from workbench.analysis.utilisation import flops_per_token
 from workbench.config import ConfigError, ModelConfig, load
 from workbench.config.hf.families import decoder_config
-from workbench.engine.processes.affinity import parameters_of
+from workbench.config.sizes import parameters_of
 from workbench.models.building import initial_values, manifest
 from workbench.models.generation import logits_fn
 

@@ -14,8 +14,8 @@ from tests.models import tiny_gpt2
 from workbench.config import ConfigError, ModelConfig
 from workbench.config.derived import file_of
 from workbench.config.load import asked, build
+from workbench.config.sizes import parameters_of
 from workbench.datasets.batches import tokenizer, tokens_of
-from workbench.engine.processes.affinity import parameters_of
 from workbench.models.building import initial_values, manifest, measured_loss
 
 pytest.importorskip("tokenizers", reason="published models need the extra hf")

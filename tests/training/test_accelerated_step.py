@@ -12,6 +12,7 @@ from tests.replay.runs import live, replayed
 from tests.training.test_custom_models import DECODER, config_of, learner_of
 from workbench.algorithms import flat_tensors, fragments
 from workbench.config import ConfigError
+from workbench.config.footprint import LEARNER_BYTES
 from workbench.datasets import open_text
 from workbench.faults.kinds import Fault
 from workbench.models import losses
@@ -112,11 +113,10 @@ def test_a_preset_has_its_size_and_even_fragments(name, params):
 
 def test_the_rows_of_gossip_count_as_memory(monkeypatch):
     config = config_of(DECODER | {"width": 512, "mlp": 2048, "context": 4}).set(method="diloco")
-    config = config.set(recovery="fresh")  # no copy for a joiner
     star, gossip = (TrainingProgram(each, open_text(each.data)) for each in (config, config.set(method="noloco")))
     copy_bytes = 4 * sum(star.fragmentation.sizes)
     monkeypatch.setattr(star.train_step, "memory", lambda batch: 4 * copy_bytes)
-    monkeypatch.setattr(memory, "total_memory", lambda: config.learners * (6 * copy_bytes + memory.LEARNER_BYTES))
+    monkeypatch.setattr(memory, "total_memory", lambda: config.learners * (6 * copy_bytes + LEARNER_BYTES))
     memory.check_memory(star, config.learners)
     with pytest.raises(ConfigError):
         memory.check_memory(gossip, config.learners)

@@ -1,4 +1,4 @@
-"""The memory check counts steps and copies, and the settings that it proposes do fit."""
+"""The memory check counts compiled steps, and the settings that it proposes do fit."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from jax.sharding import AbstractMesh
 from tests.training.test_custom_models import DECODER, config_of
 from tests.training.test_process_setup import host  # noqa: F401
 from workbench.config import ConfigError, to_toml
+from workbench.config.footprint import LEARNER_BYTES, Work, estimate_footprint
 from workbench.config.load import parse_sets
 from workbench.datasets import open_text
 from workbench.engine.learner import process
@@ -18,7 +19,7 @@ from workbench.engine.processes import prepare
 from workbench.engine.run_files import PLAN_FILE, save
 from workbench.faults.kinds import NO_FAULTS
 from workbench.tape.run_folder import create_run_folder
-from workbench.training import memory
+from workbench.training import memory, room
 from workbench.training.memory_remedies import smaller_steps
 from workbench.training.process_setup import FRACTION, process_variables
 from workbench.training.program import TrainingProgram
@@ -78,40 +79,26 @@ def test_a_learner_checks_its_own_device(like_a_tpu):
 
 
 @pytest.mark.parametrize("device_limit", [None, GB], ids=["cpu", "accelerator"])
-def test_the_host_holds_the_copies_for_a_checkpoint_and_for_a_joiner(device_limit, monkeypatch):
-    config = config_of(DECODER | {"width": 256, "mlp": 1024}, recovery="fresh")
+def test_the_host_is_refused_only_for_what_it_certainly_holds(device_limit, monkeypatch):
+    config = config_of(DECODER | {"width": 256, "mlp": 1024}, learners=16, snapshot_every=5)
     program = program_of(config)
     params, state = 4 * sum(program.fragmentation.sizes), memory.nbytes_of(program.train_step.shapes)
-    plain = config.learners * (memory.LEARNER_BYTES + params + (0 if device_limit else state + params))
+    certain = config.learners * (LEARNER_BYTES + params + (0 if device_limit else state + params))
     monkeypatch.setattr(TrainStep, "memory", lambda step, batch: state + params)
     monkeypatch.setattr(memory, "device_memory", lambda: device_limit)
 
-    def with_limit(limit):
-        monkeypatch.setattr(memory, "total_memory", lambda: limit)
-
-    for changes, copies, remedy in (
-        ({"recovery": "peer"}, 1, {"recovery": "fresh"}),
-        ({"snapshot_every": 5}, 2 * config.learners, {"snapshot_every": 0}),
-        ({}, 0, {"learners": 1}),
-    ):
-        with_limit(plain + copies * state)
-        memory.check_memory(program_of(config.set(changes)), config.learners)
-        with_limit(plain + copies * state - 1)
-        assert proposed(config.set(changes)) == remedy
-    with_limit(state)
+    monkeypatch.setattr(memory, "total_memory", lambda: certain)
+    memory.check_memory(program, config.learners)
+    monkeypatch.setattr(memory, "total_memory", lambda: certain - 1)
+    assert list(proposed(config)) == ["learners"]
+    monkeypatch.setattr(memory, "total_memory", lambda: state)
     assert proposed(config) == {}
 
 
-@pytest.mark.parametrize(("autosave_s", "spare", "warns"), [(600, -1, True), (600, 0, False), (0, -1, False)])
-def test_a_run_that_fits_only_without_its_autosave_starts_with_a_warning(
-    autosave_s, spare, warns, tmp_path, monkeypatch
-):
-    config = config_of(DECODER, **{"machine.autosave_s": autosave_s})
-    program = program_of(config)
-    params, state = 4 * sum(program.fragmentation.sizes), memory.nbytes_of(program.train_step.shapes)
-    needed = config.learners * (memory.LEARNER_BYTES + 2 * params + 3 * state)
-    monkeypatch.setattr(TrainStep, "memory", lambda step, batch: state + params)
-    monkeypatch.setattr(memory, "total_memory", lambda: needed + spare)
+@pytest.mark.parametrize(("share", "warns"), [(0.9, True), (1.1, False)])
+def test_a_run_whose_estimate_does_not_fit_starts_with_a_warning(share, warns, tmp_path, monkeypatch):
+    config = config_of(DECODER)
+    monkeypatch.setattr(room, "total_memory", lambda: share * estimate_footprint(config, Work.REAL).host_bytes)
     monkeypatch.setattr(prepare, "enable_compile_cache", lambda folder: folder)
     folder = create_run_folder(tmp_path / "run", to_toml(config))
     save(folder.path / PLAN_FILE, NO_FAULTS)

@@ -278,6 +278,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "encode_own": "encode_custom",
         "load_own": "load_custom",
     },
+    "algorithms.gossip": {"rows_bytes": "config.footprint.rows_bytes"},
     "algorithms.interfaces": {"Geometry": "GeometrySums"},
     "algorithms.syncer_arithmetic": {"Arrived": "DecodedContribution", "Look": "PayloadCheck"},
     "algorithms.time_limit": {"TookTooLong": "TimeLimitExceeded", "LOOK_EVERY_S": "POLL_EVERY_S"},
@@ -344,6 +345,11 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     "config.combinations": {"Needs": "Requirements"},
     "config.methods": {"Same": "SameAs"},
     "config.registry": {"Part": "PartSpec", "own_part": "custom_part"},
+    "config.sizes": {
+        "HOST_BYTES_PER_PARAMETER": "_compat.released_sizes.HOST_BYTES_PER_PARAMETER",
+        "LEARNER_BYTES": "config.footprint.LEARNER_BYTES",
+        "check_host_memory": "_compat.released_sizes.check_host_memory",
+    },
     "config.schema": {
         "ADAMW": "config.groups.ADAMW",
         "BUILT_IN": "config.groups.BUILT_IN",
@@ -451,6 +457,11 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Yardstick": "Microbenchmark",
     },
     "engine.mirror.supervision": {"Mirroring": "MirrorCoordinator"},
+    "engine.processes.affinity": {
+        "BYTES_PER_PARAMETER": "_compat.released_sizes.BYTES_PER_PARAMETER",
+        "LEARNER_BYTES": "config.footprint.LEARNER_BYTES",
+        "parameters_of": "config.sizes.parameters_of",
+    },
     "engine.processes.checkpoint_writer": {"SnapshotTaker": "CheckpointCollector", "Taking": "CheckpointParts"},
     "engine.processes.child": {"environment": "child_environment", "told": "orders"},
     "engine.processes.device_slots": {"Seats": "DeviceSlots"},

@@ -17,10 +17,7 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import STATISTIC, FragmentLayout
 from workbench.algorithms.merging import MergeInfo, MergeJob, merge_fragment, read_only, shares_of
-from workbench.algorithms.outer import vectors_of
 from workbench.algorithms.topology import Mixing, layer_names
-from workbench.config import RunConfig
-from workbench.config.combinations import has_rows
 from workbench.config.registry import without_options
 
 ROWS = "rows"
@@ -30,11 +27,6 @@ def rows_in(memory: bytes) -> dict[int, np.ndarray]:
     """Return the params (size,) of each learner in a fragment's packed memory; none before the first merge."""
     packed = parted(memory)[0]
     return {learner: read_only(row) for learner, row in unpack(packed)[1].items()} if packed else {}
-
-
-def rows_bytes(config: RunConfig, params: int) -> int:
-    """Return the least memory for the rows of a model of so many parameters: a merge has them before and after."""
-    return 2 * config.learners * (1 + vectors_of(config.outer)) * 4 * params if has_rows(config.topology) else 0
 
 
 def merge_rows(job: MergeJob, mixing: Mixing, scratch: np.ndarray) -> MergeInfo:

@@ -30,6 +30,7 @@ from workbench.host.accelerators import INSTALL, has_plugin, plugin_versions, vi
 from workbench.host.cores import free_memory, total_memory, usable_cores
 from workbench.tape.errors import first_line
 from workbench.utils.formatting import byte_size, plural
+from workbench.utils.paths import existing
 
 if TYPE_CHECKING:
     from workbench.engine.microbenchmarks import StepThroughput
@@ -123,11 +124,6 @@ def disk(folder: Path) -> Iterator[Diagnostic]:
     yield Diagnostic("disk", f"{byte_size(free, 'GiB')} free at {existing(folder)}", note, remedy)
 
 
-def existing(folder: Path) -> Path:
-    """Return the folder, or the nearest one above it that exists."""
-    return next(path for path in (folder.resolve(), *folder.resolve().parents) if path.is_dir())
-
-
 def tmpfs(folder: Path) -> Iterator[Diagnostic]:
     """Yield the memory file system, which holds blocks that processes share."""
     place = Path("/dev/shm")
@@ -180,7 +176,7 @@ CHECKS: dict[str, Callable[[Path], Iterator[Diagnostic]]] = {
 
 def add_doctor(parser: options.Parser) -> None:
     parser.flag("--out FOLDER", "folder for runs, to check its disk (default: .)", Path, Path())
-    parser.flag("--preset NAME", "report the device memory that a learner of this preset needs; --selftest trains it")
+    parser.flag("--preset NAME", "report the memory and disk that a run of this preset needs; --selftest trains it")
     parser.flag("--selftest", "train, kill a learner, replay, and measure step overhead and MFU; about two minutes")
     about = (
         f"only check whether --preset (default: {TARGET_PRESET}) fits a device that this machine need not "
@@ -213,7 +209,7 @@ def run_doctor(arguments: argparse.Namespace) -> int:
             findings += _guarded(name, partial(check, arguments.out))
     findings += step
     if config is not None and trains:
-        findings.append(need(config))
+        findings += needs(config, arguments.out)
     findings += tested
     broken = any(finding.broken for finding in findings)
     checks = [finding._asdict() for finding in findings]
@@ -247,6 +243,26 @@ def _selftest(arguments: argparse.Namespace) -> list[Diagnostic]:
     from workbench.cli.selftest import selftest, selftest_config
 
     return selftest(selftest_config(arguments.preset), existing(arguments.out))
+
+
+def needs(config: RunConfig, folder: Path) -> Iterator[Diagnostic]:
+    """Yield what a step takes, and what a run and a replay take over their whole life; note what is lacking."""
+    from workbench.config.footprint import Work
+    from workbench.training.room import Demand, check_room, expected_footprint, size_text
+
+    yield need(config)
+    for demand in (
+        Demand(config, Work.REAL, folder=folder),
+        Demand(config, Work.VIRTUAL, folder=folder),
+        Demand(config, Work.REPLAY, is_recorded=True),
+    ):
+        try:
+            note = check_room(demand)
+        except ConfigError as refusal:
+            note = str(refusal)
+        footprint = expected_footprint(demand)
+        on_disk = f" and {size_text(footprint.disk_bytes)} of disk" if footprint.disk_bytes else ""
+        yield Diagnostic(f"a {demand.work} needs", f"about {size_text(footprint.host_bytes)} of memory{on_disk}", note)
 
 
 def need(config: RunConfig) -> Diagnostic:

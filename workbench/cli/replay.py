@@ -89,6 +89,7 @@ def _replay(arguments: argparse.Namespace, file: Path | None) -> int:
             upto=arguments.upto,
             since=arguments.since,
             workers=arguments.workers,
+            kept_bytes=0,  # only the last weights are asked for
             trust=arguments.trust,
             data=arguments.data,
         )

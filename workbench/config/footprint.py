@@ -10,7 +10,8 @@ import math
 from enum import StrEnum
 from typing import NamedTuple
 
-from workbench.config.checkpoint_schedule import autosave_interval_s
+from workbench.config.checkpoint_schedule import autosave_interval_s, has_preset_checkpoints
+from workbench.config.groups import UntilConfig
 from workbench.config.requirements import has_rows
 from workbench.config.schema import RunConfig
 from workbench.config.sizes import ModelSizes, activation_bytes, opt_state_bytes, sizes_of, slots_needed
@@ -18,7 +19,7 @@ from workbench.host.cores import MODEL, parse_mesh, size_of
 
 
 class Work(StrEnum):
-    """What is done with a run's settings on one machine."""
+    """A kind of work on one machine; `SYNCER` and `LEARNER` are the standalone ones."""
 
     REAL = "run"
     SYNCER = "syncer"
@@ -40,7 +41,7 @@ class Footprint(NamedTuple):
     device_bytes
         Memory that one of its processes takes on each of its accelerators; 0 on a CPU.
     disk_bytes
-        Weights and checkpoints in its folder, without journal and tape.
+        Room for its weights and for two checkpoints, without journal and tape. A larger disk keeps more checkpoints.
     """
 
     host_bytes: int
@@ -69,6 +70,8 @@ LEARNER_BYTES = 110_000_000
 """Memory of a learner's process beside what it shares with the others and what grows with the model."""
 SCRIPT_BYTES = 300_000_000
 """Assumed memory of a script's process without its model."""
+WITH_MOMENTUM = ("nesterov", "heavy_ball", "momentum_lookahead")
+"""Outer optimisers with a vector of state; their own table would load numba."""
 TRAINING = (Work.REAL, Work.SYNCER, Work.VIRTUAL)
 """Work that keeps the merged weights and the checkpoints of a run."""
 
@@ -80,6 +83,7 @@ def estimate_footprint(
     *,
     on_accelerator: bool = False,
     device_groups: int = 1,
+    learners: int | None = None,
 ) -> Footprint:
     """Return the expected peaks of some work, including evaluations, checkpoints and recoveries.
 
@@ -88,7 +92,7 @@ def estimate_footprint(
     config
         Settings of the run.
     work
-        What is done with them.
+        The kind of work.
     sizes
         By default those that follow from the settings, in which a custom model or a script has no parameters.
         `workbench.config.sizes.recorded_sizes` has those of a run.
@@ -96,11 +100,15 @@ def estimate_footprint(
         Whether learners keep their states and make their steps on accelerators.
     device_groups
         Groups of accelerators, each of one mesh, over which the learners of one process are spread.
+    learners
+        Those whose states are on this machine, if not `learners_here`.
     """
     sizes = _with_guesses(config, sizes or sizes_of(config))
-    least = least_footprint(config, work, sizes, on_accelerator=on_accelerator, device_groups=device_groups)
+    least = least_footprint(
+        config, work, sizes, on_accelerator=on_accelerator, device_groups=device_groups, learners=learners
+    )
     overhead = OVERHEADS[work]
-    learners = learners_here(config, work)
+    learners = learners or learners_here(config, work)
     copies = overhead.copies + learners * overhead.copies_per_learner
     host_bytes = least.host_bytes + overhead.fixed_bytes + round(4 * sizes.params * copies) + 8 * sizes.frozen
     if config.script.command:
@@ -110,13 +118,21 @@ def estimate_footprint(
 
 
 def least_footprint(
-    config: RunConfig, work: Work, sizes: ModelSizes, *, on_accelerator: bool = False, device_groups: int = 1
+    config: RunConfig,
+    work: Work,
+    sizes: ModelSizes,
+    *,
+    on_accelerator: bool = False,
+    device_groups: int = 1,
+    learners: int | None = None,
 ) -> Footprint:
     """Return what some work certainly takes; the arguments are those of `estimate_footprint`."""
-    learners = learners_here(config, work)
+    learners = learners or learners_here(config, work)
+    sizes = _with_certainties(config, sizes)
     processes = learners if work in (Work.REAL, Work.LEARNER) else 0
     stepping = processes or min(learners, 1)
-    waiting = 0 if processes else max(0, math.ceil(learners / (device_groups if on_accelerator else 1)) - 1)
+    groups = device_groups if on_accelerator else 1
+    waiting = 0 if processes else max(0, math.ceil(learners / groups) - 1)
     devices = size_of(config.inner.mesh)
     state_bytes = sizes.device_state_bytes or (4 * sizes.params + (sizes.opt_state_bytes or 0)) // devices
     step_bytes = sizes.step_bytes or state_bytes + 4 * (sizes.params + sizes.frozen) // devices
@@ -126,8 +142,10 @@ def least_footprint(
     if not on_accelerator:
         host_bytes += stepping * devices * device_bytes
     if work != Work.LEARNER:
-        host_bytes += 2 * _rows_bytes(config, sizes)  # before and after a merge
-    disk_bytes = _weights_on_disk(config, work, sizes)
+        host_bytes += rows_bytes(config, sizes.params)
+    host_bytes = max(host_bytes, 8 * sizes.params + 4 * sizes.frozen)  # initial weights, as tensors and as fragments
+    checkpoints = _certain_checkpoints(config, work)
+    disk_bytes = _weights_on_disk(config, work, sizes) + checkpoints * checkpoint_bytes(config, sizes)
     return Footprint(host_bytes, device_bytes if on_accelerator else 0, disk_bytes)
 
 
@@ -139,7 +157,22 @@ def learners_here(config: RunConfig, work: Work) -> int:
 def checkpoint_bytes(config: RunConfig, sizes: ModelSizes) -> int:
     """Return the size of a checkpoint: the syncer's params and outer state; each learner's params, base, opt_state."""
     learner_bytes = 8 * sizes.params + (sizes.opt_state_bytes or 0)
-    return 8 * sizes.params + _rows_bytes(config, sizes) + config.learners * learner_bytes
+    return 8 * sizes.params + rows_bytes(config, sizes.params) // 2 + config.learners * learner_bytes
+
+
+def rows_bytes(config: RunConfig, params: int) -> int:
+    """Return the memory for each learner's params and outer state under gossip, before and after a merge."""
+    vectors = 2 if config.outer in WITH_MOMENTUM else 1
+    return 2 * config.learners * vectors * 4 * params if has_rows(config.topology) else 0
+
+
+def _with_certainties(config: RunConfig, sizes: ModelSizes) -> ModelSizes:
+    """Return sizes with what the settings guarantee, and without what they do not."""
+    if config.script.command:  # its frozen tensors may have any dtype
+        return sizes._replace(frozen=0)
+    if sizes.opt_state_bytes is None and config.inner.optimizer == "adamw" and config.inner.payload == "params":
+        return sizes._replace(opt_state_bytes=8 * sizes.params)
+    return sizes
 
 
 def _with_guesses(config: RunConfig, sizes: ModelSizes) -> ModelSizes:
@@ -153,11 +186,6 @@ def _with_guesses(config: RunConfig, sizes: ModelSizes) -> ModelSizes:
     return ModelSizes(sizes.params, sizes.frozen, opt_bytes, state_bytes, sizes.step_bytes or step_bytes)
 
 
-def _rows_bytes(config: RunConfig, sizes: ModelSizes) -> int:
-    """Return the size of the params and outer states that the syncer keeps for each learner under gossip."""
-    return config.learners * 8 * sizes.params if has_rows(config.topology) else 0
-
-
 def _weights_on_disk(config: RunConfig, work: Work, sizes: ModelSizes) -> int:
     if work not in (*TRAINING, Work.WHAT_IF):
         return 0
@@ -169,4 +197,12 @@ def _checkpoints(config: RunConfig, work: Work) -> int:
     """Return the checkpoints for which a disk needs room: older ones make room for the next, but never the last."""
     if work not in TRAINING:
         return 0
-    return 2 if config.snapshot_every or config.snapshot_every_s or autosave_interval_s(config) else 1
+    return 2 if config.snapshot_every or config.snapshot_every_s or autosave_interval_s(config) else 0
+
+
+def _certain_checkpoints(config: RunConfig, work: Work) -> int:
+    """Return those of `_checkpoints` that the user has asked for, and before which the run cannot end."""
+    may_end_early = config.until != UntilConfig() or bool(config.script.command)
+    if work not in TRAINING or not config.snapshot_every or may_end_early or has_preset_checkpoints(config):
+        return 0
+    return min(2, (config.rounds - 1) // config.snapshot_every)

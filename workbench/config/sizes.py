@@ -1,4 +1,4 @@
-"""Sizes that follow from the settings alone, and the refusal of a run that is far too large for this machine."""
+"""Sizes of a model and of its training, from the settings or from the header of a run; nothing here loads JAX."""
 
 from __future__ import annotations
 
@@ -9,14 +9,6 @@ from typing import Any, NamedTuple
 from workbench.config.groups import InnerConfig, ModelConfig
 from workbench.config.hf.pretrained import facts_of
 from workbench.config.schema import RunConfig
-from workbench.errors import ConfigError
-from workbench.host.cores import total_memory
-from workbench.utils.formatting import byte_size
-
-LEARNER_BYTES = 110_000_000
-"""Memory of a learner beside what it shares with the others and what grows with the model (measured, jaxlib 0.10)."""
-HOST_BYTES_PER_PARAMETER = 8
-"""Least host memory of any run: the initial weights in float32, as tensors and as fragments."""
 
 
 class ModelSizes(NamedTuple):
@@ -53,7 +45,7 @@ def sizes_of(config: RunConfig) -> ModelSizes:
 
 def recorded_sizes(header: Mapping[str, Any]) -> ModelSizes:
     """Return the sizes of any recorded model, from the header of its run."""
-    params = sum(math.prod(tensor["shape"]) for tensor in header["manifest"].values())
+    params = sum(math.prod(tensor["shape"]) for tensor in header.get("manifest", {}).values())
     frozen_shapes = (header.get("frozen") or {}).get("shapes", {})
     return ModelSizes(params, sum(map(math.prod, frozen_shapes.values())))
 
@@ -97,27 +89,3 @@ def parameters_of(model: ModelConfig) -> int:
     experts, routers = (model.experts, model.experts * model.width) if model.kind == "moe" else (1, 0)
     layer = attention + experts * 3 * model.width * model.mlp + routers + 2 * model.width
     return model.layers * layer + (1 if model.tie_embeddings else 2) * model.vocab * model.width + model.width
-
-
-def check_host_memory(config: RunConfig, processes: int) -> None:
-    """Refuse a run that certainly does not fit into this machine's memory, before its model is traced.
-
-    ``processes`` counts the learners that get a process here. `workbench.training.memory` checks more closely.
-    """
-    limit = total_memory()
-    params = 0 if config.model.own else parameters_of(config.model)
-    if HOST_BYTES_PER_PARAMETER * params > limit:
-        raise ConfigError(
-            f"the model has {params:,} parameters, whose weights alone need "
-            f"{byte_size(HOST_BYTES_PER_PARAMETER * params, 'GB')} of memory, and this machine has "
-            f"{byte_size(limit, 'GB')}; try fewer model.layers, or a smaller model.width",
-            code="conflict",
-            key="model",
-        )
-    if processes * LEARNER_BYTES > limit:
-        raise ConfigError(
-            f"learners = {processes} need {byte_size(processes * LEARNER_BYTES, 'GB')} of memory for their processes "
-            f"alone, and this machine has {byte_size(limit, 'GB')}; try fewer, or --clock virtual",
-            code="conflict",
-            key="learners",
-        )

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
+from workbench.config.footprint import Work
 from workbench.effects.arms import EffectJob
 from workbench.effects.comparison import PairedComparison, comparison_of, incidents_of, planner_of
 from workbench.effects.on_ray import train_on_ray
@@ -20,7 +21,7 @@ from workbench.effects.workers import train_here
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.faults.scenario import FaultPlanLike
-from workbench.replay.environment import process_setup_of
+from workbench.replay.environment import check_room_for, process_setup_of
 from workbench.replay.what_if.api import question_of
 from workbench.replay.what_if.plan import AFTER_THE_END, Planner, WhatIfQuestion
 from workbench.utils.formatting import plural
@@ -154,6 +155,7 @@ def _train_missing(rows: list[PairedComparison], pairs: int, on: str, report: Pr
             checkpoints = {row.plan.checkpoint.number for row in rows if row.plan.checkpoint}
             train_on_ray(parent.config, run, checkpoints, tasks, keep)
         else:
+            check_room_for(parent.tape, Work.EFFECT)
             train_here(parent.config, process_setup_of(parent.tape), tasks, keep)
     except KeyboardInterrupt:
         design = rows[0].job.design

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config import DataConfig, RunConfig
-from workbench.config.sizes import check_host_memory
+from workbench.config.footprint import Work
 from workbench.config.sync_interval import allows_rare_hand_overs
 from workbench.config.validate import idle_in
 from workbench.datasets.prepare import data_warnings, prepare_data
@@ -29,6 +29,7 @@ from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.outages import read_simulated
 from workbench.tape.run_folder import RunFolder, check_free, folder_for
 from workbench.training.placement import placement_line
+from workbench.training.room import Demand, refuse_oversized
 from workbench.utils.logs import log_notes
 from workbench.utils.paths import local_path
 
@@ -104,7 +105,8 @@ def launch(
     """
     cluster = None if under is None else read_simulated(under)
     config = requested_config(config, settings, REAL, cluster, trust)
-    check_host_memory(config, config.learners if listening is None and not on else 0)
+    work = Work.REAL if listening is None and not on else Work.SYNCER
+    refuse_oversized(Demand(config, work, folder=folder_for(config) if out is None else Path(out)))
     if out is not None:
         check_free(Path(out))  # before hours of tokenization
     if mirror is not None:

@@ -10,6 +10,8 @@ from typing import Any
 import msgspec
 
 from workbench.config import registry
+from workbench.config.footprint import Work
+from workbench.config.sizes import recorded_sizes
 from workbench.datasets import corpus_of
 from workbench.engine.launch import start_supervisor
 from workbench.engine.mirror.supervision import MIRROR_FILE, MirrorSettings, continued_mirror
@@ -42,6 +44,7 @@ from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder, held
 from workbench.training.checkpoint_files import load_initial
 from workbench.training.frozen_file import recorded_frozen
 from workbench.training.placement import placement_line
+from workbench.training.room import Demand, check_room
 from workbench.utils.files import typed
 from workbench.utils.logs import log_notes
 
@@ -164,6 +167,7 @@ def resume_stored(
     stored, cut = find(source, request)
     folder, run = stored.folder, stored.folder.path
     admit_parts(stored, trust)
+    _check_room(stored, Work.SYNCER if read_listening(folder.path) else Work.REAL)
     try:
         alone = FileLock(folder.path / "resume.lock", f"{run} is being resumed: its folder")
     except OSError as error:
@@ -204,10 +208,16 @@ def standby(
         stored = resumable(folder.path)
         admit_parts(stored, trust)
         check_cores(stored.config)
+        _check_room(stored, Work.SYNCER)
         recorded_frozen(folder.path, stored.header)
         check_corpus(stored, corpus_of(stored.config, folder.path))
         save(folder.path / LISTENING_FILE, listening)
         return _begin(stored, ResumeRequest(), True, mirrored)
+
+
+def _check_room(stored: ResumableRun, work: Work) -> None:
+    demand = Demand(stored.config, work, recorded_sizes(stored.header), stored.folder.path, is_recorded=True)
+    log_notes(logger, [check_room(demand)], logging.WARNING)
 
 
 def _begin(stored: ResumableRun, request: ResumeRequest, detach: bool, mirrored: MirrorSettings | None) -> Run:

@@ -6,13 +6,16 @@ import json
 import logging
 import platform
 from collections.abc import Hashable, Iterator, Mapping
+from pathlib import Path
 from typing import Any
 
 import xarray as xr
 
 from workbench.config import RunConfig, from_toml, registry
 from workbench.config.attention import CUDNN, XLA
+from workbench.config.footprint import Work
 from workbench.config.script_trust import admit_command
+from workbench.config.sizes import recorded_sizes
 from workbench.datasets import Corpus
 from workbench.datasets.corpus import differences
 from workbench.errors import ConfigError
@@ -23,8 +26,10 @@ from workbench.training.attention import kernel_here
 from workbench.training.environment import DEVICE_ENTRIES, fingerprint, is_deterministic
 from workbench.training.placement import available
 from workbench.training.process_setup import REPLAY, prepare_process
+from workbench.training.room import Demand, check_room
 from workbench.training.script.start import changed_modules
 from workbench.utils.files import typed
+from workbench.utils.logs import log_notes
 
 logger = logging.getLogger(__name__)
 
@@ -132,6 +137,23 @@ def prepare_replay(tape: xr.DataTree) -> None:
     `environment_differences` names the remaining differences.
     """
     prepare_process(from_toml(tape.attrs["config"]), REPLAY, recorded=_fingerprints(tape)[1])
+
+
+def check_room_for(tape: xr.DataTree, work: Work, folder: Path | None = None) -> None:
+    """Refuse to recompute a run that cannot fit this machine, or the disk of ``folder``; warn if it may not."""
+    config = from_toml(tape.attrs["config"])
+    was_on_cpu = all(recorded.get("device_kind") == "cpu" for recorded in _fingerprints(tape)[1])
+    started = tape["processes"].dataset["learner"].values[tape["incarnations"].dataset["process"].values]
+    demand = Demand(
+        config,
+        work,
+        recorded_sizes(tape.attrs),
+        folder,
+        is_recorded=True,
+        on_accelerator=False if was_on_cpu else None,
+        learners=min(config.learners, len(set(started[started >= 0]))),  # standalone ones may never have come
+    )
+    log_notes(logger, [check_room(demand)], logging.WARNING)
 
 
 def process_setup_of(tape: xr.DataTree) -> Hashable:

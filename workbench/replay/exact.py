@@ -17,12 +17,14 @@ import xarray as xr
 from workbench import display
 from workbench.algorithms.flat_tensors import with_frozen
 from workbench.config import RunConfig, from_toml
+from workbench.config.footprint import Work
 from workbench.datasets import Corpus, corpus_of
 from workbench.protocol.records import SYNCER, Kind
 from workbench.replay.approximation import ApproximationCheck
 from workbench.replay.environment import (
     admit_parts,
     check_data,
+    check_room_for,
     check_training,
     environment_differences,
     prepare_replay,
@@ -434,6 +436,7 @@ def admitted(
     tape = run if isinstance(run, xr.DataTree) else open_tape(run)
     check_training(tape, "" if isinstance(run, xr.DataTree) else str(run))
     admit_parts(tape, trust)
+    check_room_for(tape, Work.REPLAY)
     prepare_replay(tape)
     config = from_toml(tape.attrs["config"])
     config = config if data is None else corpus_at(config, data)

@@ -1,23 +1,29 @@
-"""Refusal of a model that cannot fit into memory, before its weights are made."""
+"""Refusal of a model whose step, by the compiler's count, cannot fit into memory; no weights are made for it."""
 
 from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterator
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import jax
 
-from workbench.algorithms.gossip import rows_bytes
 from workbench.config import RunConfig
-from workbench.config.checkpoint_schedule import autosave_interval_s
+from workbench.config.footprint import Footprint, Work, estimate_footprint, least_footprint
 from workbench.config.registry import read_part
-from workbench.config.sizes import LEARNER_BYTES
+from workbench.config.sizes import ModelSizes
 from workbench.errors import ConfigError
-from workbench.host.cores import size_of, total_memory
+from workbench.host.cores import total_memory
 from workbench.training.concurrency import state_bytes
-from workbench.training.memory_remedies import Changes, as_flags, mildest, smaller_steps
+from workbench.training.memory_remedies import (
+    as_flags,
+    fewer_learners,
+    first_remedy,
+    mildest,
+    smaller_runs,
+    smaller_steps,
+)
 from workbench.training.process_setup import FRACTION, LEARNER, MEMORY_SHARE, process_variables
 from workbench.training.program import TrainingProgram
 from workbench.training.step import train_step
@@ -47,40 +53,28 @@ def check_memory(program: TrainingProgram, learners: int, in_one_process: bool =
     shortage = budget.shortage(config)
     if shortage is None:
         return
-    ladders = (smaller_steps(config), _without_copies(config), _fewer_learners(config, learners))
-    remedy = next(filter(None, (mildest(config, ladder, budget.fits) for ladder in ladders)), None)
+    ladders = smaller_runs(config) if learners == config.learners else [smaller_steps(config)]
+    remedy = first_remedy(config, ladders, budget.fits)
     model = config.model
     name = read_part(model.own).name if model.own else model.pretrained or f"the {model.kind}"
     size = f"at least {byte_size(shortage.needed, 'GB')}" if math.isfinite(shortage.needed) else "more memory"
     if shortage.place == SHARE:
-        fitting = mildest(config, _fewer_learners(config, learners), budget.fits).get("learners", 0)
         problem = f"{size} for each learner, and {_share_of_gpu(shortage.limit)}"
         if learners == config.learners:
+            fitting = mildest(config, fewer_learners(config), budget.fits).get("learners", 0)
             problem += f"; with these settings this machine has room for {plural(fitting, 'learner')}"
     else:
         problem = f"{size} for learners = {learners}, and {shortage.place} has {byte_size(shortage.limit, 'GB')}"
     advice = f"it fits with {as_flags(remedy)}" if remedy else f"try {LAST_REMEDIES}"
-    line = f"{name} with {budget.params + budget.frozen:,} parameters needs {problem}; {advice}"
+    line = f"{name} with {budget.sizes.params + budget.sizes.frozen:,} parameters needs {problem}; {advice}"
     raise ConfigError(line, code="conflict", key="model")
 
 
-def autosave_note(program: TrainingProgram, learners: int) -> str:
-    """Return a warning if so many learner processes fit this machine only until they save a checkpoint unasked.
-
-    This is no refusal, because the run may end before that checkpoint.
-    """
-    config = program.config
-    interval_s = autosave_interval_s(config)
-    if not learners or not interval_s or config.snapshot_every:  # `check_memory` counts scheduled checkpoints
-        return ""
-    shortage = _MemoryBudget(program, learners, in_one_process=False, counts_autosave=True).shortage(config)
-    if shortage is None:
-        return ""
-    return (
-        f"the run may run out of memory at its first checkpoint, after {interval_s:g} s or at a stop: that needs at "
-        f"least {byte_size(shortage.needed, 'GB')}, and {shortage.place} has {byte_size(shortage.limit, 'GB')}; try "
-        "fewer learners, or train without timed checkpoints (--set machine.autosave_s=0)"
-    )
+def traced_sizes(program: TrainingProgram) -> ModelSizes:
+    """Return the sizes of a program's tensors and opt_state."""
+    step = program.train_step
+    frozen = sum(leaf.size for leaf in step.frozen_shapes.values())
+    return ModelSizes(sum(program.fragmentation.sizes), frozen, nbytes_of(step.shapes[1]))
 
 
 def _share_of_gpu(limit: int) -> str:
@@ -93,17 +87,6 @@ def _assigned_fraction() -> float:
     return 0.0 if FRACTION in user_environment() else float(os.environ.get(FRACTION, 0))
 
 
-def _without_copies(config: RunConfig) -> list[Changes]:
-    no_checkpoints = {key: 0 for key in ("snapshot_every", "snapshot_every_s") if getattr(config, key)}
-    no_peers = {"recovery": "fresh"} if config.recovery == "peer" else {}
-    return [changes for changes in (no_checkpoints, no_checkpoints | no_peers) if changes]
-
-
-def _fewer_learners(config: RunConfig, learners: int) -> list[Changes]:
-    counts = range(learners - 1, 0, -1) if learners == config.learners else ()
-    return [{"learners": count} | ({"quorum": count} if count < config.quorum else {}) for count in counts]
-
-
 def device_memory() -> int | None:
     """Return the memory that this process may take on its accelerator [bytes], 0 if unknown; None on a CPU."""
     if jax.default_backend() == "cpu":
@@ -114,31 +97,32 @@ def device_memory() -> int | None:
 class _MemoryBudget:
     """Memory of a program's learners on this machine, under its settings or changed ones."""
 
-    def __init__(
-        self, program: TrainingProgram, learners: int, in_one_process: bool, counts_autosave: bool = False
-    ) -> None:
-        self._program, self._in_one_process, self._counts_autosave = program, in_one_process, counts_autosave
-        self._elsewhere = program.config.learners - learners
+    def __init__(self, program: TrainingProgram, learners: int, in_one_process: bool) -> None:
+        self._program = program
+        self._work = Work.REAL if learners == program.config.learners else Work.LEARNER
+        if in_one_process:
+            self._work = Work.VIRTUAL
         self._device_limit = device_memory()
         # In one process a fraction is that of a sweep's run, whatever its learners.
         self._fraction = 0.0 if in_one_process else _assigned_fraction()
-        self._shards = size_of(program.config.inner.mesh)
-        self._state = nbytes_of(program.train_step.shapes)
         self._compiled: dict[Any, float] = {}
-        self.params = sum(program.fragmentation.sizes)
-        self.frozen = sum(leaf.size for leaf in program.train_step.frozen_shapes.values())
-        # A step on one device, with its grads but without activations; learners of one process share frozen tensors.
-        self._step_min = (self._state + 4 * (self.params + self.frozen)) // self._shards
+        self.sizes = traced_sizes(program)
+        if in_one_process and learners > 1:  # those that wait for their turn
+            self.sizes = self.sizes._replace(device_state_bytes=state_bytes(program.train_step))
 
     def shortage(self, config: RunConfig) -> Shortage | None:
-        undivided = self._step_min * self._shards  # the axis data replicates params and grads
-        if self._shortage(config, 4 * undivided + _activations_at_most(config)) is None:
+        """Return a place that is certainly too small, if there is one."""
+        # Not divided over the mesh: the axis data replicates params and grads.
+        with_grads = nbytes_of(self._program.train_step.shapes) + 4 * (self.sizes.params + self.sizes.frozen)
+        if self._shortage(config, 4 * with_grads + _activations_at_most(config)) is None:
             return None
-        return self._shortage(config, self._step_min) or self._shortage(config, self._step_bytes(config))
+        return self._shortage(config, None) or self._shortage(config, self._step_bytes(config))
 
     def fits(self, config: RunConfig) -> bool:
-        """Return whether changed settings fit by the compiler's count."""
-        return not self._shortage(config, self._step_min) and not self._shortage(config, self._step_bytes(config))
+        """Return whether the estimate for changed settings fits, with the compiler's count of their step."""
+        if self._shortage(config, None):
+            return False
+        return not self._shortage(config, self._step_bytes(config), estimate_footprint)
 
     def _step_bytes(self, config: RunConfig) -> float:
         model, inner = key = config.model, config.inner
@@ -152,40 +136,26 @@ class _MemoryBudget:
                 self._compiled[key] = math.inf  # the TPU compiler refuses a program that does not fit
         return self._compiled[key]
 
-    def _shortage(self, config: RunConfig, step: float) -> Shortage | None:
-        return next((need for need in self._needs(config, step) if need.needed > need.limit > 0), None)
-
-    def _needs(self, config: RunConfig, step: float) -> Iterator[Shortage]:
-        """Yield the need of each place, if a step takes so many bytes on each of its devices."""
-        learners = config.learners - self._elsewhere
-        stepping = 1 if self._in_one_process else learners
-        waiting = (learners - stepping) * state_bytes(self._program.train_step) if learners > stepping else 0
-        on_host: float = learners * 4 * self.params + self._copies(config, stepping) * self._state
-        on_host += 0 if self._in_one_process else learners * LEARNER_BYTES
-        on_host += 0 if self._elsewhere else rows_bytes(config, self.params)
-        if self._device_limit is None:
-            on_host += self._shards * (stepping * step + waiting)
-        elif self._fraction:
-            yield Shortage(SHARE, step, round(self._device_limit * self._fraction_with(config) / self._fraction))
-        else:
-            yield Shortage("the device", step + waiting, self._device_limit)
-        yield Shortage("this machine", on_host, total_memory())
+    def _shortage(
+        self, config: RunConfig, step_bytes: float | None, count: Callable[..., Footprint] = least_footprint
+    ) -> Shortage | None:
+        """Return a place that is too small if a step takes so much of each device; None leaves out activations."""
+        host = Shortage("this machine", math.inf, total_memory())
+        device = Shortage("the device", math.inf, self._device_limit or 0)
+        if self._fraction:
+            device = Shortage(SHARE, math.inf, round(device.limit * self._fraction_with(config) / self._fraction))
+        if step_bytes != math.inf:
+            sizes = self.sizes._replace(step_bytes=None if step_bytes is None else int(step_bytes))
+            footprint = count(config, self._work, sizes, on_accelerator=self._device_limit is not None)
+            host = host._replace(needed=footprint.host_bytes)
+            device = device._replace(needed=footprint.device_bytes)
+        return next((need for need in (device, host) if need.needed > need.limit > 0), None)
 
     def _fraction_with(self, config: RunConfig) -> float:
         """Return the part of its GPU's memory that the first learner would get; it grows with fewer learners."""
         if config.learners == self._program.config.learners:
             return self._fraction
         return float(process_variables(config, LEARNER).get(FRACTION, MEMORY_SHARE))
-
-    def _copies(self, config: RunConfig, processes: int) -> int:
-        """Return the copies of params and opt_state that the host holds at once; none is made on an accelerator.
-
-        For a checkpoint all processes hold their state as arrays and as bytes. So does a joiner's peer, but the joiner
-        has no step under way meanwhile.
-        """
-        if config.snapshot_every or config.snapshot_every_s or self._counts_autosave:
-            return 2 * processes
-        return int(config.recovery == "peer" and config.learners > 1)
 
 
 def nbytes_of(tree: Any) -> int:

@@ -1,4 +1,4 @@
-"""Changes of settings with which a run needs less memory, and the search for the mildest that is enough."""
+"""Changes of settings with which a run needs less memory or disk, and the search for the mildest that is enough."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from typing import Any
 
 from workbench.config import RunConfig
 from workbench.config.aliases import documented_key
+from workbench.config.requirements import has_rows
+from workbench.config.sizes import is_built_in_model
 from workbench.errors import ConfigError
 from workbench.host.cores import DATA, parse_mesh
 
@@ -34,6 +36,40 @@ def smaller_steps(config: RunConfig) -> list[Changes]:
                 changes["accumulation_max"] = config.accumulation_max * parts
             ladder.append(least_kept | changes)
     return ladder
+
+
+def fewer_learners(config: RunConfig, least: int = 1) -> list[Changes]:
+    counts = range(config.learners - 1, least - 1, -1)
+    return [{"learners": count} | ({"quorum": count} if count < config.quorum else {}) for count in counts]
+
+
+def smaller_runs(config: RunConfig) -> list[list[Changes]]:
+    """Return the ladders that keep the model: smaller steps, fewer learners, and both."""
+    steps = [] if config.script.command else smaller_steps(config)
+    learners = fewer_learners(config, least=2 if has_rows(config.topology) else 1)  # gossip needs a partner
+    return [steps, learners, [steps[-1] | changes for changes in learners] if steps else []]
+
+
+def fewer_layers(config: RunConfig) -> list[list[Changes]]:
+    """Return the ladders that shrink a model whose sizes are settings: alone, and with the smallest step."""
+    if not is_built_in_model(config) or config.model.pretrained:
+        return []
+    layers = [{"model.layers": count} for count in range(config.model.layers - 1, 0, -1)]
+    return [[step | changes for changes in layers] for step in (Changes(), *smaller_steps(config)[-1:])]
+
+
+def without_checkpoints(config: RunConfig) -> list[Changes]:
+    schedules = {
+        "snapshot_every": config.snapshot_every,
+        "snapshot_every_s": config.snapshot_every_s,
+        "machine.autosave_s": config.machine.autosave_s,
+    }
+    return [{key: 0 for key, interval in schedules.items() if interval}]
+
+
+def first_remedy(config: RunConfig, ladders: Sequence[Sequence[Changes]], fits: Callable[[RunConfig], bool]) -> Changes:
+    """Return the `mildest` changes of the first ladder that has any."""
+    return next(filter(None, (mildest(config, ladder, fits) for ladder in ladders)), {})
 
 
 def mildest(config: RunConfig, ladder: Sequence[Changes], fits: Callable[[RunConfig], bool]) -> Changes:

@@ -7,10 +7,12 @@ from pathlib import Path
 import numpy as np
 
 from workbench.config import RunConfig
+from workbench.config.sizes import ModelSizes
 from workbench.datasets import Corpus
 from workbench.errors import ConfigError
 from workbench.training.checks import check_mixed_layers, checked_weights
 from workbench.training.environment import thread_variable
+from workbench.training.memory import traced_sizes
 from workbench.training.process_setup import threads_of
 from workbench.training.program import TrainingProgram
 from workbench.training.script.program import ScriptProgram
@@ -46,6 +48,14 @@ def new_program(
     program = TrainingProgram(config, corpus)
     check_mixed_layers(config, program.fragmentation)
     return program, checked_weights(program, learners, in_one_process)
+
+
+def program_sizes(program: Program) -> ModelSizes:
+    """Return the sizes of a new program's model, for `workbench.training.room`."""
+    # The devices of a mesh may be on another machine.
+    if isinstance(program, TrainingProgram) and not program.config.inner.mesh:
+        return traced_sizes(program)
+    return ModelSizes(sum(program.fragmentation.sizes), sum(tensor.size for tensor in program.frozen.values()))
 
 
 def script_warnings(program: Program) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import suppress
 from pathlib import Path
 
 from workbench.errors import ConfigError
@@ -37,3 +38,18 @@ def local_path(location: str | os.PathLike[str], argument: str = "") -> Path:
     if scheme_of(location):
         raise ConfigError(f"{argument}: {url_refusal(location)}" if argument else url_refusal(location))
     return Path(location)
+
+
+def existing(folder: Path) -> Path:
+    """Return the folder, or the nearest one above it that exists."""
+    return next(path for path in (folder.resolve(), *folder.resolve().parents) if path.is_dir())
+
+
+def stored_bytes(folder: Path) -> int:
+    """Return the size of all files below a folder; 0 if it is missing."""
+    size = 0
+    for root, _, names in os.walk(folder):
+        for name in names:
+            with suppress(FileNotFoundError):
+                size += Path(root, name).lstat().st_size
+    return size

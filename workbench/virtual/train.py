@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import RunConfig, flatten, registry
-from workbench.config.sizes import check_host_memory
+from workbench.config.footprint import Work
+from workbench.config.sizes import recorded_sizes
 from workbench.datasets import corpus_of
 from workbench.datasets.prepare import data_warnings, resolve
 from workbench.errors import ConfigError
@@ -54,14 +55,15 @@ from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.journal.file import Input, JournalWriter
 from workbench.tape.outages import read_simulated
 from workbench.tape.recorder import Recorder
-from workbench.tape.run_folder import RunFolder
+from workbench.tape.run_folder import RunFolder, folder_for
 from workbench.trackers.tensorboard import TensorBoardFollower
 from workbench.training.attention import kernel_note
 from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import recorded_frozen, save_frozen
 from workbench.training.process_setup import VIRTUAL, prepare_process
 from workbench.training.program import run_header
-from workbench.training.programs import new_program, open_program, script_warnings
+from workbench.training.programs import new_program, open_program, program_sizes, script_warnings
+from workbench.training.room import Demand, check_room, refuse_oversized
 from workbench.training.script.errors import ScriptError
 from workbench.training.script.run_warnings import final_warnings
 from workbench.training.trainer import Program
@@ -262,6 +264,8 @@ def train_program(
     """Train a `checked_program` as `train_virtual` does; ``began`` is the `time.monotonic` of the start [s]."""
     config = program.config
     plan = plan_run(config, "virtual", faults)
+    demand = Demand(config, Work.VIRTUAL, program_sizes(program), folder_for(config) if out is None else Path(out))
+    log_notes(logger, [check_room(demand)], logging.WARNING)
     header = run_header(config, program.corpus, program, "virtual", facts_of(plan.faults, config, "virtual"))
     folder = plan.create_folder(out)
     save_frozen(folder.path, program.frozen)
@@ -276,7 +280,7 @@ def train_program(
 
 def checked_program(config: RunConfig) -> Program:
     """Return the program of a new run; raise `ConfigError` for parts, data or a model that cannot be trained."""
-    check_host_memory(config, processes=0)
+    refuse_oversized(Demand(config, Work.VIRTUAL))
     prepare_process(config, VIRTUAL)
     load_parts(flatten(config))
     config = resolve_pretrained(config)
@@ -476,6 +480,10 @@ def resume_virtual(
     admit_parts(stored, trust)
     config = stored.config
     rest = rest_for(stored, faults)
+    demand = Demand(config, Work.VIRTUAL, recorded_sizes(stored.header), stored.folder.path, is_recorded=True)
+    if (stored.header.get("fingerprint") or {}).get("device_kind") == "cpu":
+        demand = demand._replace(on_accelerator=False)
+    log_notes(logger, [check_room(demand)], logging.WARNING)
     prepare_process(config, VIRTUAL, recorded=[stored.header.get("fingerprint") or {}])
     corpus = corpus_of(config, stored.folder.path)
     check_corpus(stored, corpus)

@@ -11,13 +11,13 @@ import pytest
 
 from tests.engine.real_runs import GUARD_S, of_kind, records_of, tiny
 from workbench.config import ConfigError, ModelConfig, RunConfig, preset
+from workbench.config.sizes import parameters_of
 from workbench.engine.launch import launch
 from workbench.engine.processes.affinity import (
     beside_steps,
     check_cores,
     crowding,
     memory_needed,
-    parameters_of,
     place_of,
 )
 from workbench.host import cgroups
@@ -158,8 +158,3 @@ def test_64_learners_on_2_cores_are_reported_with_what_to_choose() -> None:
 @pytest.mark.parametrize(("learners", "cores"), [(4, 2), (8, 2), (64, 16)])
 def test_a_run_that_fits_is_not_commented(learners: int, cores: int) -> None:
     assert crowding(RunConfig(learners=learners), cores, 64 * GB) == ""
-
-
-def test_too_little_memory_is_reported_on_many_cores() -> None:
-    large = RunConfig(learners=8, model=ModelConfig(layers=12, width=1024, heads=16, kv_heads=16, mlp=4096))
-    assert "GB free" in crowding(large, 64, 16 * GB)

@@ -6,19 +6,17 @@ import math
 import os
 
 from workbench.config import RunConfig
-from workbench.config.combinations import has_rows
-from workbench.config.sizes import LEARNER_BYTES, parameters_of
+from workbench.config.footprint import Work, estimate_footprint
 from workbench.errors import ConfigError
 from workbench.host.cores import APART, NOWHERE, apart, cores_of, free_memory, parse_cores, usable_cores
+from workbench.training import placement
 from workbench.training.process_setup import threads_of
 from workbench.utils.formatting import byte_size
 
-BYTES_PER_PARAMETER = 40
-"""A learner's memory per parameter: params, opt_state, grads, copies for the syncer, activations of a small batch."""
 SLOWER_MAX = 8
 """Warning threshold for CPU oversubscription, in learners per core."""
 FILLED_MAX = 0.8
-"""Warning threshold for a run's memory, as a fraction of the free memory."""
+"""Part of the free memory that a proposed number of learners may fill."""
 
 
 def place_of(config: RunConfig, learner: int) -> tuple[int, ...]:
@@ -68,26 +66,19 @@ def check_cores(config: RunConfig) -> None:
 
 
 def memory_needed(config: RunConfig) -> int:
-    """Estimate the memory of all learners and their gossip rows [bytes]; `training.memory` checks custom models."""
-    params = 0 if config.model.own else parameters_of(config.model)
-    per_parameter = BYTES_PER_PARAMETER + 4 * config.inner.gradient_delay
-    nbytes = config.learners * (LEARNER_BYTES + per_parameter * params)
-    if has_rows(config.topology):
-        from workbench.algorithms.gossip import rows_bytes  # loads numba, which would delay the start of every run
-
-        nbytes += rows_bytes(config, params)
-    return nbytes
+    """Estimate the host memory of a run from its settings [bytes]; a custom model or a script counts as empty."""
+    return estimate_footprint(config, Work.REAL, on_accelerator=bool(placement.available(config))).host_bytes
 
 
 def crowding(config: RunConfig, cores: int, free: float) -> str:
-    """Return a note about a run that is too much for a machine, with what to choose instead, "" if it fits.
+    """Return a note about a run with too many learners for its cores, with what to choose instead; else "".
 
     ``cores`` counts those that the run may use; ``free`` is the free memory [bytes].
     """
     needed = memory_needed(config)
     slower = config.learners / cores
     full = needed > FILLED_MAX * free
-    if slower < SLOWER_MAX and not full:
+    if slower < SLOWER_MAX:
         return ""
     memory = f"about {byte_size(needed, 'GB')} of memory" + (" beside the model" if config.model.own else "")
     memory += f" of {byte_size(free, 'GB')} free" if free < math.inf else ""

@@ -14,6 +14,7 @@ import msgspec
 from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import flatten
+from workbench.config.footprint import Work
 from workbench.datasets import corpus_of
 from workbench.engine.processes import child
 from workbench.engine.processes.arguments import ProcessArguments
@@ -48,9 +49,9 @@ from workbench.training.checkpoint_files import (
 )
 from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import save_frozen
-from workbench.training.memory import autosave_note
-from workbench.training.program import TrainingProgram, enable_compile_cache, run_header
-from workbench.training.programs import new_program, script_warnings
+from workbench.training.program import enable_compile_cache, run_header
+from workbench.training.programs import new_program, program_sizes, script_warnings
+from workbench.training.room import Demand, check_room
 from workbench.training.states import syncer_part
 
 
@@ -136,6 +137,8 @@ def prepare(folder: RunFolder) -> PreparedMessage:
     learners = 0 if elsewhere else config.learners
     program, weights = new_program(config, corpus, learners)
     check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
+    work = Work.SYNCER if elsewhere else Work.REAL
+    room_note = check_room(Demand(config, work, program_sizes(program), folder.path))
     program.keep_start(folder.path)
     if not initial_path(folder.path).exists():  # learners read them, also those that the settings could make again
         save_initial(folder.path, weights)
@@ -146,12 +149,11 @@ def prepare(folder: RunFolder) -> PreparedMessage:
     skipped = corpus.skipped_files(config.data.path) if config.data.source == "path" else ""
     note = "; ".join(script_warnings(program)) or constants_note(config.model)
     note = note or ("" if elsewhere else kernel_note(config.model))
-    memory_note = autosave_note(program, learners) if isinstance(program, TrainingProgram) else ""
     link_notes = narrow_link_notes(config, sum(program.fragmentation.sizes), plan.faults, REAL)
     return {
         "prepared": header["fingerprint"],
         "run_id": header["run_id"],
         "skipped_files": skipped,
         "evaluates": program.evaluates,
-        "model_note": "; ".join(filter(None, (memory_note, note, *(link_note.line for link_note in link_notes)))),
+        "model_note": "; ".join(filter(None, (room_note, note, *(link_note.line for link_note in link_notes)))),
     }

@@ -18,14 +18,15 @@ import time
 import traceback
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
 from workbench.config import RunConfig, from_toml
+from workbench.config.footprint import Work
 from workbench.config.script_trust import trust_command
+from workbench.config.sizes import ModelSizes
 from workbench.datasets import Corpus, corpus_of
 from workbench.datasets.prepare import resolve
 from workbench.engine.mirror.supervision import EVICTIONS
@@ -55,13 +56,15 @@ from workbench.protocol.syncer.membership import REMOVED
 from workbench.protocol.syncer.unrecorded_steps import carry_over
 from workbench.training.environment import fingerprint
 from workbench.training.process_setup import LEARNER, prepare_process
+from workbench.training.room import Demand, check_room, refuse_oversized
 from workbench.utils.environ import child_environment
-from workbench.utils.logs import NO_PREFIX
+from workbench.utils.logs import NO_PREFIX, log_notes
 
 if TYPE_CHECKING:
     from workbench.engine.learner.driver import LearnerDriver
     from workbench.engine.remote.multihost import LeaderHost
     from workbench.training.learner_arithmetic import LearnerArithmetic
+    from workbench.training.trainer import Program
 
 logger = logging.getLogger("workbench.engine.remote.standalone_learner")  # with python -m, __name__ is __main__
 
@@ -175,6 +178,7 @@ class StandaloneLearner:
         trust_command(self.config.script)  # typed or admitted on this machine; no syncer can send a command
         self.keys = _keys(joining)
         check_cores(self.config)
+        refuse_oversized(self._demand())
         self.limit = first_limit(self.config.connect_limit_s, joining.patience_s)
         self.finding = SyncerHandshake(joining.address, self.keys, joining.learner, self.limit)
         self.follower: MirrorFollower | None = None
@@ -232,6 +236,17 @@ class StandaloneLearner:
         with tempfile.TemporaryDirectory(prefix="workbench-learner-") as scratch, closing(arithmetic):
             return self._serve_syncers(arithmetic, claims, step_cores, Path(scratch))
 
+    def _demand(self, sizes: ModelSizes | None = None) -> Demand:
+        # Of a learner over several hosts, only the copies beside its devices are certainly on this one.
+        return Demand(self.config, Work.LEARNER, sizes, on_accelerator=True if self.joining.hosts > 1 else None)
+
+    def _checked(self, program: Program) -> Program:
+        """Return a program for which this host has memory."""
+        from workbench.training.programs import program_sizes
+
+        log_notes(logger, [check_room(self._demand(program_sizes(program)))], logging.WARNING)
+        return program
+
     def _agree(self, claims: dict[str, str]) -> None:
         """Have the syncer compare claims; one that is followed through its mirror may have changed meanwhile."""
         if self.follower is None:
@@ -248,10 +263,12 @@ class StandaloneLearner:
         from workbench.training.program import TrainingProgram
 
         config, learner, hosts = self.config, self.joining.learner, self.hosts
-        program: Any = TrainingProgram
-        if hosts is not None:
-            program = partial(MultiHostProgram, hosts=hosts.count, send=hosts.send)
-        arithmetic, weights = compiled_arithmetic(config, learner, corpus, program_of=program), initial_weights(config)
+        if hosts is None:
+            program = self._checked(TrainingProgram(config, corpus))
+        else:
+            program = MultiHostProgram(config, corpus, hosts=hosts.count, send=hosts.send)
+        arithmetic = compiled_arithmetic(config, learner, corpus, program_of=lambda config, corpus: program)
+        weights = initial_weights(config)
         arithmetic.load(weights)
         return arithmetic, weights_claim(initial_digest(weights, arithmetic.program.frozen))
 
@@ -265,6 +282,7 @@ class StandaloneLearner:
 
         config, learner = self.config, self.joining.learner
         program = ScriptProgram.first_copy(config, corpus, config.machine.threads, learner)
+        self._checked(program)
         for claims in script_claims(program.fragmentation, program.description.frozen_digest):
             self._agree(claims)
         folder = Path(self.joining.orphans, self.finding.facts.run_id.partition(".")[0])

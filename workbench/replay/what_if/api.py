@@ -11,11 +11,12 @@ from typing import Any
 import xarray as xr
 
 from workbench.config import from_toml
+from workbench.config.footprint import Work
 from workbench.config.load import asked
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.faults.scenario import FaultPlanLike, faults_from
-from workbench.replay.environment import admit_parts
+from workbench.replay.environment import admit_parts, check_room_for
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
 from workbench.replay.what_if.answer import answer
 from workbench.replay.what_if.parent import open_parent
@@ -109,6 +110,7 @@ def what_if(
     if seeds < 1:
         raise ConfigError(f"seeds = {seeds}; allowed: from 1")
     question = question_of(tape, {**(changes or {}), **values}, from_round, without, moved, added)
+    check_room_for(tape, Work.WHAT_IF, folder)
     existed = folder.exists()
 
     @lru_cache(maxsize=1)  # the same numbers are reported once

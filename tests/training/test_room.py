@@ -1,0 +1,141 @@
+"""All work is refused for what it certainly needs, warned of its estimate, and told settings that fit."""
+
+import re
+import shutil
+
+import pytest
+
+import workbench as wb
+from tests.engine.real_runs import tiny
+from tests.training.test_process_setup import host  # noqa: F401
+from workbench.algorithms.outer import OUTER_OPTIMIZERS
+from workbench.cli import doctor
+from workbench.config import to_toml
+from workbench.config.footprint import WITH_MOMENTUM, Work, checkpoint_bytes, estimate_footprint, least_footprint
+from workbench.config.load import parse_sets
+from workbench.config.sizes import ModelSizes, recorded_sizes, sizes_of
+from workbench.engine.remote.standalone_learner import JoinSettings, StandaloneLearner
+from workbench.training import room
+from workbench.training.room import Demand, check_room, size_text
+from workbench.virtual.train import resume_virtual
+
+GB = 10**9
+LARGE = wb.preset("llama-150m")
+
+
+@pytest.fixture
+def machine(monkeypatch, tmp_path):
+    """Return a function that gives this machine so much memory and free disk space."""
+    usage = shutil.disk_usage(tmp_path)
+
+    def resize(memory=1000 * GB, disk=1000 * GB):
+        monkeypatch.setattr(room, "total_memory", lambda: memory)
+        monkeypatch.setattr(room, "free_memory", lambda: memory)
+        monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=disk))
+
+    return resize
+
+
+def refusal_of(start, *arguments, **options):
+    with pytest.raises(wb.ConfigError) as refusal:
+        start(*arguments, **options)
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "model")
+    return str(refusal.value)
+
+
+def proposed_in(line):
+    return parse_sets(re.findall(r"--set ([^\s,]+)", line))
+
+
+@pytest.mark.parametrize("work", Work)
+def test_work_is_refused_below_the_certain_and_warned_below_the_estimate(work, machine):
+    least = least_footprint(LARGE, work, sizes_of(LARGE)).host_bytes
+    estimate = estimate_footprint(LARGE, work).host_bytes
+    machine(memory=estimate)
+    assert check_room(Demand(LARGE, work)) == ""
+    machine(memory=least)
+    assert size_text(estimate) in check_room(Demand(LARGE, work))
+    machine(memory=least // 2)
+    line = refusal_of(check_room, Demand(LARGE, work))
+    assert size_text(least) in line and size_text(least // 2) in line
+
+
+@pytest.mark.parametrize(
+    ("learners", "limits", "key"),
+    [(16, {"memory": 40 * GB}, "learners"), (1, {"disk": 8 * GB}, "snapshot_every")],
+)
+def test_proposed_settings_fit(learners, limits, key, machine, tmp_path):
+    config = LARGE.set(learners=learners, checkpoint_every=100)
+    machine(**limits)
+    changes = proposed_in(refusal_of(wb.launch, config, tmp_path / "run"))
+    assert not (tmp_path / "run").exists()
+    assert key in changes
+    assert check_room(Demand(config.set(changes), Work.REAL, folder=tmp_path)) == ""
+
+
+def test_a_model_that_no_run_can_hold_gets_fewer_layers(machine):
+    config = LARGE.set({"model.layers": 400})
+    machine(memory=24 * GB)
+    changes = proposed_in(refusal_of(check_room, Demand(config, Work.VIRTUAL)))
+    assert list(changes) == ["model.layers"] and check_room(Demand(config.set(changes), Work.VIRTUAL)) == ""
+
+
+def test_checkpoints_that_may_never_come_only_warn(machine, tmp_path):
+    machine(disk=4 * GB)
+    for config in (LARGE, LARGE.set({"checkpoint_every": 100, "until.seconds": 10})):
+        assert check_room(Demand(config, Work.REAL, folder=tmp_path))
+
+
+def test_frozen_tensors_are_not_refused_for_an_opt_state(machine):
+    machine(memory=4 * GB)
+    room.refuse_oversized(Demand(LARGE.set({"model.frozen": "layers.*"}), Work.REAL))
+    refusal_of(room.refuse_oversized, Demand(LARGE, Work.REAL))
+
+
+def test_a_script_counts_by_its_own_sizes(machine):
+    config = wb.RunConfig().set({"script.command": ["python", "train.py"]})
+    machine(memory=16 * GB)
+    assert check_room(Demand(config, Work.REAL)) == ""
+    assert check_room(Demand(config, Work.REAL, ModelSizes(params=10**6, frozen=7 * GB)))
+    refusal_of(check_room, Demand(config, Work.REAL, ModelSizes(params=GB)))
+
+
+def test_a_replay_fits_the_devices_over_which_its_learners_spread(machine, host):  # noqa: F811
+    host("cuda", 4)
+    machine(memory=10_000 * GB)
+    params = room.available(LARGE)[0].memory // 24
+    demand = Demand(LARGE, Work.REPLAY, ModelSizes(params), is_recorded=True)
+    room.refuse_oversized(demand)
+    refusal_of(room.refuse_oversized, demand._replace(config=LARGE.set(learners=5)))
+
+
+def test_a_standalone_learner_is_refused_before_it_connects(machine):
+    machine(memory=GB)
+    refusal_of(StandaloneLearner, JoinSettings(to_toml(LARGE), 0, address=""))
+
+
+def test_work_on_a_recorded_run_is_refused_before_it_writes(machine, tmp_path):
+    config = tiny(2, rounds=12, checkpoint_every=4, eval_every=6)
+    run = wb.train_virtual(config, tmp_path / "run")
+    assert recorded_sizes(run.tape.attrs) == sizes_of(config)
+
+    machine(memory=1000)
+    refusal_of(wb.replay, run.path)
+    refusal_of(wb.what_if, run.path, merge="mean", out=tmp_path / "other")
+    refusal_of(wb.effect, run.path, merge="mean", pairs=2)
+    refusal_of(resume_virtual, run.path, snapshot=1)
+    machine(disk=1000)
+    refusal_of(wb.train_virtual, config, tmp_path / "other")
+    assert not (tmp_path / "other").exists()
+
+
+def test_doctor_notes_the_work_that_does_not_fit(machine, monkeypatch, tmp_path):
+    monkeypatch.setattr(doctor, "need", lambda config: None)
+    machine(memory=estimate_footprint(LARGE, Work.VIRTUAL).host_bytes)
+    _, real, virtual, _ = doctor.needs(LARGE, tmp_path)
+    assert real.note and not real.broken and not virtual.note
+
+
+def test_the_estimate_knows_the_states_that_a_checkpoint_holds():
+    assert set(WITH_MOMENTUM) == {name for name, outer in OUTER_OPTIMIZERS.items() if outer.vectors}
+    assert checkpoint_bytes(LARGE, ModelSizes(1, opt_state_bytes=8)) == 8 + 16 * LARGE.learners

@@ -1,0 +1,191 @@
+"""Whether work fits this machine's memory and disk: a refusal if it cannot, and a warning if it may not.
+
+The figures are those of `workbench.config.footprint`. Nothing here loads JAX; `workbench.training.memory` adds the
+compiler's count of a step.
+"""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import NamedTuple
+
+from workbench.config import RunConfig
+from workbench.config.footprint import LEARNER_BYTES, Footprint, Work, estimate_footprint, least_footprint
+from workbench.config.sizes import ModelSizes, sizes_of
+from workbench.errors import ConfigError
+from workbench.host.cores import free_memory, size_of, total_memory
+from workbench.training.memory_remedies import as_flags, fewer_layers, first_remedy, smaller_runs, without_checkpoints
+from workbench.training.placement import available
+from workbench.utils.formatting import byte_size, plural
+from workbench.utils.paths import existing, stored_bytes
+
+MEMORY, DEVICE, DISK = "memory", "memory on each device", "disk space"
+RESOURCES = (MEMORY, DEVICE, DISK)
+"""Names of the fields of a `Footprint`."""
+UNLIMITED = 1 << 80
+
+
+class Demand(NamedTuple):
+    """Work that is about to start on this machine.
+
+    Attributes
+    ----------
+    config, work
+        As for `estimate_footprint`.
+    sizes
+        None while only the settings are known.
+    folder
+        Where it writes, which need not exist yet; None leaves the disk unchecked.
+    is_recorded
+        Whether it continues or recomputes a run, whose settings cannot change.
+    on_accelerator
+        By default, whether the settings find an accelerator here.
+    learners
+        Those that took part in a recorded run; by default all.
+    """
+
+    config: RunConfig
+    work: Work
+    sizes: ModelSizes | None = None
+    folder: Path | None = None
+    is_recorded: bool = False
+    on_accelerator: bool | None = None
+    learners: int | None = None
+
+
+def check_room(demand: Demand) -> str:
+    """Refuse work that certainly does not fit; return a warning if only its estimate does not, else "".
+
+    The `ConfigError` and the warning give what is needed, what is there, and settings whose estimate fits.
+    """
+    refuse_oversized(demand)
+    estimate = expected_footprint(demand)
+    limits = _limits(demand, _attainable_memory())
+    lines = [
+        f"{_subject(demand)} may run out of {resource}: it needs about {size_text(needed)}, and {size_text(limit)} are "
+        f"free; {_advice(demand, resource, limits)}"
+        for resource, needed, limit in zip(RESOURCES, estimate, limits, strict=True)
+        if needed > limit
+    ]
+    return "; ".join(lines)
+
+
+def refuse_oversized(demand: Demand) -> None:
+    """Raise the `ConfigError` of `check_room`; with the settings alone this can precede all slow preparation."""
+    limits = _limits(demand, total_memory())
+    for resource, least, expected, limit in zip(
+        RESOURCES, _least(demand), expected_footprint(demand), limits, strict=True
+    ):
+        is_resumed = demand.is_recorded and demand.work != Work.WHAT_IF
+        if least <= limit or (resource == DISK and is_resumed):  # its weights have their room already
+            continue
+        place = f"the disk of {demand.folder}" if resource == DISK else "this machine"
+        line = (
+            f"{_subject(demand)} needs at least {size_text(least)} of {resource} (about {size_text(expected)} at its "
+            f"peak), and {place} has {size_text(limit)}; {_advice(demand, resource, limits)}"
+        )
+        is_crowded = demand.work == Work.REAL and demand.config.learners * LEARNER_BYTES > limits.host_bytes
+        raise ConfigError(line, code="conflict", key="learners" if is_crowded else "model")
+
+
+def size_text(num_bytes: float) -> str:
+    return byte_size(num_bytes, "GB", ",.1f") if num_bytes >= 1e9 else byte_size(num_bytes, "MB", ".3g")
+
+
+def _least(demand: Demand) -> Footprint:
+    sizes = demand.sizes or sizes_of(demand.config)
+    if demand.sizes is None and demand.config.model.frozen:  # only the traced model tells which tensors are trained
+        sizes = ModelSizes(params=0, frozen=sizes.params)
+    groups = _device_groups(demand)
+    return least_footprint(
+        demand.config, demand.work, sizes, on_accelerator=groups > 0, device_groups=groups, learners=demand.learners
+    )
+
+
+def expected_footprint(demand: Demand) -> Footprint:
+    config, work, sizes = demand[:3]
+    groups = _device_groups(demand)
+    return estimate_footprint(
+        config, work, sizes, on_accelerator=groups > 0, device_groups=groups, learners=demand.learners
+    )
+
+
+def _device_groups(demand: Demand) -> int:
+    """Return the number of meshes that the accelerators here hold; 0 for work on the CPU."""
+    devices = sum(accelerator.devices for accelerator in available(demand.config))
+    on_accelerator = devices > 0 if demand.on_accelerator is None else demand.on_accelerator
+    return max(1, devices // size_of(demand.config.inner.mesh)) if on_accelerator else 0
+
+
+def _limits(demand: Demand, host_bytes: int) -> Footprint:
+    device_bytes = disk_bytes = UNLIMITED
+    # For a new run, and in each real learner, the compiler counts instead. A script's use of its devices is unknown.
+    if demand.is_recorded and demand.work != Work.REAL and not demand.config.script.command:
+        device_bytes = max((accelerator.memory for accelerator in available(demand.config)), default=0) or UNLIMITED
+    if demand.folder is not None:
+        disk_bytes = _disk_room(demand.folder, demand.is_recorded)
+    return Footprint(host_bytes, device_bytes, disk_bytes)
+
+
+def _disk_room(folder: Path, is_recorded: bool) -> int:
+    """Return the free space at a folder, with what a recorded run has stored there already."""
+    try:
+        usage = shutil.disk_usage(existing(folder))
+    except OSError:  # whoever makes the folder says why it cannot be used
+        return UNLIMITED
+    if not usage.free and not usage.total:  # some FUSE file systems report no sizes
+        return UNLIMITED
+    return usage.free + (stored_bytes(folder) if is_recorded else 0)
+
+
+def _attainable_memory() -> int:
+    """Return the free memory, with what this process has taken already: the estimate counts that too."""
+    import psutil
+
+    return min(total_memory(), free_memory() + psutil.Process().memory_info().rss)
+
+
+def _subject(demand: Demand) -> str:
+    sizes = demand.sizes or sizes_of(demand.config)
+    facts = [f"{sizes.params + sizes.frozen:,} parameters"] if sizes.params else []
+    if demand.work != Work.LEARNER:
+        facts.append(plural(demand.learners or demand.config.learners, "learner"))
+    return f"this {demand.work} with {' and '.join(facts)}" if facts else f"this {demand.work}"
+
+
+def _advice(demand: Demand, resource: str, limits: Footprint) -> str:
+    if demand.is_recorded:
+        return _recorded_advice(demand, resource, limits)
+    elsewhere = "--out on a larger disk" if resource == DISK else "a machine with more memory"
+    if flags := _fitting_flags(demand, limits):
+        return f"it fits with {flags}, or try {elsewhere}"
+    return f"try {elsewhere}, or a smaller model"
+
+
+def _recorded_advice(demand: Demand, resource: str, limits: Footprint) -> str:
+    if resource == DISK:
+        return "try --out on a larger disk" if demand.work == Work.WHAT_IF else "free some space, or move the run"
+    if resource == DEVICE and _fits(demand._replace(on_accelerator=False), limits):
+        return "it fits with JAX_PLATFORMS=cpu, which computes other last bits"
+    on_ray = ", or --on ray" if demand.work == Work.EFFECT else ""
+    return f"the run's sizes are fixed, so try a machine with more memory{on_ray}"
+
+
+def _fitting_flags(demand: Demand, limits: Footprint) -> str:
+    """Return the flags that change a new run least, and with which its estimate fits; "" if there are none."""
+    config = demand.config
+
+    def fits(changed: RunConfig) -> bool:
+        sizes = demand.sizes if changed.model.layers == config.model.layers else None
+        return _fits(demand._replace(config=changed, sizes=sizes), limits)
+
+    if remedy := first_remedy(config, [without_checkpoints(config), *smaller_runs(config)], fits):
+        return as_flags(remedy)
+    if demand.work == Work.REAL and not _device_groups(demand) and _fits(demand._replace(work=Work.VIRTUAL), limits):
+        return "--clock virtual"
+    return as_flags(first_remedy(config, fewer_layers(config), fits))
+
+
+def _fits(demand: Demand, limits: Footprint) -> bool:
+    return all(needed <= limit for needed, limit in zip(expected_footprint(demand), limits, strict=True))
