@@ -51,11 +51,12 @@ def smaller_runs(config: RunConfig) -> list[list[Changes]]:
 
 
 def fewer_layers(config: RunConfig) -> list[list[Changes]]:
-    """Return the ladders that shrink a model whose sizes are settings: alone, and with the smallest step."""
+    """Return the ladders that shrink a model whose sizes are settings: alone, and in the smallest run."""
     if not is_built_in_model(config) or config.model.pretrained:
         return []
     layers = [{"model.layers": count} for count in range(config.model.layers - 1, 0, -1)]
-    return [[step | changes for changes in layers] for step in (Changes(), *smaller_steps(config)[-1:])]
+    smallest_run = next((ladder[-1] for ladder in reversed(smaller_runs(config)) if ladder), {})
+    return [layers, [smallest_run | changes for changes in layers]]
 
 
 def without_checkpoints(config: RunConfig) -> list[Changes]:
