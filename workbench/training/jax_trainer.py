@@ -27,6 +27,7 @@ from workbench.training.step import GRAD_NORM, StepOutput
 from workbench.training.trainer import StepResult
 
 if TYPE_CHECKING:
+    from workbench.training.device_groups import DeviceGroup
     from workbench.training.program import TrainingProgram
 
 
@@ -45,7 +46,7 @@ class JaxTrainer:
         self._schedule = schedule_of(inner, program.horizon)
         self._program, self._learner = program, learner
         self._sharded = mesh_of(program.config.inner.mesh) is not None
-        self.in_host_memory = program.in_host_memory
+        self.in_host_memory = self._devices.in_host_memory
         self.params: dict[str, Any] = {}
         self.descent: Mapping[str, Any] = {}
         self._opt_state: Any = None
@@ -54,6 +55,11 @@ class JaxTrainer:
         self._on_gradient: list[tuple[FragmentLayout, Corruption]] = []
         # By the arguments of `begin_step`. Whatever changes an input of that step clears it.
         self._begun: dict[tuple[int, int, float, int, int], DispatchedStep | Exception] = {}
+
+    @property
+    def _devices(self) -> TrainingProgram | DeviceGroup:
+        # Looked up each time: a copy of this trainer shares only the program.
+        return self._program.devices_of(self._learner)
 
     def write(self, tensors: Mapping[str, np.ndarray]) -> None:
         self._begun.clear()
@@ -100,31 +106,30 @@ class JaxTrainer:
 
     def drain(self) -> None:
         self._lender.recall()
-        self.params, self._opt_state = self._program.train_step.drain(self.params, self._opt_state)
+        self.params, self._opt_state = self._devices.train_step.drain(self.params, self._opt_state)
 
     def close(self) -> None:
         """It has no process to end."""
 
     def _dispatch(self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int) -> DispatchedStep:
-        program = self._program
         batch, tokens = self._prefetched.get((n, sequences, accumulation)) or self._fetch(n, sequences, accumulation)
         learning_rate = np.float32(self._schedule(g) * rate_scale)
         self._lender.recall()  # the device may have no room for a checkpoint's state beside the step's
         if not self.in_host_memory:  # else the step takes numpy arrays faster than `jax.device_put` does
             self._put_params()
-        step = self._poisoned_step if self._on_gradient else program.step
+        step = self._poisoned_step if self._on_gradient else self._devices.step
         return DispatchedStep(learning_rate, tokens, step(self.params, self._opt_state, batch, learning_rate))
 
     def _fetch(self, n: int, sequences: int, accumulation: int) -> tuple[Any, int]:
         """Return a batch on its way to the device, and its tokens."""
         batch = self._program.batch(self._learner, n, sequences, accumulation)
-        return self._program.put_batch(batch), self._program.count_tokens(batch, sequences, accumulation)
+        return self._devices.put_batch(batch), self._program.count_tokens(batch, sequences, accumulation)
 
     def _put_params(self) -> None:
         """Move written tensors to the device; on a mesh the step does, shard by shard."""
         on_host = {name: value for name, value in self.params.items() if isinstance(value, np.ndarray)}
         if on_host and not self._sharded:
-            self.params |= jax.device_put(on_host)
+            self.params |= self._devices.put_params(on_host)
 
     def held_params(self) -> dict[str, Any]:
         if self.in_host_memory:
@@ -146,9 +151,9 @@ class JaxTrainer:
         self._opt_state = None  # the device may have no room for two
         if leaves is None:
             self._put_params()
-            self._opt_state = self._program.fresh_state(self.params)
+            self._opt_state = self._devices.fresh_state(self.params)
         else:
-            self._opt_state = self._program.put_opt_state(jax.tree.unflatten(structure, leaves))
+            self._opt_state = self._devices.put_opt_state(jax.tree.unflatten(structure, leaves))
 
     def accepts(self, leaves: list[np.ndarray]) -> bool:
         """Return whether no second moment is negative: its root would be NaN."""
@@ -182,15 +187,15 @@ class JaxTrainer:
         self._on_gradient.append((layout, poison))
 
     def compile_poisoned_step(self) -> None:
-        gradient, update = self._program.train_step.halves
+        gradient, update = self._devices.train_step.halves
         params = dict(self.params)
         (_, metrics), grads = gradient(params, self._program.batch(self._learner, 1), self._program.frozen)
-        jax.block_until_ready(update(params, self._program.fresh_state(params), grads, np.float32(0), metrics))
+        jax.block_until_ready(update(params, self._devices.fresh_state(params), grads, np.float32(0), metrics))
 
     def _poisoned_step(
         self, params: Any, opt_state: Any, batch: Any, learning_rate: np.float32
     ) -> tuple[Any, Any, jax.Array, Metrics]:
-        gradient, update = self._program.train_step.halves
+        gradient, update = self._devices.train_step.halves
         (loss, metrics), grads = gradient(params, jax.device_get(batch), self._program.frozen)
         grads = cut_blocks(grads, params)
         for layout, poison in self._on_gradient:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import fcntl
 import math
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property, lru_cache, partial
 from operator import itemgetter
@@ -31,6 +31,7 @@ from workbench.training.attention import kernel_here, with_kernel
 from workbench.training.checkpoint_files import save_initial
 from workbench.training.concurrency import concurrent_steps
 from workbench.training.custom_data import CustomLoader, count_tokens
+from workbench.training.device_groups import DeviceGroup, device_groups
 from workbench.training.environment import code_version, fingerprint
 from workbench.training.frozen_file import frozen_header, initial_digest, load_frozen, save_frozen
 from workbench.training.initial_weights import (
@@ -118,6 +119,8 @@ class TrainingProgram:
 
     evaluates = True
     fresh_data: FreshData | None = None
+    local_learners: Sequence[int] = ()
+    """The learners of this process, if it does not compute for all."""
 
     def __init__(self, config: RunConfig, corpus: Corpus, run: Path | None = None, source: Path | None = None) -> None:
         keep_compiled()
@@ -128,6 +131,7 @@ class TrainingProgram:
         self.fragmentation = fragmentation_of(config)
         self._run = run
         self.source = source or run
+        self._groups: dict[int, DeviceGroup] = {}
 
     def initial_weights(self, config: RunConfig) -> list[np.ndarray]:
         return initial_weights(config, self.source)
@@ -180,7 +184,26 @@ class TrainingProgram:
 
     @cached_property
     def concurrent_steps(self) -> int:
-        return concurrent_steps(self.train_step, lambda: self.batch(0, 1))
+        groups = 1 if jax.default_backend() == "cpu" else len(self.device_groups)  # CPU devices share their memory
+        return groups * concurrent_steps(self.train_step, lambda: self.batch(0, 1))
+
+    @cached_property
+    def device_groups(self) -> list[list[Any]]:
+        """The devices of each group, to which the learners of this process are dealt in turn."""
+        return device_groups(self.config.inner.mesh)
+
+    def devices_of(self, learner: int) -> TrainingProgram | DeviceGroup:
+        """Return the step and the transfers for a learner's devices; this program has those of the first group."""
+        position = self.local_learners.index(learner) if learner in self.local_learners else learner
+        number = position % len(self.device_groups)
+        if number and number not in self._groups:
+            devices = self.device_groups[number]
+            self._groups[number] = DeviceGroup(self.config, self.fragmentation.tensors, self.frozen, devices)
+        return self._groups.get(number, self)
+
+    def put_params(self, params: Mapping[str, np.ndarray]) -> Parameters:
+        """Start the transfer of tensors to the device of a learner without a mesh."""
+        return jax.device_put(params)
 
     def fresh_state(self, params: Parameters) -> Any:
         """Return the opt_state of a learner before its first step."""

@@ -57,7 +57,7 @@ class TrainStep:
     Model and optimiser see it whole. Params are never donated: a pull reads them while the next step runs.
     With ``inner.payload = gradient`` the step has no opt_state, and returns the descent direction in place of the
     params (`workbench.training.gradients`). Frozen tensors are an input beside the params, which only the loss sees.
-    ``mesh`` lays ``inner.mesh`` on other devices than this process's, for which the step is only compiled.
+    ``mesh`` lays ``inner.mesh`` on other devices than the first ones, or on absent ones to compile for them.
     """
 
     def __init__(
@@ -305,11 +305,13 @@ def _mean_over(function: Callable[[CustomBatch], Any], micro_batches: CustomBatc
 _shared = lru_cache(maxsize=16)(TrainStep)
 
 
-def train_step(model: ModelConfig, inner: InnerConfig, tensors: tuple[TensorSpec, ...] = ()) -> TrainStep:
+def train_step(
+    model: ModelConfig, inner: InnerConfig, tensors: tuple[TensorSpec, ...] = (), mesh: Mesh | None = None
+) -> TrainStep:
     """Return the step of a model and optimiser, one per process for equal programs; by default of whole tensors."""
     defaults = InnerConfig()
     compiled_in = replace(inner, **{name: getattr(defaults, name) for name in NOT_COMPILED})
-    return _shared(model, compiled_in, tensors or trained_tensors(model))
+    return _shared(model, compiled_in, tensors or trained_tensors(model), mesh)
 
 
 def compiled_step(model: ModelConfig, inner: InnerConfig) -> StepFn:

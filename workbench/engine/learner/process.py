@@ -105,6 +105,7 @@ def compiled_arithmetic(
     batch = config.inner.batch
     others = set() if config.data.own else batches_under(faults, learner, batch) - {batch}
     if isinstance(program, TrainingProgram):
+        program.local_learners = [learner]
         check_kernel(config.model)
         log_notes(logger, [kernel_note(config.model)], logging.WARNING)
         for size in (batch, *sorted(others)):
