@@ -866,7 +866,13 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     "training.placement": {"Group": "AcceleratorGroup"},
     "training.program": {"Scores": "ValidationScores"},
     "training.schedules": {"rate_factor": "learning_rate_factor"},
-    "training.states": {"Header": "StateHeader", "Held": "StateReferences", "SyncerPart": "SyncerArrays"},
+    "training.states": {
+        "DTYPES": "training.state_layout.DTYPES",
+        "HEADER_BYTES_MAX": "training.state_layout.HEADER_BYTES_MAX",
+        "Header": "StateHeader",
+        "Held": "StateReferences",
+        "SyncerPart": "SyncerArrays",
+    },
     "training.step": {"Step": "StepFn"},
     "utils.formatting": {
         "labels": "views.tape_text.labels",

@@ -383,9 +383,7 @@ def see_through(run: Run, first: Callable[[], None] = lambda: None) -> tuple[int
 
 def _newest_digest(folder: RunFolder) -> int:
     """Return the xxh3-64 of the newest version of all fragments, in their order, of a run that is over."""
-    import numpy as np
-
-    from workbench.algorithms.digest import digest
+    from workbench.algorithms.digest import digest_of_weights
     from workbench.algorithms.fragment_slots import VERSION, read_slots
     from workbench.engine.run_files import read_config
     from workbench.tape.journal.file import read_header
@@ -393,4 +391,5 @@ def _newest_digest(folder: RunFolder) -> int:
 
     sizes = fragmentation_of_header(read_header(folder.journal), read_config(folder.path).fragments).sizes
     slots = read_slots(folder.slots, sizes)
-    return digest(np.concatenate([fragment.theta[int(fragment.header[:, VERSION].argmax())] for fragment in slots]))
+    newest = (fragment.theta[int(fragment.header[:, VERSION].argmax())] for fragment in slots)
+    return int(digest_of_weights(newest), 16)

@@ -23,8 +23,8 @@ from workbench.tape.run_folder import RunFolder
 from workbench.tape.store import to_records
 from workbench.tape.store.row_builders import COMPLETE
 from workbench.training.checkpoint_files import SYNCER as SYNCER_PART
-from workbench.training.checkpoint_files import read_manifest, read_part, read_state_bytes
-from workbench.training.states import StateArrays, SyncerArrays, from_bytes, state_digest, syncer_part
+from workbench.training.checkpoint_files import learner_part, read_manifest, read_part, stored_state_bytes
+from workbench.training.states import StateArrays, SyncerArrays, from_bytes, learner_state, state_digest, syncer_part
 
 logger = logging.getLogger(__name__)
 
@@ -138,7 +138,7 @@ class StoredCheckpoints:
     def learner(self, number: int, process: int) -> tuple[StateArrays, np.ndarray]:
         """Return a learner's state, and its bytes (nbytes,)."""
         self.manifest(number)
-        data = self._read(lambda folder: read_state_bytes(folder, number, learner_of(process)))
+        data = self._read(lambda folder: _state_bytes(folder, number, learner_of(process)))
         self._check(number, process, state_digest(data))
         return from_bytes(data), data
 
@@ -183,6 +183,13 @@ class StoredCheckpoints:
                 MISMATCH,
                 f"{label_of(process)} has hash {digest:016x} in checkpoint {number}; the tape has {recorded:016x}",
             )
+
+
+def _state_bytes(folder: Path, number: int, learner: int) -> np.ndarray:
+    """Return the bytes (nbytes,) of a learner's intact part; those of format 2 are a view of its file."""
+    arrays = read_part(folder, number, learner_part(learner))
+    data = stored_state_bytes(folder, number, learner)
+    return learner_state(arrays).to_bytes() if data is None else data
 
 
 def _state_copy_in(data: bytes) -> StateCopy | None:

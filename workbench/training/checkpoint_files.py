@@ -22,7 +22,6 @@ import psutil
 from workbench.algorithms.digest import combine, digest
 from workbench.errors import ConfigError
 from workbench.training.state_files import MakeRoom, StateFile, write_arrays
-from workbench.training.states import learner_state
 from workbench.utils.files import private, sync_to_disk
 
 FORMAT = 2
@@ -155,14 +154,13 @@ def read_part(folder: Path, number: int, part: str) -> dict[str, np.ndarray]:
     return arrays
 
 
-def read_state_bytes(folder: Path, number: int, learner: int) -> np.ndarray:
-    """Return a learner's part as the bytes that it sent, read-only uint8 (nbytes,); raises as `read_part` does."""
-    arrays = read_part(folder, number, learner_part(learner))
+def stored_state_bytes(folder: Path, number: int, learner: int) -> np.ndarray | None:
+    """Return a learner's part as the bytes that it sent, uint8 (nbytes,), unchecked; None if it has only arrays."""
     with suppress(FileNotFoundError):
         file = StateFile(folder / str(number) / learner_part(learner) / ARRAYS)
         if file.is_state:
             return file.data
-    return learner_state(arrays).to_bytes()
+    return None
 
 
 def _save(folder: Path, part: Mapping[str, np.ndarray] | Path, make_room: MakeRoom) -> int:

@@ -26,7 +26,7 @@ from workbench.training.optimizers import INNER_OPTIMIZERS
 from workbench.training.program import TrainingProgram, scores
 from workbench.training.schedules import schedule_of
 from workbench.training.stages import split_into_stages
-from workbench.training.states import DTYPES
+from workbench.training.state_layout import DTYPES
 from workbench.training.step import train_step
 
 

@@ -1,6 +1,6 @@
 """States as safetensors files, which are written as a stream and read through views.
 
-The data section of a learner's file is exactly the bytes of `workbench.training.states`, with their header as a tensor
+The data section of a learner's file is exactly the bytes of its state (`state_layout`), with their header as a tensor
 of its own. So one file serves a peer, which checks those bytes, and becomes the part of a checkpoint by a hard link.
 The safetensors library opens these files, but it can neither write a stream nor read numpy arrays without a copy.
 """
@@ -17,7 +17,7 @@ import msgspec
 import numpy as np
 
 from workbench.training.disk_arrays import ALIGNMENT, as_bytes, has_room, is_large, map_file, no_space
-from workbench.training.states import HEADER_BYTES_MAX, LENGTH_BYTES, ArraySpec, header_end, layout_of, views_of
+from workbench.training.state_layout import HEADER_BYTES_MAX, LENGTH_BYTES, ArraySpec, header_end, layout_of, views_of
 from workbench.utils.files import private
 
 HEADER = "header"

@@ -81,6 +81,8 @@ class JaxBackend(PayloadStore):
     repeats_merges = False
     """Whether learners repeat the merges of an all-gather, as real ones do. In one process they would only compute the
     syncer's bits again, once for each learner."""
+    is_parked = False
+    """Whether its arrays lie on disk, for `workbench.replay.what_if.fork_copies`."""
 
     def __init__(
         self,

@@ -14,7 +14,6 @@ import pytest
 from workbench.config import ConfigError, RunConfig, registry, to_toml
 from workbench.engine.learner.driver import load_codec_source
 from workbench.engine.remote import ray_nodes
-from workbench.engine.remote.ray_learners import state_files
 from workbench.engine.remote.ray_nodes import (
     check_address,
     check_places,
@@ -116,14 +115,6 @@ def test_a_text_travels_unless_it_is_large(monkeypatch: pytest.MonkeyPatch, tmp_
     assert travelling_corpus(RunConfig()) == {}
     monkeypatch.setattr(ray_nodes, "TEXT_BYTES_MAX", 150)
     assert travels(first.parent) == {}
-
-
-def test_the_state_of_a_learner_travels(tmp_path: Path) -> None:
-    for name in ("0/weights.npz", "3/manifest.json", "3/L1/a/b", "3/L2/a", "12/manifest.json", "12/L1/c"):
-        (tmp_path / "snapshots" / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / "snapshots" / name).touch()
-    assert state_files(tmp_path, 1, None) == [Path("snapshots/12/manifest.json"), Path("snapshots/12/L1/c")]
-    assert state_files(tmp_path, 1, 3) == [Path("snapshots/3/manifest.json"), Path("snapshots/3/L1/a/b")]
 
 
 def test_the_text_of_a_new_codec_may_come_after_its_name(tmp_path: Path) -> None:

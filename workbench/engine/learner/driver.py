@@ -19,6 +19,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -30,6 +31,7 @@ from workbench.config.requirements import ALL_GATHER
 from workbench.engine.learner.busy_heartbeats import BusyHeartbeats
 from workbench.engine.learner.state_copy import SerializedState, StateCopier, StateProvider
 from workbench.engine.processes import child
+from workbench.engine.remote.checkpoint_download import PartDownloader
 from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.engine.transport.link_faults import LinkFilter
 from workbench.engine.transport.sockets import wait_ms
@@ -69,7 +71,8 @@ class LearnerDriver:
 
     ``wire`` belongs to the thread that calls `turn`. ``arithmetic`` has the initial weights and a compiled step. The
     run began at the monotonic time ``origin_ns``. ``checkpoint_dir`` is None if this process cannot read it. The
-    training thread stays on ``step_cores``, or on those of the thread that calls `begin`.
+    training thread stays on ``step_cores``, or on those of the thread that calls `begin`. On another machine than the
+    syncer's, ``downloader`` brings its parts of checkpoints.
 
     ``links`` applies link faults to received messages, ``poisons`` holds numeric faults that wait for this process.
     ``left`` is the reason that the machine has left, empty before. ``has_stepped`` is true after the first step.
@@ -83,6 +86,7 @@ class LearnerDriver:
         origin_ns: int,
         checkpoint_dir: Path | None = None,
         step_cores: Sequence[int] = (),
+        downloader: PartDownloader | None = None,
     ) -> None:
         self.machine, self.wire, self.arithmetic, self.origin_ns = machine, wire, arithmetic, origin_ns
         self.left = ""
@@ -103,7 +107,10 @@ class LearnerDriver:
         self._copier = StateCopier(
             arithmetic.fragmentation, arithmetic.is_sound, wire.stage, self._state_copied, self._failed
         )
-        self._state_provider = StateProvider(arithmetic, machine.state, checkpoint_dir)
+        download = None
+        if downloader is not None:
+            download = partial(downloader.download, is_cancelled=lambda: self._halted)
+        self._state_provider = StateProvider(arithmetic, machine.state, checkpoint_dir, download)
         self._checkpoints = checkpoint_dir
         self._next_copy = OWN_HANDLES
         self._flows_due_at = 0

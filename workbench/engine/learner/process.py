@@ -24,6 +24,7 @@ from workbench.engine.learner.driver import LearnerDriver
 from workbench.engine.processes import child
 from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.remote.auth import client_keys
+from workbench.engine.remote.checkpoint_download import PartDownloader
 from workbench.engine.run_files import read_config, read_plan
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.engine.transport.learner_end import LearnerWire
@@ -37,7 +38,7 @@ from workbench.protocol.learner.input_log import JournalledLearner
 from workbench.protocol.learner.state import new_state
 from workbench.protocol.learner.state_copy import restore
 from workbench.protocol.records import label_of, process_of
-from workbench.protocol.settings import fixed_settings_of, learner_settings_of
+from workbench.protocol.settings import LIMITS_MAX, fixed_settings_of, learner_settings_of
 from workbench.protocol.syncer.budget import REACHED
 from workbench.supervisor.events import exit_code
 from workbench.supervisor.messages import FromLearner, ToLearner
@@ -169,7 +170,13 @@ class LearnerProcess:
         wire = LearnerWire(
             arguments["run_id"], sizes, self.learner, number, self.address, keys=keys, states=checkpoint_dir / STATES
         )
-        self.driver = LearnerDriver(machine, wire, arithmetic, arguments["origin_ns"], checkpoint_dir, step_cores)
+        downloader = None
+        if keys is not None:
+            limit_s = LIMITS_MAX * self.config.state_limit_s
+            downloader = PartDownloader(self.address, keys, arguments["run_id"], self.learner, limit_s)
+        self.driver = LearnerDriver(
+            machine, wire, arithmetic, arguments["origin_ns"], checkpoint_dir, step_cores, downloader
+        )
         for table in arguments["acting"]:
             self.driver.links.take(table)
 

@@ -87,10 +87,20 @@ class StateProvider:
     """Loader of params and opt_state from a peer or a checkpoint (`Adopt`); it runs in the training thread.
 
     ``state`` has the counters that were restored with the process. ``checkpoint_dir`` is None if out of reach.
+    On another machine than the syncer's, ``download(checkpoint_dir, number)`` brings a missing part there.
     """
 
-    def __init__(self, arithmetic: LearnerArithmetic, state: LearnerState, checkpoint_dir: Path | None) -> None:
-        self._arithmetic, self._state, self._checkpoints = arithmetic, state, checkpoint_dir
+    def __init__(
+        self,
+        arithmetic: LearnerArithmetic,
+        state: LearnerState,
+        checkpoint_dir: Path | None,
+        download: Callable[[Path, int], bool] | None = None,
+    ) -> None:
+        self._arithmetic = arithmetic
+        self._state = state
+        self._checkpoints = checkpoint_dir
+        self._download = download
 
     def take(self, order: Adopt, data: np.ndarray | None) -> Adopted:
         """Take a state; ``data`` is a peer's bytes (nbytes,), None if they did not arrive whole."""
@@ -118,6 +128,9 @@ class StateProvider:
         return Adopted(order.digest)
 
     def _from_checkpoint(self, order: Adopt) -> Adopted:
+        part = Path(str(order.snapshot), learner_part(self._state.learner))
+        if self._download is not None and self._checkpoints is not None and not (self._checkpoints / part).exists():
+            self._download(self._checkpoints, order.snapshot)
         if self._checkpoints is None or (order.source != "own" and not self._has(order.snapshot)):
             return Adopted(0, whole=False, absent=True)
         state = self._read(order.snapshot)

@@ -47,7 +47,7 @@ from workbench.protocol.records import label_of, process_of
 from workbench.supervisor.events import ManagedProcess
 from workbench.supervisor.messages import ToLearner
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import MANIFEST, initial_path, learner_part, list_checkpoints
+from workbench.training.checkpoint_files import MANIFEST, initial_path
 from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import frozen_path
 from workbench.training.placement import check_accelerator
@@ -206,14 +206,6 @@ class NodeSlot:
         return output
 
 
-def state_files(run: Path, learner: int, checkpoint: int | None) -> list[Path]:
-    """Return the paths, within the run's folder, of a learner's state in a checkpoint, by default the newest."""
-    numbers = list_checkpoints(run / "snapshots") if checkpoint is None else [checkpoint]
-    place = run / "snapshots" / str(numbers[-1] if numbers else 0)
-    files = [place / MANIFEST, *(place / learner_part(learner)).rglob("*")]
-    return [path.relative_to(run) for path in files if path.is_file()]
-
-
 class RayIncarnation:
     """One incarnation of a learner, from its pending actor to its exit; ``parts`` are its custom parts."""
 
@@ -278,8 +270,9 @@ class RayLearners:
         keys = [Path(KEYS, f"{learner_name(learner)}.key"), Path(KEYS, f"{SYNCER_NAME}.public")]
         parts = self._custom_parts()
         files = self._contents([Path("config.toml"), Path(PLAN_FILE), *keys, *parts])
-        with suppress(FileNotFoundError):  # a newer checkpoint has replaced this one; peers have the state too
-            files |= self._contents(state_files(self.run, learner, arguments["restore"]))
+        if arguments["restore"] is not None:  # the learner downloads the arrays from the syncer
+            with suppress(FileNotFoundError):  # a newer checkpoint has replaced this one; peers have the state too
+                files |= self._contents([Path("snapshots", str(arguments["restore"]), MANIFEST)])
         needs = needs_of(read_config(self.run), self.ray)
         actor = self.ray.remote(**options_of(needs), scheduling_strategy="SPREAD")(NodeSlot).remote()
         versions = fingerprint(device=False)  # of the workbench here, which may be newer than that which began the run

@@ -34,6 +34,7 @@ from workbench.engine.processes import child
 from workbench.engine.processes.affinity import beside_steps, check_cores, place_of
 from workbench.engine.processes.launchers import ROLES
 from workbench.engine.remote.auth import ClientKeys, client_keys
+from workbench.engine.remote.checkpoint_download import PartDownloader
 from workbench.engine.remote.failover_client import MirrorFollower
 from workbench.engine.remote.handshake import (
     NamedTimeout,
@@ -51,9 +52,11 @@ from workbench.protocol.learner.input_log import JournalledLearner
 from workbench.protocol.learner.state import new_state
 from workbench.protocol.learner.state_copy import restore
 from workbench.protocol.records import label_of, process_of
-from workbench.protocol.settings import fixed_settings_of, learner_settings_of
+from workbench.protocol.settings import LIMITS_MAX, fixed_settings_of, learner_settings_of
 from workbench.protocol.syncer.membership import REMOVED
 from workbench.protocol.syncer.unrecorded_steps import carry_over
+from workbench.training.checkpoint_files import read_manifest
+from workbench.training.disk_arrays import scratch_folder
 from workbench.training.environment import fingerprint
 from workbench.training.process_setup import LEARNER, prepare_process
 from workbench.training.room import Demand, check_room, refuse_oversized
@@ -233,7 +236,10 @@ class StandaloneLearner:
         self.finding.compare_fingerprint(fingerprint())
         # After compiling, so that XLA's threads stay on the step's cores; before the wire starts its own threads.
         step_cores = child.move_aside(beside)
-        with tempfile.TemporaryDirectory(prefix="workbench-learner-") as scratch, closing(arithmetic):
+        with (
+            tempfile.TemporaryDirectory(prefix="workbench-learner-", dir=scratch_folder()) as scratch,
+            closing(arithmetic),
+        ):
             return self._serve_syncers(arithmetic, claims, step_cores, Path(scratch))
 
     def _demand(self, sizes: ModelSizes | None = None) -> Demand:
@@ -331,7 +337,7 @@ class StandaloneLearner:
     def _driver(self, arithmetic: LearnerArithmetic, step_cores: Sequence[int], scratch: Path) -> LearnerDriver:
         """Return a new incarnation of this learner, which is a new process to the protocol.
 
-        After a failover it starts from its part of the checkpoint, as the processes of any resumed run do.
+        After a rollback it starts from its part of the checkpoint, as the processes of any resumed run do.
         """
         from workbench.engine.learner.driver import LearnerDriver
         from workbench.engine.learner.process import identity, script_identity
@@ -346,12 +352,20 @@ class StandaloneLearner:
             carry_over(self.driver.machine.state, state)
         checkpoint_dir = scratch / "snapshots"
         shutil.rmtree(checkpoint_dir, ignore_errors=True)
+        facts = finding.facts
+        downloader = None
+        if facts.serves_parts:
+            limit_s = LIMITS_MAX * config.state_limit_s
+            downloader = PartDownloader(finding.address, self.keys, facts.run_id, learner, limit_s)
         if self.follower is not None and (part := self.follower.download_part(scratch)):
             restore(state, part[1], part[0])
+        elif downloader is not None and facts.restore >= 0 and downloader.download(checkpoint_dir, facts.restore):
+            manifest = read_manifest(checkpoint_dir, facts.restore)
+            restore(state, manifest["learners"][str(learner)]["facts"], facts.restore)
         sizes = list(arithmetic.fragmentation.sizes)
         wire = LearnerWire(finding.facts.run_id, sizes, learner, number, finding.address, keys=self.keys)
-        machine, restored = JournalledLearner(state), checkpoint_dir if state.restored >= 0 else None
-        return LearnerDriver(machine, wire, arithmetic, finding.origin_ns, restored, step_cores)
+        machine = JournalledLearner(state)
+        return LearnerDriver(machine, wire, arithmetic, finding.origin_ns, checkpoint_dir, step_cores, downloader)
 
     def _save(self, arithmetic: LearnerArithmetic) -> str:
         from workbench.engine.remote.orphaned_state import save_orphan

@@ -26,6 +26,7 @@ from workbench.config.validate import idle_notes
 from workbench.engine.mirror.supervision import is_mirrored
 from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.remote.auth import Listening, client_keys, make_key_folder, read_listening, server_keys
+from workbench.engine.remote.checkpoint_download import serve_chunk
 from workbench.engine.remote.handshake import claims_of_header, first_difference
 from workbench.engine.run_files import read_config
 from workbench.engine.syncer.driver import FatalSyncerError, SyncerDriver
@@ -54,6 +55,7 @@ from workbench.protocol.syncer.budget import is_evaluation_due
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.protocol.syncer.membership import next_learner
 from workbench.protocol.syncer.state import SyncerState
+from workbench.protocol.syncer.state_transfers import own_checkpoint
 from workbench.protocol.syncer.status import StatusTracker
 from workbench.protocol.syncer_status import SyncerStatus
 from workbench.supervisor.messages import FromSyncer, SyncerAnswer, ToSyncer
@@ -107,7 +109,15 @@ class HandshakeResponder:
         member = state.members.get(ask.learner)
         number = 1 if member is None else max(member.process_number, member.ended) + 1
         where = book.where(ask.learner) if member is not None and member.connected else ""
-        return RunInfo(self._run_id, number, now, self._fingerprint, where)
+        return RunInfo(
+            self._run_id,
+            number,
+            now,
+            self._fingerprint,
+            where,
+            serves_parts=True,
+            restore=own_checkpoint(state, ask.learner),
+        )
 
     def make_room(self, wire: SyncerWire, state: SyncerState) -> str | None:
         """Make the key of the next learner and admit it; return the error, None if there is none."""
@@ -222,6 +232,7 @@ class SyncerProcess:
             )
         wire = self.reception.open(list(self.sizes), address, state, self.states)
         wire.answer(self._facts)
+        wire.serve_parts(partial(serve_chunk, self.folder.snapshots))
         return wire
 
     def _facts(self, ask: RunInfoRequest) -> RunInfo | str:

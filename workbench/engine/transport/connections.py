@@ -21,6 +21,8 @@ from workbench.engine.transport.frames import (
     FreeSlot,
     Hello,
     Opened,
+    PartChunk,
+    PartRequest,
     Peer,
     Refusal,
     RunInfo,
@@ -42,6 +44,8 @@ from workbench.protocol.messages import BULK, CONTROL, LearnerMessage, StateCopy
 PENDING_MAX = 64
 LEARNERS_MAX = 1 << 16
 CHANNELS = frozenset((0, 1))
+PartServer = Callable[[PartRequest], tuple[PartChunk, Buffer] | str]
+"""Function that returns a chunk of a checkpoint, or the reason for a refusal."""
 
 
 class OpenConnection:
@@ -175,6 +179,7 @@ class Connections:
         self.refused: Counter[str] = Counter()
         self.payloads = ReceivedPayloads()
         self.answer: Callable[[RunInfoRequest], RunInfo | str] | None = None
+        self.part_server: PartServer | None = None
         self.learners = LEARNERS_MAX
         self.last_refusal = ""
         self.suspect = False
@@ -208,6 +213,8 @@ class Connections:
             self._greet(part, channel)
         elif kind is FrameKind.ASK and link is None and self.answer is not None:
             self._asked(part, channel)
+        elif kind is FrameKind.FETCH and link is None and self.part_server is not None:
+            self._fetched(part, channel)
         elif link is None:
             raise FrameError("stranger")
         elif kind is FrameKind.GOODBYE:
@@ -229,6 +236,19 @@ class Connections:
             raise FrameError("differs")
         with suppress(ChannelFull, PeerUnreachable):
             transmit(self._sockets[channel], (part.identity, frame(FrameKind.FACTS, answer)))
+
+    def _fetched(self, part: ReceivedFrame, channel: int) -> None:
+        if channel != BULK:  # only its short queue bounds what a peer that reads nothing can hold
+            raise FrameError("garbled")
+        assert self.part_server is not None
+        request: PartRequest = body_of(FrameKind.FETCH, part.head)
+        answer = self.part_server(request) if request.run_id == self._run_id else "this is the syncer of another run"
+        if isinstance(answer, str):
+            self._refuse(part.identity, channel, answer)
+            return
+        chunk, data = answer
+        with suppress(ChannelFull, PeerUnreachable):
+            transmit(self._sockets[BULK], (part.identity, frame(FrameKind.FETCHED, chunk), data), zero_copy=True)
 
     def _greet(self, part: ReceivedFrame, channel: int) -> None:
         hello: Hello = body_of(FrameKind.HELLO, part.head)

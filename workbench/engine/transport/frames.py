@@ -13,6 +13,8 @@ FACTS      the answer, if the syncer agrees (else REFUSAL): what such a learner 
 STATE      a message whose payload follows in pieces, whenever nothing else waits on this channel
 PIECE      a piece of the payload of the last STATE on this channel, and the bytes
 CANCEL     no more pieces follow for this STATE
+FETCH      on bulk, without a HELLO: request for a chunk of a learner's part of a checkpoint
+FETCHED    the answer (else REFUSAL): the file that it belongs to, and the bytes
 """
 
 from __future__ import annotations
@@ -78,6 +80,8 @@ class FrameKind(IntEnum):
     STATE = 11
     PIECE = 12
     CANCEL = 13
+    FETCH = 14
+    FETCHED = 15
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -135,6 +139,26 @@ class RunInfo(msgspec.Struct, frozen=True):
     now_ns: int
     fingerprint: dict[str, str]
     present: str
+    serves_parts: bool = False  # whether the syncer answers FETCH, which earlier releases do not
+    restore: int = -1  # checkpoint to which the run has returned, if this learner has yet to go on from its part
+
+
+class PartRequest(msgspec.Struct, frozen=True):
+    """Request for up to `CHUNK_BYTES` from ``offset`` on, of the file with index ``file`` in a learner's part."""
+
+    run_id: str
+    learner: int
+    checkpoint: int
+    file: int
+    offset: int
+
+
+class PartChunk(msgspec.Struct, frozen=True):
+    """Path within the checkpoint and size of the file that a chunk belongs to, and the number of the part's files."""
+
+    name: str
+    file_bytes: int
+    files: int
 
 
 class FreeSlot(msgspec.Struct, frozen=True, gc=False):
@@ -177,6 +201,8 @@ _BODIES: dict[int, Any] = {
     FrameKind.CANCEL: Chunked,
     FrameKind.ASK: RunInfoRequest,
     FrameKind.FACTS: RunInfo,
+    FrameKind.FETCH: PartRequest,
+    FrameKind.FETCHED: PartChunk,
 }
 _DECODERS: dict[int, Callable[[Any], Any]] = {
     kind: msgspec.msgpack.Decoder(body, strict=True).decode for kind, body in _BODIES.items()

@@ -51,7 +51,13 @@ import zmq
 
 from workbench.engine.remote.auth import CurveAuthenticator, ServerKeys, check_bind, secure_server
 from workbench.engine.transport.blocks import BlockDescriptor
-from workbench.engine.transport.connections import LEARNERS_MAX, Connections, KeepAliveSchedule, OpenConnection
+from workbench.engine.transport.connections import (
+    LEARNERS_MAX,
+    Connections,
+    KeepAliveSchedule,
+    OpenConnection,
+    PartServer,
+)
 from workbench.engine.transport.frames import Chunked, FrameKind, Peer, RunInfo, RunInfoRequest, encode, frame
 from workbench.engine.transport.incoming_states import StateFolder
 from workbench.engine.transport.sockets import (
@@ -395,6 +401,10 @@ class SyncerWire:
         for refusal.
         """
         self._connections.answer = question
+
+    def serve_parts(self, server: PartServer) -> None:
+        """Set the function from which learners download their parts of checkpoints."""
+        self._connections.part_server = server
 
     def allow(self, key: bytes) -> None:
         """Admit one more client by its public key."""

@@ -43,6 +43,14 @@ def choose_source(core: SyncerCore, member: Member, message: Join | None) -> Non
         member.source = "peer" if _donors(core, member.learner, []) else _without_peer(core, member.learner)
 
 
+def own_checkpoint(state: SyncerState, learner: int) -> int:
+    """Return the checkpoint from whose part a learner's next process can go on after a rollback, -1 for none."""
+    member = state.members.get(learner)
+    if member is None or state.resumed_from != state.snapshot_done:
+        return -1
+    return state.resumed_from if state.snapshot_steps.get(learner) == member.last_step else -1
+
+
 def _without_peer(core: SyncerCore, learner: int) -> str:
     state = core.state
     if state.flags.tries_older_checkpoints:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import math
 import pickle
 from collections import defaultdict
@@ -25,6 +24,7 @@ from workbench.protocol.syncer.state import RoundState
 from workbench.replay.what_if.changes import RecordedFault
 from workbench.replay.what_if.durations import RecordedDurations
 from workbench.replay.what_if.fault_spans import overlap, spans_of
+from workbench.replay.what_if.fork_copies import park, working_copy
 from workbench.replay.what_if.parent import ParentRun, RecordedIncarnation
 from workbench.replay.what_if.recompute import BranchState, LearnerAtBranch, ScheduleReplay, SentMessage
 from workbench.replay.what_if.simulation import come_again, end_again, world_of
@@ -58,7 +58,11 @@ def assemble(
     """
     numbers, machine = replay.numbers, replay.machine
     if not alone:
-        numbers, machine, cut = _copied(numbers, machine, cut)
+        park(numbers)
+        replay.versions.park()
+        machine, cut = pickle.loads(pickle.dumps((machine, cut)))  # many small objects: deepcopy is far slower
+    if not alone or numbers.is_parked:
+        numbers = working_copy(numbers)
     numbers.next_handle = replay.free_handle
     return _WorldBuilder(parent, replay, cut, times, numbers, machine, journal).build()
 
@@ -495,11 +499,3 @@ def _slows(s: RecordedFault, process: VirtualLearner) -> bool:
 
 def _is_down(s: RecordedFault, now: int) -> bool:
     return s.fault.kind == "kill_syncer" and s.effect and s.time_ns <= now < s.time_ns + max(s.fault.for_ns, 1)
-
-
-def _copied(numbers: JaxBackend, machine: Any, cut: BranchState) -> tuple[JaxBackend, Any, BranchState]:
-    """Return copies that share nothing mutable; corpus and compiled functions are shared."""
-    shared = (numbers.program, numbers.config, numbers.fragmentation)
-    memo: dict[int, Any] = {id(item): item for item in shared}
-    machine, cut = pickle.loads(pickle.dumps((machine, cut)))  # many small objects, for which deepcopy is far slower
-    return copy.deepcopy(numbers, memo), machine, cut

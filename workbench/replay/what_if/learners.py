@@ -25,6 +25,7 @@ from workbench.replay.program import METHODS, Programs, ProgramStep
 from workbench.replay.syncer import CopiedState, StateStore
 from workbench.replay.what_if.renumbering import Renumbering, SettingsChangeStep
 from workbench.tape.checkpoints.machine_states import MachineStates
+from workbench.training.disk_arrays import move_to_disk
 from workbench.training.states import state_digest
 from workbench.virtual.jax_backend import JaxBackend
 
@@ -103,9 +104,8 @@ class VersionStore:
         self._evals: Counter[EpochFragmentVersion] = Counter(
             (r.epoch, *name) for r in evals for name in enumerate(r.detail["versions"])
         )
-        self._thetas: dict[FragmentVersion, np.ndarray] = {
-            (p, 0): flat.copy() for p, flat in enumerate(numbers.initial)
-        }
+        # Nobody writes a committed version, so these are the backend's own arrays.
+        self._thetas: dict[FragmentVersion, np.ndarray] = {(p, 0): flat for p, flat in enumerate(numbers.initial)}
         self._alike: dict[FragmentVersion, bool] = {}
         self._tokens = {
             (p, version): origin.recovery.fragments[p].tokens if origin else 0
@@ -132,6 +132,10 @@ class VersionStore:
         """Replace the kept versions by those of a checkpoint."""
         self._thetas = dict(thetas)
 
+    def park(self) -> None:
+        """Move the kept versions of a large model to disk."""
+        self._thetas = dict(zip(self._thetas, move_to_disk(list(self._thetas.values())), strict=True))
+
     def merged(self, record: Record) -> None:
         """Note a merge, and whether the parent has the same bits."""
         name, before = (record.fragment, record.version), (record.fragment, record.version - 1)
@@ -142,7 +146,7 @@ class VersionStore:
 
     def keep(self, p: int, version: int) -> None:
         """Keep the current version if it will be folded or evaluated; drop versions that are no longer needed."""
-        self._thetas[p, version] = self.numbers.syncer.theta(p).copy()
+        self._thetas[p, version] = self.numbers.current[p]
         for name in [k for k in self._thetas if k[0] == p and k[1] <= version - VERSIONS_KEPT]:
             if self._folds[self.epoch, *name] <= 0 and self._evals[self.epoch, *name] <= 0:
                 del self._thetas[name]
@@ -154,7 +158,7 @@ class VersionStore:
             for name in [name for name in held if name[1] > versions[name[0]]]:
                 del held[name]  # type: ignore[attr-defined]
         for p, version in enumerate(versions):
-            self._thetas[p, version] = self.numbers.current[p].copy()
+            self._thetas[p, version] = self.numbers.current[p]
 
     def evaluated(self, record: Record) -> Record:
         """Return a new evaluation; the parent's if the weights are equal."""

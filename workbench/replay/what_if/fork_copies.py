@@ -1,0 +1,81 @@
+"""Copies of a fork's arithmetic, one for each continuation. A large fork waits on disk while they train."""
+
+from __future__ import annotations
+
+import copy
+import gc
+from collections.abc import Iterator
+from types import BuiltinFunctionType, FunctionType, ModuleType
+from typing import Any
+
+import jax
+import numpy as np
+
+from workbench.algorithms.pages import trim_heap
+from workbench.training.disk_arrays import is_large, move_to_disk
+from workbench.virtual.jax_backend import JaxBackend
+
+
+class _ParkedDeviceArray:
+    """Values of a JAX array on disk. Its deep copy is a JAX array again, on the same devices."""
+
+    def __init__(self, values: np.ndarray, array: jax.Array) -> None:
+        self._values = values
+        self._sharding = array.sharding if array.committed else None
+        self._device = None if array.committed else array.device
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Any:
+        with jax.default_device(self._device):
+            # A CPU device uses the file's pages in place, which a step that donates them could not write.
+            return jax.device_put(self._values, self._sharding).copy()
+
+
+def _shared(backend: JaxBackend) -> dict[int, Any]:
+    """Return a memo for `copy.deepcopy` with what all copies have in common."""
+    return {id(item): item for item in (backend.program, backend.config, backend.fragmentation)}
+
+
+def _arrays_in(backend: JaxBackend) -> Iterator[Any]:
+    """Yield the numpy and JAX arrays that a deep copy would duplicate."""
+    seen = _shared(backend)
+    waiting: list[Any] = [vars(backend)]
+    while waiting:
+        item = waiting.pop()
+        if id(item) in seen or isinstance(item, type | ModuleType | FunctionType | BuiltinFunctionType):
+            continue
+        seen[id(item)] = item
+        if isinstance(item, np.ndarray | jax.Array):
+            if item.ndim:  # a scalar may have a weak type, which a file would lose
+                yield item
+        elif not hasattr(item, "__deepcopy__"):
+            waiting += gc.get_referents(item)
+
+
+def park(backend: JaxBackend) -> None:
+    """Move the arrays of a large model from memory and devices to disk. Only a `working_copy` can compute then."""
+    if backend.is_parked or not is_large(4 * sum(backend.fragmentation.sizes)):
+        return
+    arrays = list(_arrays_in(backend))
+    memo = _shared(backend)
+    for array, stored in zip(arrays, move_to_disk(arrays), strict=True):
+        has_left_device = isinstance(array, jax.Array) and stored is not array
+        memo[id(array)] = _ParkedDeviceArray(stored, array) if has_left_device else stored
+    # In place, because the recomputation that led here refers to this object.
+    vars(backend).update(copy.deepcopy(vars(backend), memo))
+    backend.is_parked = True
+
+
+def working_copy(backend: JaxBackend) -> JaxBackend:
+    """Return a copy that shares nothing mutable."""
+    memo = _shared(backend)
+    memo[id(backend.initial)] = backend.initial
+    if backend.is_parked:
+        gc.collect()  # the world of the continuation before is full of cycles, and as large as this one
+        trim_heap()
+    parts = [part for checkpoint in backend.incomplete.values() for part in checkpoint.learners.values()]
+    for payload in (*backend.payloads.values(), *parts):
+        if isinstance(payload, np.ndarray) and payload.dtype == np.uint8:  # such as a state, which nobody writes
+            memo[id(payload)] = payload
+    copied = copy.deepcopy(backend, memo)
+    copied.is_parked = False
+    return copied
