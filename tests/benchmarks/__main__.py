@@ -43,6 +43,7 @@ ASKED_FOR = (
     "capacity",
     "corpus",
     "life",
+    "syncer_memory",
     "links",
     "loop",
     "loop_wait",

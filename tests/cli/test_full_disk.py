@@ -1,12 +1,18 @@
 """A full disk gives one line and exit code 3, whichever library met it."""
 
 import errno
+import os
 import shutil
+
+import pytest
 
 import workbench as wb
 from tests.engine.real_runs import tiny
 from workbench.cli.main import main
+from workbench.config import to_toml
 from workbench.datasets import token_cache
+from workbench.training import state_files
+from workbench.training.checkpoint_files import list_checkpoints
 
 
 def test_tokenization(tmp_path, monkeypatch, capsys):
@@ -19,6 +25,18 @@ def test_tokenization(tmp_path, monkeypatch, capsys):
     words = ["train", "--clock", "virtual", "--data", str(tmp_path / "corpus.jsonl"), "--out", str(tmp_path / "run")]
     assert main(words) == 3
     assert len(capsys.readouterr().err.splitlines()) == 1
+
+
+@pytest.mark.parametrize(("room", "kept"), [(2, [3, 4]), (1, [1])])
+def test_the_oldest_checkpoint_makes_room_or_the_last_line_has_the_cause(tmp_path, monkeypatch, capsys, room, kept):
+    folder = tmp_path / "run" / "snapshots"
+    monkeypatch.setattr(state_files, "has_room", lambda *arguments: len(list_checkpoints(folder)) < room)
+    config = tmp_path / "config.toml"
+    config.write_text(to_toml(tiny(2, rounds=29, snapshot_every=6)))
+    assert main(["train", "--clock", "virtual", "--config", str(config), "--out", str(folder.parent)]) == 0
+    assert list_checkpoints(folder) == kept and not list(folder.glob(".*"))
+    last = capsys.readouterr().err.splitlines()[-1]
+    assert (os.strerror(errno.ENOSPC) in last and "opt_state" in last) == (room == 1)
 
 
 def test_an_orbax_export(tmp_path, monkeypatch, capsys):

@@ -11,8 +11,10 @@ from workbench.effects.findings import read_findings
 from workbench.effects.store import read_pairs
 from workbench.tape.checkpoints.machine_states import states_after
 from workbench.tape.run_folder import RunFolder
+from workbench.training.checkpoint_files import read_manifest, read_part, stored_state_bytes, write_checkpoint
 from workbench.training.script.side_state import stored_counters
 from workbench.training.script.start import description_path, load_description, save_description
+from workbench.training.states import state_digest
 from workbench_loop.plan import FIRST_REVISION, CopyPlan, LoopShape
 
 SAMPLES = Path(__file__).parent / "formats"
@@ -28,6 +30,24 @@ def test_stored_machine_states_lead_to_those_that_the_journal_yields(commit, tmp
     shutil.copy(SAMPLES / "machine-states-1", folder.machines / "6")
     assert from_journal.place.merges == 9
     assert msgspec.msgpack.encode(states_after(folder, config, 9)) == msgspec.msgpack.encode(from_journal)
+
+
+def test_a_checkpoint_in_format_2_keeps_its_values():
+    folder = SAMPLES / "checkpoint-2"
+    assert read_part(folder, 1, "syncer")["theta/0"].tolist() == [1, 2, 3, 4, 5, 6]
+    assert read_part(folder, 1, "L0")["moments/3"].tolist() == [[0, 3], [1, 4], [2, 5]]
+    assert state_digest(stored_state_bytes(folder, 1, 0)) == 0xCBA5EB9871A09C3F
+
+
+@pytest.mark.usefixtures("among_its_runs")
+@pytest.mark.parametrize("commit", ["b495f1af"])
+def test_a_checkpoint_in_format_1_keeps_its_digests_in_format_2(commit, tmp_path):
+    folder = Path("update_codec", "snapshots")
+    manifest = read_manifest(folder, 9)
+    assert "format" not in manifest
+    write_checkpoint(tmp_path, 9, manifest, {name: read_part(folder, 9, name) for name in manifest["digests"]})
+    assert read_manifest(tmp_path, 9) == manifest | {"format": 2}
+    assert all(read_part(tmp_path, 9, name) for name in manifest["digests"])
 
 
 def test_a_stored_pair_keeps_its_values(tmp_path):

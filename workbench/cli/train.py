@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import math
 import sys
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -254,7 +254,16 @@ def print_summary(out: Path, code: int, more: dict[str, Any], as_json: bool, str
             print(f"workbench: {warning}", file=sys.stderr)
     if gone:
         print(f"workbench: {dropouts_text(gone)}", file=sys.stderr)
+    _say_failed_checkpoint(tape)
     return code or (0 if is_balanced(results) and not gone else 1)
+
+
+def _say_failed_checkpoint(tape: xr.DataTree) -> None:
+    from workbench.tape.checkpoints.last_failure import last_checkpoint_failure
+
+    if failure := last_checkpoint_failure(tape):
+        sys.stdout.flush()  # so that it is the last line of a log that takes both streams
+        _say(f"workbench: {failure}")
 
 
 def _virtual(config: RunConfig, out: Path, faults: FaultPlan) -> tuple[int, dict[str, Any]]:
@@ -276,6 +285,9 @@ def virtual_outcome(
     out: Path, rounds: int, go: Callable[[Callable[[TrainingProgress], None]], TrainedRun]
 ) -> tuple[int, dict[str, Any]]:
     """Watch a run in virtual time to its end; return its exit code, and results that its tape lacks."""
+    from workbench.tape import open_tape
+    from workbench.tape.checkpoints.last_failure import last_checkpoint_failure
+    from workbench.tape.errors import TapeError
     from workbench.virtual.train import RunFailed
 
     def total(now: TrainingProgress) -> int | None:
@@ -290,7 +302,11 @@ def virtual_outcome(
         code, trained = 1, failure.run
     except KeyboardInterrupt as error:
         if (out / "tape").is_dir():
-            raise KeyboardInterrupt(f"interrupted; the tape is closed: workbench inspect {typed(out)}") from error
+            closed = f"interrupted; the tape is closed: workbench inspect {typed(out)}"
+            unsaved = ""
+            with suppress(TapeError):  # it may have no event yet
+                unsaved = last_checkpoint_failure(open_tape(out))
+            raise KeyboardInterrupt(f"{closed}; {unsaved}" if unsaved else closed) from error
         raise
     return code, {"digest": f"{trained.digest:016x}", "virtual_s": trained.virtual_s, "wall_s": trained.wall_s}
 

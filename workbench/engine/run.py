@@ -20,7 +20,7 @@ from workbench.engine.run_files import CONTROL_FILE
 from workbench.errors import ConfigError
 from workbench.protocol.settings import live_value
 from workbench.supervisor.status import RunStatus
-from workbench.tape.run_folder import RunFolder, held, read_outcome
+from workbench.tape.run_folder import RunFolder, held, read_checkpoint_failure, read_outcome
 from workbench.utils.logs import log_notes
 
 if TYPE_CHECKING:
@@ -284,6 +284,7 @@ class Run(FaultActions):
             time.sleep(POLL_EVERY_S)
         self._reap()
         self._warn_of_script()
+        log_notes(logger, [read_checkpoint_failure(self.path)], logging.WARNING)
         code, line = self.outcome()
         if code != 0 or rounds is not None:
             raise RunEnded(line or f"the run was over before {rounds} merges", code)
@@ -332,6 +333,8 @@ class Run(FaultActions):
         if self.running:
             raise TimeoutError(f"{self.path} did not end within {timeout_s:g} s; see {self.folder.logs}")
         self._reap()
+        if asked:
+            log_notes(logger, [read_checkpoint_failure(self.path)], logging.WARNING)
 
     def _is_saving(self) -> bool:
         """Return whether a checkpoint is being saved, or a script runs the code after its loop; both have limits."""

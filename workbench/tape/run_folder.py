@@ -367,6 +367,18 @@ def read_outcome(run: Path) -> tuple[int, str] | None:
         return None
 
 
+CHECKPOINT_FAILED = "checkpoint_failed"
+"""Key of an outcome that says why the run's last checkpoint failed."""
+
+
+def read_checkpoint_failure(run: Path) -> str:
+    """Return why the last checkpoint of a real run that is over failed; "" if it did not."""
+    try:
+        return str(json.loads((run / OUTCOME_FILE).read_bytes())[CHECKPOINT_FAILED])
+    except (OSError, KeyError, TypeError, ValueError):
+        return ""
+
+
 def nothing_recorded(folder: RunFolder) -> TapeError:
     """Return the message for a run folder without events, with the reason if the supervisor left one."""
     if is_written(folder):

@@ -183,7 +183,10 @@ class StateFile:
 
     def arrays(self) -> dict[str, np.ndarray]:
         """Return read-only views of the arrays by name, without a state's header."""
-        arrays = views_of(self.data, self._layout())
-        if HEADER not in arrays:
-            return arrays
-        return views_of(self.data[arrays[HEADER].nbytes :], layout_of(self.data, self.data.nbytes))
+        layout = self._layout()
+        arrays = views_of(self.data, layout)
+        if HEADER in layout:
+            del layout[HEADER], arrays[HEADER]
+            if layout != layout_of(self.data, self.data.nbytes):
+                raise ValueError("its tensors are not those of its header")
+        return arrays

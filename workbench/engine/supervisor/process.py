@@ -40,7 +40,7 @@ from workbench.supervisor.machine import LOST, WRONG
 from workbench.supervisor.messages import SyncerAnswer, TicketedMessage
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus, SyncerProcessStatus
 from workbench.tape.errors import FULL, TapeError, no_room
-from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder
+from workbench.tape.run_folder import CHECKPOINT_FAILED, OUTCOME_FILE, FileLock, RunFolder
 from workbench.utils.files import typed
 from workbench.utils.logs import NO_PREFIX
 
@@ -71,15 +71,19 @@ def main() -> int:
         logger.error("%s", error)
         return WRONG
     code, line = LOST, "the supervisor ended without a message"
+    failures = {}
     try:
-        code, line = SupervisorProcess(run, owned).supervise()
+        supervisor = SupervisorProcess(run, owned)
+        code, line = supervisor.supervise()
+        if (checkpoint := supervisor.driver.status.get("checkpoint")) and checkpoint["failed"]:
+            failures[CHECKPOINT_FAILED] = checkpoint["failed"]
     except (ConfigError, TapeError) as error:
         code, line = WRONG, str(error)
     except OSError as error:
         code, line = LOST, _error_message(error, run)
     finally:
         # Before the lock is released: `Run.outcome` takes a free lock without this file for a crash.
-        save(run / OUTCOME_FILE, {"code": code, "line": line})
+        save(run / OUTCOME_FILE, {"code": code, "line": line, **failures})
         lock.release()
     if line:
         logger.info("%s", line, extra=NO_PREFIX)

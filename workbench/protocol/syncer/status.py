@@ -231,7 +231,7 @@ class StatusTracker(msgspec.Struct):
             self.checkpoint_failed = ""
             self._note_result(number, None)
         elif record.kind == Kind.SNAPSHOT_ABANDONED:
-            self.checkpoint_failed = notice
+            self.checkpoint_failed = notice or self.checkpoint_failed  # one that the end cut short mends nothing
             self._note_result(number, why_given_up(record.reason, record.detail))
 
     def _note_result(self, number: int, why_not: str | None) -> None:

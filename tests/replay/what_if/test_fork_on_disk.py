@@ -1,0 +1,30 @@
+"""Questions about a large model keep its states and its fork on disk, and give the same answers."""
+
+import shutil
+
+import pytest
+
+import workbench as wb
+from workbench.replay.what_if import fork, fork_copies
+from workbench.training import disk_arrays
+
+
+@pytest.mark.parametrize("from_round", [4, 24])
+def test_a_fork_on_disk_gives_the_bits_of_one_in_memory(late_run, tmp_path, monkeypatch, from_round):
+    run = shutil.copytree(late_run, tmp_path / "run")
+    backends = []
+
+    def assemble_and_note(builder):
+        backends.append((builder.replay.numbers, builder.numbers))
+        return build(builder)
+
+    build = fork._WorldBuilder.build
+    monkeypatch.setattr(fork._WorldBuilder, "build", assemble_and_note)
+    wb.what_if(run, quorum=3, from_round=from_round, seeds=2, out=tmp_path / "in-memory")
+    monkeypatch.setattr(disk_arrays, "ON_DISK_FROM", 1)
+    wb.what_if(run, quorum=3, from_round=from_round, seeds=2, out=tmp_path / "on-disk")
+    assert [at_fork.is_parked for at_fork, _ in backends] == [False, False, True, True]
+    digests = [continued.digest() for _, continued in backends]
+    assert digests[:2] == digests[2:]
+    parked = list(fork_copies._arrays_in(backends[-1][0]))
+    assert parked and all(map(disk_arrays.is_on_disk, parked))
