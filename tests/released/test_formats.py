@@ -43,11 +43,11 @@ def test_a_checkpoint_in_format_2_keeps_its_values():
 @pytest.mark.parametrize("commit", ["b495f1af"])
 def test_a_checkpoint_in_format_1_keeps_its_digests_in_format_2(commit, tmp_path):
     folder = Path("update_codec", "snapshots")
-    manifest = read_manifest(folder, 9)
+    manifest = read_manifest(folder, 2)
     assert "format" not in manifest
-    write_checkpoint(tmp_path, 9, manifest, {name: read_part(folder, 9, name) for name in manifest["digests"]})
-    assert read_manifest(tmp_path, 9) == manifest | {"format": 2}
-    assert all(read_part(tmp_path, 9, name) for name in manifest["digests"])
+    write_checkpoint(tmp_path, 2, manifest, {name: read_part(folder, 2, name) for name in manifest["digests"]})
+    assert read_manifest(tmp_path, 2) == manifest | {"format": 2}
+    assert all(read_part(tmp_path, 2, name) for name in manifest["digests"])
 
 
 def test_a_stored_pair_keeps_its_values(tmp_path):

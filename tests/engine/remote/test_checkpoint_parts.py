@@ -15,6 +15,7 @@ from workbench.engine.remote.checkpoint_download import WINDOW, PartDownloader, 
 from workbench.engine.transport.frames import CHUNK_BYTES, PIECE_BYTES, Chunk, Chunked, PartChunk
 from workbench.engine.transport.incoming_states import IncomingState, StateFolder
 from workbench.engine.transport.syncer_end import SyncerWire
+from workbench.engine.transport.transfers import BufferPool
 from workbench.protocol.messages import StateCopy
 from workbench.protocol.records import Kind
 from workbench.training import state_files
@@ -51,6 +52,18 @@ def test_an_arriving_state_takes_the_memory_of_a_few_pieces(params, tmp_path, is
     incoming.discard()
     assert peak_bytes < 8 * PIECE_BYTES
     assert state_digest(arrived) == state_digest(data) and not list(tmp_path.iterdir())
+
+
+def test_fragments_of_different_sizes_share_their_buffers():
+    pool = BufferPool()
+    buffers = []
+    for nbytes in (900, 1000, 700, 900):
+        pair = [pool.take(nbytes), pool.take(nbytes)]
+        assert [buffer.nbytes for buffer in pair] == [nbytes, nbytes] and not np.shares_memory(*pair)
+        buffers += pair
+        for buffer in pair:
+            pool.give(buffer)
+    assert len({buffer.ctypes.data for buffer in buffers[2:]}) == 2
 
 
 def test_a_part_without_room_keeps_the_cause(tmp_path, monkeypatch):

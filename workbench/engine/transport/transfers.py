@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
@@ -16,26 +17,37 @@ POOL_BYTES_MAX = 1 << 30
 
 
 class BufferPool:
-    """Byte buffers by size, reused because fresh memory of megabytes costs more in page faults than a copy."""
+    """Byte buffers, reused because fresh memory of megabytes costs more in page faults than a copy.
+
+    A buffer also serves smaller payloads. Fragments differ in size, so buffers of exact sizes would add up to a whole
+    model for each learner.
+    """
 
     def __init__(self, reuses: bool = True) -> None:
         self._reuses = reuses
-        self._free: dict[int, list[np.ndarray]] = {}
+        self._free: list[np.ndarray] = []  # by ascending size
+        self._lent: dict[int, np.ndarray] = {}  # whole buffers by address
         self._bytes = 0
 
     def take(self, nbytes: int) -> np.ndarray:
         """Return a uint8 buffer (nbytes,) aligned to 64 bytes."""
-        free = self._free.get(nbytes)
-        if free:
-            self._bytes -= nbytes
-            return free.pop()
-        return aligned((nbytes,), np.uint8)
+        if not self._reuses:
+            return aligned((nbytes,), np.uint8)
+        whole = None
+        if self._free:  # if even the largest is too small, a new one replaces it
+            whole = self._free.pop(min(bisect_left(self._free, nbytes, key=len), len(self._free) - 1))
+            self._bytes -= whole.nbytes
+        if whole is None or whole.nbytes < nbytes:
+            whole = aligned((nbytes,), np.uint8)
+        self._lent[whole.ctypes.data] = whole
+        return whole[:nbytes]
 
     def give(self, buffer: np.ndarray) -> None:
         """Take a buffer back, unless there are enough."""
-        if self._reuses and self._bytes + buffer.nbytes <= POOL_BYTES_MAX:
-            self._bytes += buffer.nbytes
-            self._free.setdefault(buffer.nbytes, []).append(buffer)
+        whole = self._lent.pop(buffer.ctypes.data, None)
+        if whole is not None and self._bytes + whole.nbytes <= POOL_BYTES_MAX:
+            self._bytes += whole.nbytes
+            insort(self._free, whole, key=len)
 
 
 class StagedBuffer:
