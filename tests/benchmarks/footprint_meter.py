@@ -1,6 +1,7 @@
 """Peaks of memory and disk of ``workbench`` commands with all their processes, stage by stage (Linux).
 
 Memory is what the system cannot drop: the anonymous part of each process's proportional set size, and shared memory.
+Disk space includes temporary files without a name.
 """
 
 from __future__ import annotations
@@ -113,11 +114,13 @@ class FootprintMeter:
     def _sample(self) -> None:
         usage = self._usage
         private_bytes = mapped_shared_bytes = 0
+        unnamed: dict[int, int] = {}
         for process in self._processes():
             with suppress(OSError, KeyError, psutil.Error):  # it has just ended
                 sizes = _proportional_sizes(process.pid)
                 private_bytes += sizes["Pss_Anon"]
                 mapped_shared_bytes += sizes["Pss_Shmem"]
+                unnamed |= _unnamed_files(process.pid, self._folder)
                 name = process.name()
                 usage.process_bytes[name] = max(usage.process_bytes.get(name, 0), sizes["Pss_Anon"])
                 cpu_s = sum(process.cpu_times()[:2])
@@ -129,7 +132,8 @@ class FootprintMeter:
         shared_bytes = max(mapped_shared_bytes, _stored_bytes(self._shared_folders))
         usage.shared_bytes = max(usage.shared_bytes, shared_bytes)
         usage.memory_bytes = max(usage.memory_bytes, private_bytes + shared_bytes)
-        usage.disk_bytes = max(usage.disk_bytes, _stored_bytes([self._folder]) - self._disk_before)
+        disk_bytes = _stored_bytes([self._folder]) - self._disk_before + sum(unnamed.values())
+        usage.disk_bytes = max(usage.disk_bytes, disk_bytes)
 
     def _kill_all(self) -> None:
         for process in self._processes():
@@ -140,6 +144,17 @@ class FootprintMeter:
 def _proportional_sizes(pid: int) -> dict[str, int]:
     lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
     return {line.partition(":")[0]: 1024 * int(line.split()[1]) for line in lines if line.startswith("Pss")}
+
+
+def _unnamed_files(pid: int, folder: Path) -> dict[int, int]:
+    """Return the sizes of a process's open files that have no name any more below a folder, by inode [bytes]."""
+    sizes = {}
+    for link in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            status = link.stat()
+            if not status.st_nlink and link.readlink().is_relative_to(folder):
+                sizes[status.st_ino] = 512 * status.st_blocks
+    return sizes
 
 
 def _stored_bytes(folders: Iterable[Path]) -> int:

@@ -55,16 +55,17 @@ class _Overhead(NamedTuple):
     fixed_bytes: int  # interpreters, libraries and compiled programs
     copies: float  # of the params in float32: at the syncer and the evaluator, and what the allocator keeps
     copies_per_learner: float  # bases, contributions, and a state on its way to the disk
+    fragments_per_learner: float  # buffers for contributions, which count if there are few fragments
 
 
 OVERHEADS = {
-    Work.REAL: _Overhead(400_000_000, 5, 6),
-    Work.SYNCER: _Overhead(400_000_000, 5, 0),
-    Work.LEARNER: _Overhead(200_000_000, 0, 6),
-    Work.VIRTUAL: _Overhead(350_000_000, 6, 2),
-    Work.REPLAY: _Overhead(350_000_000, 9, 2),
-    Work.WHAT_IF: _Overhead(450_000_000, 10, 4),
-    Work.EFFECT: _Overhead(450_000_000, 10, 5),
+    Work.REAL: _Overhead(450_000_000, 5, 5.5, 6),
+    Work.SYNCER: _Overhead(450_000_000, 5, 0, 2),
+    Work.LEARNER: _Overhead(300_000_000, 0, 6, 2),
+    Work.VIRTUAL: _Overhead(350_000_000, 5, 2, 1),
+    Work.REPLAY: _Overhead(400_000_000, 10, 3, 1),
+    Work.WHAT_IF: _Overhead(450_000_000, 10, 4, 1),
+    Work.EFFECT: _Overhead(450_000_000, 11, 5, 1),
 }
 LEARNER_BYTES = 110_000_000
 """Memory of a learner's process beside what it shares with the others and what grows with the model."""
@@ -110,6 +111,7 @@ def estimate_footprint(
     overhead = OVERHEADS[work]
     learners = learners or learners_here(config, work)
     copies = overhead.copies + learners * overhead.copies_per_learner
+    copies += (learners or config.learners) * overhead.fragments_per_learner / config.fragments
     host_bytes = least.host_bytes + overhead.fixed_bytes + round(4 * sizes.params * copies) + 8 * sizes.frozen
     if config.script.command:
         host_bytes += (learners + 1) * SCRIPT_BYTES
