@@ -51,6 +51,7 @@ INTRODUCED = {
         "awaits_flowing_part",
         "waits_for_encoding",
         "avoids_narrow_donors",
+        "awaits_checkpoint_reader",
     },
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""

@@ -4,6 +4,9 @@ import errno
 import os
 import shutil
 import sys
+import threading
+from queue import SimpleQueue
+from types import SimpleNamespace
 
 import ml_dtypes
 import numpy as np
@@ -89,6 +92,21 @@ def test_a_cut_or_a_flipped_bit_anywhere_never_gives_other_arrays(tmp_path):
             except CheckpointDamaged:
                 continue
             assert described(arrays) == described(learner_arrays(STATE)), offset
+
+
+def test_another_thread_frees_a_large_file(tmp_path, monkeypatch):
+    save(tmp_path, 1)
+    (tmp_path / "staged").unlink()
+    closers = SimpleQueue()
+    close = os.close
+    monkeypatch.setattr(disk_arrays, "SLOW_REMOVAL_FROM", 1)
+    monkeypatch.setattr(disk_arrays, "os", SimpleNamespace(**vars(os)))
+    disk_arrays.os.close = lambda descriptor: (close(descriptor), closers.put(threading.current_thread()))
+    file = StateFile(tmp_path / "1" / "L0" / ARRAYS)
+    disk_arrays.remove_file(tmp_path / "1" / "L0" / ARRAYS)
+    assert state_digest(file.data) == STATE.digest
+    del file
+    assert threading.current_thread() not in (closers.get(), closers.get())
 
 
 def test_a_later_format_is_refused(tmp_path):

@@ -60,6 +60,16 @@ def adopted_checkpoints(records):
     return {learner_of(r.process): int(r.value) for r in adoptions}
 
 
+@pytest.mark.parametrize("rules", [NEWEST, HEALTHY_WORK - 1])
+def test_a_learner_that_reads_a_large_checkpoint_gets_the_model_once(rules):
+    world = stopped(small_world(rules=rules), 20.5)
+    world.times.adopt_ns = lambda learner, number, source: 20 * SECOND if source == "snapshot" else SECOND
+    records = resumed(world)
+    adopted_ns = min(r.time_ns for r in records if r.kind == Kind.STATE_ADOPTED and r.reason == "snapshot")
+    updates = sum(r.kind == Kind.UPDATE_SENT and r.time_ns < adopted_ns for r in records)
+    assert (updates == 2 * FRAGMENTS) == (rules == NEWEST)
+
+
 def test_a_part_that_flows_is_awaited_and_costs_its_learner_no_merge():
     keys = {"snapshot_every_s": 15.0, "state_limit_s": 3.0}
     without = finished(small_world(narrow_link(4000)))

@@ -148,6 +148,8 @@ class RuleFlags:
         """A peer that neither copies nor sends its state is replaced after the heartbeat limit and two steps."""
         self.avoids_narrow_donors: Final = revision >= HEALTHY_WORK
         """A peer behind a narrow link is the last one to be asked for its state."""
+        self.awaits_checkpoint_reader: Final = revision >= HEALTHY_WORK
+        """A learner that reads its opt_state from a checkpoint gets an UPDATE again only after the state limit."""
         self.awaits_flowing_part: Final = revision >= HEALTHY_WORK
         """A learner's part of a checkpoint has no time limit while its bytes flow."""
         self.waits_for_encoding: Final = revision >= HEALTHY_WORK

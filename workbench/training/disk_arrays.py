@@ -7,6 +7,8 @@ import mmap
 import os
 import shutil
 import tempfile
+import threading
+import weakref
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +18,9 @@ import numpy as np
 
 ON_DISK_FROM = 16 << 20
 """Size from which data is worth a mapping, each of which holds a file descriptor [bytes]."""
+SLOW_REMOVAL_FROM = 256 << 20
+"""Size of a file whose removal may take longer than a thread that sends heartbeats can wait [bytes]."""
+REMOVAL_DELAY_S = 0.1
 ALIGNMENT = 64
 
 
@@ -39,7 +44,32 @@ def is_on_disk(array: np.ndarray) -> bool:
 
 def map_file(file: IO[bytes]) -> np.ndarray:
     """Return a file's bytes, read-only uint8 (nbytes,). They stay valid after the file is closed or removed."""
-    return np.frombuffer(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ), np.uint8)
+    memory = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+    if len(memory) >= SLOW_REMOVAL_FROM:
+        weakref.finalize(memory, _close, os.dup(file.fileno())).atexit = False
+    return np.frombuffer(memory, np.uint8)
+
+
+def remove_file(path: Path) -> None:
+    """Remove a file, if it is there, without waiting for the file system to free a large one."""
+    with suppress(FileNotFoundError):
+        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+        try:
+            path.unlink()
+        finally:
+            _close(descriptor)
+
+
+def _close(descriptor: int) -> None:
+    """Close a file. Whoever closes a removed one last frees its blocks, so for a large one that is another thread."""
+    with suppress(OSError, RuntimeError):  # no thread starts while the interpreter ends
+        info = os.fstat(descriptor)
+        if info.st_nlink == 0 and info.st_size >= SLOW_REMOVAL_FROM:
+            closing = threading.Timer(REMOVAL_DELAY_S, os.close, (descriptor,))
+            closing.daemon = True
+            closing.start()
+            return
+    os.close(descriptor)
 
 
 def has_room(folder: Path, nbytes: float) -> bool:

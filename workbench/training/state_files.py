@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 import numpy as np
 
-from workbench.training.disk_arrays import ALIGNMENT, as_bytes, has_room, is_large, map_file, no_space
+from workbench.training.disk_arrays import ALIGNMENT, as_bytes, has_room, is_large, map_file, no_space, remove_file
 from workbench.training.state_layout import HEADER_BYTES_MAX, LENGTH_BYTES, ArraySpec, header_end, layout_of, views_of
 from workbench.utils.files import private
 
@@ -124,7 +124,7 @@ class StateFileWriter:
 
     def discard(self) -> None:
         """Remove the file."""
-        self.path.unlink(missing_ok=True)
+        remove_file(self.path)
         self._file.close()
 
     def write_all(self, pieces: Iterable[np.ndarray]) -> None:

@@ -222,7 +222,8 @@ def recovered(row: Mapping[str, Any]) -> str:
         return f"{who}: its state was corrupt; reset to the last merged versions, with a new optimiser state"
     if row["source"] == "snapshot":
         return f"{who}: its optimiser state from checkpoint {row['snapshot']}"
-    size = "" if row["bytes"] is None else f", {formatting.byte_size(row['bytes'], 'MB', '.3g')}"
+    unit = "GB" if (row["bytes"] or 0) >= 999e6 else "MB"
+    size = "" if row["bytes"] is None else f", {formatting.byte_size(row['bytes'], unit, '.3g')}"
     took = "" if row["took_s"] is None else f" in {formatting.seconds(row['took_s'])}"
     return f"{who}: the state of {row['donor']}{size}{took}"
 

@@ -432,7 +432,10 @@ class SupervisorDriver:
         """Tell the syncer to end the run, and how long learners may take for its last checkpoint."""
         ending = self.machine.ending
         save_within_ns = 0 if ending.hurry else FOREVER
-        if ending.stopping in EVICTIONS:  # the other half of the notice is for writing, and for the mirror
+        # With everything on this machine's disk, a checkpoint without its learners would add nothing to the slots.
+        is_on_one_machine = self.listening is None and self.mirror is None
+        if ending.stopping in EVICTIONS and not is_on_one_machine:
+            # The other half of the notice is for writing, and for the mirror.
             save_within_ns = int(self.config.machine.notice_s / 2 * 1e9)
         self.send_to_syncer({"stop": ending.stopping, "save_within_ns": save_within_ns})
 

@@ -38,7 +38,7 @@ from workbench.protocol.actions import Merge
 from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Fragment
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import load_initial
+from workbench.training.checkpoint_files import STATES, load_initial
 from workbench.training.gradients import inner_step_of
 
 COPY = "c-"
@@ -214,6 +214,7 @@ class MergeProcesses:
 
     def __init__(self, merger: Merger, count: int, slot_bytes: int, run: Path, runtime: Path) -> None:
         self._arithmetic, self._slot_bytes, self._runtime = merger.arithmetic, slot_bytes, runtime
+        self._overflow = _overflow_folder(run)
         self._owners: dict[int, ProcessLink[ToMerger, FromMerger]] = {}
         self._copies: dict[int, BlockWriter] = {}
         for stale in runtime.glob(f"{COPY}*"):  # of a syncer that was killed
@@ -242,7 +243,11 @@ class MergeProcesses:
         if place is None:
             # It came in chunks and is in this process's heap, which the merge process cannot read.
             size = payload.nbytes
-            self._copies[handle] = copy = BlockWriter(self._runtime / f"{COPY}{handle}", 1, size)
+            try:
+                copy = BlockWriter(self._runtime / f"{COPY}{handle}", 1, size)
+            except OSError:  # a container has little shared memory
+                copy = BlockWriter(self._overflow / f"{COPY}{handle}", 1, size)
+            self._copies[handle] = copy
             place = copy.write(payload, 0)
         self._owners[handle] = link = self._of(message.fragment)
         # Without the learner's records, which only the syncer's machine needs.
@@ -286,6 +291,11 @@ class MergeProcesses:
             os.waitpid(pid, 0)
 
 
+def _overflow_folder(run: Path) -> Path:
+    """Return where contributions wait for a merge process if shared memory is full."""
+    return RunFolder(run).snapshots / STATES
+
+
 def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime: Path) -> int:
     """Carry out what the syncer orders, in its order, until it closes the connection."""
     child.name_process(f"wb-merge-{number}")
@@ -294,9 +304,9 @@ def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime:
         if "look" in request:
             message = msgspec.convert(request["look"], Fragment)
             _trust(run, message.codec)
-            check = _check_payload(
-                merger, message, runtime, msgspec.convert(request["place"], BlockDescriptor), request["size"]
-            )
+            place = msgspec.convert(request["place"], BlockDescriptor)
+            folder = runtime if (runtime / place.file).exists() else _overflow_folder(run)
+            check = _check_payload(merger, message, folder, place, request["size"])
             link.send({"looked": message.handle, "found": check._replace(arrived=None)})
         elif "merge" in request:
             order = msgspec.convert(request["merge"], Merge)
@@ -309,10 +319,10 @@ def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime:
     return 0
 
 
-def _check_payload(merger: Merger, message: Fragment, runtime: Path, place: BlockDescriptor, size: int) -> PayloadCheck:
+def _check_payload(merger: Merger, message: Fragment, folder: Path, place: BlockDescriptor, size: int) -> PayloadCheck:
     """Check a payload; a missing one counts as one that did not arrive."""
     with suppress(OSError, BlockError):
-        payload = BlockReader(runtime / place.file, size).view(place)
+        payload = BlockReader(folder / place.file, size).view(place)
         if payload is not None:
             return merger.check_now(message, payload)
     return PayloadCheck(True, False, 0.0, None)

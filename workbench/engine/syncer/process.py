@@ -9,6 +9,7 @@ import shutil
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -66,6 +67,7 @@ from workbench.tape.journal.file import JournalWriter, read_header
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import STATES, clear_states
+from workbench.utils.files import sync_to_disk
 from workbench.utils.logs import NO_PREFIX, log_notes
 
 logger = logging.getLogger(__name__)
@@ -181,13 +183,13 @@ class SyncerProcess:
         state, self.uncommitted, self.aborted = recovered.state, recovered.uncommitted, recovered.aborted
         self.book = history.status
         self.book.merged_tokens = [fragment.tokens for fragment in recovered.fragments]
+        clear_states(folder.snapshots)  # left by a syncer that was killed
+        self.states = StateFolder(folder.snapshots / STATES)
+        self.states.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         arithmetic = self._arithmetic(fragmentation, state)
         mergers = self._mergers(arithmetic)  # may fork, so before the wire and the driver start their threads
         listening = read_listening(folder.path)
         self.reception = HandshakeResponder(listening, self.config, header) if listening is not None else None
-        clear_states(folder.snapshots)  # left by a syncer that was killed
-        self.states = StateFolder(folder.snapshots / STATES)
-        self.states.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.wire = self._open_wire(header, arguments["listen"], state)
         self.driver = SyncerDriver(
             syncer.SyncerMachine(state),
@@ -214,6 +216,7 @@ class SyncerProcess:
         self.evaluate_soon = False
         self.close_asked = False
         self.orphaned = False
+        self._has_secured = False
         self.reported: tuple[int, int] | None = None
         self.status_at = 0.0
         self.known: dict[int, int] = {}
@@ -321,6 +324,7 @@ class SyncerProcess:
             self.link.send({"answer": answer["answer"], "snapshot": answer["snapshot"], "why_not": answer["why_not"]})
         self._report_progress()
         self._autosave()
+        self._secure_last_merge()
         if self.driver.committed or self.evaluated_at < 0:
             self._evaluate_when_due()
             self.driver.committed.clear()
@@ -422,6 +426,20 @@ class SyncerProcess:
             wait_s = min(wait_s, FIRST_CHECKPOINT_RETRY_S) if state.snapshot_serial else 0.0
         if self.driver.now() - state.snapshot_at >= wait_s * SECOND:
             self.driver.give(ev.CheckpointRequested("autosave"))
+
+    def _secure_last_merge(self) -> None:
+        """Put the merged weights on disk when the last checkpoint begins, since the machine may go before its end."""
+        state = self.driver.machine.state
+        if self._has_secured or not state.ending or state.rounds or state.snapshot is None:
+            return
+        self._has_secured = True
+
+        def sync() -> None:
+            with suppress(OSError):  # the checkpoint reports a disk that fails
+                for path in (self.folder.slots, *self.folder.memory.glob("[0-9]*"), self.folder.journal):
+                    sync_to_disk(path)
+
+        threading.Thread(target=sync, name="sync", daemon=True).start()
 
     def _orphan(self) -> None:
         """Shut the run down gracefully after the supervisor has gone, within the limit."""

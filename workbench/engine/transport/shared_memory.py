@@ -19,6 +19,7 @@ from workbench.engine.transport.frames import Chunked, FrameError, FrameKind, Fr
 from workbench.engine.transport.transfers import COMMITTED, QueuedFrame, QueuedState, SendQueue, StagedBuffer
 from workbench.errors import ConfigError
 from workbench.protocol.messages import StateCopy, records_ahead
+from workbench.training.disk_arrays import remove_file
 from workbench.training.state_files import StateFile, write_state
 
 
@@ -154,7 +155,7 @@ class StateBlocks:
         with self._lock:
             path = self._files.pop(name, None)
         if path is not None:
-            path.unlink(missing_ok=True)
+            remove_file(path)
 
     def close(self) -> None:
         """Remove all files; existing mappings stay valid."""
@@ -168,7 +169,7 @@ class StateBlocks:
 def remove_states(folder: Path, block_name: str) -> None:
     """Remove the states of an ended connection whose block file has this name; existing mappings stay valid."""
     for state in folder.glob(f"{block_name}{MARK}*"):
-        state.unlink(missing_ok=True)
+        remove_file(state)
 
 
 def put_state(queue: SendQueue, message: StateCopy, payload: np.ndarray | BlockDescriptor | None) -> None:

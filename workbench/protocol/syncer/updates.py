@@ -179,6 +179,9 @@ def _on_its_way(core: SyncerCore, member: Member, p: int, version: int) -> bool:
     if core.now - member.downloaded_at < core.state.fixed.heartbeat_limit_ns:
         return True
     patience = 2 * (member.send_ema if member.send_ema >= 0 else SECOND)
+    if member.source == "snapshot" and core.state.flags.awaits_checkpoint_reader:
+        # It folds nothing meanwhile, and would get the whole model every few seconds.
+        patience = max(patience, core.state.fixed.state_limit_ns)
     return core.now - max(sent.at, member.downloaded_at) < patience
 
 
