@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import numpy as np
+import psutil
 import pytest
 import xarray as xr
 
@@ -151,7 +152,7 @@ def halved(v, w, state):
     return 0.5 * (w @ v), state
 
 
-def test_workers_train_what_this_process_does_and_stay_warm(run, monkeypatch):
+def test_workers_train_what_this_process_does_and_stay_warm_if_small(run, monkeypatch):
     question = {"merge": halved, "from_round": 20}
     here = wb.effect(run, pairs=2, **question)
     shutil.rmtree(run / "effects")
@@ -160,6 +161,10 @@ def test_workers_train_what_this_process_does_and_stay_warm(run, monkeypatch):
     ((first, _),) = workers._idle.values()
     xr.testing.assert_equal(wb.effect(run, pairs=2, **question), here)
     assert [pool for pool, _ in workers._idle.values()] == [first]
+    pids = first.pids
+    monkeypatch.setattr(workers, "IDLE_PARAMS_MAX", 100)
+    wb.effect(run, pairs=3, **question)
+    assert pids and first.pids == pids and not any(map(psutil.pid_exists, pids))
 
 
 def ramps(seed, learner, n):

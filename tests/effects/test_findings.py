@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
+from tests.training.test_process_setup import host  # noqa: F401
 from workbench.dashboard.folders import DEMO
 from workbench.effects import workers
 from workbench.effects.asking import seconds_left
@@ -80,13 +81,24 @@ def test_the_pace_leaves_out_a_short_way_to_the_fork_and_compilation(tmp_path):
     assert read_drafts(tmp_path)[0].merge_s == 0.25
 
 
-def test_workers_beside_a_live_run_get_no_accelerator_and_half_of_the_cores(kill, monkeypatch):
-    monkeypatch.setattr(workers, "available", lambda config: ("a GPU",))
-    monkeypatch.setattr(workers, "usable_cores", lambda: 8)
+def test_workers_beside_a_live_run_get_half_of_the_cores_and_no_gpu_for_a_cpu_run(kill, host, monkeypatch):  # noqa: F811
+    host("cuda", 1)
+    monkeypatch.setattr("workbench.host.claims.free_memory", lambda: 10**12)
+    monkeypatch.setattr("workbench.training.scheduler.usable_cores", lambda: 8)
     monkeypatch.setattr(WorkerPool, "run", lambda pool, *call: pool.variables)
     environments, at_once = {}, set()
     background = workers.Background(at_once.add, is_beside_run=True)
-    workers.train_here(kill.plan.config, "", [(kill.job, 0)], lambda *kept: environments.update(kept[2]), background)
+    tasks = [(kill.job, pair) for pair in range(5)]
+    workers.train_here(
+        workers.workload_of(kill.plan), "", tasks, lambda *kept: environments.update(kept[2]), background
+    )
     workers.close_idle_workers()
-    assert environments["changed"].items() >= {"JAX_PLATFORMS": "cpu", "CUDA_VISIBLE_DEVICES": ""}.items()
+    assert environments["changed"]["JAX_PLATFORMS"] == "cpu"
     assert at_once == {4}
+
+
+def test_pairs_from_another_device_have_a_caveat(kill):
+    elsewhere = {"device": "Tesla T4", "device_differences": ["device_kind cpu there, Tesla T4 here"]}
+    pair = {name: msgspec.structs.replace(arm, **elsewhere) for name, arm in kill.pairs[0].items()}
+    mixed = kill._replace(pairs=kill.pairs | {0: pair})
+    assert [caveat.code for caveat in mixed.effect().caveats if caveat not in kill.effect().caveats] == ["other_device"]

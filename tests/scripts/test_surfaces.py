@@ -23,7 +23,7 @@ from workbench.dashboard.new.page import preview_html
 from workbench.dashboard.site import Site
 from workbench.dashboard.start import housekeeping
 from workbench.sweeps.inputs import changed_inputs, identities_of, script_inputs
-from workbench.sweeps.sweep import SweepProgress
+from workbench.sweeps.progress import SweepProgress
 from workbench.tape.checkpoints.weights import run_weights
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_files import fragmentation_of_header

@@ -4,27 +4,41 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from types import SimpleNamespace
+from contextlib import closing
 
-import jax
-import psutil
 import pytest
 
 from tests.engine.real_runs import tiny
 from tests.training.test_process_setup import host  # noqa: F401
 from workbench.analysis.run_sets.sweep_files import CRASHED, outcome_of
 from workbench.config import from_toml
-from workbench.host import worker_pool
+from workbench.config.footprint import Work
+from workbench.config.sizes import ModelSizes
+from workbench.host import claims, worker_pool
 from workbench.sweeps import workers
 from workbench.sweeps.sweep import train_all
-from workbench.sweeps.training import axis_of, cells_of, order_of, runs_that_fit, store_crash, train
-from workbench.training import concurrency
+from workbench.sweeps.training import axis_of, cells_of, check_run, order_of, store_crash, train
+from workbench.training import scheduler
 from workbench.training.process_setup import FRACTION
 from workbench.training.step import TrainStep
+from workbench.training.workload import DEVICE_SHARE, Workload
 
 GUARD_S = 60
 GPUS = ("GPU-0abc", "GPU-1abc")
 FINISHED = {"val_loss": 1.0}
+LIMIT = 60 * 10**9
+WORKLOAD = Workload(tiny(2), Work.VIRTUAL, ModelSizes(1000, step_bytes=2 * 10**9))
+
+
+@pytest.fixture(autouse=True)
+def ample_memory(monkeypatch):
+    monkeypatch.setattr(claims, "free_memory", lambda: 10**12)
+
+
+def runs_per_group(runs, device_limit=LIMIT):
+    with closing(workers.SweepWorkers()) as pool:
+        pool.place([WORKLOAD._replace(device_limit=device_limit)], "a sweep", tasks=runs)
+        return pool.runs_per_group
 
 
 @pytest.fixture
@@ -40,14 +54,14 @@ def sweep(cells, monkeypatch, tmp_path):
 
     def run_sweep(train_with, fit, cores=16):
         def run(pool, function, order, *_):
-            if function is runs_that_fit:
+            if function is check_run:
                 assert FRACTION not in pool.variables
-                return fit[from_toml(order.toml).inner.batch]
+                run_bytes = int(DEVICE_SHARE * LIMIT / (fit[from_toml(order.toml).inner.batch] + 0.5))
+                return ModelSizes(1000, step_bytes=run_bytes - scheduler.CONTEXT_BYTES), LIMIT
             return train_with(pool.variables, order) if function is train else None
 
         monkeypatch.setattr(worker_pool.WorkerPool, "run", run)
-        for module in (worker_pool, workers):
-            monkeypatch.setattr(module, "usable_cores", lambda: cores)
+        monkeypatch.setattr(scheduler, "usable_cores", lambda: cores)
         trained, _ = train_all(cells, tmp_path / "runs")
         return [result for _, result in trained.values()]
 
@@ -85,10 +99,10 @@ def test_runs_train_at_the_same_time_with_equal_parts_of_a_gpu(host, sweep, fit,
 )
 def test_the_most_runs_that_share_a_device(host, monkeypatch, kind, variable, runs, expected):  # noqa: F811
     host(kind, 2)
-    monkeypatch.setattr(workers, "usable_cores", lambda: 64)
+    monkeypatch.setattr(scheduler, "usable_cores", lambda: 64)
     if variable:
         monkeypatch.setenv(variable, "0.5")
-    assert workers.SweepWorkers([tiny(2)]).runs_per_group_max(runs) == expected
+    assert runs_per_group(runs) == expected
 
 
 def test_a_run_that_crashes_on_a_shared_gpu_gets_one_more_try_alone(host, cells, sweep):  # noqa: F811
@@ -110,17 +124,18 @@ def test_a_run_that_crashes_on_a_shared_gpu_gets_one_more_try_alone(host, cells,
     ]
 
 
-@pytest.mark.parametrize(("device_gb", "host_gb", "expected"), [(10, 99, 3), (10, 5, 2), (1, 99, 1)])
-def test_runs_fit_on_the_device_and_on_the_host(cells, monkeypatch, tmp_path, device_gb, host_gb, expected):
-    """A run has 2 GB for its step, a context of 0.6 GB and 1 GB on the host, beside arrays that hardly count."""
-    device = SimpleNamespace(memory_stats=lambda: {"bytes_limit": device_gb * 10**9})
-    monkeypatch.setattr(
-        concurrency,
-        "jax",
-        SimpleNamespace(default_backend=lambda: "gpu", local_devices=lambda: [device], tree=jax.tree),
-    )
-    monkeypatch.setattr(concurrency, "free_memory", lambda: host_gb * 10**9)
-    monkeypatch.setattr(psutil.Process, "memory_info", lambda _: SimpleNamespace(rss=10**9))
+@pytest.mark.parametrize(("device_gb", "on_host", "expected"), [(10, 99, 3), (10, 4, 2), (1, 99, 1)])
+def test_runs_fit_on_the_device_and_on_the_host(host, monkeypatch, device_gb, on_host, expected):  # noqa: F811
+    """A run has 2 GB for its step and a context of 0.6 GB, beside arrays that hardly count."""
+    host("cuda", 2)
+    monkeypatch.setattr(scheduler, "usable_cores", lambda: 64)
+    monkeypatch.setattr(claims, "free_memory", lambda: on_host * WORKLOAD.footprint(1).host_bytes)
+    assert runs_per_group(100, device_gb * 10**9) == expected
+
+
+def test_the_check_of_a_run_reports_the_compilers_count(cells, monkeypatch, tmp_path):
+    monkeypatch.setattr("workbench.training.memory.device_memory", lambda: LIMIT)
     monkeypatch.setattr(TrainStep, "memory", lambda *_: 2 * 10**9)
     monkeypatch.setattr("workbench.virtual.train.prepare_process", lambda *_: None)  # this process has its threads
-    assert runs_that_fit(order_of(cells[0], tmp_path, ""), groups=2) == expected
+    sizes, limit = check_run(order_of(cells[0], tmp_path, ""))
+    assert (sizes.step_bytes, limit) == (2 * 10**9, LIMIT)

@@ -53,6 +53,17 @@ def test_activations_that_do_not_fit_the_device_get_a_smaller_micro_batch(monkey
     assert proposed(config) == {"inner.batch": 1, "inner.accumulation": 2}
 
 
+def test_virtual_learners_fit_if_each_has_a_device(monkeypatch):
+    program = program_of(config_of(DECODER, learners=4))
+    monkeypatch.setattr(TrainStep, "memory", lambda *_: GB)
+    monkeypatch.setattr(memory, "_activations_at_most", lambda config: GB)
+    monkeypatch.setattr(memory, "device_memory", lambda: GB)
+    with pytest.raises(ConfigError):
+        memory.check_memory(program, 4, in_one_process=True)
+    monkeypatch.setattr(memory, "device_groups", lambda mesh: [["a GPU"]] * 4)
+    memory.check_memory(program, 4, in_one_process=True)
+
+
 @pytest.fixture
 def like_a_tpu(monkeypatch):
     """Stand in for a compiler that refuses a step unless it keeps no more than attention's results."""

@@ -13,7 +13,7 @@ from workbench.cli import doctor
 from workbench.config import ConfigError, load
 from workbench.engine.launch import launch
 from workbench.engine.processes.device_slots import DeviceSlots
-from workbench.host import accelerators
+from workbench.host import accelerators, claims
 from workbench.supervisor.events import REMOVED, ManagedProcess
 from workbench.training import placement
 from workbench.training.environment import DETERMINISTIC, is_deterministic, package_version
@@ -34,7 +34,7 @@ def host(monkeypatch, tmp_path):
         monkeypatch.syspath_prepend(tmp_path)
         monkeypatch.setattr(accelerators, "SYSFS", tmp_path / "sys")
         monkeypatch.setattr(accelerators, "DEV", tmp_path / "dev")
-        monkeypatch.setattr(placement, "gettempdir", lambda: tmp_path)
+        monkeypatch.setattr(claims, "gettempdir", lambda: tmp_path)
         forget()
 
     def forget():
@@ -42,6 +42,7 @@ def host(monkeypatch, tmp_path):
         accelerators.why_unlisted.cache_clear()
 
     yield make
+    placement.release_learner_claims()
     forget()
 
 

@@ -765,8 +765,18 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "NOT_BY_HAND": "NO_STANDALONE_STEP",
         "Starts": "RestartPolicy",
     },
-    "sweeps.on_ray": {"train_away": "train_on_node", "LOOK_S": "POLL_EVERY_S"},
-    "sweeps.sweep": {"Plan": "SweepPlan", "Trained": "TrainedCells", "Watch": "SweepProgress"},
+    "sweeps.on_ray": {
+        "train_away": "train_on_node",
+        "LOOK_S": "host.worker_pool.POLL_S",
+        "POLL_EVERY_S": "host.worker_pool.POLL_S",
+        "RETRIES": "sweeps.runner.RETRIES",
+    },
+    "sweeps.sweep": {
+        "Plan": "SweepPlan",
+        "Trained": "TrainedCells",
+        "Watch": "sweeps.progress.SweepProgress",
+        "SweepProgress": "sweeps.progress.SweepProgress",
+    },
     "sweeps.training": {
         "Asked": "sweeps.spec.SweepSpec",
         "SweepSpec": "sweeps.spec.SweepSpec",

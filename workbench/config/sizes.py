@@ -43,7 +43,7 @@ def sizes_of(config: RunConfig) -> ModelSizes:
     return ModelSizes(parameters_of(config.model) if is_built_in_model(config) else 0)
 
 
-def recorded_sizes(header: Mapping[str, Any]) -> ModelSizes:
+def recorded_sizes(header: Mapping[Any, Any]) -> ModelSizes:
     """Return the sizes of any recorded model, from the header of its run."""
     params = sum(math.prod(tensor["shape"]) for tensor in header.get("manifest", {}).values())
     frozen_shapes = (header.get("frozen") or {}).get("shapes", {})

@@ -90,7 +90,7 @@ class EffectQuestion:
 class EffectQueue:
     """Open questions in the order of their turns.
 
-    has_live_run: returns whether the server watches a running run, which must keep its devices
+    has_live_run: returns whether the server watches a running run, which must keep half of the cores
     may_warm_up: whether workers may be started before the first question
     """
 

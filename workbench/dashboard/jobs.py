@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.config.aliases import documented_key
-from workbench.host.priority import BATCH_NICE
+from workbench.host.priority import BACKGROUND, BATCH_NICE, WAITING
+from workbench.utils.environ import user_environment
 
 OUTPUT_MAX = 4000
 """Longest output that is kept [characters]."""
@@ -63,7 +64,7 @@ class Job:
     """A command of the workbench, with its progress.
 
     arguments: verb and flags
-    progress: merges done, of those to do, and a remark; empty at first
+    progress: merges done, of those to do, and a remark, or what it waits for; empty at first
     begun, over: whether it has a process, or had one
     error: why it failed, one line; empty if it did not
     """
@@ -82,13 +83,20 @@ class Job:
         self.begun, last_lines = True, list[str]()
         try:
             with subprocess.Popen(
-                self._command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
+                self._command,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+                text=True,
+                env=user_environment() | {BACKGROUND: "1"},
             ) as self._process:
                 for line in self._process.stderr or ():
                     if match := PROGRESS.search(line):
                         more = f", {match[3]}" if match[3] else ""
                         total = "" if match[2] == "?" else f" of {int(match[2]):,}"
                         self.progress = f"{int(match[1]):,}{total} merges{more}"
+                    elif line.startswith(f"workbench: {WAITING} "):
+                        self.progress = line.removeprefix("workbench: ").strip()
                     else:
                         last_lines = [*last_lines, line.strip()][-20:]
             if code := self._process.returncode:

@@ -17,7 +17,7 @@ from workbench.effects.comparison import PairedComparison, comparison_of, incide
 from workbench.effects.on_ray import train_on_ray
 from workbench.effects.result import Effect
 from workbench.effects.store import Pair
-from workbench.effects.workers import train_here
+from workbench.effects.workers import train_here, workload_of
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.faults.scenario import FaultPlanLike
@@ -68,7 +68,7 @@ def effect(
     horizon : int, optional
         Merges after the fork; by default up to the end of the tape.
     on : str
-        ``"ray"`` trains on a Ray cluster; by default all cores or accelerators of this machine are used.
+        ``"ray"`` trains on a Ray cluster; by default this machine trains as many arms at once as fit.
     progress : callable, optional
         Called with (pairs done, pairs in all) whenever a pair has been stored.
 
@@ -141,6 +141,7 @@ def _train_missing(rows: list[PairedComparison], pairs: int, on: str, report: Pr
     if not tasks:
         return
     parent, run = rows[0].plan.parent, Path(rows[0].job.run)
+    workload = workload_of(rows[0].plan)
     row_of = {row.job.ticket: row for row in rows}
 
     def done() -> int:
@@ -153,10 +154,10 @@ def _train_missing(rows: list[PairedComparison], pairs: int, on: str, report: Pr
     try:
         if on:
             checkpoints = {row.plan.checkpoint.number for row in rows if row.plan.checkpoint}
-            train_on_ray(parent.config, run, checkpoints, tasks, keep)
+            train_on_ray(workload, run, checkpoints, tasks, keep)
         else:
             check_room_for(parent.tape, Work.EFFECT)
-            train_here(parent.config, process_setup_of(parent.tape), tasks, keep)
+            train_here(workload, process_setup_of(parent.tape), tasks, keep)
     except KeyboardInterrupt:
         design = rows[0].job.design
         # By default the horizon of a live run grows, and other horizons have other pairs.

@@ -24,6 +24,7 @@ from workbench.protocol.records import SYNCER, Kind, Record, failure_of
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.budget import REACHED
 from workbench.protocol.syncer.guards import expected_learners
+from workbench.replay.environment import device_differences, device_here
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
 from workbench.replay.what_if.fault_spans import overlap
 from workbench.replay.what_if.measured import MeasuredRun
@@ -109,7 +110,15 @@ class ArmTrainer:
         run_to_end(world, fork.patience_ns, until=observer.is_done)
         outcome = observer.finish()
         draft.note(design.last_merge, observer.points, is_last=True)
-        return ArmCurve(outcome, fork.plan.route, fork.plan.reason, observer.points, observer.part_failures)
+        return ArmCurve(
+            outcome,
+            fork.plan.route,
+            fork.plan.reason,
+            observer.points,
+            observer.part_failures,
+            device_here(parent.tape),
+            device_differences(parent.tape),
+        )
 
 
 def restored_merges(plan: WhatIfPlan) -> int:

@@ -13,17 +13,19 @@ from typing import Protocol
 import numpy as np
 
 from workbench.analysis.tables import NS, tables_of
+from workbench.config.footprint import Work
 from workbench.effects.arms import restored_merges
 from workbench.effects.comparison import PairedComparison, comparison_of, incidents_of, planner_of
 from workbench.effects.design import Design
 from workbench.effects.drafts import ArmDraft, read_drafts
 from workbench.effects.findings import HORIZON, PAIRS, CostBand, EffectFinding
 from workbench.effects.store import ARMS, ArmCurve, Pair
-from workbench.effects.workers import POLL_S, Background, train_here
+from workbench.effects.workers import Background, train_here, workload_of
 from workbench.errors import ConfigError
+from workbench.host.worker_pool import POLL_S
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
-from workbench.replay.environment import process_setup_of
+from workbench.replay.environment import check_room_for, process_setup_of
 from workbench.replay.what_if.plan import Planner, WhatIfQuestion
 from workbench.tape import being_written, open_tape
 from workbench.training.placement import available
@@ -76,6 +78,7 @@ def answer(
     horizon_max = horizon or (None if _has_reached_its_end(planner) else HORIZON)
     comparison = comparison_of(planner, _question(planner, incident), horizon_max)
     if missing := [number for number in range(PAIRS) if number not in comparison.pairs]:
+        check_room_for(planner.tape, Work.EFFECT)
         _train(comparison, missing, report, is_beside_run)
     comparison.store_finding()
     return comparison.finding()
@@ -95,8 +98,12 @@ def warm_up(run: Path, incident: str, poll: Callable[[], None]) -> None:
         plan, job, _ = comparison_of(planner, _question(planner, incident), config.fragments + 1)
         restored = restored_merges(plan)
         if job.measured.model_bytes <= WARM_BYTES_MAX and job.design.fork_merge - restored <= WARM_MERGES_MAX:
-            background = Background(lambda arms_at_once: poll(), is_beside_run=False)
-            train_here(config, process_setup_of(planner.tape), [(job, 0)], lambda *_: None, background)
+            background = Background(lambda arms_at_once: poll(), is_beside_run=False, on_wait=_give_up)
+            train_here(workload_of(plan), process_setup_of(planner.tape), [(job, 0)], lambda *_: None, background)
+
+
+def _give_up(reason: str) -> None:
+    raise ConfigError(f"a warm-up does not wait for {reason}")
 
 
 def seconds_left(design: Design, drafts: Sequence[ArmDraft], arms: int, arms_at_once: int) -> float | None:
@@ -158,11 +165,11 @@ def _train(comparison: PairedComparison, numbers: list[int], report: ProgressRep
     with TemporaryDirectory(prefix="workbench-effect-") as folder:
         job = comparison.job._replace(drafts=folder)
         train_here(
-            parent.config,
+            workload_of(comparison.plan),
             process_setup_of(parent.tape),
             [(job, number) for number in numbers],
             lambda _, number, pair: comparison.keep(number, pair),
-            Background(poll, is_beside_run),
+            Background(poll, is_beside_run, lambda reason: report(f"Waiting for {reason}", None, finding)),
         )
 
 

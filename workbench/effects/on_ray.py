@@ -8,41 +8,30 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from workbench.config import RunConfig
 from workbench.effects.arms import ArmTrainer, EffectJob
 from workbench.effects.store import ARMS, Pair
-from workbench.effects.workers import PairCallback, PairTask
-from workbench.engine.remote.ray_nodes import load_ray, needs_of, options_of
+from workbench.effects.workers import PairCallback, PairTask, run_all
 from workbench.errors import ConfigError
-from workbench.sweeps.on_ray import RETRIES
+from workbench.sweeps.runner import TrainingTask, joined_ray
 from workbench.tape.run_folder import RunFolder, being_written
 from workbench.training.checkpoint_files import list_checkpoints
 from workbench.training.environment import code_version
+from workbench.training.workload import Workload
 
 
 def train_on_ray(
-    config: RunConfig, run: Path, checkpoints: Collection[int], tasks: Sequence[PairTask], keep: PairCallback
+    workload: Workload, run: Path, checkpoints: Collection[int], tasks: Sequence[PairTask], keep: PairCallback
 ) -> None:
     """Train pairs on the cluster of this process, or else on the one that ``ray.init()`` finds or starts.
 
     Each machine gets a copy of the ``run`` with these ``checkpoints``, and needs the corpus at the run's path.
     """
-    ray = load_ray()
-    if not ray.is_initialized():
-        ray.init(log_to_driver=False)
-    archive = ray.put(packed(RunFolder(run), checkpoints))
-    # A worker keeps its threads and accelerators until it ends.
-    remote = ray.remote(**options_of(needs_of(config, ray)), max_retries=RETRIES, max_calls=1)(train_on_node)
-    waiting = {remote.remote(archive, code_version(), job, pair): (job, pair) for job, pair in tasks}
-    try:
-        while waiting:
-            (ready,), _ = ray.wait(list(waiting))
-            keep(*waiting.pop(ready), ray.get(ready))
-    except ray.exceptions.RayTaskError as error:
-        raise error.cause from error
-    finally:
-        for reference in waiting:
-            ray.cancel(reference, force=True)
+    archive = joined_ray().put(packed(RunFolder(run), checkpoints))
+    calls = {
+        index: TrainingTask(workload, train_on_node, (archive, code_version(), *task))
+        for index, task in enumerate(tasks)
+    }
+    run_all(calls, None, lambda index, pair: keep(*tasks[index], pair))
 
 
 def packed(folder: RunFolder, checkpoints: Collection[int]) -> bytes:

@@ -40,6 +40,8 @@ class ArmCurve(msgspec.Struct, omit_defaults=True):
     reason: str
     points: list[ArmPoint]
     part_failures: int = 0  # of a merge rule or another part, since the fork
+    device: str = ""  # the kind that trained it; earlier releases stored none
+    device_differences: list[str] = []  # from the run, as `workbench.replay.environment.device_differences` has them
 
 
 Pair = dict[str, ArmCurve]

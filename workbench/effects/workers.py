@@ -1,34 +1,40 @@
-"""Processes that train arms on this machine. On a CPU they stay for a while, so that the next effect starts warm."""
+"""Processes that train arms on this machine. Small ones on a CPU stay for a while, so the next effect starts warm."""
 
 from __future__ import annotations
 
 import atexit
+import gc
 import os
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Sequence
-from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
-from functools import cache
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import ExitStack
+from functools import cache, partial
 from typing import Any, NamedTuple
 
-from workbench.config import RunConfig
+from workbench.config.footprint import Work
 from workbench.effects.arms import ArmTrainer, EffectJob
 from workbench.effects.store import ARMS, ArmCurve, Pair
-from workbench.host.accelerators import SELECTED_BY
-from workbench.host.cores import usable_cores
+from workbench.engine.remote.auth import read_listening
+from workbench.host.claims import resident_bytes
+from workbench.host.cores import total_memory, usable_cores
 from workbench.host.priority import BATCH_NICE
-from workbench.host.worker_pool import WorkerPool
+from workbench.host.worker_pool import WorkerDied
+from workbench.replay.environment import recorded_workload
+from workbench.replay.what_if.plan import WhatIfPlan
+from workbench.sweeps.runner import Key, TrainingTask, run_tasks
 from workbench.sweeps.workers import SweepWorkers
-from workbench.training.environment import device_used, holds_tpu
+from workbench.tape.run_files import folder_of
 from workbench.training.placement import available
-from workbench.training.process_setup import ON_CPU
+from workbench.training.workload import Workload
 from workbench.utils.environ import user_environment
 
 IDLE_S = 300.0
 """Time for which workers wait for another effect."""
-POLL_S = 0.25
-NO_ACCELERATORS = ON_CPU | {name: "" for names in SELECTED_BY.values() for name in names}
-"""Environment in which neither JAX nor the framework of a script finds an accelerator."""
+IDLE_PARAMS_MAX = 2_000_000
+"""Largest model whose workers wait. Beside the arms of a larger one, the start of a process hardly counts."""
+IDLE_MEMORY_SHARE = 0.25
+"""Most of the machine's memory that waiting workers may hold, as after a long tape or large batches."""
 
 PairTask = tuple[EffectJob, int]
 """A job and the number of one of its pairs."""
@@ -41,81 +47,108 @@ _idle: dict[Hashable, tuple[SweepWorkers, threading.Timer]] = {}
 
 
 class Background(NamedTuple):
-    """Training for a page, which happens in workers of batch priority and never in the caller's process.
+    """Training for a page, in workers of batch priority. What a callback raises ends them.
 
-    poll: called every `POLL_S` with the number of arms that train at once; what it raises ends the workers
-    is_beside_run: a run is live on this machine, so the arms take no accelerator and only half of the cores
+    poll: called several times a second with the number of arms that train at once
+    is_beside_run, on_wait: as for `workbench.training.scheduler.place`
     """
 
     poll: Callable[[int], None]
     is_beside_run: bool
+    on_wait: Callable[[str], None] | None = None
 
 
-class _CpuWorkers(SweepWorkers):
-    """Workers that see no accelerator, whatever the run trained on."""
-
-    def __init__(self) -> None:
-        super().__init__(())
-        self.pools["cpu"] = WorkerPool(NO_ACCELERATORS)
-
-    def run_for(self, config: RunConfig, function: Callable[..., Any], *arguments: Any) -> Any:
-        return self.pools["cpu"].run(function, *arguments)
+def workload_of(plan: WhatIfPlan) -> Workload:
+    """Return what a worker needs for the larger arm of a plan."""
+    unchanged = recorded_workload(plan.parent.tape, Work.EFFECT)
+    workload = max(unchanged, unchanged._replace(config=plan.config), key=lambda arm: arm.footprint(0).host_bytes)
+    folder = folder_of(plan.parent.tape)
+    if plan.config.script.command and folder and (listening := read_listening(folder)) and listening.on:
+        return workload._replace(device_counts=(1,))  # what Ray gives a copy
+    # Nothing estimates the activations of a custom model.
+    return workload._replace(spreads_fully=bool(plan.config.model.own))
 
 
 def train_here(
-    config: RunConfig,
+    workload: Workload,
     setup: Hashable,
     tasks: Sequence[PairTask],
     keep: PairCallback,
     background: Background | None = None,
 ) -> None:
-    """Train pairs in their order, an arm on each core or accelerator; ``keep`` gets each as soon as it is whole.
+    """Train pairs in their order, as many arms at once as fit; ``keep`` gets each pair as soon as it is whole.
 
     Workers of an earlier call are used again if its ``setup`` was the same.
     """
-    has_tpu = device_used() and holds_tpu()
-    if background is None and (usable_cores() == 1 or has_tpu):
-        _train_in_this_process(tasks, keep)
-        return
-    is_beside_run = background is not None and background.is_beside_run
-    spares_devices = (is_beside_run or has_tpu) and bool(available(config))
-    setup = setup, os.getcwd(), tuple(sorted(user_environment().items())), background is None, spares_devices
-    workers = _take_idle(setup) or (_CpuWorkers() if spares_devices else SweepWorkers([config]))
+    setup = setup, os.getcwd(), tuple(sorted(user_environment().items())), background is None
+    workers = _take_idle(setup) or SweepWorkers()
     close_idle_workers()
-    cores = max(1, usable_cores() // 2) if is_beside_run else usable_cores()
-    train = train_arm if background is None else train_arm_as_batch_work
-    arms: dict[tuple[str, int], Pair] = defaultdict(dict)
-    with ThreadPoolExecutor(cores) as threads:
-        try:
-            futures = {
-                threads.submit(workers.run_for, config, train, job, pair, arm): (job, pair, arm)
-                for job, pair in tasks
-                for arm in ARMS
-            }
-            while futures:
-                for future in wait(futures, POLL_S, FIRST_COMPLETED).done:
-                    job, pair, arm = futures.pop(future)
-                    arms[job.ticket, pair][arm] = future.result()
-                    if len(arms[job.ticket, pair]) == len(ARMS):
-                        keep(job, pair, arms.pop((job.ticket, pair)))
-                if background is not None:
-                    background.poll(min(cores, len(workers.groups) or cores))
-        except BaseException:
-            threads.shutdown(wait=False, cancel_futures=True)
-            workers.close()  # before the threads are joined: each waits for its worker
-            raise
-    if workers.groups:  # they would hold the accelerators
-        workers.close()
-    else:
-        _keep_idle(setup, workers)
+    unfinished: dict[int, Pair] = defaultdict(dict)
+
+    def keep_arm(key: tuple[int, str], curve: ArmCurve) -> None:
+        index, arm = key
+        unfinished[index][arm] = curve
+        if len(unfinished[index]) == len(ARMS):
+            keep(*tasks[index], unfinished.pop(index))
+
+    def poll() -> None:
+        if background is not None:
+            background.poll(max(1, workers.placement.workers))
+
+    with ExitStack() as stack:
+        stack.callback(workers.close)
+        train = _place(workers, workload, len(tasks) * len(ARMS), background)
+        calls = {
+            (index, arm): TrainingTask(workload, train, (*task, arm))
+            for index, task in enumerate(tasks)
+            for arm in ARMS
+        }
+        run_all(calls, workers, keep_arm, poll)
+        if _may_idle(workers, workload):
+            stack.pop_all()
+            _keep_idle(setup, workers)
 
 
-def train_arm(job: EffectJob, pair: int, arm: str) -> ArmCurve:
-    """Train an arm in a worker."""
-    if job.ticket not in _trainers:
-        _trainers.clear()
-        _trainers[job.ticket] = ArmTrainer(job)
-    return _trainers[job.ticket].train(pair, arm)
+def _place(
+    workers: SweepWorkers, workload: Workload, arms: int, background: Background | None
+) -> Callable[[EffectJob, int, str], ArmCurve]:
+    """Place the workers, and return the function with which they train an arm."""
+    options: dict[str, Any] = {}
+    if background is not None:
+        options = {"is_background": True, "is_beside_run": background.is_beside_run, "on_wait": background.on_wait}
+    workers.place([workload], "an effect", tasks=arms, **options)
+    if background is None and usable_cores() == 1 and not available(workload.config):
+        workers.placement = workers.placement._replace(workers=0)  # a worker would only add the time of its start
+    if not workers.placement.workers:
+        return partial(train_arm, trainers={})
+    return train_arm if background is None else train_arm_as_batch_work
+
+
+def run_all(
+    tasks: Mapping[Key, TrainingTask],
+    workers: SweepWorkers | None,
+    keep: Callable[[Key, Any], None],
+    poll: Callable[[], None] = lambda: None,
+) -> None:
+    """Call `run_tasks`, but raise on Ctrl-C and if a worker dies: an effect cannot leave out an arm."""
+
+    def keep_or_raise(key: Key, result: Any) -> None:
+        if isinstance(result, WorkerDied):
+            raise result
+        keep(key, result)
+
+    if run_tasks(tasks, workers, keep_or_raise, poll):
+        raise KeyboardInterrupt
+
+
+def train_arm(job: EffectJob, pair: int, arm: str, trainers: dict[str, ArmTrainer] = _trainers) -> ArmCurve:
+    """Train an arm; ``trainers`` keeps the way to its fork for the next one."""
+    if job.ticket not in trainers:
+        if trainers:
+            trainers.clear()
+            gc.collect()  # its worlds are full of cycles, and the pool has no room for two
+        trainers[job.ticket] = ArmTrainer(job)
+    return trainers[job.ticket].train(pair, arm)
 
 
 def train_arm_as_batch_work(job: EffectJob, pair: int, arm: str) -> ArmCurve:
@@ -136,12 +169,12 @@ def close_idle_workers() -> None:
             workers.close()
 
 
-def _train_in_this_process(tasks: Sequence[PairTask], keep: PairCallback) -> None:
-    trainer = None
-    for job, pair in tasks:
-        if trainer is None or trainer.job is not job:
-            trainer = ArmTrainer(job)
-        keep(job, pair, {arm: trainer.train(pair, arm) for arm in ARMS})
+def _may_idle(workers: SweepWorkers, workload: Workload) -> bool:
+    sizes = workload.sizes
+    if workers.groups or not workers.placement.workers or sizes is None:
+        return False
+    is_small = sizes.params + sizes.frozen <= IDLE_PARAMS_MAX
+    return is_small and sum(map(resident_bytes, workers.pids)) <= IDLE_MEMORY_SHARE * total_memory()
 
 
 def _take_idle(setup: Hashable) -> SweepWorkers | None:
@@ -149,14 +182,12 @@ def _take_idle(setup: Hashable) -> SweepWorkers | None:
         return None
     workers, timer = waiting
     timer.cancel()
-    if all(process.poll() is None for pool in workers.pools.values() for process in pool.all):
-        return workers
-    workers.close()
-    return None
+    return workers
 
 
 def _keep_idle(setup: Hashable, workers: SweepWorkers) -> None:
     close_idle_workers()  # those of a call in another thread
+    workers.placement.release()
     timer = threading.Timer(IDLE_S, close_idle_workers)
     timer.daemon = True
     _idle[setup] = workers, timer

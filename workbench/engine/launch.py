@@ -28,8 +28,8 @@ from workbench.run_plan import plan_run, requested_config, with_script_length
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.outages import read_simulated
 from workbench.tape.run_folder import RunFolder, check_free, folder_for
-from workbench.training.placement import placement_line
 from workbench.training.room import Demand, refuse_oversized
+from workbench.training.scheduler import preview_run
 from workbench.utils.logs import log_notes
 from workbench.utils.paths import local_path
 
@@ -126,7 +126,7 @@ def launch(
         config, host, waiting = _fit_to_ray_nodes(config)
         placement_notes = [waiting]
     else:
-        placement_notes = [placement_line(config), crowding_here(config)] if listening is None else []
+        placement_notes = [preview_run(config), crowding_here(config)] if listening is None else []
 
     data_lines = data_note.splitlines()  # a description of the corpus, then warnings about it
     log_notes(logger, data_lines[:1])

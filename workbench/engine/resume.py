@@ -43,8 +43,8 @@ from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder, held
 from workbench.training.checkpoint_files import load_initial
 from workbench.training.frozen_file import recorded_frozen
-from workbench.training.placement import placement_line
 from workbench.training.room import Demand, check_room
+from workbench.training.scheduler import preview_run
 from workbench.utils.files import typed
 from workbench.utils.logs import log_notes
 
@@ -182,7 +182,7 @@ def resume_stored(
             request, settings=replacements(stored, cut, settings), unusable=stored.unusable
         )
         mirrored = mirrored or continued_mirror(folder, stored.offset)
-        here = "" if read_listening(folder.path) else placement_line(stored.config)
+        here = "" if read_listening(folder.path) else preview_run(stored.config)
         log_notes(logger, [*resume_notes(stored, cut, request.snapshot is not None), here])
         if mirrored is not None and cut is not None and (listening := read_listening(folder.path)):
             # Learners that are still there hold newer weights. Another instance tells them to go back too.

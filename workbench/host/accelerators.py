@@ -140,6 +140,21 @@ def why_unlisted() -> str:
     return ""
 
 
+def identity_of(device: Accelerator) -> str:
+    """Return a name that a device has in all processes, however their variables spell or number it."""
+    if device.platform == ROCM and (chosen := _listed(user_environment().get("ROCR_VISIBLE_DEVICES", ""))):
+        return chosen[int(device.number)]
+    return next((listed.id for listed in installed() if listed.number == device.number), device.id)
+
+
+def free_device_memory() -> dict[str, int]:
+    """Return the memory that no process of any user has taken, by `identity_of`; only NVIDIA's GPUs tell [bytes]."""
+    if not any(device.platform == CUDA and device.memory for device in installed()):
+        return {}
+    lines, _ = _nvidia_smi("--query-gpu=uuid,memory.free", "--format=csv,noheader,nounits")
+    return {row[1]: int(row[2]) << 20 for line in lines if (row := re.fullmatch(r"([\w-]+), *(\d+)", line.strip()))}
+
+
 def slice_hosts() -> tuple[int, str]:
     """Return the hosts for which the TPU runtime will wait, and the variable that says so; 0 if none does."""
     environment = user_environment()

@@ -13,14 +13,18 @@ import queue
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, CancelledError, Future, ThreadPoolExecutor, wait
+from contextlib import ExitStack
 from functools import partial
 from typing import Any, TypeVar
 
 from workbench.host.cores import usable_cores
 from workbench.utils.environ import child_environment
 from workbench.utils.interrupts import first_interrupt, leave_interrupts_to_parent
+
+POLL_S = 0.25
 
 
 class WorkerDied(RuntimeError):
@@ -36,17 +40,17 @@ class WorkerPool:
         self.all: list[subprocess.Popen[bytes]] = []
         self.pools: dict[Hashable, WorkerPool] = {}
         self.closed = False
-
-    def pool(self, key: Hashable) -> WorkerPool:
-        """Return separate workers for calls that set up their process in the same way, which ``key`` names."""
-        return self if self.closed else self.pools.setdefault(key, WorkerPool())
+        self._starting = threading.Lock()
 
     def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function of a module in another process; return its result, or raise its exception."""
         try:
             process = self.idle.get_nowait()
         except queue.Empty:
-            process = self._start()
+            with self._starting:
+                if self.closed:  # nobody would end the process
+                    raise CancelledError from None
+                process = self._start()
         assert process.stdin is not None and process.stdout is not None
         try:
             pickle.dump((function, arguments), process.stdin)
@@ -74,7 +78,8 @@ class WorkerPool:
         return process
 
     def close(self) -> None:
-        self.closed = True
+        with self._starting:
+            self.closed = True
         for pool in list(self.pools.values()):
             pool.close()
         for process in self.all:
@@ -153,29 +158,54 @@ def on_all_cores(
     the number of results whenever there are more, and ``look`` is called several times a second. Given
     ``workers`` are used in place of new ones, and closed too.
     """
-    different = list(dict.fromkeys(tasks))
     done: dict[Task, Result] = {}
-    workers = workers or WorkerPool()
-    left = iter(different)
-    with first_interrupt() as interrupted, ThreadPoolExecutor(usable_cores()) as pool:
-        waiting: dict[Future[Result], Task] = {}
-        try:
-            while not interrupted():
-                for task in itertools.islice(left, 2 * usable_cores() - len(waiting)):
-                    waiting[pool.submit(do, task, workers)] = task
-                if not waiting:
-                    return done, False
-                ready, _ = wait(waiting, timeout=0.2, return_when=FIRST_COMPLETED)
-                for future in ready:
-                    done[waiting.pop(future)] = future.result()
-                if ready:
-                    done_so_far(len(done))
-                look()
-        finally:
-            for future in waiting:
-                future.cancel()
-            workers.close()
-    return done, True
+    pool = workers or WorkerPool()
+    reported = 0
+
+    def poll() -> None:
+        nonlocal reported
+        if len(done) > reported:
+            reported = len(done)
+            done_so_far(reported)
+        look()
+
+    different = list(dict.fromkeys(tasks))
+    is_interrupted = run_in_threads(
+        different, lambda task: do(task, pool), usable_cores(), done.__setitem__, poll, pool.close
+    )
+    if not pool.closed:
+        pool.close()
+    return done, is_interrupted
+
+
+def run_in_threads(
+    tasks: Sequence[Task],
+    do: Callable[[Task], Result],
+    threads: int,
+    keep: Callable[[Task, Result], None],
+    poll: Callable[[], None],
+    abort: Callable[[], None],
+) -> bool:
+    """Do tasks in their order, in so many threads; return whether Ctrl-C came.
+
+    This thread gives each result to ``keep``, and calls ``poll`` at least every `POLL_S`. After Ctrl-C or an exception
+    it calls ``abort``, which must end the tasks under way.
+    """
+    left = iter(tasks)
+    waiting: dict[Future[Result], Task] = {}
+    with first_interrupt() as interrupted, ThreadPoolExecutor(threads) as executor, ExitStack() as on_abort:
+        on_abort.callback(abort)  # before the threads are joined: each waits for its worker
+        on_abort.callback(executor.shutdown, wait=False, cancel_futures=True)
+        while not interrupted():
+            for task in itertools.islice(left, 2 * threads - len(waiting)):
+                waiting[executor.submit(do, task)] = task
+            if not waiting:
+                on_abort.pop_all()
+                return False
+            for future in wait(waiting, POLL_S, FIRST_COMPLETED).done:
+                keep(waiting.pop(future), future.result())
+            poll()
+    return True
 
 
 if __name__ == "__main__":

@@ -28,6 +28,7 @@ from workbench.training.placement import available
 from workbench.training.process_setup import REPLAY, prepare_process
 from workbench.training.room import Demand, check_room
 from workbench.training.script.start import changed_modules
+from workbench.training.workload import Workload
 from workbench.utils.files import typed
 from workbench.utils.logs import log_notes
 
@@ -136,13 +137,32 @@ def prepare_replay(tape: xr.DataTree) -> None:
 
     `environment_differences` names the remaining differences.
     """
-    prepare_process(from_toml(tape.attrs["config"]), REPLAY, recorded=_fingerprints(tape)[1])
+    config = from_toml(tape.attrs["config"])
+    prepare_process(config, REPLAY, recorded=_fingerprints(tape)[1], sizes=recorded_sizes(tape.attrs))
+
+
+def recorded_workload(tape: xr.DataTree, work: Work) -> Workload:
+    """Return what it takes to recompute a run on the kind and number of devices that it had."""
+    script = tape.attrs.get("script") or {}
+    counts = tuple(script.get("device_counts", ()))
+    if script:  # the fingerprints are of its parents, which stay on the CPU
+        was_on_cpu = not any(counts) if counts else script.get("device") == "cpu"
+    else:
+        was_on_cpu = {recorded.get("device_kind") for recorded in _fingerprints(tape)[1]} == {"cpu"}
+    return Workload(from_toml(tape.attrs["config"]), work, recorded_sizes(tape.attrs), was_on_cpu, counts)
+
+
+def device_here(tape: xr.DataTree) -> str:
+    """Return the kind of device on which this process, or a script's copy that it starts, recomputes a run."""
+    if not tape.attrs.get("script"):
+        return fingerprint()["device_kind"]
+    return next((device.name for device in recorded_workload(tape, Work.REPLAY).devices), "cpu")
 
 
 def check_room_for(tape: xr.DataTree, work: Work, folder: Path | None = None) -> None:
     """Refuse to recompute a run that cannot fit this machine, or the disk of ``folder``; warn if it may not."""
     config = from_toml(tape.attrs["config"])
-    was_on_cpu = all(recorded.get("device_kind") == "cpu" for recorded in _fingerprints(tape)[1])
+    was_on_cpu = recorded_workload(tape, work).was_on_cpu
     started = tape["processes"].dataset["learner"].values[tape["incarnations"].dataset["process"].values]
     demand = Demand(
         config,

@@ -28,10 +28,11 @@ from workbench.replay.environment import (
     check_training,
     environment_differences,
     prepare_replay,
+    recorded_workload,
 )
 from workbench.replay.execution import Execution, Progress, Replay
 from workbench.replay.extent import Extent, Extents, Upto, checked_merge, limits, past_of
-from workbench.replay.parallel import ParallelReplay
+from workbench.replay.parallel import ParallelReplay, workers_that_fit
 from workbench.replay.program import Programs, ProgramStep, read_programs
 from workbench.replay.report import Difference, ReplayDiffers, ReplayReport, report_of, tensors_by_name
 from workbench.replay.starting_point import StartingPoint
@@ -375,7 +376,7 @@ def replay(
         checkpoint before it whose files have the tape's digests; ``start`` of the report names it.
     workers : int
         Processes among which the learners are distributed. A run that returned to a checkpoint is replayed by this
-        process alone, and so is one on a TPU. The bits are the same.
+        process alone, and so is one on a TPU. Fewer start if the free memory is short. The bits are the same.
     kept_bytes : int
         Size of the cache of merged fragments, which gives earlier weights without recomputing them [bytes].
     trust : bool, function or list of functions
@@ -397,6 +398,8 @@ def replay(
         )
     tape, config, text = admitted(run, trust, data)
     extents = Extents(tape, config, since, upto)
+    if workers > 1:
+        workers = workers_that_fit(recorded_workload(tape, Work.REPLAY), workers)
 
     def build_execution(extent: Extent) -> Execution:
         programs, before = extent.programs, extent.before

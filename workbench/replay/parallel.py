@@ -9,14 +9,16 @@ contributions in the middle of one, and must inherit this process's set-up of JA
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import subprocess
 import sys
 import weakref
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from copy import copy
-from itertools import cycle, islice
+from functools import partial
+from itertools import chain, cycle, islice
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -24,8 +26,10 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.config import RunConfig, from_toml, registry, to_toml
+from workbench.config.footprint import Work, estimate_footprint
 from workbench.datasets import corpus_of
-from workbench.protocol.records import SYNCER, Kind, Record
+from workbench.host.claims import holders, unclaimed_memory
+from workbench.protocol.records import SYNCER, Kind, Record, learner_of
 from workbench.replay.checkpoint_start import CheckpointStart
 from workbench.replay.execution import Execution, Limits, Progress
 from workbench.replay.learners import ReplayedLearner
@@ -34,10 +38,15 @@ from workbench.replay.report import DifferenceLog, UnreplayableStep
 from workbench.replay.syncer import CopiedState, StateStore
 from workbench.training.environment import fingerprint
 from workbench.training.initial_weights import initial_weights
-from workbench.training.placement import AcceleratorGroup, groups_of
-from workbench.training.process_setup import restricted_to
+from workbench.training.placement import groups_of
+from workbench.training.process_setup import PLATFORMS, placed_devices, restricted_to, stay_on_cpu
+from workbench.training.program import TrainingProgram
 from workbench.training.programs import open_program
-from workbench.utils.environ import python_path
+from workbench.training.scheduler import PLACED
+from workbench.training.workload import Workload
+from workbench.utils.environ import python_path, user_environment
+
+logger = logging.getLogger(__name__)
 
 END_LIMIT_S = 10.0
 """Time after which workers that have not ended are killed [s]."""
@@ -138,7 +147,11 @@ class ReplayWorker:
     def __init__(self, connection: Connection, task: WorkerSetup) -> None:
         registry.trust(task.sources)
         config = from_toml(task.config)
+        if config.script.command:
+            stay_on_cpu()
         program = open_program(config, corpus_of(config, task.run), source=task.run)
+        if isinstance(program, TrainingProgram):
+            program.local_learners = [learner_of(process) for process in task.programs]
         initial = initial_weights(config, task.run)
         self.others = _WorkerPeers(connection, Programs(task.programs, None, task.start))
         self.findings = DifferenceLog(task.before)
@@ -182,16 +195,16 @@ class WorkerLost(ChildProcessError):
 
 
 class _WorkerHandle:
-    """One worker process, which inherits the set-up of this one, but sees only its ``devices``."""
+    """One worker process, with one of `_environments`."""
 
-    def __init__(self, task: WorkerSetup, devices: AcceleratorGroup) -> None:
+    def __init__(self, task: WorkerSetup, environment: dict[str, str]) -> None:
         here, worker_end = socket.socketpair()
         self.process = subprocess.Popen(
             [sys.executable, "-m", "workbench.replay.parallel", str(worker_end.fileno())],
             pass_fds=[worker_end.fileno()],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
-            env={**os.environ, **restricted_to(devices), "PYTHONPATH": python_path()},
+            env={**environment, PLACED: "1", "PYTHONPATH": python_path()},
             start_new_session=True,
         )
         worker_end.close()
@@ -225,8 +238,11 @@ class ParallelReplay(Execution):
         before: np.ndarray | None = None,
         run: Path | None = None,
     ) -> None:
-        tasks, groups = _tasks(config, programs, workers, before), cycle(_groups(config))
-        self._workers = [_WorkerHandle(task._replace(run=run), next(groups)) for task in tasks]
+        tasks = _tasks(config, programs, workers, before)
+        self._workers = [
+            _WorkerHandle(task._replace(run=run), environment)
+            for task, environment in zip(tasks, _environments(config, tasks), strict=True)
+        ]
         self._close = weakref.finalize(self, _end, self._workers)
         super().__init__(config, programs, before, run)
 
@@ -318,8 +334,35 @@ class ParallelReplay(Execution):
         self._close()
 
 
-def _groups(config: RunConfig) -> list[AcceleratorGroup]:
-    return [()] if fingerprint()["device_kind"] == "cpu" else groups_of(config) or [()]
+def workers_that_fit(workload: Workload, wanted: int) -> int:
+    """Return the most workers, up to those ``wanted``, that the free memory holds beside the merging process."""
+    config = workload.config
+    estimate = partial(estimate_footprint, config, sizes=workload.sizes, on_accelerator=bool(workload.devices))
+    free = unclaimed_memory(holders()) - estimate(Work.SYNCER).host_bytes
+    for workers in range(wanted, 1, -1):
+        worker_bytes = estimate(Work.REPLAY, learners=-(-config.learners // workers)).host_bytes
+        if min(workers, config.learners) * worker_bytes <= free:
+            break
+    else:
+        workers = 1
+    if workers < wanted:
+        logger.warning("the free memory holds only %d of the %d workers", workers, wanted)
+    return workers
+
+
+def _environments(config: RunConfig, tasks: list[WorkerSetup]) -> Iterator[dict[str, str]]:
+    """Yield the environment of each worker: the set-up of this process, and its learners' share of the devices."""
+    on_cpu = config.script.command or fingerprint()["device_kind"] == "cpu"
+    groups = [] if on_cpu else groups_of(config, among=placed_devices(config))
+    environment = dict(os.environ)
+    if config.script.command:  # its copies would take the platform of this process for a choice of the user
+        environment.pop(PLATFORMS, None)
+        environment |= {name: value for name, value in user_environment().items() if name == PLATFORMS}
+    learners = sum(len(task.programs) for task in tasks)
+    turns = cycle(groups)
+    for task in tasks:
+        share = max(1, min(len(groups), learners) * len(task.programs) // max(1, learners))
+        yield environment | restricted_to(tuple(chain.from_iterable(islice(turns, share))))
 
 
 def _tasks(config: RunConfig, programs: Programs, workers: int, before: np.ndarray | None) -> list[WorkerSetup]:

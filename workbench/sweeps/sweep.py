@@ -6,9 +6,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from operator import attrgetter
 from pathlib import Path
-from threading import Lock
 from typing import Any, NamedTuple
 
 import xarray as xr
@@ -26,25 +24,23 @@ from workbench.analysis.run_sets.sweep_files import (
     outcome_of,
     write_versioned,
 )
-from workbench.config import RunConfig, flatten, from_toml, to_toml
+from workbench.config import RunConfig, flatten
 from workbench.config.aliases import with_known_keys
 from workbench.config.keys import METHOD, resolve_options, slot_of
 from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.load import SCRIPT, TYPED
-from workbench.config.methods import merges_per_period, planned_merges, step_tokens
+from workbench.config.methods import merges_per_period, step_tokens
 from workbench.config.script_trust import require_trusted, trust_command
 from workbench.datasets.prepare import data_warnings
 from workbench.errors import ConfigError
-from workbench.host.worker_pool import WorkerDied, WorkerPool, on_all_cores
 from workbench.protocol.divergence import DIVERGED
 from workbench.sweeps.arms import ArmsSpec, chosen_arms, split_conditions
+from workbench.sweeps.dispatch import train_runs
 from workbench.sweeps.duration import workload_text
 from workbench.sweeps.inputs import identities_of
-from workbench.sweeps.on_ray import on_ray
 from workbench.sweeps.paper.catalog import adapted, is_study, study_spec
 from workbench.sweeps.paper.corpus import DICTIONARY, corpus_folder, write_corpus
 from workbench.sweeps.parity import checked_margin
-from workbench.sweeps.progress import SweepProgress
 from workbench.sweeps.published import annotated
 from workbench.sweeps.results import TrainedCells, labelled, no_effect_notes, typed_names
 from workbench.sweeps.search_space import TuningResult
@@ -58,11 +54,7 @@ from workbench.sweeps.training import (
     cells_of,
     file_name,
     order_of,
-    refusal_of,
     result_of,
-    runs_that_fit,
-    store_crash,
-    train,
 )
 from workbench.sweeps.tuning import (
     HyperparameterSearch,
@@ -73,12 +65,10 @@ from workbench.sweeps.tuning import (
     used_keys,
     with_tuned_values,
 )
-from workbench.sweeps.workers import SweepWorkers
-from workbench.training.placement import available
 from workbench.utils.files import write_private
 from workbench.utils.logs import NO_PREFIX
 from workbench.utils.paths import local_path
-from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
+from workbench.utils.progress import ProgressCallback
 
 logger = logging.getLogger(__name__)
 
@@ -105,8 +95,9 @@ def sweep(
 ) -> xr.Dataset:
     """Train every combination of settings with every seed, in virtual time with real gradients.
 
-    The runs use all cores; the load of the machine does not change the results. Finished runs stay in ``out``: after
-    Ctrl-C the same call continues, and further values or seeds train only the new runs.
+    The runs use all cores, as far as the free memory allows; the load of the machine does not change the results.
+    Finished runs stay in ``out``: after Ctrl-C the same call continues, and further values or seeds train only the new
+    runs.
 
     Parameters
     ----------
@@ -406,96 +397,28 @@ def train_all(
     """Train the runs on all cores, or ``on`` Ray, in their order; finished ones are only read. Return also whether
     Ctrl-C came.
 
-    ``keep`` gets each run and its numbers as soon as these are known, by one thread at a time; not one that crashed.
+    ``keep`` gets each run and its numbers as soon as these are known; not one that crashed.
     """
     if on not in ("", "ray"):
         raise ConfigError(f"on = {on!r:.60} is not a place to train; allowed: 'ray', or nothing for this machine")
     orders = orders_of(cells, out)
     cell_of = {order: cell for cell, order in orders.items()}
-    lock = Lock()
+    results: dict[RunSpec, dict[str, Any]] = {}
 
-    def kept(order: RunSpec, metrics: dict[str, Any]) -> dict[str, Any]:
-        if outcome_of(metrics) == CRASHED:
-            return metrics
-        with lock:
+    def store(order: RunSpec, metrics: dict[str, Any]) -> None:
+        results[order] = metrics
+        if outcome_of(metrics) != CRASHED:
             keep(cell_of[order], metrics)
-        return metrics
 
-    def train_here(order: RunSpec, _: WorkerPool) -> dict[str, Any]:
-        try:
-            return kept(order, workers.run_for(cell_of[order].config, train, order))
-        except WorkerDied as error:
-            return store_crash(order, str(error))
-
-    results = {}
     for order in cell_of:
         result = result_of(order)
         if outcome_of(result) == CRASHED:
             Path(order.folder, RESULT).unlink()  # it is tried again, and must not count as done meanwhile
         elif result is not None:
-            results[order] = kept(order, result)
-    left = {order: planned_merges(cell.config) for order, cell in cell_of.items() if order not in results}
-    workers = _checked({order: cell_of[order] for order in left}, here=not on, needs_loss=needs_loss)
-    with reporting("merges", progress, QUIET_S) as report:
-        look = SweepProgress(left, report)
-        if on:
-            workers.close()
-            made, interrupted = on_ray(list(left), kept, look)
-        else:
-            made, interrupted = on_all_cores(list(left), train_here, lambda done: None, look, workers)
-            crashed = [order for order, metrics in made.items() if outcome_of(metrics) == CRASHED]
-            if crashed and workers.runs_per_group > 1 and not interrupted:
-                # Their memory was an estimate, and a GPU may be set to serve one process only.
-                logger.warning(
-                    "%d runs crashed on a shared GPU; each is tried again with a GPU of its own", len(crashed)
-                )
-                workers = SweepWorkers(cell_of[order].config for order in crashed)
-                again, interrupted = on_all_cores(crashed, train_here, lambda done: None, look, workers)
-                made |= again
-    results |= made
+            store(order, result)
+    left = {order: cell for order, cell in cell_of.items() if order not in results}
+    interrupted = bool(left) and train_runs(left, store, progress, on_ray=bool(on), needs_loss=needs_loss)
     return {cell: (order, results.get(order)) for cell, order in orders.items()}, interrupted
-
-
-_ON_CPU = {"machine.accelerator": "cpu"}
-
-
-def _on_cpu(order: RunSpec) -> RunSpec:
-    return order._replace(toml=to_toml(from_toml(order.toml).set(_ON_CPU)))
-
-
-def _checked(cells: Mapping[RunSpec, SweepCell], here: bool, needs_loss: bool) -> SweepWorkers:
-    """Refuse the sweep if a run would be refused at its start; return the workers that are to train it."""
-    if not here:  # this host need not have the accelerators of the cluster's nodes
-        cells = {_on_cpu(order): cell._replace(config=cell.config.set(_ON_CPU)) for order, cell in cells.items()}
-    workers = SweepWorkers(cell.config for cell in cells.values())
-    try:
-        for order in {(cell.config.set(seed=0), cell.conditions): order for order, cell in cells.items()}.values():
-            with suppress(WorkerDied):  # that costs only its run
-                if error := workers.run_for(cells[order].config, refusal_of, order, needs_loss):
-                    raise ConfigError(f"{cells[order].name}: {error}", code=error.code, key=error.key)
-        runs_per_group = _runs_per_group(workers, cells)
-    except BaseException:
-        workers.close()
-        raise
-    if runs_per_group == 1:
-        return workers
-    workers.close()  # they may take all of a GPU's memory
-    return SweepWorkers((cell.config for cell in cells.values()), runs_per_group)
-
-
-def _runs_per_group(workers: SweepWorkers, cells: Mapping[RunSpec, SweepCell]) -> int:
-    """Return how many runs share each group of GPUs: as many as fit of the largest."""
-    configs = {order: cell.config for order, cell in cells.items() if available(cell.config)}
-    count = workers.runs_per_group_max(len(configs))
-    size_of = attrgetter("model", "inner", "data", "learners", "script")
-    by_size = {size_of(config): order for order, config in configs.items()}
-    try:
-        for order in by_size.values():
-            if count > 1:
-                count = min(count, workers.run_for(configs[order], runs_that_fit, order, len(workers.groups)))
-    except WorkerDied:
-        return 1
-    return count
 
 
 def seeds_of(seeds: int | Sequence[int], first: int) -> list[int]:

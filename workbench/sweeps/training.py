@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import itertools
 import json
 import math
@@ -39,6 +40,7 @@ from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
 from workbench.config.load import TYPED, asked, settings_toml
 from workbench.config.methods import METHODS, NO_LIMIT, is_whole, method_of
 from workbench.config.script_trust import command_digest
+from workbench.config.sizes import ModelSizes
 from workbench.datasets.prepare import resolve_epochs
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
@@ -51,6 +53,7 @@ from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_folder import RunFolder, being_written
 from workbench.training.script.length import awaits_length, ending_after
+from workbench.training.trainer import Program
 from workbench.utils.files import write_private
 
 RUNS_MAX = 10_000
@@ -303,8 +306,11 @@ def _load(order: RunSpec) -> RunConfig:
     return config
 
 
-def refusal_of(order: RunSpec, needs_loss: bool = False) -> ConfigError | None:
-    """Return the error with which a run would be refused at its start, if any; also one without a needed loss."""
+def check_run(order: RunSpec, needs_loss: bool = False) -> tuple[ModelSizes, int] | None:
+    """Return the sizes of a run's model, and the memory that JAX has on its accelerator [bytes]; None if it crashes.
+
+    `ConfigError` if the run would be refused at its start, or lacks a needed loss.
+    """
     from workbench.virtual.network import read_trace
     from workbench.virtual.train import checked_program
 
@@ -314,44 +320,37 @@ def refusal_of(order: RunSpec, needs_loss: bool = False) -> ConfigError | None:
         under_conditions(config, order.conditions)
         if config.virtual.trace:
             read_trace(config.virtual.trace)
-        if not checked_program(config).evaluates and needs_loss:
+        program = checked_program(config)
+        if not program.evaluates and needs_loss:
             raise ConfigError(
                 "the script has no validation loss to decide by; give its join an evaluate=, or decide by another "
                 "number (--by)",
                 code="conflict",
                 key="script.command",
             )
-    except ConfigError as error:
-        return error
+        return _measured(program)
+    except ConfigError:
+        raise
     except Exception:  # the run will crash in the same way, and keep the traceback
         return None
-    return None
 
 
-def runs_that_fit(order: RunSpec, groups: int) -> int:
-    """Return how many such runs fit on this worker's GPUs, and for so many ``groups`` of GPUs into the host's memory.
-
-    It is 1 where that is unknown, as for a script.
-    """
-    from workbench.training.concurrency import concurrent_runs
+def _measured(program: Program) -> tuple[ModelSizes, int]:
+    from workbench.training.memory import device_memory, traced_sizes
     from workbench.training.program import TrainingProgram
-    from workbench.virtual.train import checked_program
 
-    config = _load(order)
-    if config.script.command:
-        return 1
-    try:
-        program = checked_program(config)
-        assert isinstance(program, TrainingProgram)
-        return concurrent_runs(program.train_step, lambda: program.batch(0, 1), config.learners, groups)
-    except Exception:  # the run will crash in the same way, and keep the traceback
-        return 1
+    if not isinstance(program, TrainingProgram):
+        return ModelSizes(sum(program.fragmentation.sizes), sum(tensor.size for tensor in program.frozen.values())), 0
+    if not (limit := device_memory()):
+        return traced_sizes(program), 0
+    return traced_sizes(program)._replace(step_bytes=program.train_step.memory(program.batch(0, 1))), limit
 
 
 def train(order: RunSpec) -> dict[str, Any]:
     """Train a run and return its numbers; one that failed has only its ``outcome`` and ``lost``, the reason."""
     from workbench.virtual.train import RunFailed, checked_program, train_program
 
+    gc.collect()  # the world of this worker's last run is full of cycles, and the pool has no room for two
     folder = Path(order.folder)
     clear(folder)
     config = _load(order)

@@ -1,81 +1,115 @@
-"""Worker processes of a sweep: one for each core, or a few for each group of accelerators."""
+"""Worker processes of sweeps and effects on this machine, where `workbench.training.scheduler.place` puts them."""
 
 from __future__ import annotations
 
-import queue
-from collections.abc import Callable, Hashable, Iterable
+import threading
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from concurrent.futures import CancelledError
-from typing import Any, NamedTuple
+from typing import Any
 
 from workbench.config import RunConfig
-from workbench.host.accelerators import TPU
+from workbench.config.footprint import Work
+from workbench.host.claims import Tenant
 from workbench.host.cores import usable_cores
 from workbench.host.worker_pool import WorkerPool
-from workbench.training.placement import AcceleratorGroup, available, groups_of
-from workbench.training.process_setup import FRACTION, MEMORY_SHARE, PREALLOCATE, restricted_to
-from workbench.utils.environ import user_environment
-
-RUNS_PER_GPU_MAX = 4
-"""Processes take turns on a GPU, so a further one only fills the time in which the others leave it idle."""
-MEMORY_VARIABLES = {FRACTION, PREALLOCATE, "XLA_PYTHON_CLIENT_MEM_FRACTION", "XLA_PYTHON_CLIENT_ALLOCATOR"}
+from workbench.training.placement import AcceleratorGroup, available
+from workbench.training.process_setup import FRACTION, ON_CPU, restricted_to, selecting
+from workbench.training.scheduler import PLACED, Placement, place
+from workbench.training.workload import MEMORY_SHARE, Workload
 
 
 def setup_of(config: RunConfig) -> Hashable:
     """Return the settings that JAX fixes once in a process."""
     machine = config.machine
-    return machine.threads or 1, config.inner.mesh, machine.accelerator, machine.deterministic
-
-
-class WorkerPlace(NamedTuple):
-    """Accelerators of a worker, and its number among the workers that share them."""
-
-    group: AcceleratorGroup
-    number: int
+    is_script = bool(config.script.command)
+    return machine.threads or 1, config.inner.mesh, machine.accelerator, machine.deterministic, is_script
 
 
 class SweepWorkers(WorkerPool):
-    """Workers for the runs of these configurations; the groups of accelerators fit the largest mesh.
+    """Numbered workers of one process each. They are placed for new runs of ``configs``, or later with `place`."""
 
-    Each group trains ``runs_per_group`` runs at a time, which have equal parts of its memory.
-    """
-
-    def __init__(self, configs: Iterable[RunConfig], runs_per_group: int = 1) -> None:
+    def __init__(self, configs: Iterable[RunConfig] = ()) -> None:
         super().__init__()
-        layouts = [groups_of(config) for config in {setup_of(config): config for config in configs}.values()]
-        self.groups = max(filter(None, layouts), key=lambda groups: len(groups[0]), default=[])
-        self.runs_per_group = runs_per_group
-        self._vacant: queue.SimpleQueue[WorkerPlace] = queue.SimpleQueue()
-        self._setups: dict[WorkerPlace, Hashable] = {}
-        for number in range(runs_per_group):
-            for group in self.groups:
-                self._vacant.put(WorkerPlace(group, number))
+        self.placement = Placement()
+        self._vacant: list[int] = []
+        self._setups: dict[int, Hashable] = {}
+        self._lock = threading.Lock()
+        if workloads := [Workload(config, Work.VIRTUAL) for config in configs]:
+            self.place(workloads, "a sweep", tasks=usable_cores())
 
-    def runs_per_group_max(self, runs: int) -> int:
-        """Return how many of so many runs could share each group if they needed no memory.
+    @property
+    def groups(self) -> Sequence[AcceleratorGroup]:
+        return self.placement.groups
 
-        Each needs a core. A TPU chip serves one process, and a user who has set JAX's memory variables means them.
-        """
-        if not self.groups or self.groups[0][0].platform == TPU or MEMORY_VARIABLES & user_environment().keys():
-            return 1
-        groups = len(self.groups)
-        return max(1, min(RUNS_PER_GPU_MAX, usable_cores() // groups, -(-runs // groups)))
+    @property
+    def runs_per_group(self) -> int:
+        """Most workers on one group of GPUs, which have equal parts of its memory."""
+        return -(-self.placement.workers // len(self.groups)) if self.groups else 1
+
+    @property
+    def pids(self) -> list[int]:
+        return [process.pid for pool in self.pools.values() for process in pool.all]
+
+    def place(self, workloads: Sequence[Workload], name: str, **options: Any) -> None:
+        """Place the idle workers anew, with the options of `place`; those whose place remains keep their process."""
+        before = [self._place_of(number) for number in range(self.placement.workers)]
+        self.placement.release()
+        self.placement = place(workloads, Tenant.POOL, name, **options)
+        self._vacant = list(range(self.placement.workers))
+        for number in list(self._setups):
+            has_died = any(process.poll() is not None for process in self.pools[number].all)
+            if has_died or number not in self._vacant or before[number] != self._place_of(number):
+                self._end(number)
+
+    def unshare(self) -> None:
+        """Leave one worker on each group of GPUs, with all of its memory."""
+        self.end_processes()
+        self.placement = self.placement._replace(workers=len(self.groups))
+        self._vacant = list(range(self.placement.workers))
+
+    def end_processes(self) -> None:
+        """End the processes of the idle workers; later calls start new ones."""
+        for number in list(self._setups):
+            self._end(number)
 
     def run_for(self, config: RunConfig, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Call a function in a process that suits a run; wait for an accelerator if all are busy."""
-        if not available(config):
-            return self.pool(setup_of(config)).run(function, *arguments)
-        place = self._vacant.get()
+        """Call a function in a process that suits a run; as many threads may call at once as there are workers."""
+        if not self.placement.workers:
+            return function(*arguments)
+        setup = setup_of(config)
+        with self._lock:
+            if self.closed:
+                raise CancelledError
+            number = min(self._vacant, key=lambda number: (self._setups.get(number) != setup, number in self._setups))
+            self._vacant.remove(number)
+            if self._setups.get(number) != setup:
+                self._end(number)
+                self.pools[number] = WorkerPool(self._variables(number, config) | {PLACED: "1"})
+                self._setups[number] = setup
         try:
-            return self._worker_at(place, setup_of(config)).run(function, *arguments)
+            return self.pools[number].run(function, *arguments)
         finally:
-            self._vacant.put(place)
+            with self._lock:
+                self._vacant.append(number)
 
-    def _worker_at(self, place: WorkerPlace, setup: Hashable) -> WorkerPool:
-        if self.closed:
-            raise CancelledError
-        if self._setups.get(place) != setup:
-            self.pool(place).close()  # its process holds the accelerators
-            # JAX's allocator grows in doubling steps and returns nothing, so each sharer needs a limit.
-            memory = {FRACTION: f"{MEMORY_SHARE / self.runs_per_group:.3f}"} if self.runs_per_group > 1 else {}
-            self.pools[place], self._setups[place] = WorkerPool(restricted_to(place.group) | memory), setup
-        return self.pools[place]
+    def close(self) -> None:
+        with self._lock:
+            if not self.closed:
+                super().close()
+        self.placement.release()
+
+    def _end(self, number: int) -> None:
+        if self._setups.pop(number, None) is not None:
+            self.pools.pop(number).close()
+
+    def _place_of(self, number: int) -> tuple[AcceleratorGroup, int]:
+        return self.groups[number % len(self.groups)] if self.groups else (), self.runs_per_group
+
+    def _variables(self, number: int, config: RunConfig) -> dict[str, str]:
+        group, sharers = self._place_of(number)
+        if config.script.command:  # its copies divide the group
+            return selecting(group)
+        if not group:
+            return ON_CPU if available(config) else {}
+        # JAX's allocator grows in doubling steps and returns nothing, so each sharer needs a limit.
+        return restricted_to(group) | ({FRACTION: f"{MEMORY_SHARE / sharers:.3f}"} if sharers > 1 else {})

@@ -1,4 +1,4 @@
-"""Room on a device for the steps of several learners, and for several runs in virtual time."""
+"""Room on a device for the steps of several learners in virtual time."""
 
 from __future__ import annotations
 
@@ -8,17 +8,11 @@ from typing import Any
 
 import jax
 
-from workbench.host.cores import free_memory
 from workbench.training.step import TrainStep
+from workbench.training.workload import DEVICE_SHARE
 
 CPU_BYTES = 256 << 20
 """Memory that steps under way may hold on a CPU. Beside the step of a larger model the host's work hardly counts."""
-DEVICE_SHARE = 0.8
-"""Part of an accelerator's memory that learners may fill; the rest is for evaluations and the allocator's gaps."""
-CONTEXT_BYTES = 600 << 20
-"""Estimate of the GPU memory that a process takes beside its arrays."""
-HOST_COPIES, HOST_COPIES_PER_LEARNER = 8, 8
-"""Estimate of the copies of the params on the host: for the syncer; for bases, contributions and checkpoints."""
 
 
 def concurrent_steps(train_step: TrainStep, example_batch: Callable[[], Any]) -> int:
@@ -31,21 +25,6 @@ def concurrent_steps(train_step: TrainStep, example_batch: Callable[[], Any]) ->
         return CPU_BYTES // results_bytes
     spare = _usable_bytes() - train_step.memory(example_batch())
     return max(0, 1 + spare // (inputs_bytes + results_bytes))
-
-
-def concurrent_runs(train_step: TrainStep, example_batch: Callable[[], Any], learners: int, groups: int) -> int:
-    """Return the number of processes that fit on this one's GPUs, each with a step under way for all its learners.
-
-    The host must have memory for those of all ``groups`` of GPUs. It is at least 1.
-    """
-    import psutil
-
-    if jax.default_backend() != "gpu":
-        return 1
-    on_device = train_step.memory(example_batch()) + (learners - 1) * sum(_step_bytes(train_step)) + CONTEXT_BYTES
-    copies = HOST_COPIES + learners * HOST_COPIES_PER_LEARNER
-    on_host = psutil.Process().memory_info().rss + copies * device_bytes(train_step.shapes[0], None)
-    return max(1, min(_usable_bytes() // on_device, free_memory() // (groups * on_host)))
 
 
 def _usable_bytes() -> int:

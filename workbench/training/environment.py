@@ -149,6 +149,11 @@ def device_used() -> bool:
     return xla_bridge.backends_are_initialized()
 
 
+def holds_accelerator() -> bool:
+    """Return whether this process has made its backend on accelerators, which it keeps until it ends."""
+    return device_used() and _device_kind() != "cpu"
+
+
 def holds_tpu() -> bool:
     """Return whether this process computes on TPU chips, which no other process can use then."""
     return _device_kind().startswith("TPU")

@@ -16,6 +16,7 @@ from workbench.config.sizes import ModelSizes
 from workbench.errors import ConfigError
 from workbench.host.cores import total_memory
 from workbench.training.concurrency import state_bytes
+from workbench.training.device_groups import device_groups
 from workbench.training.memory_remedies import (
     as_flags,
     fewer_learners,
@@ -146,7 +147,10 @@ class _MemoryBudget:
             device = Shortage(SHARE, math.inf, round(device.limit * self._fraction_with(config) / self._fraction))
         if step_bytes != math.inf:
             sizes = self.sizes._replace(step_bytes=None if step_bytes is None else int(step_bytes))
-            footprint = count(config, self._work, sizes, on_accelerator=self._device_limit is not None)
+            groups = len(device_groups(config.inner.mesh))
+            footprint = count(
+                config, self._work, sizes, on_accelerator=self._device_limit is not None, device_groups=groups
+            )
             host = host._replace(needed=footprint.host_bytes)
             device = device._replace(needed=footprint.device_bytes)
         return next((need for need in (device, host) if need.needed > need.limit > 0), None)

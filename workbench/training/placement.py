@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-import fcntl
-import os
 from collections.abc import Sequence
-from contextlib import suppress
-from pathlib import Path
-from tempfile import gettempdir
 
 from workbench.config import RunConfig
 from workbench.errors import ConfigError
-from workbench.host.accelerators import TPU, Accelerator, slice_hosts, usable, visible, why_unlisted, why_unused
+from workbench.host.accelerators import (
+    TPU,
+    Accelerator,
+    identity_of,
+    slice_hosts,
+    usable,
+    visible,
+    why_unlisted,
+    why_unused,
+)
+from workbench.host.claims import Claim, Holder, Tenant, claiming
 from workbench.host.cores import parse_cores, size_of
 from workbench.protocol.records import label_of, process_of
-from workbench.training.environment import device_used, holds_tpu
 from workbench.utils.environ import user_environment
 
 AUTO, SHARE = "auto", "share"
@@ -25,6 +29,8 @@ TPU_BOUNDS_BY_NAME = {"TPU8i": TPU_BOUNDS | {2: "2,1,1", 4: "4,1,1"}}
 
 AcceleratorGroup = tuple[Accelerator, ...]
 """Accelerators of one process; empty for the CPU."""
+
+_learner_claims: list[Claim] = []
 
 
 def available(config: RunConfig) -> AcceleratorGroup:
@@ -55,14 +61,17 @@ def check_slice(hosts: int) -> None:
         )
 
 
-def groups_of(config: RunConfig, hosts: int = 1) -> list[AcceleratorGroup]:
-    """Return the disjoint groups of accelerators that each hold a learner's mesh, or one host's part of it."""
-    devices = available(config)
+def groups_of(config: RunConfig, hosts: int = 1, among: AcceleratorGroup = ()) -> list[AcceleratorGroup]:
+    """Return the disjoint groups of accelerators that each hold a learner's mesh, or one host's part of it.
+
+    They are ``among`` these accelerators, by default all that are `available`.
+    """
+    devices = among or available(config)
     if not devices:
         return []
     count = _needed(config, devices, hosts)
     if config.script.command and devices[0].platform != TPU and devices[0].kind != "MIG instance":
-        count = max(1, len(devices) // config.learners)  # it may have several ranks
+        count = max(1, len(available(config)) // config.learners)  # it may have several ranks
     if count > len(devices) or (count > 1 and devices[0].kind == "MIG instance"):
         most = 1 if devices[0].kind == "MIG instance" else len(devices) * devices[0].devices
         raise ConfigError(
@@ -98,7 +107,7 @@ def listed_group(config: RunConfig, device_slot: int, hosts: int = 1) -> Acceler
     return tuple(devices[number] for number in numbers)
 
 
-def group_of(config: RunConfig, device_slot: int) -> AcceleratorGroup:
+def group_of(config: RunConfig, device_slot: int, among: AcceleratorGroup = ()) -> AcceleratorGroup:
     """Return the accelerators of a learner whose run lives on this host.
 
     ``device_slot`` is its number, or for an added learner the lowest that is vacant. GPUs are shared if there are too
@@ -106,7 +115,7 @@ def group_of(config: RunConfig, device_slot: int) -> AcceleratorGroup:
     """
     if listed := listed_group(config, device_slot):
         return listed
-    groups = groups_of(config)
+    groups = groups_of(config, among=among)
     if not groups or (groups[0][0].platform == TPU and len(groups) < config.learners):
         return ()
     return groups[device_slot % len(groups)]
@@ -115,26 +124,34 @@ def group_of(config: RunConfig, device_slot: int) -> AcceleratorGroup:
 def claim_group(config: RunConfig, learner: int, hosts: int = 1) -> AcceleratorGroup:
     """Return accelerators for a learner that knows of no others on its host: the first group that none has claimed.
 
-    The claim is a file lock, which lasts as long as this process. If all groups are taken, one is shared.
+    The claim lasts as long as this process. If all groups are taken, one is shared.
     """
-    if listed := listed_group(config, learner, hosts):
-        return listed
-    groups = groups_of(config, hosts)
+    listed = listed_group(config, learner, hosts)
+    groups = [listed] if listed else groups_of(config, hosts)
+    if not groups:
+        return ()
     turns = [groups[(learner + offset) % len(groups)] for offset in range(len(groups))]
-    return next((group for group in turns if _claim(group[0])), turns[0] if turns else ())
+    with claiming() as holders:
+
+        def crowding(group: AcceleratorGroup) -> tuple[int, int]:
+            tenants = [holder.tenant for holder in holders if not holder.devices.isdisjoint(map(identity_of, group))]
+            return tenants.count(Tenant.RUN), len(tenants)
+
+        group = min(turns, key=crowding)
+        claim_for_learner(learner, group)
+    return group
 
 
-def _claim(device: Accelerator) -> bool:
-    path = Path(gettempdir(), f"workbench-{os.getuid()}-{device.platform}-{device.id.replace('/', '-')}.lock")
-    with suppress(OSError):
-        lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
-            os.close(lock)
-            raise
-        return True
-    return False
+def claim_for_learner(learner: int, group: AcceleratorGroup) -> None:
+    """Claim the accelerators of a learner that was not placed with its run."""
+    if group:
+        holder = Holder(Tenant.RUN, f"learner {learner} of a run", frozenset(map(identity_of, group)))
+        _learner_claims.append(Claim(holder))
+
+
+def release_learner_claims() -> None:
+    while _learner_claims:
+        _learner_claims.pop().release()
 
 
 def name_of(group: Sequence[Accelerator]) -> str:
@@ -161,7 +178,7 @@ def trouble_line(config: RunConfig) -> str:
     return next((device.trouble for device in available(config)), "")
 
 
-def placement_line(config: RunConfig) -> str:
+def placement_line(config: RunConfig, among: AcceleratorGroup = ()) -> str:
     """Return where the learners of a run on this host will train, "" on a host without accelerators.
 
     `ConfigError` if the settings ask for what the host cannot give.
@@ -171,9 +188,7 @@ def placement_line(config: RunConfig) -> str:
     if not devices:
         idle = "" if text == AUTO else f"machine.devices = {text!r} has no effect: JAX finds no accelerator here"
         return unused_line(config) or idle
-    if device_used() and holds_tpu():
-        raise ConfigError("this process holds the TPU, so no learner could; use the command line, or train_virtual")
-    groups = [group_of(config, device_slot) for device_slot in range(config.learners)]
+    groups = [group_of(config, device_slot, among) for device_slot in range(config.learners)]
     taken = [device for group in groups for device in group]
     if devices[0].platform == TPU and (not taken or len(set(taken)) < len(taken)):
         line = (

@@ -15,11 +15,16 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 
 from workbench.config import RunConfig
+from workbench.config.footprint import Work
+from workbench.config.sizes import ModelSizes
 from workbench.host.accelerators import CUDA, SELECTED_BY, TPU, has_plugin, usable, why_unlisted
+from workbench.host.claims import Tenant
 from workbench.host.cores import APART, keep_compiled, parse_cores, usable_cores, visible_cores
+from workbench.host.priority import BACKGROUND
 from workbench.training.environment import (
     DETERMINISTIC,
     device_used,
+    holds_accelerator,
     is_deterministic,
     package_version,
     thread_variable,
@@ -39,6 +44,8 @@ from workbench.training.placement import (
     trouble_line,
     unused_line,
 )
+from workbench.training.scheduler import PLACED, Placement, place
+from workbench.training.workload import MEMORY_SHARE, Workload
 from workbench.utils.environ import override, user_environment
 
 logger = logging.getLogger(__name__)
@@ -48,8 +55,6 @@ VIRTUAL, REPLAY = "virtual", "replay"
 """Roles of a process that computes for all learners: a virtual run or a sweep cell; a replay or a what-if."""
 COMPUTING = (LEARNER, PREPARE, EVALUATOR, VIRTUAL, REPLAY)
 
-MEMORY_SHARE = 0.75
-"""Part of a GPU's memory that its learners take together, as JAX does for one; processes beside them have the rest."""
 FRACTION, PREALLOCATE = "XLA_CLIENT_MEM_FRACTION", "XLA_PYTHON_CLIENT_PREALLOCATE"
 PLATFORMS, PRECISION = "JAX_PLATFORMS", "JAX_DEFAULT_MATMUL_PRECISION"
 ON_CPU = {PLATFORMS: "cpu"}
@@ -62,6 +67,9 @@ PRECISIONS = ("default", "high", "highest", "bfloat16", "tensorfloat32", "float3
 
 Fingerprints = Sequence[Mapping[str, str]]
 
+_placement = Placement()
+"""Of this process, if it computes for all learners."""
+
 
 def prepare_process(
     config: RunConfig,
@@ -71,21 +79,42 @@ def prepare_process(
     remote: bool = False,
     hosts: int = 1,
     recorded: Fingerprints = (),
+    sizes: ModelSizes | None = None,
 ) -> None:
     """Give this process the `process_variables` of its role, as far as JAX has not read them yet.
 
-    `ConfigError` if the run's settings cannot be met here. A replay is never refused: its verdict names differences.
+    One that computes for all learners is placed first, for a model of these ``sizes``. `ConfigError` if its TPU chips
+    are held, or if the settings of a run that trains cannot be met here. The verdict of a replay names differences.
     """
     if role in (VIRTUAL, REPLAY):  # these may be a user's own Python
         keep_compiled()
     if role != REPLAY:
         check_accelerator(config)
-        use_threads(config.machine.threads)
+        if not holds_accelerator():  # whose bits do not depend on the threads of the host
+            use_threads(config.machine.threads)
         _say_once(unused_line(config) or trouble_line(config))
     if not device_used():
+        if role in (VIRTUAL, REPLAY):
+            work = Work.VIRTUAL if role == VIRTUAL else Work.WHAT_IF
+            _place_this_process(Workload(config, work, sizes, _agreed(recorded, "device_kind") == "cpu"))
         apply_variables(process_variables(config, role, device_slot, remote=remote, hosts=hosts, recorded=recorded))
     elif role != REPLAY:
         _say_once(_too_late(config))
+
+
+def _place_this_process(workload: Workload) -> None:
+    global _placement
+    _placement.release()
+    _placement = Placement()
+    if PLACED in os.environ or workload.config.script.command:  # a script's program places its copies
+        return
+    if workload.devices or BACKGROUND in os.environ:
+        _placement = place([workload], Tenant.PROCESS, "a virtual run or replay")
+
+
+def placed_devices(config: RunConfig) -> AcceleratorGroup:
+    """Return the accelerators of this process, if it computes for all learners."""
+    return _placement.devices or available(config)
 
 
 def stay_on_cpu() -> None:
@@ -144,16 +173,22 @@ def process_variables(
     return variables | _with_flags(flags) | (placed or (ON_CPU if was_on_cpu else _unplaced(config)))
 
 
-def restricted_to(group: AcceleratorGroup) -> dict[str, str]:
-    """Return the variables with which a process sees only these accelerators."""
+def selecting(group: AcceleratorGroup) -> dict[str, str]:
+    """Return the variables that leave only these accelerators to a process, which divides them among its children."""
     if not group:
         return {}
-    platform, ids = group[0].platform, ",".join(device.id for device in group)
-    if platform != TPU:
-        return {name: ids for name in SELECTED_BY[platform] if name in (SELECTED_BY[platform][0], *user_environment())}
+    names = SELECTED_BY[group[0].platform]
+    ids = ",".join(device.id for device in group)
+    return {name: ids for name in names if name in (names[0], *user_environment())}
+
+
+def restricted_to(group: AcceleratorGroup) -> dict[str, str]:
+    """Return the variables with which a process computes on these accelerators only."""
+    if not group or group[0].platform != TPU:
+        return selecting(group)
     port, bounds = TPU_PORT + int(group[0].id), TPU_BOUNDS_BY_NAME.get(group[0].name, TPU_BOUNDS)[len(group)]
     return {  # a slice of its own; libtpu knows the bounds under two names, and GKE sets one pair for the whole slice
-        "TPU_VISIBLE_CHIPS": ids,
+        **selecting(group),
         "TPU_CHIPS_PER_PROCESS_BOUNDS": bounds,
         "TPU_CHIPS_PER_HOST_BOUNDS": bounds,
         "TPU_PROCESS_BOUNDS": "1,1,1",
@@ -206,7 +241,11 @@ def _device_variables(config: RunConfig, role: str, device_slot: int, remote: bo
     # With the platform named, a broken plugin is an error, and no silent run on the CPU. Custom rules run on the CPU.
     variables = {PLATFORMS: f"{devices[0].platform},cpu"}
     if role in (VIRTUAL, REPLAY):
-        return variables | (_this_host_alone(devices) if on_tpu else _memory(ON_DEMAND, on_tpu))
+        if (group := placed_devices(config)) != devices:
+            variables |= restricted_to(group)
+        elif on_tpu and not config.script.command:
+            variables |= _this_host_alone(devices)
+        return variables | _memory(ON_DEMAND, on_tpu)
     if on_tpu and hosts > 1:  # the slice's own topology connects a learner's hosts
         check_slice(hosts)
         return variables

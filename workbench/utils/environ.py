@@ -34,6 +34,11 @@ def override(variables: Mapping[str, str]) -> None:
     os.environ.update(variables)
 
 
+def is_overridden(name: str) -> bool:
+    """Return whether a variable has the value that `override` gave it in this process."""
+    return name in _overridden and os.environ.get(name) == _overridden[name][1]
+
+
 def user_environment() -> dict[str, str]:
     """Return the environment without the effects of `override`."""
     environment = dict(os.environ)

@@ -3,12 +3,39 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
 
 from workbench.config import RunConfig
-from workbench.host.accelerators import TPU
+from workbench.config.footprint import Work
+from workbench.engine.remote.auth import read_listening
+from workbench.engine.run_files import read_config
+from workbench.host.accelerators import TPU, identity_of
+from workbench.host.claims import Tenant, holders
 from workbench.supervisor.events import REMOVED, ManagedProcess
-from workbench.training.placement import group_of
+from workbench.training.placement import claim_for_learner, group_of, release_learner_claims
+from workbench.training.process_setup import selecting
+from workbench.training.scheduler import PLACED, place
+from workbench.training.workload import Workload
+
+
+@contextmanager
+def placed_run(run: Path) -> Iterator[None]:
+    """Claim a run's devices and memory, and leave those that others hold out of its supervisor's environment."""
+    config = read_config(run)
+    is_remote = read_listening(run) is not None
+    workload = Workload(config, Work.SYNCER if is_remote else Work.REAL, was_on_cpu=is_remote)
+    placement = place([workload], Tenant.RUN, f"the run {run.name!r}")
+    if placement.devices != workload.devices:
+        os.environ.update(selecting(placement.devices))
+    os.environ[PLACED] = "1"
+    try:
+        yield
+    finally:
+        placement.release()
+        release_learner_claims()
 
 
 class DeviceSlots:
@@ -21,13 +48,15 @@ class DeviceSlots:
     def of(self, learner: int) -> int:
         if learner not in self._slots:
             self._slots[learner] = self._vacant()
+            claim_for_learner(learner, group_of(self._config, self._slots[learner]))
         return self._slots[learner]
 
     def has_room(self) -> bool:
         """Return whether one more learner could start; only TPU chips cannot be shared."""
         group = group_of(self._config, self._vacant())
         held = {device for device_slot in self._taken() for device in group_of(self._config, device_slot)}
-        return not any(device.platform == TPU and device in held for device in group)
+        others = {device for holder in holders() if holder.pid != os.getpid() for device in holder.devices}
+        return not any(device.platform == TPU and (device in held or identity_of(device) in others) for device in group)
 
     def _taken(self) -> set[int]:
         return {device_slot for learner, device_slot in self._slots.items() if self._learners[learner].state != REMOVED}

@@ -24,6 +24,9 @@ from workbench.engine.remote.handshake import DATA
 from workbench.errors import ConfigError
 from workbench.host.cores import size_of
 from workbench.training.environment import fingerprint
+from workbench.training.placement import TPU_BOUNDS
+from workbench.training.script.devices import device_counts
+from workbench.training.workload import Workload, too_few_devices
 from workbench.utils.environ import child_environment
 
 ANSWER_LIMIT_S = 120.0
@@ -132,16 +135,56 @@ def accelerator_of(config: RunConfig, ray: Any) -> str:
 
 
 def needs_of(config: RunConfig, ray: Any) -> dict[str, int]:
-    """Return the resources of a learner or a sweep's run: a CPU for each thread, and the accelerators of its mesh."""
+    """Return the resources of a learner: a CPU for each thread, and the accelerators of its mesh."""
     accelerator = accelerator_of(config, ray)
     devices = {} if accelerator == "cpu" else {accelerator.upper(): size_of(config.inner.mesh)}
     return {"CPU": config.machine.threads or 1, **devices}
 
 
+def task_needs(workload: Workload, ray: Any) -> dict[str, int]:
+    """Return the resources of a task that computes for all learners; `ConfigError` if no node will ever have them."""
+    config = workload.config
+    nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
+    needs = {"CPU": config.machine.threads or 1}
+    kind = "CPU" if workload.was_on_cpu else accelerator_of(config, ray).upper()
+    devices = 0
+    if kind != "CPU":
+        on_node = int(max((node.get(kind, 0) for node in nodes), default=0))
+        limits = capacity(ray)
+        may_grow = limits is None or limits.get(kind, 0) > ray.cluster_resources().get(kind, 0)
+        devices = needs[kind] = _task_devices(workload, kind, on_node)
+        if devices > on_node and not may_grow:
+            line = f"each task needs {devices} {kind}s on one node, and those of the Ray cluster have {on_node} at most"
+            raise ConfigError(line, code="conflict", key="machine.devices")
+    elif (count := max(workload.device_counts, default=0)) > 1:
+        raise too_few_devices(count, count, "the Ray cluster has none")
+    # The estimate may be too high, and a task that asks for more than any node has would wait for ever.
+    suitable = (node for node in nodes if all(node.get(name, 0) >= amount for name, amount in needs.items()))
+    memory = int(max((node.get("memory", 0) for node in suitable), default=0))
+    return needs | ({"memory": min(memory, workload.footprint(devices).host_bytes)} if memory else {})
+
+
+def _task_devices(workload: Workload, kind: str, on_node: int) -> int:
+    """Return the accelerators of a task, if the largest node has so many."""
+    config = workload.config
+    if not config.script.command:
+        mesh = size_of(config.inner.mesh)
+        choices = [count for count in range(mesh, on_node + 1, mesh) if kind == "GPU" or count in TPU_BOUNDS]
+        return workload.fewest_devices(choices or [mesh])
+    # A new run divides what it sees. It must come to the numbers of this host, whose sweeps use the same results.
+    counts = workload.device_counts or [max(1, count) for count in device_counts(config)]
+    if kind == "TPU":
+        return min((chips for chips in TPU_BOUNDS if chips >= sum(counts)), default=sum(counts))
+    if not workload.device_counts and max(counts) > 1:
+        return sum(counts)
+    return max(*counts, min(sum(counts), on_node))
+
+
 def options_of(needs: Mapping[str, int]) -> dict[str, Any]:
     """Return resources as arguments of ``ray.remote``."""
     chips = {"TPU": needs["TPU"]} if "TPU" in needs else {}
-    return {"num_cpus": needs["CPU"], "num_gpus": needs.get("GPU", 0), "resources": chips}
+    memory = {"memory": needs["memory"]} if "memory" in needs else {}
+    return {"num_cpus": needs["CPU"], "num_gpus": needs.get("GPU", 0), "resources": chips, **memory}
 
 
 def travelling_corpus(config: RunConfig) -> dict[str, Path]:

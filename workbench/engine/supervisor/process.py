@@ -24,6 +24,7 @@ from workbench.config.methods import planned_merges
 from workbench.engine.control import ClientLink, ControlServer
 from workbench.engine.control_messages import ControlAnswer, ControlRequest, ControlVerb
 from workbench.engine.processes import child
+from workbench.engine.processes.device_slots import placed_run
 from workbench.engine.processes.launchers import preload_with_corpus
 from workbench.engine.run_files import read_config, read_plan, save
 from workbench.engine.runtime_folder import RuntimeFolder
@@ -73,10 +74,11 @@ def main() -> int:
     code, line = LOST, "the supervisor ended without a message"
     failures = {}
     try:
-        supervisor = SupervisorProcess(run, owned)
-        code, line = supervisor.supervise()
-        if (checkpoint := supervisor.driver.status.get("checkpoint")) and checkpoint["failed"]:
-            failures[CHECKPOINT_FAILED] = checkpoint["failed"]
+        with placed_run(run):
+            supervisor = SupervisorProcess(run, owned)
+            code, line = supervisor.supervise()
+            if (checkpoint := supervisor.driver.status.get("checkpoint")) and checkpoint["failed"]:
+                failures[CHECKPOINT_FAILED] = checkpoint["failed"]
     except (ConfigError, TapeError) as error:
         code, line = WRONG, str(error)
     except OSError as error:

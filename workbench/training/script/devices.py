@@ -6,11 +6,15 @@ import os
 from collections.abc import Sequence
 
 from workbench.config import RunConfig
-from workbench.errors import ConfigError
+from workbench.config.footprint import Work
 from workbench.host.accelerators import SELECTED_BY, TPU
+from workbench.host.claims import Tenant
+from workbench.training.environment import holds_accelerator
 from workbench.training.placement import AcceleratorGroup, available, group_of
 from workbench.training.process_setup import FRACTION, ON_CPU, ON_DEMAND, PREALLOCATE, restricted_to
-from workbench.utils.environ import user_environment
+from workbench.training.scheduler import PLACED, Placement, place
+from workbench.training.workload import Workload, too_few_devices
+from workbench.utils.environ import is_overridden, user_environment
 
 NO_DEVICES = ON_CPU | {"CUDA_VISIBLE_DEVICES": "", "HIP_VISIBLE_DEVICES": ""}
 
@@ -18,6 +22,14 @@ NO_DEVICES = ON_CPU | {"CUDA_VISIBLE_DEVICES": "", "HIP_VISIBLE_DEVICES": ""}
 def device_counts(config: RunConfig) -> list[int]:
     """Return the number of accelerators of each learner of a new run on this host."""
     return [len(group_of(config, learner)) for learner in range(config.learners)]
+
+
+def place_copies(config: RunConfig, counts: Sequence[int]) -> Placement:
+    """Claim the accelerators for the copies that this process starts, unless its parent has; raises as `place`."""
+    workload = Workload(config, Work.VIRTUAL, device_counts=tuple(counts))
+    if PLACED in os.environ or not (counts and workload.devices):
+        return Placement()
+    return place([workload], Tenant.SCRIPT, "a script")
 
 
 def device_variables(config: RunConfig, counts: Sequence[int], learner: int | None) -> dict[str, str]:
@@ -34,8 +46,10 @@ def device_variables(config: RunConfig, counts: Sequence[int], learner: int | No
     count = counts[slot % len(counts)]
     if not count or (learner is None and platform == TPU):  # a chip serves one process
         return NO_DEVICES
-    selected = os.environ.get(SELECTED_BY[platform][0])
-    if selected and len(selected.split(",")) == count:
+    selector = SELECTED_BY[platform][0]
+    selected = os.environ.get(selector, "")
+    is_learner = is_overridden(selector) and not holds_accelerator()
+    if is_learner and len(selected.split(",")) == count:
         return {}  # a learner's own process has been placed already, and an added learner's slot is not its number
     variables = restricted_to(_group(config, devices, slot, count))
     has_memory_setting = FRACTION in os.environ or PREALLOCATE in user_environment()
@@ -45,11 +59,7 @@ def device_variables(config: RunConfig, counts: Sequence[int], learner: int | No
 def _group(config: RunConfig, devices: AcceleratorGroup, slot: int, count: int) -> AcceleratorGroup:
     needed = count * (slot + 1) if devices[0].platform == TPU else count
     if needed > len(devices):
-        line = (
-            f"each copy of this script had {count} {devices[0].kind}s, which may decide its batch; that takes "
-            f"{needed}, and this host has {len(devices)}"
-        )
-        raise ConfigError(line, code="conflict", key="machine.devices")
+        raise too_few_devices(count, needed, f"this host has {len(devices)}")
     if len(group := group_of(config, slot)) == count:
         return group
     first = slot % (len(devices) // count) * count

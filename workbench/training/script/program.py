@@ -25,8 +25,9 @@ from workbench.errors import ConfigError
 from workbench.protocol.records import label_of, process_of
 from workbench.training.checkpoint_files import save_initial
 from workbench.training.frozen_file import save_frozen
+from workbench.training.scheduler import Placement
 from workbench.training.script import errors
-from workbench.training.script.devices import device_counts, device_variables
+from workbench.training.script.devices import NO_DEVICES, device_counts, device_variables, place_copies
 from workbench.training.script.environment import script_environment
 from workbench.training.script.length import awaits_length, ending_after, ends_with_loop, length_warning
 from workbench.training.script.process import CopyPlace, ScriptProcess
@@ -83,6 +84,7 @@ class ScriptProgram:
         self._params: dict[str, np.ndarray] = {}  # initial weights that no folder holds yet
         self._processes: weakref.WeakSet[ScriptProcess] = weakref.WeakSet()
         self._evaluator: ScriptProcess | None = None
+        self._placement: Placement | None = None
         self._warned: set[str] = set()
 
     @classmethod
@@ -95,6 +97,7 @@ class ScriptProgram:
         length, unless the run has another end.
         """
         counts = device_counts(config) if on_this_host else []
+        place_copies(config, counts).release()  # a held chip would look like an error of the script
         environment = script_environment(threads) | device_variables(config, counts, learner)
         plan = CopyPlan(learners=config.learners, is_trial=True)
         with closing(ScriptProcess(config.script, CopyPlace("first copy", learner), environment, plan)) as process:
@@ -224,6 +227,9 @@ class ScriptProgram:
         self._evaluator = None
         for process in list(self._processes):
             process.close()
+        if self._placement is not None:
+            self._placement.release()
+            self._placement = None
 
     def _trainer(self, label: str, learner: int, inner: InnerConfig) -> ScriptTrainer:
         return ScriptTrainer(
@@ -241,6 +247,8 @@ class ScriptProgram:
         """Return a new copy that has the run's tensors; warn once of other files and versions than the run's."""
         description = self.description
         devices = device_variables(self.config, description.device_counts, learner)
+        if self._placement is None and devices != NO_DEVICES:
+            self._placement = place_copies(self.config, description.device_counts)
         place, plan = CopyPlace(label, learner or 0, self.run), description.plan(self.config.learners)
         process = ScriptProcess(self.config.script, place, script_environment(description.threads) | devices, plan)
         self._processes.add(process)

@@ -1,0 +1,112 @@
+"""Holders of this host's accelerators and memory, among the processes of one user.
+
+A claim is a file that its process keeps locked, so it ends with that process at the latest.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import uuid
+import weakref
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from enum import StrEnum
+from pathlib import Path
+from tempfile import gettempdir
+
+import msgspec
+
+from workbench.host.cores import free_memory
+
+
+class Tenant(StrEnum):
+    """Kind of holder. All but a `PROCESS`, which may be an idle notebook, release devices when their work ends."""
+
+    RUN = "run"
+    POOL = "pool"
+    SCRIPT = "script"
+    PROCESS = "process"
+
+
+class Holder(msgspec.Struct, frozen=True):
+    """Work with its ``devices``, as `workbench.host.accelerators.identity_of` names them, and its expected memory."""
+
+    tenant: Tenant
+    name: str
+    devices: frozenset[str] = frozenset()
+    host_bytes: int = 0
+    pid: int = msgspec.field(default_factory=os.getpid)
+
+    def __str__(self) -> str:
+        return f"{self.name} (pid {self.pid})"
+
+
+class Claim:
+    """A holder's entry, until it is released or collected. Without a usable temporary folder nobody sees it."""
+
+    def __init__(self, holder: Holder) -> None:
+        self.holder = holder
+        stack = ExitStack()
+        self.release = weakref.finalize(self, stack.close)
+        with suppress(OSError):
+            path = _folder() / f"{uuid.uuid4().hex}.draft"
+            file = stack.enter_context(path.open("wb", buffering=0))
+            stack.callback(path.unlink, missing_ok=True)
+            fcntl.flock(file, fcntl.LOCK_EX)
+            file.write(msgspec.json.encode(holder))
+            stack.callback(path.rename(path.with_suffix(".json")).unlink, missing_ok=True)
+
+
+def holders() -> list[Holder]:
+    """Return the holders of all claims, and delete the files of processes that have died."""
+    try:
+        return list(filter(None, map(_live_holder, sorted(_folder().glob("*.json")))))
+    except OSError:
+        return []
+
+
+def _live_holder(path: Path) -> Holder | None:
+    with suppress(OSError, msgspec.MsgspecError), path.open("rb") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return msgspec.json.decode(file.read(), type=Holder)
+        path.unlink()
+    return None
+
+
+@contextmanager
+def claiming() -> Iterator[list[Holder]]:
+    """Yield the `holders`, to one caller at a time: two that start together must not choose the same devices."""
+    with ExitStack() as stack:
+        with suppress(OSError):
+            fcntl.flock(stack.enter_context((_folder() / "lock").open("wb")), fcntl.LOCK_EX)
+        yield holders()
+
+
+def unclaimed_memory(others: list[Holder]) -> int:
+    """Return the free memory without what these holders are still expected to take [bytes]."""
+    to_come = (max(0, holder.host_bytes - resident_bytes(holder.pid)) for holder in others if holder.host_bytes)
+    return max(0, free_memory() - sum(to_come))
+
+
+def resident_bytes(pid: int) -> int:
+    """Return the memory of a process and its descendants; on Linux without the files that they have mapped."""
+    import psutil
+
+    total = 0
+    with suppress(psutil.Error):
+        root = psutil.Process(pid)
+        for process in (root, *root.children(recursive=True)):
+            memory = process.memory_info()
+            total += memory.rss - getattr(memory, "shared", 0)
+    return total
+
+
+def _folder() -> Path:
+    folder = Path(gettempdir(), f"workbench.claims.{os.getuid()}")
+    folder.mkdir(mode=0o700, exist_ok=True)
+    if folder.lstat().st_uid != os.getuid():
+        raise PermissionError(f"{folder} belongs to another user")
+    return folder

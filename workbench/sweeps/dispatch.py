@@ -1,0 +1,112 @@
+"""The runs of a sweep as tasks of the runner: checked, measured, placed and trained."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Hashable, Mapping
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+from workbench.analysis.run_sets.sweep_files import CRASHED, outcome_of
+from workbench.config import from_toml, to_toml
+from workbench.config.footprint import Work
+from workbench.config.methods import planned_merges
+from workbench.errors import ConfigError
+from workbench.host.worker_pool import WorkerDied
+from workbench.sweeps.on_ray import train_on_node, unpack_run
+from workbench.sweeps.progress import SweepProgress
+from workbench.sweeps.runner import TrainingTask, run_tasks
+from workbench.sweeps.training import RunSpec, SweepCell, check_run, clear, store_crash, train
+from workbench.sweeps.workers import SweepWorkers
+from workbench.training.workload import Workload
+from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
+
+logger = logging.getLogger(__name__)
+
+NAME = "a sweep"
+_ON_CPU = {"machine.accelerator": "cpu"}
+
+
+def train_runs(
+    cells: Mapping[RunSpec, SweepCell],
+    store: Callable[[RunSpec, dict[str, Any]], None],
+    progress: ProgressCallback | None,
+    on_ray: bool,
+    needs_loss: bool,
+) -> bool:
+    """Train runs in their order, and give the numbers of each to ``store``; return whether Ctrl-C came.
+
+    `ConfigError` before any is trained, if one would be refused at its start.
+    """
+    crashed: list[RunSpec] = []
+
+    def keep(order: RunSpec, result: Any) -> None:
+        if on_ray:
+            clear(Path(order.folder))
+        if isinstance(result, WorkerDied):
+            metrics = store_crash(order, str(result))
+        else:
+            metrics = unpack_run(order, result) if on_ray else result
+        if outcome_of(metrics) == CRASHED:
+            crashed.append(order)
+        store(order, metrics)
+
+    with closing(SweepWorkers()) as workers:
+        samples = {_kind_of(cell): (order, cell) for order, cell in cells.items()}
+        workloads = {kind: _checked(workers, *sample, on_ray, needs_loss) for kind, sample in samples.items()}
+        function = train_on_node if on_ray else train
+        tasks = {order: TrainingTask(workloads[_kind_of(cell)], function, (order,)) for order, cell in cells.items()}
+        with reporting("merges", progress, QUIET_S) as report:
+            poll = SweepProgress({order: planned_merges(cell.config) for order, cell in cells.items()}, report)
+            if on_ray:
+                workers.close()
+                return run_tasks(tasks, None, keep, poll)
+            _place(workers, list(workloads.values()), len(tasks))
+            interrupted = run_tasks(tasks, workers, keep, poll)
+            if interrupted or not crashed or workers.runs_per_group == 1:
+                return interrupted
+            # Their memory was an estimate, and a GPU may be set to serve one process only.
+            logger.warning("%d runs crashed on a shared GPU; each is tried again with a GPU of its own", len(crashed))
+            workers.unshare()
+            return run_tasks({order: tasks[order] for order in crashed}, workers, keep, poll)
+
+
+def _kind_of(cell: SweepCell) -> Hashable:
+    return cell.config.set(seed=0), cell.conditions
+
+
+def _place(workers: SweepWorkers, workloads: list[Workload], tasks: int) -> None:
+    if any(workload.device_limit or workload.spreads_fully for workload in workloads):
+        workers.end_processes()  # what the checks have left on a device would count as taken
+    workers.place(workloads, NAME, tasks=tasks)
+
+
+def _checked(workers: SweepWorkers, order: RunSpec, cell: SweepCell, on_ray: bool, needs_loss: bool) -> Workload:
+    """Return what a run needs, as a worker has measured it; `ConfigError` if it would be refused at its start."""
+    workload = Workload(cell.config, Work.VIRTUAL)
+    if on_ray:  # this host need not have the accelerators of the cluster's nodes
+        order = order._replace(toml=to_toml(from_toml(order.toml).set(_ON_CPU)))
+        workload = workload._replace(config=cell.config.set(_ON_CPU))
+    try:
+        with suppress(WorkerDied):  # that costs only its run
+            workload = _measured(workers, order, workload, needs_loss)
+    except ConfigError as error:
+        raise ConfigError(f"{cell.name}: {error}", code=error.code, key=error.key) from None
+    return workload._replace(config=cell.config)
+
+
+def _measured(workers: SweepWorkers, order: RunSpec, workload: Workload, needs_loss: bool) -> Workload:
+    if not workers.pools or len(workers.placement.devices) != workload.accelerators_needed():
+        _place(workers, [workload], tasks=1)
+    try:
+        measures = workers.run_for(workload.config, check_run, order, needs_loss)
+    except ConfigError as error:
+        spread = workload._replace(spreads_fully=True)
+        if error.key != "model" or spread.accelerators_needed() == workload.accelerators_needed():
+            raise
+        return _measured(workers, order, spread, needs_loss)  # the compiler has counted more than the estimate
+    if not measures:
+        return workload
+    sizes, device_limit = measures
+    return workload._replace(sizes=sizes, device_limit=device_limit)
