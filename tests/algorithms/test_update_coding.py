@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import numpy as np
 import pytest
 
+from workbench.algorithms import piecewise_coding
 from workbench.algorithms.codecs import decode, encode
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import digest
+from workbench.algorithms.fragment_slots import RuleMemory
 from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
+from workbench.algorithms.norms import norm
 from workbench.algorithms.recent_differences import DIFFERENCES_MAX, RecentDifferences, worth_keeping
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.algorithms.update_coding import apply_differences
@@ -22,10 +27,12 @@ AVERAGE = MergeSettings("mean", "sgd", 1.0)
 CODECS = [name for name in members("codecs") if name != "f32"]
 
 
-def syncer_of(codec, tensors=TENSORS):
+def syncer_of(codec, tensors=TENSORS, memory=None):
     fragmentation = Fragmentation(tensors, (0,) * len(tensors), 1)
     initial = np.random.default_rng(0).standard_normal(fragmentation.sizes[0], np.float32)
-    syncer = SyncerArithmetic(fragmentation, [initial], update_codec=complete("codecs", "update_codec", codec))
+    syncer = SyncerArithmetic(
+        fragmentation, [initial], memory=memory, update_codec=complete("codecs", "update_codec", codec)
+    )
     return syncer, fragmentation.layout(0)
 
 
@@ -143,3 +150,45 @@ def test_differences_are_kept_while_they_are_smaller_than_the_fragment_and_not_r
     assert recent.payload(0, 2, 4, 6).tolist() == [3, 3, 3, 0, 0, 0]
     assert recent.payload(0, 4, 5, 3) is None
     assert worth_keeping([1] * 100, 1000) == DIFFERENCES_MAX
+
+
+@pytest.mark.parametrize("codec", ["bf16", "int4", "int4(block=6)", "int8", "one_bit", "two_bit"])
+def test_pieces_give_the_bytes_of_the_whole(codec, monkeypatch):
+    monkeypatch.setattr(piecewise_coding, "PIECE", 100)
+    codec = complete("codecs", "update_codec", codec)
+    base, values, decoded = np.random.default_rng(0).standard_normal((3, 1003), np.float32)
+    payload = np.empty(piecewise_coding.payload_bytes(codec, base.size), np.uint8)
+    assert piecewise_coding.round_trip(codec, values, base, payload, decoded)
+    assert payload.tobytes() == encode(0, values, base, codec).tobytes()
+    assert decoded.tobytes() == decode(0, payload, base, codec).tobytes()
+
+
+def test_the_kernels_of_int4_have_the_bits_of_numpy():
+    rows = np.random.default_rng(0).standard_normal((50, 64), np.float32)
+    rows[0] = 0
+    rows[1] = np.resize(np.arange(-7, 7, 0.5), 64)  # ties
+    scales = np.abs(rows).max(axis=1, keepdims=True) / np.float32(7)
+    expected = np.rint(rows / np.where(scales > 0, scales, 1)) * scales
+    zeros = np.zeros(rows.size, np.float32)
+    np.testing.assert_array_equal(decode(0, encode(0, rows.ravel(), zeros, "int4"), zeros, "int4"), expected.ravel())
+
+
+@pytest.mark.parametrize("size", [0, 7, 32_769, 100_003, 300_011])
+def test_a_norm_has_the_bits_of_one_sum(size):
+    for values, other in np.random.default_rng(size).standard_normal((4, 2, size), np.float32):
+        assert norm(values, minus=other) == np.sqrt(np.square(values - other, dtype=np.float64).sum())
+
+
+@pytest.mark.parametrize("codec", ["bf16", "int4"])
+def test_a_merge_allocates_little_more_than_remainder_and_difference(codec, tmp_path):
+    values = outer_gradient(1, 1 << 20)
+    syncer, _ = syncer_of(codec, (TensorSpec("a", values.shape, "float32", "vector"),), RuleMemory(tmp_path))
+    merge_next(syncer)
+    tracemalloc.start()
+    try:
+        merge_next(syncer, values=values)
+        left_bytes, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 2 * values.nbytes
+    assert left_bytes < values.nbytes / 10

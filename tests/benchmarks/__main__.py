@@ -31,6 +31,7 @@ BENCHMARKS = (
     "syncer",
     "learners",
     "threads",
+    "update_codec",
     "device",
     "start",
     "virtual",

@@ -1,4 +1,4 @@
-"""All bytes on the wire with int4 both ways, over those with bf16 both ways; and the CPU time of an update codec.
+"""All bytes on the wire with int4 both ways, over those with bf16 both ways.
 
 Run as ``python -m tests.benchmarks.bench_bytes [FRAGMENTS]``.  A syncer and two learners talk over enciphered TCP in a
 network namespace of their own, whose loopback device counts every byte: payloads, the first weights, all other
@@ -14,24 +14,17 @@ import json
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from statistics import median
 from typing import Any
 
-import numpy as np
 import psutil
 import xarray as xr
 
 import workbench as wb
 from tests.benchmarks.rows import Row, print_rows
 from tests.engine.multihost_helpers import ByHand
-from workbench.algorithms.fragments import Fragmentation, TensorSpec
-from workbench.algorithms.merging import MergeRow, MergeSettings
-from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
-from workbench.algorithms.update_coding import apply_differences
 from workbench.analysis.metrics.exchanges import report
 from workbench.analysis.tables import tables_of
 from workbench.config import flatten
@@ -73,29 +66,7 @@ def run(fragments: int = FRAGMENTS) -> list[Row]:
         rows += [Row(f"{codec}: {name}", nbytes / 1e6, "MB", None, True) for name, nbytes in counts.items()]
         totals[codec] = counts["on the wire"]
     ratio = totals["int4"] / totals["bf16"]
-    return [*rows, Row("int4 over bf16, on the wire", ratio, "", BUDGET, ratio <= BUDGET), *cpu_times()]
-
-
-def cpu_times(side: int = 2048, learners: int = 4, repeats: int = 5) -> list[Row]:
-    """Time merges of one matrix, and the decoding of their differences, over a merge without an update codec."""
-    fragmentation = Fragmentation((TensorSpec("matrix", (side, side), "float32", "matrix"),), (0,), 1)
-    theta, *noises = np.random.default_rng(0).standard_normal((1 + learners, side * side), np.float32)
-    contributions = [MergeRow(m, theta + np.float32(0.01) * noise, 1.0, 0) for m, noise in enumerate(noises)]
-    times_s: dict[str, list[float]] = {}
-    for name in ("f32", "bf16", "int4"):
-        codec = wb.RunConfig(update_codec=name).update_codec
-        syncer = SyncerArithmetic(fragmentation, [theta], update_codec=codec)
-        for version in range(1, repeats + 1):
-            base, began = syncer.theta(0).copy(), time.process_time()
-            syncer.merge(0, version, contributions, MergeSettings())
-            syncer.commit(0, version)
-            difference, merged = syncer.difference(0), time.process_time()
-            times_s.setdefault(f"{name}: merge", []).append(merged - began)
-            if name != "f32":
-                apply_differences(0, fragmentation.layout(0), base, version - 1, difference, codec)
-                times_s.setdefault(f"{name}: decoding at a learner", []).append(time.process_time() - merged)
-    plain_s = median(times_s.pop("f32: merge"))
-    return [Row(name, median(samples) / plain_s, "plain merges", None, True) for name, samples in times_s.items()]
+    return [*rows, Row("int4 over bf16, on the wire", ratio, "", BUDGET, ratio <= BUDGET)]
 
 
 def _count(codec: str, fragments: int) -> dict[str, int]:

@@ -10,6 +10,8 @@ from typing import NamedTuple
 
 import numpy as np
 
+from workbench.algorithms.norms import norm
+
 BEFORE_CODEC = ("nan", "inf", "bits", "miscompute", "scale", "flip", "random")
 AFTER_CODEC = ("corrupt", "shape")
 NOT_FINITE = ("nan", "inf")
@@ -86,11 +88,6 @@ def corrupt_payload(payload: np.ndarray, poison: Corruption) -> np.ndarray:
     count = max(1, int(raw.size * CORRUPT_SHARE))
     raw[_generator(poison.seed).integers(0, raw.size, count)] ^= CORRUPT_MASK
     return bad
-
-
-def norm(values: np.ndarray) -> float:
-    """Return the length of a vector, summed in float64."""
-    return float(np.sqrt(np.add.reduce(np.square(values, dtype=np.float64))))
 
 
 def _generator(seed: int) -> np.random.Generator:

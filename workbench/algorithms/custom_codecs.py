@@ -24,9 +24,9 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.context import EncodeContext, TensorContext, trial_context
-from workbench.algorithms.corruption import norm
 from workbench.algorithms.custom_parts import RuleFailed, memory_of, packed, running, vector_of
 from workbench.algorithms.jit import flush_to_zero
+from workbench.algorithms.norms import norm
 from workbench.config.registry import function_of, members, read_part, takes_context, where
 from workbench.errors import ConfigError
 
@@ -56,9 +56,38 @@ def check_block(block: int) -> None:
         raise ValueError(f"block = {block}; allowed: a multiple of 8")
 
 
+class BlockCodec(NamedTuple):
+    """A codec whose blocks do not depend on each other; see `in_blocks`."""
+
+    block: int
+    section_bytes: tuple[int, ...]
+    encode_rows: Callable[[np.ndarray, int], bytes]
+    decode_rows: Callable[[np.ndarray, int], np.ndarray]
+    feedback: bool
+
+    def blocks(self, size: int) -> int:
+        return -(-size // self.block)
+
+    def max_bytes(self, size: int) -> int:
+        return self.blocks(size) * sum(self.section_bytes)
+
+    def encode_without_feedback(self, v: np.ndarray) -> bytes:
+        padding = -v.size % self.block
+        padded = np.concatenate([v, np.zeros(padding, np.float32)]) if padding else v
+        return self.encode_rows(np.asarray(padded, np.float32).reshape(-1, self.block), v.size)
+
+    def encode(self, v: np.ndarray, left: np.ndarray | None) -> Any:
+        v = v if left is None else v + left
+        data = self.encode_without_feedback(v)
+        return (data, v - self.decode(np.frombuffer(data, np.uint8), v.size)) if self.feedback else data
+
+    def decode(self, data: np.ndarray, size: int) -> np.ndarray:
+        return self.decode_rows(data, self.blocks(size)).reshape(-1)[:size]
+
+
 def in_blocks(
     block: int,
-    nbytes: int,
+    nbytes: int | tuple[int, ...],
     encode: Callable[[np.ndarray, int], bytes],
     decode: Callable[[np.ndarray, int], np.ndarray],
     *,
@@ -68,23 +97,11 @@ def in_blocks(
 
     ``encode`` takes rows (block, ``block``), the last one filled up with zeros, and the size without these; ``decode``
     takes the number of rows, and returns them. With ``feedback`` the error of the last merged payload is added to the
-    next differences (error feedback, arXiv 1901.09847).
+    next differences (error feedback, arXiv 1901.09847). If the bytes come in sections, such as all scales and then
+    all steps, ``nbytes`` has a block's bytes in each of them.
     """
-
-    def blocks(size: int) -> int:
-        return -(-size // block)
-
-    def encode_all(v: np.ndarray, left: np.ndarray | None) -> Any:
-        v = v if left is None else v + left
-        rows = np.zeros((blocks(v.size), block), np.float32)
-        rows.reshape(-1)[: v.size] = v
-        data = encode(rows, v.size)
-        return (data, v - decode_all(np.frombuffer(data, np.uint8), v.size)) if feedback else data
-
-    def decode_all(data: np.ndarray, size: int) -> np.ndarray:
-        return decode(data, blocks(size)).reshape(-1)[:size]
-
-    return encode_all, decode_all, lambda size: blocks(size) * nbytes
+    codec = BlockCodec(block, nbytes if isinstance(nbytes, tuple) else (nbytes,), encode, decode, feedback)
+    return codec.encode, codec.decode, codec.max_bytes
 
 
 FOLDER = "codecs"
@@ -130,6 +147,15 @@ def _functions_of(value: str) -> _CodecFunctions:
 def payload_bound(value: str, size: int) -> int:
     """Return the most bytes that a codec declares for ``size`` parameters."""
     return _functions_of(value).max_bytes(size)
+
+
+@functools.lru_cache(maxsize=64)
+def block_codec_of(value: str) -> BlockCodec | None:
+    """Return a built-in codec that is made by `in_blocks`; None for any other function."""
+    if read_part(value).digest:
+        return None
+    owner = getattr(_functions_of(value).max_bytes, "__self__", None)
+    return owner if isinstance(owner, BlockCodec) else None
 
 
 def _with_context(function: Callable[..., Any]) -> Callable[[np.ndarray, Any, TensorContext], Any]:
@@ -199,7 +225,7 @@ def encode_custom(
         payload = np.append(raw, np.uint8(FINITE))
         # the syncer's decode knows only the tensors
         decoded = _decoded(value, payload, v.size, TensorContext(ctx.names, ctx.shapes, ctx.kinds))
-        lost, total_norm = norm(v - decoded), norm(v)
+        lost, total_norm = norm(v, minus=decoded), norm(v)
     return EncodedContribution(
         payload, b"" if state is None else packed(FOLDER, part, state), lost / total_norm if total_norm else 0.0
     )

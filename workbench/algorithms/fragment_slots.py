@@ -132,12 +132,22 @@ class RuleMemory:
         except FileNotFoundError:
             return b""
 
-    def put(self, p: int, version: int, state: bytes) -> None:
+    def view(self, p: int, version: int) -> bytes | memoryview:
+        """Return the result of `get` without reading it: files are replaced, but never changed."""
+        if self._folder is None:
+            return self.get(p, version)
+        try:
+            with (self._folder / f"{p}-{version}").open("rb") as file:
+                return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
+        except (FileNotFoundError, ValueError):  # an empty file cannot be mapped
+            return b""
+
+    def put(self, p: int, version: int, state: bytes | memoryview) -> None:
         """Store the state after a merge; delete those of newer and of old versions."""
         stay = range(version - KEPT + 1, version)
         if self._folder is None:
             self._here = {key: kept for key, kept in self._here.items() if key[0] != p or key[1] in stay}
-            self._here[p, version] = state
+            self._here[p, version] = bytes(state)
             return
         for path in self._folder.glob(f"{p}-*") if self._folder.exists() else ():
             if int(path.name.partition("-")[2]) not in stay:

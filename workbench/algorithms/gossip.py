@@ -100,7 +100,7 @@ def _outer_step(
         state_out=np.empty_like(job.state),
         memory=memory,
     )
-    return alone.theta_out, alone.state_out, merge_fragment(alone, scratch, digests=False).memory
+    return alone.theta_out, alone.state_out, bytes(merge_fragment(alone, scratch, digests=False).memory)
 
 
 def _mixed_memory(weights: np.ndarray, memories: Sequence[bytes]) -> bytes:

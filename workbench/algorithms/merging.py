@@ -113,7 +113,7 @@ class MergeInfo(NamedTuple):
     cosines: tuple[float, ...]  # of v_m with the weighted sum of the others (`cosines`)
     used: tuple[int, ...]  # learners with a weight above 0, ascending; if empty, nothing was merged or written
     resultant: float | None = None  # mean resultant length of the contributions' directions (`_resultant`)
-    memory: bytes = b""  # packed state of rule and outer optimiser for the fragment's next merge; may be empty
+    memory: bytes | memoryview = b""  # packed state of rule and outer optimiser for the next merge; may be empty
     measures: Mapping[str, Any] = {}  # further numbers for the merge's record
 
 

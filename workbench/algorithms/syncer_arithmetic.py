@@ -275,7 +275,7 @@ class SyncerArithmetic:
         """Return the difference, uint8, that leads to the current version of fragment ``p``; empty if there is none."""
         if self._gathered is not None:
             return np.frombuffer(self._gathered.get(p, self.version(p)), np.uint8)
-        return difference_in(self._memory.get(p, self.version(p)), self._layouts[p].size)
+        return difference_in(self._memory.view(p, self.version(p)), self._layouts[p].size)
 
     def version(self, p: int) -> int:
         return self._slots[p].version(self._slot(p))
@@ -418,7 +418,7 @@ class SyncerArithmetic:
         slots, slot = self._slots[p], self._slots[p].free(self._slot(p))
         if self._inner_step is not None:
             settings = settings._replace(outer=INNER)
-        rule_memory, coding_memory = split_memory(self._memory.get(p, new_version - 1))
+        rule_memory, coding_memory = split_memory(self._memory.view(p, new_version - 1))
         job = self._job(p, new_version, rows, settings, slot, rule_memory)
         slots.header[slot, VERSION] = 0
         fence()

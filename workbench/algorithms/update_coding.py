@@ -14,17 +14,18 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 import numpy as np
 
-from workbench.algorithms import codecs
+from workbench.algorithms import codecs, piecewise_coding
 from workbench.algorithms.context import EncodeContext, TensorContext
-from workbench.algorithms.corruption import norm
-from workbench.algorithms.custom_parts import RuleFailed, joined, parted
+from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import combine, digest
 from workbench.algorithms.fragments import STATISTIC, FragmentLayout
-from workbench.algorithms.jit import flush_to_zero
+from workbench.algorithms.jit import flush_to_zero, kernel
 from workbench.algorithms.merging import MergeInfo, MergeJob, read_only
+from workbench.algorithms.norms import norm
 from workbench.algorithms.rng import sub_seed
 from workbench.config.registry import read_part
 
@@ -32,6 +33,8 @@ _HEAD = struct.Struct("<QQQ")
 """Version that a difference leads to, the xxh3-64 of that version, and the bytes after this head."""
 _WITH_CODING = b"\xc2"
 """Start of a fragment's packed memory that ends with its remainder and its newest difference, in format 1."""
+_MEMORY_HEAD = struct.Struct("<cQ")
+"""That mark, and the length of the rules' memory, which follows."""
 
 NextVersion = Callable[[np.ndarray, int, np.ndarray], np.ndarray]
 """Function from a version (size,), the number of the next and the body of its difference, to that version (size,)."""
@@ -42,56 +45,103 @@ def framed(version: int, theta_digest: int, body: bytes) -> bytes:
     return _HEAD.pack(version, theta_digest, len(body)) + body
 
 
-def split_memory(memory: bytes) -> tuple[bytes, bytes]:
-    """Return the two parts of a fragment's packed memory: that of its rules, and that of `compress`."""
-    return parted(memory, _WITH_CODING)
+def split_memory(memory: bytes | memoryview) -> tuple[bytes, memoryview]:
+    """Return the two parts of a fragment's packed memory: that of its rules, and a view of that of `compress`."""
+    if memory[:1] != _WITH_CODING:
+        return bytes(memory), memoryview(b"")
+    end = _MEMORY_HEAD.size + int.from_bytes(memory[1 : _MEMORY_HEAD.size], "little")
+    return bytes(memory[_MEMORY_HEAD.size : end]), memoryview(memory)[end:]
 
 
-def difference_in(memory: bytes, size: int) -> np.ndarray:
+def difference_in(memory: bytes | memoryview, size: int) -> np.ndarray:
     """Return the newest difference, uint8, in the packed memory of a fragment of ``size`` parameters; empty if none."""
-    return np.frombuffer(split_memory(memory)[1][4 * size :], np.uint8)
+    return np.frombuffer(bytes(split_memory(memory)[1][4 * size :]), np.uint8)
 
 
-def compress(job: MergeJob, info: MergeInfo, codec: str, coding_memory: bytes) -> MergeInfo:
+class _PackedMemory(NamedTuple):
+    """A fragment's next packed memory, uint8, and views of its parts, which are filled in place."""
+
+    data: np.ndarray
+    remainder: np.ndarray  # float32 (size,)
+    difference: np.ndarray
+    payload: np.ndarray  # end of the difference
+
+
+def _allocate_memory(rule_memory: bytes | memoryview, size: int, statistics: bytes, nbytes: int) -> _PackedMemory:
+    """Return a memory that lacks the remainder (size,), the difference's head, and its payload of ``nbytes``."""
+    head = _MEMORY_HEAD.pack(_WITH_CODING, len(rule_memory)) + rule_memory
+    difference_at = len(head) + 4 * size
+    payload_at = difference_at + _HEAD.size + len(statistics)
+    padding = -len(head) % 16  # aligns the remainder
+    data = np.empty(padding + payload_at + nbytes, np.uint8)[padding:]
+    data.data[: len(head)] = head
+    data.data[payload_at - len(statistics) : payload_at] = statistics
+    remainder = data[len(head) : difference_at].view(np.float32)
+    return _PackedMemory(data, remainder, data[difference_at:], data[payload_at:])
+
+
+def _encode(job: MergeJob, codec: str, rule_memory: bytes | memoryview, statistics: bytes) -> _PackedMemory:
+    """Encode ``job.theta_out``; return a memory with the payload, and the decoded version in the remainder's place."""
+    layout = job.layout
+    if (nbytes := piecewise_coding.payload_bytes(codec, layout.size)) is not None:
+        memory = _allocate_memory(rule_memory, layout.size, statistics, nbytes)
+        if piecewise_coding.round_trip(codec, job.theta_out, job.theta, memory.payload, memory.remainder):
+            _put_statistics(layout, np.frombuffer(statistics, np.float32), memory.remainder)
+            return memory
+    seed = sub_seed(job.settings.seed, "update_codec", job.fragment, job.version)
+    ctx = EncodeContext(layout.names, layout.shapes, layout.kinds, job.fragment, seed, learner=-1, step=job.version)
+    # Without its state, since the codec's own error feedback would add the remainder a second time.
+    payload = codecs.code(job.fragment, job.theta_out, job.theta, codec, b"", ctx).payload
+    memory = _allocate_memory(rule_memory, layout.size, statistics, payload.nbytes)
+    memory.payload[:] = payload
+    memory.remainder[:] = _next_version(job.fragment, layout, job.theta, memory.difference[_HEAD.size :], codec)
+    return memory
+
+
+@kernel
+def _split_off_remainder(target, decoded):  # type: ignore[no-untyped-def]
+    """Replace ``target`` by ``decoded``, and that by the remainder."""
+    for j in range(len(target)):
+        theta = decoded[j]
+        decoded[j] = target[j] - theta
+        target[j] = theta
+
+
+def compress(job: MergeJob, info: MergeInfo, codec: str, coding_memory: memoryview) -> MergeInfo:
     """Replace the result of a merge by the version that its compressed difference gives; return the new ``info``.
 
     ``coding_memory`` is the second part of `split_memory` before the merge. It raises `RuleFailed` if the codec does,
     or makes finite values infinite.
     """
-    layout, target = job.layout, job.theta_out
-    spans = _statistics(layout)
+    target = job.theta_out
+    spans = _statistics(job.layout)
     statistics = b"".join(target[span].tobytes() for span in spans)
     with flush_to_zero(), np.errstate(all="ignore"):
         if coding_memory:
-            target += np.frombuffer(coding_memory, np.float32, layout.size)
+            target += np.frombuffer(coding_memory, np.float32, target.size)
     for span in spans:  # sent exactly, since a rounded variance could be negative
         target[span] = job.theta[span]
-    seed = sub_seed(job.settings.seed, "update_codec", job.fragment, job.version)
-    ctx = EncodeContext(layout.names, layout.shapes, layout.kinds, job.fragment, seed, learner=-1, step=job.version)
-    # Without its state, since the codec's own error feedback would add the remainder a second time.
-    payload = codecs.code(job.fragment, target, job.theta, codec, b"", ctx).payload
-    body = statistics + payload.tobytes()
-    theta = _next_version(job.fragment, layout, job.theta, np.frombuffer(body, np.uint8), codec)
-    if not np.isfinite(theta).all() and np.isfinite(target).all():
+    memory = _encode(job, codec, info.memory, statistics)
+    decoded = memory.remainder
+    if not np.isfinite(decoded).all() and np.isfinite(target).all():
         raise RuleFailed(f"update_codec = {read_part(codec).name} decodes finite differences to NaN or infinity")
     with flush_to_zero(), np.errstate(all="ignore"):
-        remainder = target - theta
+        wanted_norm = norm(job.theta, minus=target)
+        _split_off_remainder(target, decoded)
         for span in spans:
-            remainder[span] = 0
-        lost_norm, wanted_norm = norm(remainder), norm(job.theta - target)
-    job.theta_out[:] = theta
-    theta_digest = digest(theta)
-    difference = framed(job.version, theta_digest, body)
-    memory = joined(info.memory, remainder.tobytes() + difference, _WITH_CODING)
-    memory_digest = digest(memory)
+            memory.remainder[span] = 0
+        lost_norm = norm(memory.remainder)
+    theta_digest = digest(job.theta_out)
+    _HEAD.pack_into(memory.difference.data, 0, job.version, theta_digest, memory.difference.size - _HEAD.size)
+    memory_digest = digest(memory.data)
     metrics = {
-        "update_bytes": len(difference),
-        "whole_bytes": theta.nbytes,
+        "update_bytes": memory.difference.size,
+        "whole_bytes": target.nbytes,
         "update_error": lost_norm / wanted_norm if wanted_norm else 0.0,
         "remainder_digest": memory_digest,
     }
     outer_digest = combine([info.outer_digest, memory_digest])
-    return info._replace(digest=theta_digest, outer_digest=outer_digest, memory=memory, measures=metrics)
+    return info._replace(digest=theta_digest, outer_digest=outer_digest, memory=memory.data.data, measures=metrics)
 
 
 def apply_differences(
@@ -140,17 +190,21 @@ def differences_in(payload: np.ndarray) -> Iterator[tuple[int, int, np.ndarray]]
 
 
 def _next_version(p: int, layout: FragmentLayout, theta: np.ndarray, body: np.ndarray, codec: str) -> np.ndarray:
-    """Return a new array (size,) with the version after ``theta``; syncer and learners both compute it here."""
+    """Return a new array (size,) with the version after ``theta``."""
     spans = _statistics(layout)
     statistics_bytes = 4 * sum(span.stop - span.start for span in spans)
     # An aligned copy, and read-only arrays: another kind of array would have a kernel compiled again.
     payload = read_only(body[statistics_bytes:].copy())
     ctx = TensorContext(layout.names, layout.shapes, layout.kinds)
     values = codecs.decode(p, payload, read_only(theta), codec, ctx)
-    statistics = np.frombuffer(body[:statistics_bytes], np.float32)
-    for span in spans:
-        values[span], statistics = np.split(statistics, [span.stop - span.start])
+    _put_statistics(layout, np.frombuffer(body[:statistics_bytes], np.float32), values)
     return values
+
+
+def _put_statistics(layout: FragmentLayout, statistics: np.ndarray, values: np.ndarray) -> None:
+    """Write all batch statistics, given end to end, to their places in ``values`` (size,)."""
+    for span in _statistics(layout):
+        values[span], statistics = np.split(statistics, [span.stop - span.start])
 
 
 def _statistics(layout: FragmentLayout) -> list[slice]:

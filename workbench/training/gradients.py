@@ -18,9 +18,9 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from workbench.algorithms.corruption import norm
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.fragments import STATISTIC, Fragmentation
+from workbench.algorithms.norms import norm
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.config import RunConfig
 from workbench.training.optimizers import optimizer_of

@@ -17,16 +17,10 @@ DTYPE = np.dtype("<u2")
 
 
 @kernel
-def _subtract(a, b, out):  # type: ignore[no-untyped-def]
-    for j in range(len(a)):
-        out[j] = a[j] - b[j]
-
-
-@kernel
-def _round(bits, out):  # type: ignore[no-untyped-def]
-    """Write the upper halves of float32 bit patterns, rounded to nearest, ties to even; NaN remains NaN."""
-    for j in range(len(bits)):
-        b = bits[j]
+def _round_differences(base, values, out):  # type: ignore[no-untyped-def]
+    """Write the upper halves of the bits of base - values, rounded to nearest, ties to even; NaN remains NaN."""
+    for j in range(len(base)):
+        b = np.float32(base[j] - values[j]).view(np.uint32)
         rounded = (b + np.uint32(0x7FFF) + ((b >> np.uint32(16)) & np.uint32(1))) >> np.uint32(16)
         quiet = (b >> np.uint32(16)) | np.uint32(0x40)
         out[j] = np.uint16(quiet if (b & np.uint32(0x7FFFFFFF)) > np.uint32(0x7F800000) else rounded)
@@ -41,12 +35,15 @@ def _subtract_halves(base, halves, out):  # type: ignore[no-untyped-def]
 def encode(values: np.ndarray, base: np.ndarray | None) -> np.ndarray:
     """Round base - theta to bfloat16 (nearest, ties to even: relative error at most 2**-8)."""
     base = needed(base, "bf16")
-    differences = np.empty(base.size, np.float32)
     out = aligned((base.size,), DTYPE)
-    with flush_to_zero():
-        _subtract(base, values, differences)
-    _round(differences.view(np.uint32), out)
+    encode_into(values, base, out)
     return out
+
+
+def encode_into(values: np.ndarray, base: np.ndarray, out: np.ndarray) -> None:
+    """Write the result of `encode` to ``out``; all are (size,)."""
+    with flush_to_zero():
+        _round_differences(base, values, out)
 
 
 def decode(payload: Any, base: np.ndarray | None) -> np.ndarray:
@@ -54,9 +51,14 @@ def decode(payload: Any, base: np.ndarray | None) -> np.ndarray:
     base = needed(base, "bf16")
     halves = elements(payload, DTYPE, base)
     out = aligned((base.size,))
+    decode_into(halves, base, out)
+    return out
+
+
+def decode_into(halves: np.ndarray, base: np.ndarray, out: np.ndarray) -> None:
+    """Write the result of `decode` to ``out``; all are (size,)."""
     with flush_to_zero():
         _subtract_halves(base, halves, out)
-    return out
 
 
 BF16 = Codec(encode, decode, DTYPE)

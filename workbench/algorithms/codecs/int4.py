@@ -7,6 +7,37 @@ from typing import Any
 import numpy as np
 
 from workbench.algorithms.custom_codecs import in_blocks
+from workbench.algorithms.jit import kernel
+
+
+@kernel
+def _quantize(rows, scales, steps):  # type: ignore[no-untyped-def]
+    """Write the scale of each row, and its values as multiples of that, plus 8."""
+    bits = rows.view(np.uint32)
+    for i in range(len(rows)):
+        largest = np.uint32(0)  # as bits, because a maximum of floats is not vectorised
+        for j in range(rows.shape[1]):
+            largest = max(largest, np.uint32(bits[i, j] & np.uint32(0x7FFFFFFF)))
+        scales[i] = np.uint32(largest).view(np.float32) / np.float32(7)
+        scale = scales[i] if scales[i] > 0 else np.float32(1)
+        for j in range(rows.shape[1]):
+            steps[i, j] = np.int32(np.rint(rows[i, j] / scale)) + 8
+
+
+@kernel
+def _pack(steps, packed):  # type: ignore[no-untyped-def]
+    for j in range(len(packed)):
+        packed[j] = steps[2 * j] | steps[2 * j + 1] << 4
+
+
+@kernel
+def _dequantize(scales, packed, rows):  # type: ignore[no-untyped-def]
+    for i in range(len(rows)):
+        scale = scales[i]
+        for j in range(packed.shape[1]):
+            pair = packed[i, j]
+            rows[i, 2 * j] = (np.float32(np.int32(pair & 15)) - np.float32(8)) * scale
+            rows[i, 2 * j + 1] = (np.float32(np.int32(pair >> 4)) - np.float32(8)) * scale
 
 
 def int4(*, block: int = 64, feedback: bool = False) -> Any:
@@ -15,14 +46,18 @@ def int4(*, block: int = 64, feedback: bool = False) -> Any:
         raise ValueError(f"block = {block}; allowed: an even number from 2")
 
     def encode(rows: np.ndarray, size: int) -> bytes:
-        scales = np.abs(rows).max(axis=1) / np.float32(7)
-        steps = np.rint(rows / np.where(scales > 0, scales, 1)[:, None]).astype(np.int8)
-        halves = (steps + 8).astype(np.uint8).reshape(-1, 2)
-        return scales.tobytes() + (halves[:, 0] | halves[:, 1] << 4).tobytes()
+        scales = np.empty(len(rows), np.float32)
+        steps = np.empty(rows.shape, np.uint8)
+        packed = np.empty(rows.size // 2, np.uint8)
+        _quantize(np.ascontiguousarray(rows), scales, steps)
+        _pack(steps.reshape(-1), packed)
+        return scales.tobytes() + packed.tobytes()
 
     def decode(data: np.ndarray, blocks: int) -> np.ndarray:
-        scales, packed = data[: 4 * blocks].view(np.float32), data[4 * blocks :]
-        steps = np.stack([packed & 15, packed >> 4], axis=1).astype(np.float32) - 8
-        return steps.reshape(blocks, block) * scales[:, None]
+        data = data.copy()  # aligned and writable: another kind of array would have the kernel compiled again
+        packed = data[4 * blocks :].reshape(blocks, block // 2)  # refuses another length, which the kernel would not
+        rows = np.empty((blocks, block), np.float32)
+        _dequantize(data[: 4 * blocks].view(np.float32), packed, rows)
+        return rows
 
-    return in_blocks(block, 4 + block // 2, encode, decode, feedback=feedback)
+    return in_blocks(block, (4, block // 2), encode, decode, feedback=feedback)

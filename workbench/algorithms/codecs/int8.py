@@ -22,4 +22,4 @@ def int8(*, block: int = 64, feedback: bool = True) -> Any:
         scales, steps = data[: 4 * blocks].view(np.float32), data[4 * blocks :].view(np.int8)
         return steps.reshape(blocks, block) * scales[:, None]
 
-    return in_blocks(block, 4 + block, encode, decode, feedback=feedback)
+    return in_blocks(block, (4, block), encode, decode, feedback=feedback)

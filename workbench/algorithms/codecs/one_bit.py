@@ -25,4 +25,4 @@ def one_bit(*, block: int = 256, feedback: bool = True) -> Any:
         sizes = data[: 4 * blocks].view(np.float32)[:, None]
         return np.where(np.unpackbits(data[4 * blocks :]).reshape(blocks, block), sizes, -sizes)
 
-    return in_blocks(block, 4 + block // 8, encode, decode, feedback=feedback)
+    return in_blocks(block, (4, block // 8), encode, decode, feedback=feedback)

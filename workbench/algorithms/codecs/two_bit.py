@@ -31,4 +31,4 @@ def two_bit(*, block: int = 256, feedback: bool = True) -> Any:
         sizes = np.where(large, high, low)
         return np.where(above, sizes, -sizes)
 
-    return in_blocks(block, 8 + block // 4, encode, decode, feedback=feedback)
+    return in_blocks(block, (4, 4, block // 8, block // 8), encode, decode, feedback=feedback)
