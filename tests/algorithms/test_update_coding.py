@@ -180,7 +180,7 @@ def test_a_norm_has_the_bits_of_one_sum(size):
 
 
 @pytest.mark.parametrize("codec", ["bf16", "int4"])
-def test_a_merge_allocates_little_more_than_remainder_and_difference(codec, tmp_path):
+def test_a_further_merge_allocates_nothing_of_the_fragments_size(codec, tmp_path):
     values = outer_gradient(1, 1 << 20)
     syncer, _ = syncer_of(codec, (TensorSpec("a", values.shape, "float32", "vector"),), RuleMemory(tmp_path))
     merge_next(syncer)
@@ -190,5 +190,5 @@ def test_a_merge_allocates_little_more_than_remainder_and_difference(codec, tmp_
         left_bytes, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak_bytes < 2 * values.nbytes
+    assert peak_bytes < values.nbytes / 2
     assert left_bytes < values.nbytes / 10

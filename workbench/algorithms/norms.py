@@ -24,4 +24,5 @@ def _square_sum(values: np.ndarray, minus: np.ndarray | None, low: int, high: in
         middle = low + (high - low) // 16 * 8  # where numpy halves a vector
         return _square_sum(values, minus, low, middle) + _square_sum(values, minus, middle, high)
     piece = values[low:high] if minus is None else values[low:high] - minus[low:high]
-    return float(np.add.reduce(np.square(piece, dtype=np.float64)))
+    wide = piece.astype(np.float64)
+    return float(np.add.reduce(np.multiply(wide, wide, out=wide)))

@@ -62,7 +62,7 @@ from workbench.algorithms.merging import (
 )
 from workbench.algorithms.outer import OUTER_OPTIMIZERS, vectors_of
 from workbench.algorithms.topology import Mixing
-from workbench.algorithms.update_coding import compress, difference_in, split_memory
+from workbench.algorithms.update_coding import CodingBuffer, compress, difference_in, split_memory
 from workbench.config.registry import PartSpec, complete, function_of, read_part, takes_context, without_options
 from workbench.config.requirements import WHOLE
 from workbench.errors import ConfigError
@@ -194,6 +194,7 @@ class SyncerArithmetic:
     ) -> None:
         self._threads = threads
         self.update_codec = update_codec
+        self._coding_buffer = CodingBuffer()
         self._gathered = gathered
         self._inner_step = inner_step
         self.has_rows = has_rows
@@ -428,7 +429,7 @@ class SyncerArithmetic:
         else:
             info = merge_fragment(job, self._scratch, more_scratch=self._more_scratch)
         if self.update_codec != WHOLE:
-            info = compress(job, info, self.update_codec, coding_memory)
+            info = compress(job, info, self.update_codec, coding_memory, self._coding_buffer)
         if self._gathered is not None:
             info, difference = gather(job, info, payloads or {})
             self._gathered.put(p, new_version, difference)

@@ -67,24 +67,38 @@ class _PackedMemory(NamedTuple):
     payload: np.ndarray  # end of the difference
 
 
-def _allocate_memory(rule_memory: bytes | memoryview, size: int, statistics: bytes, nbytes: int) -> _PackedMemory:
-    """Return a memory that lacks the remainder (size,), the difference's head, and its payload of ``nbytes``."""
-    head = _MEMORY_HEAD.pack(_WITH_CODING, len(rule_memory)) + rule_memory
-    difference_at = len(head) + 4 * size
-    payload_at = difference_at + _HEAD.size + len(statistics)
-    padding = -len(head) % 16  # aligns the remainder
-    data = np.empty(padding + payload_at + nbytes, np.uint8)[padding:]
-    data.data[: len(head)] = head
-    data.data[payload_at - len(statistics) : payload_at] = statistics
-    remainder = data[len(head) : difference_at].view(np.float32)
-    return _PackedMemory(data, remainder, data[difference_at:], data[payload_at:])
+class CodingBuffer:
+    """Room for a packed memory, which every merge uses again: new pages would cost more than the encoding."""
+
+    def __init__(self) -> None:
+        self._bytes = np.empty(0, np.uint8)
+
+    def __deepcopy__(self, memo: dict[int, object]) -> CodingBuffer:
+        return CodingBuffer()
+
+    def lay_out(self, rule_memory: bytes | memoryview, size: int, statistics: bytes, nbytes: int) -> _PackedMemory:
+        """Return a memory that lacks the remainder (size,), the difference's head, and its payload of ``nbytes``."""
+        head = _MEMORY_HEAD.pack(_WITH_CODING, len(rule_memory)) + rule_memory
+        difference_at = len(head) + 4 * size
+        payload_at = difference_at + _HEAD.size + len(statistics)
+        padding = -len(head) % 16  # aligns the remainder
+        end = padding + payload_at + nbytes
+        if self._bytes.size < end:
+            self._bytes = np.empty(end, np.uint8)
+        data = self._bytes[padding:end]
+        data.data[: len(head)] = head
+        data.data[payload_at - len(statistics) : payload_at] = statistics
+        remainder = data[len(head) : difference_at].view(np.float32)
+        return _PackedMemory(data, remainder, data[difference_at:], data[payload_at:])
 
 
-def _encode(job: MergeJob, codec: str, rule_memory: bytes | memoryview, statistics: bytes) -> _PackedMemory:
+def _encode(
+    job: MergeJob, codec: str, rule_memory: bytes | memoryview, statistics: bytes, buffer: CodingBuffer
+) -> _PackedMemory:
     """Encode ``job.theta_out``; return a memory with the payload, and the decoded version in the remainder's place."""
     layout = job.layout
     if (nbytes := piecewise_coding.payload_bytes(codec, layout.size)) is not None:
-        memory = _allocate_memory(rule_memory, layout.size, statistics, nbytes)
+        memory = buffer.lay_out(rule_memory, layout.size, statistics, nbytes)
         if piecewise_coding.round_trip(codec, job.theta_out, job.theta, memory.payload, memory.remainder):
             _put_statistics(layout, np.frombuffer(statistics, np.float32), memory.remainder)
             return memory
@@ -92,7 +106,7 @@ def _encode(job: MergeJob, codec: str, rule_memory: bytes | memoryview, statisti
     ctx = EncodeContext(layout.names, layout.shapes, layout.kinds, job.fragment, seed, learner=-1, step=job.version)
     # Without its state, since the codec's own error feedback would add the remainder a second time.
     payload = codecs.code(job.fragment, job.theta_out, job.theta, codec, b"", ctx).payload
-    memory = _allocate_memory(rule_memory, layout.size, statistics, payload.nbytes)
+    memory = buffer.lay_out(rule_memory, layout.size, statistics, payload.nbytes)
     memory.payload[:] = payload
     memory.remainder[:] = _next_version(job.fragment, layout, job.theta, memory.difference[_HEAD.size :], codec)
     return memory
@@ -107,11 +121,11 @@ def _split_off_remainder(target, decoded):  # type: ignore[no-untyped-def]
         target[j] = theta
 
 
-def compress(job: MergeJob, info: MergeInfo, codec: str, coding_memory: memoryview) -> MergeInfo:
+def compress(job: MergeJob, info: MergeInfo, codec: str, coding_memory: memoryview, buffer: CodingBuffer) -> MergeInfo:
     """Replace the result of a merge by the version that its compressed difference gives; return the new ``info``.
 
-    ``coding_memory`` is the second part of `split_memory` before the merge. It raises `RuleFailed` if the codec does,
-    or makes finite values infinite.
+    ``coding_memory`` is the second part of `split_memory` before the merge. The new ``memory`` is valid until the
+    ``buffer`` is used again. It raises `RuleFailed` if the codec does, or makes finite values infinite.
     """
     target = job.theta_out
     spans = _statistics(job.layout)
@@ -121,7 +135,7 @@ def compress(job: MergeJob, info: MergeInfo, codec: str, coding_memory: memoryvi
             target += np.frombuffer(coding_memory, np.float32, target.size)
     for span in spans:  # sent exactly, since a rounded variance could be negative
         target[span] = job.theta[span]
-    memory = _encode(job, codec, info.memory, statistics)
+    memory = _encode(job, codec, info.memory, statistics, buffer)
     decoded = memory.remainder
     if not np.isfinite(decoded).all() and np.isfinite(target).all():
         raise RuleFailed(f"update_codec = {read_part(codec).name} decodes finite differences to NaN or infinity")
