@@ -17,7 +17,7 @@ from typing import Any, NoReturn
 
 import numpy as np
 
-from workbench_loop import overlap, provenance, wire
+from workbench_loop import overlap, preemption, provenance, wire
 from workbench_loop.carried import CarriedState
 from workbench_loop.generators import DataSeeds, seed_globals
 from workbench_loop.heads import MessageHead
@@ -71,6 +71,7 @@ class RunSession:
         self.is_over = False
         self._sender = overlap.BackgroundSender()
         self._channel = None
+        preemption.outlast_notices()
         if self._rank == 0:
             try:
                 self._channel = wire.connect(address)

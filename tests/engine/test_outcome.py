@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import errno
 import os
+import signal
 import threading
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -19,6 +21,7 @@ from workbench.config import ConfigError, to_toml
 from workbench.engine.launch import Run
 from workbench.engine.supervisor.process import _error_message
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder, create_run_folder, holder
+from workbench.utils.interrupts import Terminated
 
 
 @pytest.fixture
@@ -71,6 +74,22 @@ def test_a_run_is_stopped_however_often_ctrl_c_is_pressed(folder: RunFolder) -> 
     run = Busy(folder, None)
     _end(run)
     assert run.stopped and run.given_up == 2
+
+
+@pytest.mark.parametrize("is_detached", [False, True])
+def test_sigterm_in_wait_stops_a_run_that_would_end_with_the_program(folder: RunFolder, is_detached: bool) -> None:
+    class Signalled(Run):
+        running = True
+        stop = Mock()
+
+        def status(self) -> None:
+            signal.raise_signal(signal.SIGTERM)
+
+    supervisor = Mock(stdin=None if is_detached else Mock())
+    with pytest.raises(Terminated):
+        Signalled(folder, supervisor).wait()
+    assert supervisor.terminate.called == Signalled.stop.called == (not is_detached)
+    assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
 
 def test_waiting_says_once_that_a_rule_fails(folder: RunFolder, capsys: pytest.CaptureFixture[str]) -> None:

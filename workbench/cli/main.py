@@ -158,11 +158,12 @@ def _dispatch(words: list[str]) -> int:
         raise ConfigError("the current folder no longer exists; change to another one (cd)") from error
     gc.set_threshold(100_000)  # what the imports leave is no garbage, and looking for some takes time
     atexit.register(gc.freeze)  # at the end too, when Python would look twice
-    parser = parser_of(words[0])
-    parser.flag("--debug", "show the traceback of an error")
-    keep_compiled()
-    arguments = parser.parse_args(words[1:])
-    with sigterm_as_interrupt() if words[0] in TRAINING_VERBS else nullcontext():
+    # The kernel drops a signal to process 1 that has no handler, as that of `docker stop`.
+    with sigterm_as_interrupt() if words[0] in TRAINING_VERBS or os.getpid() == 1 else nullcontext():
+        parser = parser_of(words[0])
+        parser.flag("--debug", "show the traceback of an error")
+        keep_compiled()
+        arguments = parser.parse_args(words[1:])
         return int(arguments.verb(arguments))
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import subprocess
 import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +23,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.settings import live_value
 from workbench.supervisor.status import RunStatus
 from workbench.tape.run_folder import RunFolder, held, read_checkpoint_failure, read_outcome
+from workbench.utils.interrupts import Terminated, sigterm_as_interrupt
 from workbench.utils.logs import log_notes
 
 if TYPE_CHECKING:
@@ -74,6 +77,7 @@ class Run(FaultActions):
         self._supervisor = supervisor
         self._printed_model_note = ""
         self._has_warned_of_script = False
+        self._block = ExitStack()
 
     # looking
 
@@ -266,7 +270,26 @@ class Run(FaultActions):
             The run ended earlier, or with an error.
         TimeoutError
             After ``timeout_s`` seconds.
+        KeyboardInterrupt
+            After Ctrl-C, or a SIGTERM for which the program has no handler. The latter first stops the run with a
+            checkpoint, unless it is detached or attached.
         """
+        with self._stopped_by_sigterm():
+            return self._wait(rounds, timeout_s)
+
+    @contextmanager
+    def _stopped_by_sigterm(self) -> Iterator[None]:
+        """Let SIGTERM stop a run that would otherwise end with this process, and without a checkpoint."""
+        with sigterm_as_interrupt():
+            try:
+                yield
+            except Terminated:
+                if self._supervisor is not None and self._supervisor.stdin is not None:
+                    self.give_up()
+                    self.stop()
+                raise
+
+    def _wait(self, rounds: int | None, timeout_s: float | None) -> int:
         until = None if timeout_s is None else time.monotonic() + timeout_s
         reported = {""}
         while self.running:
@@ -397,12 +420,18 @@ class Run(FaultActions):
         return display.dashboard(self)
 
     def __enter__(self) -> Run:
+        if self._supervisor is not None:
+            self._block.enter_context(sigterm_as_interrupt())
         return self
 
     def __exit__(self, *raised: object) -> None:
-        if self._supervisor is not None:
+        if self._supervisor is None:
+            return
+        with self._block, self._stopped_by_sigterm():
+            if Terminated in raised:
+                self.give_up()  # passes the signal on: the checkpoint must fit the notice
             self.stop()
-            self._warn_of_script()
+        self._warn_of_script()
 
     def __repr__(self) -> str:
         state = "running" if self.running else f"over: {self.outcome()[1] or 'it ended as it should'}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import threading
 import time
@@ -20,10 +21,23 @@ class Terminated(KeyboardInterrupt):
     """SIGTERM, raised in the main thread as Ctrl-C is."""
 
 
+def _ignore(number: int, frame: FrameType | None) -> None:
+    """Do nothing; unlike SIG_IGN, this does not pass on to child processes."""
+
+
 def _raise_terminated(number: int, frame: FrameType | None) -> None:
     # `timeout` signals its command and then the whole group, which must not count as an impatient second Ctrl-C.
-    signal.signal(signal.SIGTERM, lambda number, frame: None)
+    signal.signal(signal.SIGTERM, _ignore)
     raise Terminated
+
+
+def _reset_in_fork() -> None:
+    """Let SIGTERM end a forked process again: a user's pool ends its workers by it, and waits for them."""
+    if getattr(signal.getsignal(signal.SIGTERM), "__module__", "") == __name__:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+os.register_at_fork(after_in_child=_reset_in_fork)
 
 
 @contextmanager
@@ -36,7 +50,8 @@ def _replaced(number: signal.Signals, expected: Handler | signal.Handlers, handl
     try:
         yield
     finally:
-        signal.signal(number, expected)
+        if signal.getsignal(number) in (handler, _ignore):  # else the application has set its own meanwhile
+            signal.signal(number, expected)
 
 
 @contextmanager

@@ -89,6 +89,14 @@ def test_a_signal_lets_it_leave_in_order(number: signal.Signals) -> None:
     assert number in driver.given
 
 
+def test_a_repeated_notice_does_not_end_it_at_once() -> None:
+    def notify_twice(driver: Driver) -> None:
+        signal.raise_signal(signal.SIGUSR1)
+        signal.raise_signal(signal.SIGTERM)
+
+    assert staying(Driver(welcome, notify_twice)).run()[0] == 128 + signal.SIGUSR1
+
+
 def test_a_signal_without_a_syncer_leaves_an_orphan_that_promises_no_run() -> None:
     def lose_syncer(driver: Driver) -> None:
         driver.machine.state.welcomed = False

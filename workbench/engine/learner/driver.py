@@ -49,6 +49,8 @@ logger = logging.getLogger(__name__)
 OWN_HANDLES = 1 << 48
 """First handle of outgoing copies; those of received payloads are lower."""
 POLL_MAX_MS = 250
+STOP_WAIT_NS = 2_000_000_000
+"""Time in which a learner hears of the end of the run, if the syncer has had the same notice."""
 POLL_EVERY_S = 0.05
 """Interval at which a sleeping thread checks whether to go on [s]."""
 SOURCE_LIMIT_S = 2.0
@@ -92,6 +94,7 @@ class LearnerDriver:
         self.left = ""
         self.has_stepped = False
         self._signal = 0
+        self._signalled_at = 0
         self._halted = False
         self._step_cores = step_cores
         self.links = LinkFilter(TO_LEARNER, wire, machine.state.learner)
@@ -159,6 +162,8 @@ class LearnerDriver:
     def signalled(self, number: int) -> None:
         """Let the learner leave, from the handler of a signal: after its step for Ctrl-C, else with its work merged."""
         # Only a flag and a wake-up: the handler may have interrupted this thread while it holds the lock.
+        if not self._signal:
+            self._signalled_at = self.now()
         self._signal = number
         self.wire.wake()
 
@@ -179,11 +184,17 @@ class LearnerDriver:
         if not self._signal:
             return
         number = signal.Signals(self._signal)
-        self._signal = 0
         if number == signal.SIGINT:
+            self._signal = 0
             self.give(ev.LeaveRequested("interrupted"))
-        else:
-            self.give(ev.LeaveRequested(number.name, int(self.arithmetic.config.machine.notice_s * 1e9)))
+            return
+        notice_ns = int(self.arithmetic.config.machine.notice_s * 1e9)
+        waited_ns = self.now() - self._signalled_at
+        # A learner with nothing to hand in would leave at once, and be missing from the checkpoint of a stop.
+        wait_ns = notice_ns if self.machine.state.stopping else min(STOP_WAIT_NS, notice_ns // 10)
+        if waited_ns >= wait_ns:
+            self._signal = 0
+            self.give(ev.LeaveRequested(number.name, max(notice_ns - waited_ns, 1) if notice_ns else 0))
 
     def _handle_arrivals(self, messages: list[tuple[int, SyncerMessage]]) -> None:
         self._report_flows()

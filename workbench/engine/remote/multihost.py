@@ -343,8 +343,10 @@ class FollowerHost:
             self._error = error
 
     def _interrupt(self, number: int, frame: Any) -> None:
-        if self._signal:
+        if self._signal and number == signal.SIGINT:
             os._exit(128 + number)
+        if self._signal:  # `timeout` and schedulers repeat their notices
+            return
         self._signal = number
 
     def _receive_all(self) -> Any:

@@ -61,6 +61,7 @@ from workbench.training.environment import fingerprint
 from workbench.training.process_setup import LEARNER, prepare_process
 from workbench.training.room import Demand, check_room, refuse_oversized
 from workbench.utils.environ import child_environment
+from workbench.utils.interrupts import Terminated, sigterm_as_interrupt
 from workbench.utils.logs import NO_PREFIX, log_notes
 
 if TYPE_CHECKING:
@@ -122,6 +123,7 @@ def become(joining: JoinSettings) -> NoReturn:
         )
 
 
+@sigterm_as_interrupt()
 def main() -> int:
     """Train as the file on the command line says; return the exit code."""
     with open(int(sys.argv[1]), "rb") as file:
@@ -139,8 +141,9 @@ def main() -> int:
             step = joiner.step
     except ConfigError as error:
         code, left = WRONG, str(error)
-    except KeyboardInterrupt:
-        code, left = 128 + signal.SIGINT, "interrupted before it took part"
+    except KeyboardInterrupt as interrupt:
+        code = 128 + (signal.SIGTERM if isinstance(interrupt, Terminated) else signal.SIGINT)
+        left = "interrupted before it took part"
     except OSError as error:
         code, left = LOST, str(error)
     except Exception as error:
@@ -418,7 +421,7 @@ class ForegroundLoop:
                 if self.signal and not self.signal_sent:
                     self.signal_sent = True
                     does = "finishes its step" if self.signal == signal.SIGINT else "hands in what it has trained"
-                    self._log(f"{does} and leaves; repeat the signal to end it at once")
+                    self._log(f"{does} and leaves; a further Ctrl-C ends it at once")
                 if line := self.poll_hosts():
                     return LOST, line
                 self.has_moved = self.moved()
@@ -436,8 +439,10 @@ class ForegroundLoop:
         return bool(self.signal)
 
     def _interrupt(self, number: int, frame: Any) -> None:
-        if self.signal:
+        if self.signal and number == signal.SIGINT:
             os._exit(128 + number)
+        if self.signal:  # `timeout` and schedulers repeat their notices
+            return
         self.signal = number
         if not (self.orphaned or self.has_moved):  # else its wire is closed
             self.driver.signalled(number)

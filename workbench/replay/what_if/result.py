@@ -32,6 +32,7 @@ from workbench.training.program import run_header
 from workbench.training.trainer import Program
 from workbench.utils.caveat import Caveat
 from workbench.utils.finding import Finding
+from workbench.utils.interrupts import sigterm_as_interrupt
 from workbench.virtual.train import TapeWriter
 
 NUMBERS = (
@@ -298,7 +299,8 @@ def answering(out: Path) -> Iterator[list[Path]]:
     """
     existed, complete_runs = out.exists(), list[Path]()
     try:
-        yield complete_runs
+        with sigterm_as_interrupt():
+            yield complete_runs
     except BaseException as error:
         full = is_full(error)
         if not full and not isinstance(error, KeyboardInterrupt):

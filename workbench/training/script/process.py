@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import secrets
 import select
 import shutil
 import signal
@@ -27,7 +28,7 @@ from workbench.config.script_folder import present_path, working_folder
 from workbench.config.script_trust import require_trusted
 from workbench.training.script import errors, reaper
 from workbench.utils.files import private
-from workbench_loop import wire
+from workbench_loop import preemption, wire
 from workbench_loop.heads import MessageHead
 from workbench_loop.plan import PLAN_VARIABLE, CopyPlan
 
@@ -205,7 +206,14 @@ class ScriptProcess:
         return self.place.folder
 
     def _launch(self, command: list[str], environment: dict[str, str]) -> None:
-        order = {"command": command, "cwd": working_folder(self._script.cwd), "environment": environment}
+        notice_file = os.path.join(tempfile.gettempdir(), f"wb-notice-{secrets.token_hex(8)}")
+        order = {
+            "command": command,
+            "cwd": working_folder(self._script.cwd),
+            "environment": environment | {preemption.NOTICE_VARIABLE: notice_file},
+            "notice_file": notice_file,
+            "spread_s": preemption.SPREAD_S,
+        }
         with open(self._log, "ab", opener=private) as log:
             self._log_start = log.tell()
             # In a session of its own, Ctrl-C reaches only this process, which then ends the run in order.

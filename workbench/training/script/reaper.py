@@ -1,8 +1,9 @@
 """Parent of one copy of a script, which ends all of its processes when the copy or the process that needs it ends.
 
 It runs as a file, so that it loads nothing of the workbench. The first line of stdin is JSON with ``command``, ``cwd``
-and ``environment``. The kernel closes stdin however its writer ends, SIGKILL included. A process group would not do:
-``torchrun`` gives each rank a session of its own.
+and ``environment``, and with the ``notice_file`` and ``spread_s`` of `workbench_loop.preemption`. The kernel closes
+stdin however its writer ends, SIGKILL included. A process group would not do: ``torchrun`` gives each rank a session of
+its own.
 """
 
 from __future__ import annotations
@@ -14,12 +15,15 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from contextlib import suppress
+from pathlib import Path
 
 import psutil
 
 PR_SET_CHILD_SUBREAPER = 36
 NOT_STARTED = 127
+NOTICES = (signal.SIGTERM, signal.SIGUSR1)
 SIGNALLED = 128
 """Added to the number of the signal that ended the script, as a shell does."""
 
@@ -29,9 +33,10 @@ def main() -> int:
     order = json.loads(sys.stdin.buffer.readline())
     if sys.platform == "linux":  # orphans, such as the ranks of a killed torchrun, become children of this process
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    notice_file = Path(order["notice_file"])
     # SLURM sends its notice to all processes of a job; this one must outlive those that ignore it.
-    for notice in (signal.SIGTERM, signal.SIGUSR1):
-        signal.signal(notice, lambda number, frame: None)
+    for notice in NOTICES:
+        signal.signal(notice, lambda number, frame: _announce(notice_file))
     try:
         script = subprocess.Popen(
             order["command"], cwd=order["cwd"], env=order["environment"], stdin=subprocess.DEVNULL
@@ -41,10 +46,21 @@ def main() -> int:
         return NOT_STARTED
     threading.Thread(target=_await_release, daemon=True).start()
     code = script.wait()
+    if -code in NOTICES:  # it may have been only a shell or a launcher, and the run still needs the loop below it
+        time.sleep(order["spread_s"])
+        with suppress(ChildProcessError):
+            while notice_file.exists():
+                os.wait()
     while _kill_descendants():
         with suppress(ChildProcessError):
             os.wait()
+    notice_file.unlink(missing_ok=True)
     return code if code >= 0 else SIGNALLED - code
+
+
+def _announce(notice_file: Path) -> None:
+    with suppress(OSError):
+        notice_file.touch(mode=0o600, exist_ok=False)
 
 
 def _await_release() -> None:
