@@ -466,10 +466,10 @@ class MachineConfig:
     )
     autosave_s: float = setting(
         600.0,
-        "time between two checkpoints unless checkpoint_every or checkpoint_every_s replaces it [s]; 0: none",
+        "wall time between two saves; on real processes checkpoint_every or checkpoint_every_s replaces it [s]; "
+        "0: none",
         0,
         1e7,
-        clock="real",
     )
     checkpoint_budget_gb: float = setting(
         20.0,

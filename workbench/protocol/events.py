@@ -61,6 +61,7 @@ class Adopted(msgspec.Struct, tag="adopted", gc=False):
     digest: int
     whole: bool = True
     absent: bool = False
+    saved_step: int | msgspec.UnsetType = msgspec.UNSET  # local step after which an autosave took the opt_state
 
 
 class StepEnded(msgspec.Struct, tag="step_ended", gc=False):
@@ -197,6 +198,12 @@ class CheckpointRequested(msgspec.Struct, tag="snapshot_asked", gc=False):
     who: str
 
 
+class AutosaveOffered(msgspec.Struct, tag="autosave_offered"):
+    """A resume has found opt_states; ``steps`` has by learner the local step after which each was saved."""
+
+    steps: dict[int, int]
+
+
 class CheckpointPartProgressed(msgspec.Struct, tag="part_progressed", gc=False):
     """More bytes of a learner's part of checkpoint ``snapshot`` have arrived on a connection."""
 
@@ -236,6 +243,7 @@ SyncerInput = (
     | AddRequested
     | RemoveRequested
     | CheckpointRequested
+    | AutosaveOffered
     | CheckpointPartProgressed
     | CheckpointWritten
     | StopRequested

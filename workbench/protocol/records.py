@@ -24,8 +24,18 @@ FIRST_LEARNER = 3
 """Process numbers in clocks and on the tape; learner ``m`` is process ``FIRST_LEARNER + m``."""
 
 
+AUTOSAVE = 0
+"""Number that stands for the autosave of a run in virtual time where a checkpoint's is expected; those count from 1.
+
+The STATE_ADOPTED of such an opt_state has as its ``version`` the local step after which that was saved."""
+
 RENEWED = "renewed"
 """Reason of the STATE_ADOPTED of a learner that has replaced an invalid state by the last folded versions."""
+
+
+def adopts_autosave(record: Record) -> bool:
+    """Return whether a learner takes its opt_state from the autosave."""
+    return record.kind == Kind.STATE_ADOPTED and record.reason == "snapshot" and record.value == AUTOSAVE
 
 
 def process_of(learner: int) -> int:

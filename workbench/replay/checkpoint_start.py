@@ -22,7 +22,7 @@ from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
 from workbench.protocol.learner.state import CapturedCopy
 from workbench.protocol.learner.state_copy import due_copies_in
-from workbench.protocol.records import RENEWED, SYNCER, Kind, Record, label_of, learner_of, process_of
+from workbench.protocol.records import RENEWED, SYNCER, Kind, Record, adopts_autosave, label_of, learner_of, process_of
 from workbench.replay.learners import ReplayedCapture
 from workbench.replay.program import (
     Programs,
@@ -189,7 +189,12 @@ class _StartBuilder:
         """Read the parts of earlier checkpoints that a resume or a new process takes."""
         records = [step.record for steps in programs.steps.values() for step in steps]
         copied = {copy_of(r) for r in records if r.kind == Kind.STATE_COPIED}
+        computed = {(r.process, r.epoch, r.step) for r in records if r.kind == Kind.STEP_ENDED}
         for r in records:
+            if adopts_autosave(r):
+                if (r.process, r.epoch, r.version) not in computed:
+                    raise lacks(f"the opt_state that {label_of(r.process)} took from an earlier autosave")
+                continue
             is_adoption = r.kind == Kind.STATE_ADOPTED
             if is_adoption and r.reason == "peer" and taken_by(r) not in copied:
                 raise lacks(f"the state that {label_of(r.peer)} was handing to {label_of(r.process)}")

@@ -12,7 +12,7 @@ import numpy as np
 from workbench.algorithms.corruption import AFTER_CODEC
 from workbench.algorithms.trigger import SUMMARY, SUMMARY_ERROR, SUMMARY_OF
 from workbench.config import RunConfig
-from workbench.protocol.records import LOOP_END, RENEWED, Kind, Record, learner_of
+from workbench.protocol.records import LOOP_END, RENEWED, Kind, Record, adopts_autosave, learner_of
 from workbench.replay.program import METHODS, ProgramStep, starts_process
 from workbench.replay.report import UNFIT, DifferenceLog
 from workbench.replay.syncer import CopiedState, StateStore
@@ -166,6 +166,10 @@ class ReplayedLearner:
         if r.reason not in ("peer", "snapshot"):
             expected = f"expected 'initial', 'peer', 'snapshot' or {RENEWED!r}"
             raise self.findings.impossible(step, PLACE, f"a state from {r.reason!r}; {expected}")
+        if adopts_autosave(r) and (saved := self.syncer.states.autosaves.taken(r)) is not None:
+            self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, saved.digest)
+            self.executor.load_opt_state(saved.leaves)
+            return
         copied = self.syncer.states.taken(r)
         if copied is None:
             raise self.findings.impossible(step, PLACE, f"nothing was copied for this state from a {r.reason}")
@@ -193,6 +197,7 @@ class ReplayedLearner:
         self.findings.values(step, "tape", "local step n", r.step, self.n + 1)
         self.n = r.step
         done = self.make_step(step)
+        self.syncer.states.autosaves.after_step(r, self.executor)
         self.steps += self.findings.compares(step.event)
         recorded = (r.tokens, r.detail["batch"], r.detail["accumulation"])
         for what, on_tape, here in zip(("tokens", "batch", "accumulation"), recorded, done[1:4], strict=True):

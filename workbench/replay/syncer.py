@@ -19,6 +19,7 @@ from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
 from workbench.protocol.details import MergeDetail
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_of, process_of
+from workbench.replay.autosaves import ReplayedAutosaves
 from workbench.replay.program import Programs, ProgramStep, RecordedContribution, pulled_for
 from workbench.replay.report import UNFIT, DifferenceLog
 from workbench.training.disk_arrays import move_to_disk
@@ -72,6 +73,7 @@ class StateStore:
         own = (step.record for steps in programs.steps.values() for step in steps)
         adopted = ((Kind.STATE_ADOPTED, "peer"), (Kind.STATE_ADOPTED, "snapshot"))
         adoptions = (r for r in own if r.kind == Kind.RESTORED or (r.kind, r.reason) in adopted)
+        self.autosaves = ReplayedAutosaves(programs)
         self._wanted = set(map(taken_by, adoptions))
         self._copies: dict[StateName, CopiedState] = {} if programs.start is None else dict(programs.start.states)
 

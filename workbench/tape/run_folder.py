@@ -155,6 +155,8 @@ class RunFolder:
     memory = _RunPath("memory")
     """Memory of the merge rule."""
     snapshots = _RunPath("snapshots")
+    autosave = _RunPath("autosave")
+    """States that a run in virtual time saves by wall time."""
     machines = _RunPath("machines")
     """States of the protocol's machines, from which a what-if begins."""
     effects = _RunPath("effects")
@@ -300,6 +302,7 @@ _MADE = {
     "logs",
     "slots",
     "memory",
+    "autosave",
     "parts",
     "outcome.json",
     "plan.json",

@@ -9,6 +9,7 @@ from typing import Any
 from workbench.faults.kinds import COUNTED_KINDS, LASTING_KINDS
 from workbench.health.text import HealthNote, health_notes
 from workbench.protocol.records import RENEWED
+from workbench.protocol.syncer.checkpoint_notices import checkpoint_name
 from workbench.utils import formatting
 from workbench.views import tape_text
 
@@ -221,7 +222,7 @@ def recovered(row: Mapping[str, Any]) -> str:
     if row["source"] == RENEWED:
         return f"{who}: its state was corrupt; reset to the last merged versions, with a new optimiser state"
     if row["source"] == "snapshot":
-        return f"{who}: its optimiser state from checkpoint {row['snapshot']}"
+        return f"{who}: its optimiser state from {checkpoint_name(row['snapshot'])}"
     unit = "GB" if (row["bytes"] or 0) >= 999e6 else "MB"
     size = "" if row["bytes"] is None else f", {formatting.byte_size(row['bytes'], unit, '.3g')}"
     took = "" if row["took_s"] is None else f" in {formatting.seconds(row['took_s'])}"

@@ -13,7 +13,7 @@ from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.messages import Fragment, PeerState, StateCopy, Update
-from workbench.protocol.records import Record
+from workbench.protocol.records import AUTOSAVE, Record
 from workbench.protocol.syncer.late_contributions import payload_handles
 from workbench.supervisor.events import ProcessEnded, ProcessHealthy, exit_code
 from workbench.virtual.backend import CaptureOutput
@@ -125,6 +125,8 @@ def adopted(world: World, process: VirtualLearner, order: act.Adopt) -> None:
         return
     if order.source == "initial":
         world.give(process, ev.Adopted(world.arithmetic.adopt(process.learner, order.source)))
+    elif order.source == "snapshot" and order.snapshot == AUTOSAVE:
+        world.give(process, world.opt_states.adopt(process.learner))
     else:
         digest, whole = world.arithmetic.adopt_state(process.learner, order)
         absent = not whole and order.source == "snapshot" and not world.arithmetic.has_checkpoint(order.snapshot)
@@ -183,6 +185,8 @@ def step_ended(world: World, process: VirtualLearner, token: int) -> None:
     if token != process.token or not process.alive or process.step is None:
         return
     numbers = world.arithmetic.step(process.learner, process.step)
+    if process.learner in world.opt_states.wanted:
+        world.opt_states.hold(process, process.step.step)
     process.step = None
     managed = world.supervisor.learners[process.learner]
     if not managed.steady:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import shutil
 import socket
 import time
 from collections.abc import Callable, Mapping
@@ -27,7 +28,7 @@ from workbench.health.forecast import narrow_link_notes
 from workbench.models.custom import constants_note
 from workbench.protocol.details import Detail
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED, DivergenceDetector
-from workbench.protocol.events import SettingsRequested, StopRequested
+from workbench.protocol.events import AutosaveOffered, SettingsRequested, StopRequested
 from workbench.protocol.learner.input_log import InputRow
 from workbench.protocol.records import FOREVER, Kind, Record, failure_of, learner_of
 from workbench.protocol.same_data import SAME_DATA, SAME_DATA_ADVICE, SameDataDetector
@@ -69,6 +70,8 @@ from workbench.training.script.run_warnings import final_warnings
 from workbench.training.trainer import Program
 from workbench.utils.interrupts import first_interrupt
 from workbench.utils.logs import log_notes
+from workbench.virtual import autosave_files
+from workbench.virtual.autosave import autosaving
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.lifecycle import resume_run
 from workbench.virtual.stalls import StallDetector
@@ -237,7 +240,8 @@ def train_virtual(
     RunLost
         The run failed. If it diverged or stalled, the error has the attributes ``outcome`` and ``run``.
     KeyboardInterrupt
-        After Ctrl-C. The syncer has ended the run; after a second Ctrl-C the tape was closed at once.
+        After Ctrl-C, or a SIGTERM for which the program has no handler. The run has ended with a checkpoint; after a
+        second Ctrl-C the tape was closed at once.
 
     Examples
     --------
@@ -385,6 +389,7 @@ def finish(
     if world.finished in (*FAILED, SAME_DATA):
         raise RunFailed(run, world.finished, cause)
     if world.finished in budget.REACHED and isinstance(world.arithmetic, JaxBackend):
+        shutil.rmtree(writer.folder.autosave, ignore_errors=True)  # nothing is left to resume
         world.arithmetic.finish()
     if world.config.script.command:
         log_notes(logger, final_warnings(run.path, run.tape), logging.WARNING)
@@ -401,12 +406,14 @@ def _go(
     numbers = world.arithmetic
     # a simulated cluster trains no model, and repairs all of its outages
     stalls = StallDetector(world, 4 * sum(numbers.fragmentation.sizes)) if isinstance(numbers, JaxBackend) else None
+    autosaves = autosaving(world, numbers.syncer, writer.folder) if isinstance(numbers, JaxBackend) else iter(())
     cause = ""
     count = 0
     while not world.finished and not world.failed:
         if not world.heap:
             raise RunLost(f"the run stopped at {world.now / 1e9:.1f} s of virtual time: there are no further events")
         world.step()
+        next(autosaves, None)
         count += 1
         state = world.syncer.machine.state
         if world.syncer.alive and not state.ending:
@@ -468,7 +475,9 @@ def resume_virtual(
     """Resume a run in virtual time; raises as `train_virtual` does.
 
     By default no merge is lost, unless the file of the committed fragments is damaged; then the run returns to the
-    newest checkpoint, or to the given one. Without ``faults`` pending ones are not injected, and lasting ones end.
+    newest checkpoint or autosave, or to the given checkpoint. Without ``faults`` pending ones are not injected, and
+    lasting ones end.
+
     ``say`` receives lines about skipped checkpoints and faults. ``trust`` allows functions that are stored with the run
     to be executed; see `workbench.replay`. Live ``settings`` change before the first merge. If the run cannot continue
     (`ConfigError`), the folder is unchanged.
@@ -489,6 +498,11 @@ def resume_virtual(
     check_corpus(stored, corpus)
     recorded_frozen(stored.folder.path, stored.header)
     program = open_program(config, corpus, stored.folder.path)
+    if snapshot is None and (weights := autosave_files.weights_to_return_to(stored)) is not None:
+        replacements(stored, None, settings or {})  # refuses them while the folder is unchanged
+        say(autosave_files.return_to(stored, weights))
+        stored = resumable(stored)
+        rest = rest_for(stored, faults)
     cut = choose_checkpoint(stored, snapshot)
     replaced = replacements(stored, cut, settings or {})
     registry.store(stored.folder.path, map(str, replaced.values()))
@@ -511,6 +525,9 @@ def resume_virtual(
     def build_world() -> World:
         world = _world(numbers, writer, stored.header, earlier=stored.history)
         resume_run(world, None if cut is None else cut["snapshot"], rest, stored.unusable)
+        if cut is None and (opt_states := autosave_files.read_opt_states(stored)):
+            world.opt_states.saved = opt_states
+            world.ask(AutosaveOffered({learner: saved.step for learner, saved in opt_states.items()}))
         if replaced:
             world.ask(SettingsRequested(replaced, "resume", abort_rounds=True))
         if world.supervisor.injector.skipped:

@@ -33,6 +33,7 @@ from workbench.virtual.actions import do_for_learner, do_for_syncer
 from workbench.virtual.backend import Backend
 from workbench.virtual.lifecycle import carry_out, refuses, start_syncer
 from workbench.virtual.network import Durations, Network, modelled_times
+from workbench.virtual.opt_state_saver import OptStateSaver
 from workbench.virtual.processes import EvaluationHistory, VirtualLearner, VirtualProcess, VirtualSyncer
 
 REPORT_NS = 1_000_000
@@ -105,6 +106,7 @@ class World:
         self.evaluations = EvaluationHistory(self, list(sizes) or [1] * config.fragments)
         self.syncer = VirtualSyncer(syncer.new_state(self.fixed, settings_book_of(config)), 1)
         self.learners: dict[int, VirtualLearner] = {}
+        self.opt_states = OptStateSaver(self)
         self.injected: list[tuple[str, tuple[int, ...]]] = []
         self.supervisor = Supervisor(
             config.learners, config.seed, leave_ns=REMOVE_LIMIT_NS, refuses=lambda fault: refuses(self, fault)
@@ -161,6 +163,8 @@ class World:
             states = frozenset(r.state for r in state.rounds.values())
             self.dispatch(supervisor_events.SyncerProgressed(state.merges, state.opened_t, states))
         self.use_up(self.network.acting)
+        if self.opt_states.held:
+            self.opt_states.confirm()
         if self.observer is not None:
             self.observer.after_event(self)
         if self.finished and self.after_end is not None:

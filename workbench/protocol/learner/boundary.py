@@ -337,7 +337,7 @@ def on_adopted(core: LearnerCore, event: Adopted) -> None:
         core.out.append(Release(order.handle))
     if event.whole:
         core.out.append(Publish(-1))
-        _note_adopted(core, order, cause, event.digest)
+        _note_adopted(core, order, cause, event)
     elif order.source == "peer":
         core.send(StateUnusable, number=order.snapshot)
     elif order.source == "snapshot" and state.flags.tries_older_checkpoints:
@@ -351,9 +351,10 @@ def on_adopted(core: LearnerCore, event: Adopted) -> None:
         finish(core)
 
 
-def _note_adopted(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None, digest: int) -> None:
+def _note_adopted(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None, event: Adopted) -> None:
     """Record an adopted state by its source; fragments of a peer hold nothing of the learner's own."""
     state = core.state
+    digest = event.digest
     if order.source == RENEWED:
         state_copy.on_renewed(core, digest)
     elif order.source == "own":
@@ -368,6 +369,7 @@ def _note_adopted(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None
             cause,
             reason="snapshot",
             value=float(order.snapshot),
+            version=event.saved_step or UNSET,
             detail={"fragments": []},
             step=state.n,
             digest=digest,

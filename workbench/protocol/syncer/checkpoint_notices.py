@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from workbench.protocol.details import Detail
-from workbench.protocol.records import Kind, Record, label_of
+from workbench.protocol.records import AUTOSAVE, Kind, Record, label_of
 from workbench.protocol.settings import LIMITS_MAX
 
 
@@ -42,6 +42,15 @@ def why_without(detail: Detail) -> str:
     return "; ".join(f"{label} {causes[cause]}" for label, cause in detail.get("late", {}).items())
 
 
+def checkpoint_name(number: int) -> str:
+    """Return what to call the source of an opt_state.
+
+    >>> checkpoint_name(2), checkpoint_name(AUTOSAVE)
+    ('checkpoint 2', 'the autosave')
+    """
+    return "the autosave" if number == AUTOSAVE else f"checkpoint {number}"
+
+
 def fallback_line(label: str, detail: Detail) -> str:
     """Return what a learner starts with in place of its part of a checkpoint.
 
@@ -50,7 +59,7 @@ def fallback_line(label: str, detail: Detail) -> str:
     """
     cause = "is not on its host" if detail["cause"] == "absent" else "is damaged"
     instead = f"tries checkpoint {detail['instead']}" if detail["instead"] >= 0 else "starts with a new optimiser state"
-    return f"{label}'s part of checkpoint {detail['checkpoint']} {cause}; it {instead}"
+    return f"{label}'s part of {checkpoint_name(detail['checkpoint'])} {cause}; it {instead}"
 
 
 def notice_of(record: Record) -> str:

@@ -377,6 +377,7 @@ _HANDLERS: dict[type, Any] = {
     ev.AddRequested: membership.add_asked,
     ev.RemoveRequested: membership.remove_asked,
     ev.CheckpointRequested: checkpoints.on_request,
+    ev.AutosaveOffered: state_transfers.on_autosave_offered,
     ev.CheckpointPartProgressed: checkpoints.on_progress,
     ev.CheckpointWritten: checkpoints.on_written,
     ev.StopRequested: ending.on_stop,

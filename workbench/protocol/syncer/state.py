@@ -342,6 +342,8 @@ class SyncerState(msgspec.Struct):
     difference_bytes: dict[int, dict[int, int]] | msgspec.UnsetType = msgspec.UNSET
     # Under an all-gather, by fragment: the version of its newest difference, and each learner's bytes in that.
     gathered_bytes: dict[int, tuple[int, dict[int, int]]] | msgspec.UnsetType = msgspec.UNSET
+    # Learners whose autosave is newer than their checkpoint, each with its last local step before the resume.
+    autosaved: dict[int, int] | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def flags(self) -> RuleFlags:

@@ -10,8 +10,9 @@ from collections import Counter
 
 from workbench.protocol.actions import CancelState, Release
 from workbench.protocol.details import Detail
+from workbench.protocol.events import AutosaveOffered
 from workbench.protocol.messages import Beat, Begin, CopyAsked, CopyCancelled, Join, PeerState, StateCopy, StateUnusable
-from workbench.protocol.records import FOREVER, UNSET, Kind, process_of
+from workbench.protocol.records import AUTOSAVE, FOREVER, UNSET, Kind, process_of
 from workbench.protocol.settings import LIMITS_MAX
 from workbench.protocol.syncer.admission import FAR_STEPS
 from workbench.protocol.syncer.state import Member, StateTransfer, SyncerCore, SyncerState
@@ -58,10 +59,23 @@ def _without_peer(core: SyncerCore, learner: int) -> str:
     return "snapshot" if learner in state.snapshot_steps else "initial"
 
 
+def on_autosave_offered(core: SyncerCore, event: AutosaveOffered) -> None:
+    """Note the learners for which the autosave has a newer opt_state than the newest checkpoint."""
+    state = core.state
+    state.autosaved = {
+        learner: state.members[learner].last_step
+        for learner, step in event.steps.items()
+        if learner in state.members and step > state.snapshot_steps.get(learner, 0)
+    }
+
+
 def checkpoint_for(state: SyncerState, member: Member) -> int:
     """Return the checkpoint from which a learner without a peer takes its opt_state, -1 for none."""
     if not state.flags.tries_older_checkpoints:
         return state.snapshot_done
+    # Only until its next step: from then on, the content of the autosave depends on wall time.
+    if (state.autosaved or {}).get(member.learner) == member.last_step and AUTOSAVE not in member.unusable_parts:
+        return AUTOSAVE
     return max(set(state.stored_parts.get(member.learner, ())) - set(member.unusable_parts), default=-1)
 
 

@@ -27,7 +27,7 @@ from workbench.replay.what_if.fault_spans import overlap, spans_of
 from workbench.replay.what_if.fork_copies import park, working_copy
 from workbench.replay.what_if.parent import ParentRun, RecordedIncarnation
 from workbench.replay.what_if.recompute import BranchState, LearnerAtBranch, ScheduleReplay, SentMessage
-from workbench.replay.what_if.simulation import come_again, end_again, world_of
+from workbench.replay.what_if.simulation import autosave_again, come_again, end_again, world_of
 from workbench.supervisor import events as supervisor_events
 from workbench.supervisor.events import NEVER
 from workbench.training.states import state_digest
@@ -106,6 +106,7 @@ class _WorldBuilder:
         self._faults()
         self._syncer()
         come_again(self.world, self.parent, self.times, self.past, self.branch.first_unhandled, undone=self.cut.undone)
+        autosave_again(self.world, self.parent, self.replay.handed_on.states.autosaves)
         return self.world
 
     def _later(self, at: int, what: Callable[..., None], *arguments: Any) -> None:

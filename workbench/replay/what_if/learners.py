@@ -18,7 +18,16 @@ from workbench.protocol.learner.folding import counters_after, rule_of
 from workbench.protocol.learner.state import DueCopy
 from workbench.protocol.learner.state_copy import due_copies_in
 from workbench.protocol.messages import StateCopy
-from workbench.protocol.records import LOOP_END, RENEWED, Kind, Record, RecordColumns, first_unlike, learner_of
+from workbench.protocol.records import (
+    LOOP_END,
+    RENEWED,
+    Kind,
+    Record,
+    RecordColumns,
+    adopts_autosave,
+    first_unlike,
+    learner_of,
+)
 from workbench.protocol.settings import LearnerSettings
 from workbench.replay.learners import ReplayedCapture, ReplayedCaptures, adopt_copied, state_bytes
 from workbench.replay.program import METHODS, Programs, ProgramStep
@@ -272,6 +281,12 @@ class RecomputedLearner:
         if r.reason == "initial":
             self._begin(r, {"c_steps": none, "c_tokens": none, "total_tokens": 0})
             return {"digest": self._numbers.adopt(self.learner, r.reason)}
+        if adopts_autosave(r):
+            saved = self._handed_on.states.autosaves.taken(r)
+            assert saved is not None, "the step stands before the record that takes its opt_state"
+            self._numbers.learners[self.learner].load_opt_state(saved.leaves)
+            self._count(r)
+            return {"digest": saved.digest}
         if r.reason == RENEWED:  # work since the last folds is lost
             digest, _ = self._numbers.adopt_state(self.learner, Adopt(RENEWED))
             lost = list(range(len(none)))
@@ -310,6 +325,7 @@ class RecomputedLearner:
         offset = d.get("schedule_offset", 0)
         order = StartStep(r.step, r.global_step, d["batch"], d["accumulation"], scale, schedule_offset=offset)
         done = self._numbers.step(self.learner, order)
+        self._handed_on.states.autosaves.after_step(r, self._numbers.learners[self.learner])
         has_end = LOOP_END in done.measures or LOOP_END in d.get("measures", {})
         if has_end and bool(done.tokens) != bool(r.tokens):
             raise LoopEndMoved

@@ -37,6 +37,7 @@ EXOGENOUS = (
     ev.AddRequested,
     ev.RemoveRequested,
     ev.CheckpointRequested,
+    ev.AutosaveOffered,
     ev.StopRequested,
 )
 """Inputs from outside the run, which are repeated at their time."""

@@ -15,11 +15,12 @@ from workbench.protocol import events as ev
 from workbench.protocol.details import Detail
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.events import StopRequested
-from workbench.protocol.records import Kind
+from workbench.protocol.records import Kind, adopts_autosave, learner_of
 from workbench.protocol.rules import NEWEST, recorded_rules, with_late_merges
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.budget import REACHED
+from workbench.replay.autosaves import ReplayedAutosaves
 from workbench.replay.what_if.durations import RecordedDurations
 from workbench.replay.what_if.live_changes import RecordedChange
 from workbench.replay.what_if.parent import EXOGENOUS, ParentRun, RecordedExit, RecordedResume
@@ -57,6 +58,7 @@ def resume_again(world: World, loss: RecordedResume, times: RecordedDurations) -
     if cut is not None:
         times.epoch += 1
         times.sent.clear()
+        world.opt_states.saved.clear()
     lifecycle.resume_run(world, cut["snapshot"] if cut is not None else None)
 
 
@@ -70,7 +72,7 @@ def come_again(
     undone: Sequence[RecordedChange] = (),
 ) -> None:
     """Repeat external events at their time: losses of all processes and resumes, and commands from an input on."""
-    world.outlasting = (end_again, lifecycle.lose_everything, resume_again)
+    world.outlasting = (end_again, lifecycle.lose_everything, resume_again, world.opt_states.request)
     for loss in parent.losses:  # first, since a resume may bring other settings at the same time
         if loss.again_ns > after_ns:
             world.at(min(loss.at_ns + 1, loss.again_ns), lifecycle.lose_everything, (world,))
@@ -81,6 +83,21 @@ def come_again(
             continue
         if comes_again(command) and not _is_idle(parent, number, command):
             world.at(parent.inputs[number].time_ns, world.ask, (command,))
+
+
+def autosave_again(world: World, parent: ParentRun, recomputed: ReplayedAutosaves | None = None) -> None:
+    """Save the opt_states that the parent's resumes took at the same times, unless they are ``recomputed`` by now."""
+    adoptions = {(r.process, r.epoch, r.version): r for r in parent.records if adopts_autosave(r)}
+    for r in parent.records if adoptions else ():
+        if r.kind != Kind.STEP_ENDED or (adoption := adoptions.get((r.process, r.epoch, r.step))) is None:
+            continue
+        saved = recomputed.taken(adoption) if recomputed is not None and r.time_ns <= world.now else None
+        if saved is not None:
+            world.opt_states.saved[learner_of(r.process)] = saved
+        elif r.time_ns > world.now:
+            world.at(r.time_ns - 1, world.opt_states.request, (learner_of(r.process),))
+        else:
+            world.opt_states.request(learner_of(r.process))
 
 
 def _is_idle(parent: ParentRun, number: int, event: Any) -> bool:
@@ -146,6 +163,7 @@ def from_start(
         rules = with_late_merges(rules)  # under older rules the change would have no effect
     world.syncer.machine.state.rules = NEWEST if is_twin else rules
     come_again(world, parent, times, -1, settings=not is_twin, undone=undone)
+    autosave_again(world, parent)
     for end in ends:
         world.at(end.time_ns, end_again, (world, end))
     return world
