@@ -86,11 +86,15 @@ class Life:
         self._meter = meter
         self._verbose = verbose
 
-    def real(self) -> None:
+    def train(self) -> subprocess.Popen[bytes]:
+        """Start the real run, and return its command once every fragment is merged and the weights are evaluated."""
         command = self._meter.start("train", "--out", self._run, *self._flags(rounds=10_000))
         self._await(command, lambda status: status["merges"] >= FRAGMENTS and status["val_loss"] is not None)
         self._report("train", Work.REAL)
+        return command
 
+    def real(self) -> None:
+        command = self.train()
         run = wb.attach(self._run)
         run.checkpoint()
         self._report("first checkpoint", Work.REAL)
@@ -104,8 +108,7 @@ class Life:
         run.checkpoint()
         self._report("second checkpoint", Work.REAL)
 
-        self._terminate(command)
-        self._report("SIGTERM", Work.REAL)
+        self.terminate(command)
 
     def resume(self) -> None:
         merges = len(self._merged_rounds())
@@ -167,13 +170,14 @@ class Life:
             time.sleep(0.2)
         raise RuntimeError(f"the run did not get there:\n{self._meter.log.read_text()[-2000:]}")
 
-    def _terminate(self, command: subprocess.Popen[bytes]) -> None:
+    def terminate(self, command: subprocess.Popen[bytes]) -> None:
         merges = wb.attach(self._run).status()["merges"]
         self._await(command, lambda status: status["merges"] > merges)  # so that there is something to save
         before = _newest_checkpoint(self._run)
         command.terminate()
         command.wait(WAIT_LIMIT_S)
         assert _newest_checkpoint(self._run) > before, "SIGTERM saved no checkpoint"
+        self._report("SIGTERM", Work.REAL)
 
     def _finish(self, command: subprocess.Popen[bytes]) -> None:
         if code := command.wait():

@@ -86,6 +86,12 @@ def test_checkpoints_that_may_never_come_only_warn(machine, tmp_path):
         assert check_room(Demand(config, Work.REAL, folder=tmp_path))
 
 
+@pytest.mark.parametrize("work", [Work.LEARNER, Work.REPLAY, Work.WHAT_IF, Work.EFFECT])
+def test_no_room_for_temporary_states_only_warns(work, machine):
+    machine(disk=GB)
+    assert "TMPDIR" in check_room(Demand(LARGE, work))
+
+
 def test_frozen_tensors_are_not_refused_for_an_opt_state(machine):
     machine(memory=4 * GB)
     room.refuse_oversized(Demand(LARGE.set({"model.frozen": "layers.*"}), Work.REAL))

@@ -42,6 +42,7 @@ class Footprint(NamedTuple):
         Memory that one of its processes takes on each of its accelerators; 0 on a CPU.
     disk_bytes
         Room for its weights and for two checkpoints, without journal and tape. A larger disk keeps more checkpoints.
+        Work other than `TRAINING` has only temporary files, which stay in memory if they find no room.
     """
 
     host_bytes: int
@@ -61,11 +62,11 @@ class _Overhead(NamedTuple):
 OVERHEADS = {
     Work.REAL: _Overhead(450_000_000, 5, 5.5, 6),
     Work.SYNCER: _Overhead(450_000_000, 5, 0, 2),
-    Work.LEARNER: _Overhead(300_000_000, 0, 6, 2),
+    Work.LEARNER: _Overhead(150_000_000, 0, 5.5, 2),
     Work.VIRTUAL: _Overhead(350_000_000, 5, 2, 1),
     Work.REPLAY: _Overhead(400_000_000, 10, 3, 1),
-    Work.WHAT_IF: _Overhead(450_000_000, 10, 4, 1),
-    Work.EFFECT: _Overhead(450_000_000, 11, 5, 1),
+    Work.WHAT_IF: _Overhead(400_000_000, 10, 4, 1),
+    Work.EFFECT: _Overhead(450_000_000, 10, 4, 1),
 }
 LEARNER_BYTES = 110_000_000
 """Memory of a learner's process beside what it shares with the others and what grows with the model."""
@@ -115,7 +116,8 @@ def estimate_footprint(
     host_bytes = least.host_bytes + overhead.fixed_bytes + round(4 * sizes.params * copies) + 8 * sizes.frozen
     if config.script.command:
         host_bytes += (learners + 1) * SCRIPT_BYTES
-    disk_bytes = _weights_on_disk(config, work, sizes) + _checkpoints(config, work) * checkpoint_bytes(config, sizes)
+    states_bytes = round(_checkpoints(config, work) * checkpoint_bytes(config, sizes))
+    disk_bytes = _weights_on_disk(config, work, sizes) + states_bytes
     return Footprint(host_bytes, least.device_bytes, disk_bytes)
 
 
@@ -189,16 +191,18 @@ def _with_guesses(config: RunConfig, sizes: ModelSizes) -> ModelSizes:
 
 
 def _weights_on_disk(config: RunConfig, work: Work, sizes: ModelSizes) -> int:
-    if work not in (*TRAINING, Work.WHAT_IF):
+    if work not in TRAINING:
         return 0
     initial_bytes = 4 * sizes.params if work in (Work.REAL, Work.SYNCER) else 0
     return initial_bytes + slots_needed(config.anchor, config.anchors_kept) * 8 * sizes.params + 4 * sizes.frozen
 
 
-def _checkpoints(config: RunConfig, work: Work) -> int:
+def _checkpoints(config: RunConfig, work: Work) -> float:
     """Return the checkpoints for which a disk needs room: older ones make room for the next, but never the last."""
+    if work == Work.LEARNER:
+        return 2 / config.learners  # its own part, and a peer's state
     if work not in TRAINING:
-        return 0
+        return 2  # recomputed ones, and a fork
     return 2 if config.snapshot_every or config.snapshot_every_s or autosave_interval_s(config) else 0
 
 

@@ -6,7 +6,6 @@ import json
 import logging
 import platform
 from collections.abc import Hashable, Iterator, Mapping
-from pathlib import Path
 from typing import Any
 
 import xarray as xr
@@ -159,8 +158,8 @@ def device_here(tape: xr.DataTree) -> str:
     return next((device.name for device in recorded_workload(tape, Work.REPLAY).devices), "cpu")
 
 
-def check_room_for(tape: xr.DataTree, work: Work, folder: Path | None = None) -> None:
-    """Refuse to recompute a run that cannot fit this machine, or the disk of ``folder``; warn if it may not."""
+def check_room_for(tape: xr.DataTree, work: Work) -> None:
+    """Refuse to recompute a run that cannot fit this machine; warn if it may not."""
     config = from_toml(tape.attrs["config"])
     was_on_cpu = recorded_workload(tape, work).was_on_cpu
     started = tape["processes"].dataset["learner"].values[tape["incarnations"].dataset["process"].values]
@@ -168,7 +167,6 @@ def check_room_for(tape: xr.DataTree, work: Work, folder: Path | None = None) ->
         config,
         work,
         recorded_sizes(tape.attrs),
-        folder,
         is_recorded=True,
         on_accelerator=False if was_on_cpu else None,
         learners=min(config.learners, len(set(started[started >= 0]))),  # standalone ones may never have come

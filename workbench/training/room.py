@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.config import RunConfig
-from workbench.config.footprint import LEARNER_BYTES, Footprint, Work, estimate_footprint, least_footprint
+from workbench.config.footprint import LEARNER_BYTES, TRAINING, Footprint, Work, estimate_footprint, least_footprint
 from workbench.config.sizes import ModelSizes, sizes_of
 from workbench.errors import ConfigError
 from workbench.host.cores import free_memory, size_of, total_memory
+from workbench.training.disk_arrays import scratch_folder
 from workbench.training.memory_remedies import as_flags, fewer_layers, first_remedy, smaller_runs, without_checkpoints
 from workbench.training.placement import available
 from workbench.utils.formatting import byte_size, plural
@@ -36,7 +37,7 @@ class Demand(NamedTuple):
     sizes
         None while only the settings are known.
     folder
-        Where it writes, which need not exist yet; None leaves the disk unchecked.
+        Of the run that it trains, which need not exist yet; None leaves that disk unchecked.
     is_recorded
         Whether it continues or recomputes a run, whose settings cannot change.
     on_accelerator
@@ -77,8 +78,7 @@ def refuse_oversized(demand: Demand) -> None:
     for resource, least, expected, limit in zip(
         RESOURCES, _least(demand), expected_footprint(demand), limits, strict=True
     ):
-        is_resumed = demand.is_recorded and demand.work != Work.WHAT_IF
-        if least <= limit or (resource == DISK and is_resumed):  # its weights have their room already
+        if least <= limit or (resource == DISK and demand.is_recorded):  # its weights have their room already
             continue
         place = f"the disk of {demand.folder}" if resource == DISK else "this machine"
         line = (
@@ -123,7 +123,9 @@ def _limits(demand: Demand, host_bytes: int) -> Footprint:
     # For a new run, and in each real learner, the compiler counts instead. A script's use of its devices is unknown.
     if demand.is_recorded and demand.work != Work.REAL and not demand.config.script.command:
         device_bytes = max((accelerator.memory for accelerator in available(demand.config)), default=0) or UNLIMITED
-    if demand.folder is not None:
+    if demand.work not in TRAINING:
+        disk_bytes = _disk_room(scratch_folder(), is_recorded=False)
+    elif demand.folder is not None:
         disk_bytes = _disk_room(demand.folder, demand.is_recorded)
     return Footprint(host_bytes, device_bytes, disk_bytes)
 
@@ -155,6 +157,8 @@ def _subject(demand: Demand) -> str:
 
 
 def _advice(demand: Demand, resource: str, limits: Footprint) -> str:
+    if resource == DISK and demand.work not in TRAINING:
+        return f"states that find no room in {scratch_folder()} stay in memory, so set TMPDIR to a larger disk"
     if demand.is_recorded:
         return _recorded_advice(demand, resource, limits)
     elsewhere = "--out on a larger disk" if resource == DISK else "a machine with more memory"
@@ -165,7 +169,7 @@ def _advice(demand: Demand, resource: str, limits: Footprint) -> str:
 
 def _recorded_advice(demand: Demand, resource: str, limits: Footprint) -> str:
     if resource == DISK:
-        return "try --out on a larger disk" if demand.work == Work.WHAT_IF else "free some space, or move the run"
+        return "free some space, or move the run"
     if resource == DEVICE and _fits(demand._replace(on_accelerator=False), limits):
         return "it fits with JAX_PLATFORMS=cpu, which computes other last bits"
     on_ray = ", or --on ray" if demand.work == Work.EFFECT else ""

@@ -110,7 +110,7 @@ def what_if(
     if seeds < 1:
         raise ConfigError(f"seeds = {seeds}; allowed: from 1")
     question = question_of(tape, {**(changes or {}), **values}, from_round, without, moved, added)
-    check_room_for(tape, Work.WHAT_IF, folder)
+    check_room_for(tape, Work.WHAT_IF)
     existed = folder.exists()
 
     @lru_cache(maxsize=1)  # the same numbers are reported once

@@ -15,6 +15,9 @@ from workbench.algorithms.pages import trim_heap
 from workbench.training.disk_arrays import is_large, move_to_disk
 from workbench.virtual.jax_backend import JaxBackend
 
+COLLECTED_FROM = 250_000
+"""Parameters from which the memory of an ended continuation is worth a garbage collection."""
+
 
 class _ParkedDeviceArray:
     """Values of a JAX array on disk. Its deep copy is a JAX array again, on the same devices."""
@@ -69,7 +72,7 @@ def working_copy(backend: JaxBackend) -> JaxBackend:
     """Return a copy that shares nothing mutable."""
     memo = _shared(backend)
     memo[id(backend.initial)] = backend.initial
-    if backend.is_parked:
+    if backend.is_parked or sum(backend.fragmentation.sizes) >= COLLECTED_FROM:
         gc.collect()  # the world of the continuation before is full of cycles, and as large as this one
         trim_heap()
     parts = [part for checkpoint in backend.incomplete.values() for part in checkpoint.learners.values()]
