@@ -62,12 +62,14 @@ class TorchOptimizers:
         for index, entry in enumerate(description["optimizers"]):
             optimizer, parameters = self._optimizers[index], self._parameters[index]
             present = dict(optimizer.state)
+            counting_on_device = _counting_on_device(optimizer)
             optimizer.state.clear()
             for name, state in entry["state"].items():
                 if name not in parameters:
                     raise refuse_opt_state(f"it has moments of {name}, which this optimiser does not train")
                 parameter = parameters[name]
-                optimizer.state[parameter] = _in_place(present.pop(parameter, None), _decode(state, parameter, leaves))
+                decoded = _decode(state, parameter, leaves, id(parameter) in counting_on_device)
+                optimizer.state[parameter] = _in_place(present.pop(parameter, None), decoded)
             for group, first, changed in zip(optimizer.param_groups, self._first_groups[index], entry["groups"]):
                 group.update({**first, **changed})
         if self._scaler and description["scaler"]:
@@ -146,20 +148,26 @@ def _in_place(old: Any, new: Any) -> Any:
     return new
 
 
-def _decode(value: Any, parameter: Any, leaves: list[np.ndarray]) -> Any:
+def _counting_on_device(optimizer: Any) -> set[int]:
+    """Return the `id` of each parameter whose step count must be on its device, also if it was saved on a CPU."""
+    groups = [group for group in optimizer.param_groups if group.get("fused") or group.get("capturable")]
+    return {id(parameter) for group in groups for parameter in group["params"]}
+
+
+def _decode(value: Any, parameter: Any, leaves: list[np.ndarray], counts_on_device: bool) -> Any:
     if not isinstance(value, dict):
         return value
     if "list" in value:
-        return [_decode(part, parameter, leaves) for part in value["list"]]
+        return [_decode(part, parameter, leaves, counts_on_device) for part in value["list"]]
     if "tuple" in value:
-        return tuple(_decode(part, parameter, leaves) for part in value["tuple"])
+        return tuple(_decode(part, parameter, leaves, counts_on_device) for part in value["tuple"])
     if "dict" in value:
-        return {key: _decode(part, parameter, leaves) for key, part in value["dict"].items()}
+        return {key: _decode(part, parameter, leaves, counts_on_device) for key, part in value["dict"].items()}
     tensor = from_host(leaves[value["leaf"]], value["dtype"])
     # A peer may have another number of ranks, or none.
     if is_sharded(parameter) and (value["sharded"] or (tensor.ndim > 0 and tensor.shape == parameter.shape)):
         return sharded_like(parameter, tensor)
-    if value["on_cpu"]:
+    if value["on_cpu"] and not counts_on_device:
         return tensor
     if tensor.shape == parameter.shape:  # fused optimisers need the parameter's strides
         return torch.empty_like(parameter, dtype=tensor.dtype).copy_(tensor)

@@ -22,6 +22,7 @@ from workbench_loop.progress import LoopProgress
 from workbench_loop.shares import BatchShare
 from workbench_loop.state import ALL_ROWS, TRAVELLING_DTYPES, LoopRefusal, pack_opt_state, unpack_opt_state
 from workbench_loop.torch_loaders import CHUNK_BATCHES
+from workbench_loop.torch_optimizers import TorchOptimizers
 from workbench_loop.torch_state import TorchState
 
 SCHEDULERS = (
@@ -139,6 +140,22 @@ def check_a_new_optimizer_goes_on_as_its_peer():
             for model in (source, joiner):
                 train_step(model, *optimizers[model])
             assert all(map(torch.equal, source.parameters(), joiner.parameters())), optimizers[peer]
+
+
+def check_step_counts_from_a_cpu_go_where_pytorchs_loader_puts_them():
+    def adamw_on(device, **options):
+        parameter = nn.Parameter(torch.ones(3, device=device))
+        parameter.grad = torch.ones_like(parameter)
+        optimizer = torch.optim.AdamW([parameter], **options)
+        return optimizer, TorchOptimizers([optimizer], None, {id(parameter): "weight"})
+
+    saved, saved_state = adamw_on("cpu")
+    saved.step()
+    for options, device in (({}, "cpu"), ({"fused": True}, "meta"), ({"capturable": True}, "meta")):
+        optimizer, state = adamw_on("meta", **options)
+        state.restore(*saved_state.describe())
+        (moments,) = optimizer.state.values()
+        assert (moments["step"].device.type, moments["exp_avg"].device.type) == (device, "meta"), options
 
 
 def check_schedulers_follow_the_global_step():
