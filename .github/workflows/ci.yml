@@ -44,9 +44,39 @@ jobs:
         run: .ci/run "$TARGET"
         env:
           TARGET: ${{ matrix.target }}
+          UV_TORCH_BACKEND: cpu # a runner has 14 GB of disk
       - uses: actions/upload-artifact@v4
         if: always()
         with:
           name: ${{ matrix.target }}
           path: build/test-reports
+          if-no-files-found: ignore
+
+  # What a new user types first, on Apple silicon and on Linux for arm64.
+  first-commands:
+    name: make demo test on ${{ matrix.runner }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-latest, ubuntu-24.04-arm]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      # With CI set, a test would fail where it skips for a call of Linux or for a tool that .ci/run installs.
+      - run: env -u CI make --keep-going demo test PYTHON=python3.13
+        env:
+          PYTEST_ADDOPTS: --hypothesis-seed=0
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: ${{ matrix.runner }}
+          path: |
+            build/test-reports
+            runs/demo/logs
           if-no-files-found: ignore
