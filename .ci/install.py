@@ -38,6 +38,8 @@ SUPPORTED = ("3.11", "3.12", "3.13", "3.14")
 
 def main() -> int:
     """Install if need be, one process at a time."""
+    if (ROOT / "workbench" / "examples" / "notebooks").is_file():
+        sys.exit("install: this clone has files in place of symbolic links; on Windows, clone it again inside WSL")
     own = "{}.{}".format(*sys.version_info[:2])
     runtime_only = "runtime" in sys.argv[1:]
     stamps = [RUNTIME_STAMP] if runtime_only else [RUNTIME_STAMP, STAMP]
@@ -84,7 +86,7 @@ def install(runtime_only: bool) -> None:
 
 
 def add_accelerator() -> None:
-    """Install JAX's plugin for an accelerator that lacks it.
+    """Install JAX's plugin for an accelerator that lacks it, or has that of another JAX.
 
     No stamp records this: on a shared file system the next call may come from another host.
     """

@@ -32,3 +32,9 @@ def test_examples_are_copied_and_edits_are_kept(tmp_path: Path, capsys: pytest.C
     assert (result["written"], result["kept"]) == (["notebooks/00_quickstart.ipynb"], ["apps/dashboard.py"])
     assert (folder / "apps/dashboard.py").read_text() == "edited"
     assert main(["examples", str(folder / "apps/dashboard.py")]) == 2
+
+
+def test_a_clone_that_has_lost_its_links_is_refused(tmp_path, monkeypatch):
+    (tmp_path / "notebooks").write_text("../../notebooks")
+    monkeypatch.setattr("workbench.cli.examples.EXAMPLES", tmp_path)
+    assert main(["examples", str(tmp_path / "lab")]) == 2

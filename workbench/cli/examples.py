@@ -57,6 +57,11 @@ def copy_examples(folder: Path) -> tuple[list[str], list[str]]:
     """Copy the files that ``folder`` lacks; return their names, and those of existing files that differ."""
     if folder.exists() and not folder.is_dir():
         raise ConfigError(f"{folder} is a file; give a folder")
+    if not (EXAMPLES / "notebooks").is_dir():
+        raise ConfigError(
+            "the examples are missing, because the workbench was installed from a clone without symbolic links, as Git "
+            "for Windows makes one; clone it inside WSL, and install it again"
+        )
     written, kept = [], []
     for source_name, pattern, destination in CONTENTS:
         root = EXAMPLES / source_name
