@@ -8,6 +8,8 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import re
+from importlib.metadata import requires, version
 from pathlib import Path
 
 import psutil
@@ -27,6 +29,17 @@ fake_accelerators.install()
 def write(path, text):
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text)
+
+
+def write_metadata(folder, package, number):
+    write(folder / f"{package}-{number}.dist-info/METADATA", f"Name: {package}\nVersion: {number}\n")
+
+
+def matching_version(kind):
+    """Return the version of a plugin that the installed JAX asks for."""
+    if kind == "tpu":
+        return re.search(r"libtpu==(\d+(\.\d+)*)", " ".join(requires("jax")))[1]
+    return version("jaxlib")
 
 
 def make_host(folder, kind, count, plugin=True, memory="81559", driver="580.65.06", chip="0x0063"):
@@ -49,7 +62,7 @@ def make_host(folder, kind, count, plugin=True, memory="81559", driver="580.65.0
     write(folder / "nvidia-smi", "#!/bin/sh\nif [ $1 = -L ]; then echo '{}'; else echo '{}'; fi\n".format(*answers))
     (folder / "nvidia-smi").chmod(0o755)
     if plugin and kind in PLUGIN:
-        write(folder / f"{PLUGIN[kind]}-1.2.dist-info/METADATA", f"Name: {PLUGIN[kind]}\nVersion: 1.2\n")
+        write_metadata(folder, PLUGIN[kind], matching_version(kind))
     write(folder / "sitecustomize.py", SITE.format(paced=str(Path(__file__).parent / "paced" / "sitecustomize.py")))
 
 

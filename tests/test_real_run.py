@@ -6,12 +6,12 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
 from tests.benchmarks import bar
@@ -70,15 +70,8 @@ def test_the_ledger_balances_and_tells_what_the_kills_cost(
 def test_no_process_and_no_folder_is_left(trained: dict[str, Any]) -> None:
     run = Path(trained["tape"])
     assert not (run / "control.json").exists()
-    mine = [name for name in os.listdir("/proc") if name.isdigit() and str(run) in _command_line(name)]
-    assert mine == []
-
-
-def _command_line(pid: str) -> str:
-    try:
-        return Path("/proc", pid, "cmdline").read_bytes().decode(errors="replace")
-    except OSError:
-        return ""
+    command_lines = [" ".join(process.info["cmdline"] or ()) for process in psutil.process_iter(["cmdline"])]
+    assert [line for line in command_lines if str(run) in line] == []
 
 
 def test_the_replay_is_bit_exact_and_the_machines_decide_as_recorded(trained: dict[str, Any]) -> None:

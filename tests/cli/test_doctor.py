@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from packaging.requirements import Requirement
@@ -176,6 +177,13 @@ def test_little_space_is_a_warning_only(
     out = capsys.readouterr().out
     assert "warning: disk: little space" in out
     assert "--out FOLDER" in out
+
+
+def test_a_folder_without_hard_links_is_broken(few_checks, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(os, "link", Mock(side_effect=PermissionError))
+    assert main(["doctor", "--out", str(tmp_path), "--json"]) == 1
+    assert "--out" in checks_of(capsys)["hard links"]["type_this"]
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_uncompiled_packages_are_noticed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ import xarray as xr
 from tests.analysis.compare.test_comparison import run
 from tests.cli.test_interrupted_runs import files_up_to
 from tests.messages import assert_mentions
+from tests.systems import SEALED_FOLDER
 from workbench import views
 from workbench.cli.import_export import TABLES
 from workbench.cli.main import main
@@ -62,9 +63,10 @@ def test_export_to_an_unwritable_place_is_refused(
 ) -> None:
     """Its mode allows it, the system does not."""
     made = str(run(tmp_path / "run", 2.0))
-    assert main(["export", made, "--format", format, "--out", f"/proc/{name}"]) == 2
+    assert main(["export", made, "--format", format, "--out", f"{SEALED_FOLDER}/{name}"]) == 2
     stderr = capsys.readouterr().err
-    assert f"--out /proc/{name}: " in stderr and "the folder /proc " in stderr and "folder" in stderr.split("; type")[1]
+    assert f"--out {SEALED_FOLDER}/{name}: " in stderr and f"the folder {SEALED_FOLDER} " in stderr
+    assert "folder" in stderr.split("; type")[1]
     assert stderr.count("\n") == 1 and "Errno" not in stderr
 
 

@@ -13,6 +13,7 @@ import xarray as xr
 import zarr
 
 from tests.messages import assert_mentions
+from tests.systems import SEALED_FOLDER
 from workbench.cli.main import main
 from workbench.replay.starting_point import StartingPoint
 from workbench.tape.store import repository as store
@@ -172,7 +173,7 @@ def test_a_tape_with_nothing_to_compare_exits_with_0(
         ("file/weights.npz", ["does not exist"]),
         ("x" * 300, ["type another name"]),
         ("closed/weights.npz", ["cannot be written"]),
-        ("/proc/weights.npz", ["the folder /proc "]),
+        (f"{SEALED_FOLDER}/weights.npz", [f"the folder {SEALED_FOLDER} "]),
         ("weights.npy", ["--out weights.npy", "--out weights.npz"]),
     ],
 )

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -59,6 +61,17 @@ def test_a_refused_resume_does_not_store_the_place_of_the_corpus(
     with pytest.raises(ConfigError):
         wb.resume(run, snapshot=7, data=copy)
     assert (run / "config.toml").read_text() == before
+
+
+def test_a_run_is_not_resumed_in_a_folder_without_hard_links(small_words, tmp_path, monkeypatch):
+    run = tmp_path / "run"
+    assert main(["train", *small_words, "--set", "rounds=12", "--set", "checkpoint_every=4", "--out", str(run)]) == 0
+    journal = (run / "journal").read_bytes()
+    monkeypatch.setattr(os, "link", Mock(side_effect=PermissionError))
+    with pytest.raises(ConfigError) as refusal:
+        wb.resume(run, snapshot=1)
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "out")
+    assert (run / "journal").read_bytes() == journal
 
 
 def test_a_moved_corpus_is_recognized_by_its_content(

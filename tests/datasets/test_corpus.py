@@ -103,10 +103,10 @@ def test_sparse_file_larger_than_memory_is_mapped_and_not_read(tmp_path: Path) -
 
 def test_only_so_many_files_are_mapped_at_one_time(tmp_path: Path) -> None:
     write_folder(tmp_path, files=MAPPED_MAX + 20, size=2)
-    before = len(os.listdir("/proc/self/fd"))
+    before = len(os.listdir("/dev/fd"))
     corpus = open_path(tmp_path)
     read_all(corpus.train)
-    assert len(os.listdir("/proc/self/fd")) - before <= MAPPED_MAX + 2
+    assert len(os.listdir("/dev/fd")) - before <= MAPPED_MAX + 2
 
 
 def test_small_files_are_opened_once_for_all_processes_of_a_run(tmp_path: Path) -> None:

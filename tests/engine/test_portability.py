@@ -21,7 +21,7 @@ from workbench.training.program import compiling
 
 
 def test_room_is_reserved_without_posix_fallocate(monkeypatch, tmp_path):
-    monkeypatch.delattr(os, "posix_fallocate")
+    monkeypatch.delattr(os, "posix_fallocate", raising=False)
     reserve(tmp_path / "slots", (1 << 20) + 5, np.array([7], np.uint8))
     assert (tmp_path / "slots").read_bytes() == b"\7" + bytes((1 << 20) + 4)
 

@@ -7,6 +7,8 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,8 +22,10 @@ SLEEPER = "import sys; sys.stdin.read()"
 
 
 @pytest.fixture(autouse=True)
-def _own_root(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runtime_folder, "roots", lambda: [tmp_path_factory.mktemp("r", numbered=True).parent])
+def _own_root(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    with tempfile.TemporaryDirectory(dir="/tmp") as root:  # on macOS, pytest's folders are too long for sockets
+        monkeypatch.setattr(runtime_folder, "roots", lambda: [Path(root)])
+        yield
 
 
 def test_a_folder_is_private_and_short() -> None:

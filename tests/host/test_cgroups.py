@@ -38,7 +38,7 @@ LAYOUTS = {
 def test_cores_threads_and_memory_stay_within_the_limits(layout, tmp_path, monkeypatch):
     monkeypatch.setattr(cgroups, "MEMBERSHIP", tmp_path / "self")
     monkeypatch.setattr(cgroups, "MOUNT", tmp_path)
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(64)))
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(64)), raising=False)
     monkeypatch.delenv("PJRT_NPROC")
     assert (cgroups.cpu_quota(), cgroups.memory_limit(), usable_cores()) == (math.inf, math.inf, 64)
     for name, text in LAYOUTS[layout].items():

@@ -24,6 +24,7 @@ def test_fingerprint_names_what_bits_depend_on(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setenv("XLA_FLAGS", "--xla_cpu_enable_fast_math=false")
     monkeypatch.setenv("OPENBLAS_CORETYPE", "Haswell")
     monkeypatch.setenv("PJRT_NPROC", "1")
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 4, 5}, raising=False)
     facts = fingerprint()
     assert facts["jaxlib"] == jaxlib.__version__
     assert (facts["xla_flags"], facts["openblas_coretype"], facts["nproc"]) == (
@@ -31,7 +32,7 @@ def test_fingerprint_names_what_bits_depend_on(monkeypatch: pytest.MonkeyPatch) 
         "Haswell",
         "1",
     )
-    assert facts["visible_cores"] == str(len(os.sched_getaffinity(0)))
+    assert facts["visible_cores"] == "3"
     assert facts["flush_to_zero"] == "false"
     assert facts["device_kind"] and facts["cpu_features"] and "+" in facts["code"]
     assert fingerprint() == facts

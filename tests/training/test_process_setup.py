@@ -253,6 +253,32 @@ def test_an_accelerator_without_its_plugin_is_named(host, kind, options, extra):
     assert placement_line(tiny().set({"machine.accelerator": "cpu"})) == ""
 
 
+@pytest.mark.parametrize(
+    ("kind", "plugin", "version", "jax_extra", "own_extra"),
+    [
+        ("cuda", "jax_cuda12_plugin", "0.7.2", "cuda12", "cuda"),
+        ("cuda", "jax_cuda13_plugin", "99.0", "cuda13", ""),
+        ("tpu", "libtpu", "0.0.21.1", "tpu", "tpu"),
+    ],
+)
+def test_the_plugin_of_another_jax_is_named_with_its_extra(host, tmp_path, kind, plugin, version, jax_extra, own_extra):
+    fake_accelerators.write_metadata(tmp_path, plugin, version)
+    host(kind, 2, plugin=False)
+    assert_mentions(placement_line(tiny(2)), version, f"jax[{jax_extra}]=={package_version('jax')}")
+    assert placement_line(tiny(2).set({"machine.accelerator": "cpu"})) == ""
+    assert accelerators.missing_extra() == own_extra
+    (problem,) = (diagnostic for diagnostic in doctor.packages(tmp_path) if diagnostic.note)
+    assert (problem.name, problem.value) == (plugin.replace("_", "-"), version)
+    assert f"jax[{jax_extra}]" in problem.type_this
+
+
+@pytest.mark.parametrize("kind", ["cuda", "tpu"])
+def test_a_matching_plugin_needs_nothing(host, kind):
+    host(kind, 2)
+    assert placement.trouble_line(tiny(2)) == ""
+    assert accelerators.missing_extra() == ""
+
+
 def break_nvidia_smi(folder, monkeypatch, script):
     """Replace the host's ``nvidia-smi`` by a shell script; None removes it."""
     monkeypatch.setenv("PATH", str(folder))

@@ -22,6 +22,7 @@ from workbench.algorithms.jit import aligned
 from workbench.algorithms.pages import prefer_huge_pages
 from workbench.config.sizes import slots_needed as slots_needed
 from workbench.errors import ConfigError
+from workbench.utils.files import sync_descriptor
 
 VERSION, RULE, STEPS = 0, 1, 2
 HEADER_WORDS = 4
@@ -269,7 +270,7 @@ def reserve(path: Path, nbytes: int, head: np.ndarray, *, durable: bool = False)
         _allocate(fd, nbytes)
         os.pwrite(fd, head.tobytes(), 0)
         if durable:
-            os.fsync(fd)
+            sync_descriptor(fd)
         os.replace(draft, path)
     except OSError as error:
         draft.unlink(missing_ok=True)

@@ -17,16 +17,16 @@ from pathlib import Path
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from workbench.host.plugins import JAX_EXTRAS, mismatched_plugins
+
 CHECKOUT = Path(__file__).parents[2]
 """Folder above the package; only in a checkout it has our pyproject.toml."""
 TIED = (
-    {"jax", "jaxlib", "flax", "optax", "orbax-checkpoint"},
+    {"jax", "jaxlib", "flax", "optax", "orbax-checkpoint", *JAX_EXTRAS},
     {"numpy", "numba", "llvmlite"},
     {"panel", "bokeh", "holoviews", "param"},
 )
 """Packages that limit each other's versions. pip minds the limits only of those that a command names."""
-JAX_EXTRAS = {"jax-cuda12-plugin": "cuda12", "jax-cuda13-plugin": "cuda13", "libtpu": "tpu"}
-"""Extra of jax that moves an installed plugin to the version of jaxlib, by the plugin's package."""
 
 
 def declared() -> dict[str, Requirement]:
@@ -56,7 +56,7 @@ def installed_version(name: str) -> str | None:
 
 
 def unmet() -> dict[str, str]:
-    """Return the problem of each dependency that is missing or outside its range, by canonical name."""
+    """Return the problem of each dependency that is missing or outside its range, and of JAX's plugins, by name."""
     problems = {}
     for name, requirement in declared().items():
         version = installed_version(name)
@@ -64,7 +64,7 @@ def unmet() -> dict[str, str]:
             problems[name] = "the package is not installed"
         elif not requirement.specifier.contains(version, prereleases=True):
             problems[name] = f"{version} is outside the tested range {requirement.specifier}"
-    return problems
+    return problems | mismatched_plugins()
 
 
 def mend_command() -> str:

@@ -29,6 +29,7 @@ from workbench.errors import ConfigError
 from workbench.host.accelerators import INSTALL, has_plugin, plugin_versions, visible, why_unlisted, why_unused
 from workbench.host.cores import free_memory, total_memory, usable_cores
 from workbench.tape.errors import first_line
+from workbench.utils.files import sync_descriptor
 from workbench.utils.formatting import byte_size, plural
 from workbench.utils.paths import existing
 
@@ -124,6 +125,16 @@ def disk(folder: Path) -> Iterator[Diagnostic]:
     yield Diagnostic("disk", f"{byte_size(free, 'GiB')} free at {existing(folder)}", note, remedy)
 
 
+def hard_links(folder: Path) -> Iterator[Diagnostic]:
+    """Yield a problem if the folder for runs cannot hold a tape."""
+    from workbench.tape.run_folder import has_hard_links
+
+    if not has_hard_links(existing(folder)):
+        note = "a tape needs them; Google Drive, gcsfuse and exFAT have none"
+        remedy = "workbench train --out FOLDER (on a local disk)"
+        yield Diagnostic("hard links", f"none at {existing(folder)}", note, remedy, broken=True)
+
+
 def tmpfs(folder: Path) -> Iterator[Diagnostic]:
     """Yield the memory file system, which holds blocks that processes share."""
     place = Path("/dev/shm")
@@ -142,7 +153,7 @@ def write_speed(folder: Path) -> Iterator[Diagnostic]:
         began = time.perf_counter()
         file.write(block)
         file.flush()
-        os.fsync(file.fileno())
+        sync_descriptor(file.fileno())
         speed = WRITE_BYTES / 1e6 / (time.perf_counter() - began)
     note = "a slow disk delays journal and tape" if speed < WRITE_MIN_MB_S else ""
     remedy = "workbench train --out FOLDER (on a faster disk)" if note else ""
@@ -167,6 +178,7 @@ CHECKS: dict[str, Callable[[Path], Iterator[Diagnostic]]] = {
     "cores": cores,
     "memory": memory,
     "disk": disk,
+    "hard links": hard_links,
     "tmpfs": tmpfs,
     "write speed": write_speed,
     "fingerprint": fingerprint,

@@ -18,6 +18,7 @@ from workbench.config.validate import idle_in
 from workbench.errors import ConfigError
 from workbench.host.accelerators import CUDA, INSTALL, has_plugin
 from workbench.host.cores import size_of
+from workbench.host.plugins import mismatch_line
 from workbench.tape.errors import first_line
 from workbench.training.memory_remedies import Changes, as_flags, mildest, smaller_steps
 from workbench.training.process_setup import MEMORY_SHARE, stay_on_cpu
@@ -59,6 +60,8 @@ def _gpu_report(config: RunConfig, target: str) -> Report:
     if not has_plugin(CUDA):
         line = f"--target {target} compiles with JAX's CUDA plugin, which needs Linux but no GPU; type {INSTALL[CUDA]}"
         raise ConfigError(line)
+    if mismatch := mismatch_line(CUDA):
+        raise ConfigError(f"--target {target} compiles with JAX's CUDA plugin, but {mismatch}")
     findings = [
         Diagnostic("target", f"{config.preset} on {gpus} x {target} ({gpu.kind})"),
         Diagnostic("method", "compiled by XLA for this GPU; nothing has run or was measured"),

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import fcntl
 import json
-import os
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -22,6 +21,7 @@ from workbench.datasets.encoding import ByteEncoder, IdEncoder, TokenEncoder
 from workbench.datasets.sources import SourceFile, as_bytes
 from workbench.datasets.streams import TextFile, TokenStream
 from workbench.errors import ConfigError
+from workbench.utils.files import sync_descriptor
 
 ENTRY_BYTES = 16 << 20
 """Size of the sources from which an entry takes no further file."""
@@ -104,7 +104,7 @@ def _write(entry: CacheEntry, encode: Callable[[SourceFile], Iterator[bytes]], d
         with draft.open("wb") as file:
             tokens = [sum(map(file.write, encode(source))) // np.dtype(dtype).itemsize for source in entry.sources]
             file.flush()
-            os.fsync(file.fileno())
+            sync_descriptor(file.fileno())
         draft.replace(entry.path)
     finally:
         draft.unlink(missing_ok=True)

@@ -11,10 +11,10 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
-from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import NamedTuple
 
+from workbench.host.plugins import mismatched_plugins, package_version
 from workbench.utils.environ import user_environment
 from workbench.utils.formatting import byte_size
 
@@ -37,6 +37,8 @@ PLUGINS = {
     TPU: ("libtpu", "libtpu_nightly"),
 }
 """Packages with which JAX uses each platform."""
+PLUGIN_OF_EXTRA = {CUDA: "jax-cuda12-plugin", TPU: "libtpu"}
+"""Plugin that each extra of this package installs."""
 CUDA_LIBRARIES = ("nvidia_cublas", "nvidia_cublas_cu12", "nvidia_cudnn_cu12", "nvidia_cudnn_cu13")
 INSTALL = {CUDA: "pip install 'jax[cuda12]'", ROCM: "pip install 'jax[rocm7-local]'", TPU: "pip install 'jax[tpu]'"}
 SELECTED_BY = {
@@ -170,31 +172,26 @@ def slice_hosts() -> tuple[int, str]:
 def has_plugin(platform: str) -> bool:
     if platform == TPU and "TPU_LIBRARY_PATH" in user_environment():
         return True
-    return any(importlib.util.find_spec(name) or _version(name) for name in PLUGINS[platform])
+    return any(importlib.util.find_spec(name) or package_version(name) for name in PLUGINS[platform])
 
 
 @cache
 def plugin_versions() -> str:
     """Return the versions of the installed plugins and of the libraries with their kernels."""
     names = [*(name for names in PLUGINS.values() for name in names), *CUDA_LIBRARIES]
-    return ", ".join(f"{name} {number}" for name in names if (number := _version(name)))
+    return ", ".join(f"{name} {number}" for name in names if (number := package_version(name)))
 
 
 def missing_extra() -> str:
     """Return the extra of this package that would put the accelerators to use, "" if none would."""
     devices = visible()
-    if not devices or has_plugin(devices[0].platform) or user_environment().get("JAX_PLATFORMS") == "cpu":
+    if not devices or user_environment().get("JAX_PLATFORMS") == "cpu":
         return ""
     platform, driver = devices[0].platform, devices[0].driver.partition(".")[0]
+    if has_plugin(platform) and PLUGIN_OF_EXTRA.get(platform) not in mismatched_plugins():
+        return ""
     too_old = driver.isdecimal() and int(driver) < CUDA_DRIVER_MIN
     return "" if platform == ROCM or too_old else platform  # ROCm's plugin must match the system's ROCm
-
-
-def _version(package: str) -> str:
-    try:
-        return version(package)
-    except PackageNotFoundError:
-        return ""
 
 
 def _listed(text: str) -> list[str]:

@@ -18,6 +18,7 @@ from workbench.config.sizes import recorded_sizes
 from workbench.datasets import Corpus
 from workbench.datasets.corpus import differences
 from workbench.errors import ConfigError
+from workbench.host.apple import MPS, has_mps
 from workbench.protocol.records import SYNCER
 from workbench.tape.errors import TapeError
 from workbench.tape.outages import SIMULATED
@@ -100,7 +101,7 @@ def _script_device_lines(script: Mapping[str, Any], config: RunConfig) -> Iterat
     device = script.get("device") or "cpu"
     if not script.get("deterministic", True):
         yield f"the script's kernels on its {device} were not deterministic"
-    here = [accelerator.name for accelerator in available(config)] or ["cpu"]
+    here = [accelerator.name for accelerator in available(config)] or [MPS if has_mps() else "cpu"]
     if device != "cpu" and not any(name in device or device in name for name in here):
         yield f"the script's device {device} there, {here[0]} here"
 

@@ -185,7 +185,7 @@ def create_run_folder(path: str | Path, config_toml: str) -> RunFolder:
         if any(folder.path.iterdir()):
             check_free(folder.path)
             clear(folder)
-        _require_hard_links(folder.path)
+        require_hard_links(folder.path)
         folder.snapshots.mkdir(mode=0o700)
         folder.logs.mkdir(mode=0o700)
         with open(folder.config, "x", encoding="utf-8", opener=private) as file:
@@ -200,8 +200,8 @@ def create_run_folder(path: str | Path, config_toml: str) -> RunFolder:
     return folder
 
 
-def _require_hard_links(path: Path) -> None:
-    """Refuse a folder in which Icechunk cannot commit, before a run trains in it and ends without a tape."""
+def has_hard_links(path: Path) -> bool:
+    """Return whether a folder's file system has hard links, without which Icechunk cannot commit."""
     with tempfile.TemporaryDirectory(dir=path) as scratch:
         Path(scratch, "file").touch()
         try:
@@ -209,12 +209,19 @@ def _require_hard_links(path: Path) -> None:
         except OSError as error:
             if error.errno in FULL:
                 raise
-            raise ConfigError(
-                f"{path} is on a file system without hard links, such as Google Drive or exFAT, and a tape needs them; "
-                "give a folder on a local disk with --out",
-                code="conflict",
-                key="out",
-            ) from error
+            return False
+    return True
+
+
+def require_hard_links(path: Path, remedy: str = "give a folder on a local disk with --out") -> None:
+    """Refuse a folder without hard links, before a run trains in it and ends without a tape."""
+    if not has_hard_links(path):
+        raise ConfigError(
+            f"{path} is on a file system without hard links, such as Google Drive or exFAT, and a tape needs them; "
+            f"{remedy}",
+            code="conflict",
+            key="out",
+        )
 
 
 def open_run_folder(path: str | Path) -> RunFolder:

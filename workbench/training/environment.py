@@ -6,7 +6,6 @@ import os
 import platform
 import sys
 from functools import lru_cache
-from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
 import numpy as np
@@ -15,7 +14,9 @@ import xxhash
 from workbench.config import ModelConfig
 from workbench.errors import ConfigError
 from workbench.host.accelerators import plugin_versions
+from workbench.host.apple import chip_name
 from workbench.host.cores import visible_cores
+from workbench.host.plugins import package_version
 
 DETERMINISTIC = "--xla_gpu_deterministic_ops=true"
 """Flag of XLA without which sums on a GPU differ in their last bits from one time to the next."""
@@ -32,8 +33,9 @@ def fingerprint(*, device: bool = True, model: ModelConfig | None = None) -> dic
     """Return everything that two machines must share for bit-identical weights.
 
     Without ``device`` JAX is not asked for one, in processes that must not touch it. ``cpu_features`` is the xxh3-64 of
-    the CPU's sorted flags; ``nproc``, ``xla_flags`` and ``openblas_coretype`` are environment variables, empty if
-    unset; ``flush_to_zero`` says whether numpy flushes denormals here; ``code`` is version and xxh3-64 of the source.
+    the CPU's sorted flags, or on a Mac of the chip's name.
+    ``nproc``, ``xla_flags`` and ``openblas_coretype`` are environment variables, empty if unset.
+    ``flush_to_zero`` says whether numpy flushes denormals here; ``code`` is version and xxh3-64 of the source.
     ``plugin`` has the versions of an accelerator's runtime; ``matmul_precision`` is JAX's default, if one is set.
     With a ``model``, an accelerator adds ``attention``, its kernel; on a CPU that is always XLA's.
     """
@@ -73,13 +75,6 @@ def code_version() -> str:
     return f"{package_version('workbench')}+{state.hexdigest()}"
 
 
-def package_version(package: str) -> str:
-    try:
-        return version(package)
-    except PackageNotFoundError:
-        return ""
-
-
 def _device_kind() -> str:
     import jax
 
@@ -103,7 +98,8 @@ def _cpu_features() -> str:
     try:
         text = Path("/proc/cpuinfo").read_text(errors="replace")
     except OSError:
-        return xxhash.xxh3_64_hexdigest(platform.processor().encode())
+        name = chip_name() or platform.processor()  # the latter is "arm" for all Apple chips
+        return xxhash.xxh3_64_hexdigest(name.encode())
     for line in text.splitlines():
         if line.lower().startswith(("flags", "features")):
             return xxhash.xxh3_64_hexdigest(" ".join(sorted(line.partition(":")[2].split())).encode())

@@ -18,6 +18,7 @@ from workbench.host.accelerators import (
 )
 from workbench.host.claims import Claim, Holder, Tenant, claiming
 from workbench.host.cores import parse_cores, size_of
+from workbench.host.plugins import mismatch_line
 from workbench.protocol.records import label_of, process_of
 from workbench.utils.environ import user_environment
 
@@ -174,8 +175,11 @@ def unused_line(config: RunConfig) -> str:
 
 
 def trouble_line(config: RunConfig) -> str:
-    """Return what went wrong when the accelerators of a run were listed, else ""."""
-    return next((device.trouble for device in available(config)), "")
+    """Return what went wrong when the accelerators of a run were listed, or is wrong with their plugin, else ""."""
+    if not (devices := available(config)):
+        return ""
+    mismatch = "" if config.script.command else mismatch_line(devices[0].platform)
+    return "; ".join(filter(None, [devices[0].trouble, mismatch]))
 
 
 def placement_line(config: RunConfig, among: AcceleratorGroup = ()) -> str:

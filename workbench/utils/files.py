@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import bz2
 import codecs
+import errno
+import fcntl
 import gzip
 import json
 import lzma
@@ -112,9 +114,21 @@ def sync_to_disk(path: Path) -> None:
     """Wait until a file's content, or a folder's list of names, is on the disk."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        os.fsync(fd)
+        sync_descriptor(fd)
     finally:
         os.close(fd)
+
+
+def sync_descriptor(fd: int) -> None:
+    """Wait until what was written to an open file would survive a loss of power."""
+    if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync leaves the data in the drive's cache
+        try:
+            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL):  # as on network drives
+                raise
+    os.fsync(fd)
 
 
 def encoding_of(head: bytes) -> str:

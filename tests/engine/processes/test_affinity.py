@@ -22,6 +22,7 @@ from workbench.engine.processes.affinity import (
 )
 from workbench.host import cgroups
 from workbench.host.accelerators import usable
+from workbench.host.cores import visible_cores
 from workbench.models.building import manifest
 from workbench.protocol.records import Kind, learner_of, process_of
 from workbench.replay.exact import replay
@@ -30,7 +31,7 @@ from workbench.training.process_setup import process_variables, threads_of
 
 def test_learners_share_the_cores_by_default(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("PJRT_NPROC", raising=False)
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)))
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)), raising=False)
     monkeypatch.setattr(cgroups, "cpu_quota", lambda: inf)
     assert [threads_of(tiny(learners)) for learners in (1, 2, 3, 8, 9)] == [None, 4, 2, 1, 1]
     assert threads_of(tiny(2).set({"machine.threads": 8})) == 8
@@ -80,7 +81,7 @@ def test_processes_have_the_threads_and_cores_that_they_were_given(tmp_path: Pat
 
 def test_apart_leaves_cores_to_all_that_is_no_step(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("PJRT_NPROC", raising=False)
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)))
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)), raising=False)
     monkeypatch.setattr(cgroups, "cpu_quota", lambda: inf)
     single = tiny(1).set({"machine.cores": "apart"})
     assert (threads_of(single), place_of(single, 0), place_of(single, -1), beside_steps(single)) == (
@@ -97,7 +98,7 @@ def test_apart_leaves_cores_to_all_that_is_no_step(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.usefixtures("real_processes")
-@pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="one core cannot be kept apart")
+@pytest.mark.skipif(visible_cores() < 2, reason="one core cannot be kept apart")
 def test_steps_have_cores_that_nothing_else_uses(tmp_path: Path) -> None:
     config = tiny(1).set({"machine.threads": 1, "machine.cores": "apart"})
     with launch(config, tmp_path / "run") as run:

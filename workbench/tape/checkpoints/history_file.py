@@ -7,7 +7,6 @@ read from an earlier checkpoint, or from its beginning.
 from __future__ import annotations
 
 import logging
-import os
 import re
 from pathlib import Path
 from typing import NamedTuple
@@ -24,6 +23,7 @@ from workbench.tape.journal.tail import place_digest
 from workbench.tape.run_files import fragmentation_of_header, with_place_of
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import HISTORY, MANIFEST_BYTES_MAX, CheckpointDamaged, list_checkpoints
+from workbench.utils.files import sync_descriptor
 
 logger = logging.getLogger(__name__)
 
@@ -77,7 +77,7 @@ def history_to_store(folder: RunFolder, checkpoint: int) -> bytes:
         if history.syncer.state.snapshot_serial != checkpoint:
             raise TapeError(f"{folder.journal} has no record of it")
         with folder.journal.open("rb") as file:
-            os.fsync(file.fileno())
+            sync_descriptor(file.fileno())
         return encode_history(history, folder.journal)
     except (ConfigError, TapeError, OSError, msgspec.MsgspecError) as error:
         logger.warning("checkpoint %d is saved without its place in the journal: %s", checkpoint, error)

@@ -33,7 +33,15 @@ from workbench.tape.checkpoints.history import RunHistory
 from workbench.tape.checkpoints.history_file import foreign_checkpoints, named_parts, read_history
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_files import check_unchanged, corpus_at, fragmentation_of_header, put_back, with_place_of
-from workbench.tape.run_folder import RunFolder, being_written, held, holder, open_run_folder, retrain_command
+from workbench.tape.run_folder import (
+    RunFolder,
+    being_written,
+    held,
+    holder,
+    open_run_folder,
+    require_hard_links,
+    retrain_command,
+)
 from workbench.training.checkpoint_files import SYNCER as SYNCER_PART
 from workbench.training.checkpoint_files import (
     CheckpointDamaged,
@@ -180,6 +188,11 @@ def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping
     state.book.apply(values, state.fixed, len(expected_learners(state)))
     load_parts(values)
     return values
+
+
+def check_folder(run: ResumableRun) -> None:
+    """Refuse a run that was moved to a file system on which its tape cannot grow."""
+    require_hard_links(run.folder.path, "copy the run to a local disk, and resume it there")
 
 
 def check_corpus(run: ResumableRun, corpus: Corpus) -> None:

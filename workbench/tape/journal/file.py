@@ -33,6 +33,7 @@ from workbench.protocol.records import Record
 from workbench.tape.errors import StorageFull, TapeError, first_line
 from workbench.tape.run_folder import FileLock
 from workbench.tape.store.batches import ColumnarRecords
+from workbench.utils.files import sync_descriptor
 
 HEADER, RECORDS, INPUTS = 1, 2, 3
 """Kinds of frame: the journal's header, a batch of records, a batch of inputs."""
@@ -407,7 +408,7 @@ class JournalWriter:
                 "read up to there; free space there before more is written"
             )
         if self._fsync:
-            os.fsync(self._fd)
+            sync_descriptor(self._fd)
         self.offset += written
         return self.offset
 

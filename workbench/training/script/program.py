@@ -22,6 +22,7 @@ from workbench.config.script_limits import check_abilities
 from workbench.datasets import Corpus, ValidationSet
 from workbench.datasets.sampling import FreshData
 from workbench.errors import ConfigError
+from workbench.host.apple import MPS
 from workbench.protocol.records import label_of, process_of
 from workbench.training.checkpoint_files import save_initial
 from workbench.training.frozen_file import save_frozen
@@ -135,6 +136,11 @@ class ScriptProgram:
             yield "the script imports an older copy of workbench_loop, which observes nothing; remove it"
         elif line := length_warning(self.config, self.steps):
             yield line
+        if self.config.machine.accelerator == "cpu" and self.description.device == MPS:
+            yield (
+                "the script trains on mps despite machine.accelerator = cpu, because a Mac's GPU cannot be hidden; "
+                "choose the CPU in the script, as with TrainingArguments(use_cpu=True)"
+            )
         yield from self.description.warnings
         if self.description.is_recurrent:
             yield (

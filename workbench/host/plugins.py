@@ -1,0 +1,47 @@
+"""Plugins of JAX that do not match it: pip moves JAX without them, unless the command names their extra."""
+
+from __future__ import annotations
+
+from importlib.metadata import PackageNotFoundError, requires, version
+
+JAX_EXTRAS = {"jax-cuda12-plugin": "cuda12", "jax-cuda13-plugin": "cuda13", "libtpu": "tpu"}
+"""Extra of jax that installs a plugin's matching version, by the plugin's package. ROCm's follows the system's ROCm."""
+
+
+def package_version(package: str) -> str:
+    """Return the version of a package, "" if it is not installed."""
+    try:
+        return version(package)
+    except PackageNotFoundError:
+        return ""
+
+
+def mismatched_plugins() -> dict[str, str]:
+    """Return the problem of each installed plugin that was made for another JAX, by its package; none is loaded."""
+    return {plugin: problem for plugin in JAX_EXTRAS if (problem := _mismatch(plugin))}
+
+
+def mismatch_line(platform: str) -> str:
+    """Return how the plugin of a platform differs from JAX, and the command that mends it; "" if it matches."""
+    for plugin, problem in mismatched_plugins().items():
+        extra = JAX_EXTRAS[plugin]
+        if extra.startswith(platform):
+            return f"{plugin} {problem}; type pip install 'jax[{extra}]=={package_version('jax')}'"
+    return ""
+
+
+def _mismatch(plugin: str) -> str:
+    installed = package_version(plugin)
+    if not (installed and package_version("jax") and package_version("jaxlib")):
+        return ""
+    from packaging.requirements import Requirement
+    from packaging.version import Version
+
+    if plugin != "libtpu":  # jaxlib takes kernels only from a plugin of its own release
+        jaxlib = package_version("jaxlib")
+        matches = Version(installed).release == Version(jaxlib).release
+        return "" if matches else f"{installed} does not match jaxlib {jaxlib}"
+    for requirement in map(Requirement, requires("jax") or ()):
+        if requirement.name == plugin and not requirement.specifier.contains(installed, prereleases=True):
+            return f"{installed} does not match jax {package_version('jax')}, which wants libtpu{requirement.specifier}"
+    return ""
