@@ -52,9 +52,9 @@ def test_the_lock_lies_within_the_ranges():
         assert {version in requirement.specifier for version in locked_versions(name)} == {True}, name
 
 
-@pytest.mark.parametrize("name", [*JAX_FAMILY, "xarray", "zarr"])
-def test_packages_whose_internals_are_used_end_at_the_locked_version(name):
-    assert Version(bound(requirements()[name], "<=")) == max(locked_versions(name))
+@pytest.mark.parametrize("name", [*JAX_FAMILY, "xarray", "zarr", "panel"])
+def test_packages_whose_internals_are_used_have_an_upper_bound(name):
+    assert Version(bound(requirements()[name], "<=")) >= max(locked_versions(name))
 
 
 @pytest.mark.parametrize("extra", ["cuda", "tpu"])

@@ -233,6 +233,14 @@ def test_every_lower_bound_is_the_version_that_was_tried(installation):
 
 
 @on("wheel-newest")
+def test_every_upper_bound_is_the_version_that_was_tried(installation):
+    versions = installation.versions()
+    limits = {name: bound(requirement, "<=") for name, requirement in requirements().items()}
+    bounds = {name: Version(limit) for name, limit in limits.items() if limit}
+    assert {name: versions[name] for name in bounds} == bounds
+
+
+@on("wheel-newest")
 def test_pip_resolves_to_the_jax_that_was_tried(installation):
     installation.run(*UV, "pip", "install", "--python", installation.prefix, "pip")
     flags = ("--quiet", "--dry-run", "--ignore-installed", "--report", "-")
