@@ -26,6 +26,15 @@ def test_room_is_reserved_without_posix_fallocate(monkeypatch, tmp_path):
     assert (tmp_path / "slots").read_bytes() == b"\7" + bytes((1 << 20) + 4)
 
 
+def test_more_room_than_is_free_is_refused_without_filling_the_disk(monkeypatch, tmp_path):
+    monkeypatch.delattr(os, "posix_fallocate", raising=False)
+    monkeypatch.setattr(os, "pwrite", lambda *_: pytest.fail("it has begun to write"))
+    with pytest.raises(OSError) as refusal:
+        reserve(tmp_path / "slots", 1 << 60, np.array([7], np.uint8))
+    assert refusal.value.errno == errno.ENOSPC
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_without_locks_nothing_is_held_and_programs_compile(monkeypatch, tmp_path):
     def flock(*_):
         raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))

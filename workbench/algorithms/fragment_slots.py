@@ -254,6 +254,10 @@ def _allocate(fd: int, nbytes: int) -> None:
         except OSError as error:
             if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):  # of file systems without it
                 raise
+    disk = os.fstatvfs(fd)
+    # Writing would fill the disk for everyone before it fails. Some FUSE file systems report no size at all.
+    if disk.f_blocks and nbytes > disk.f_bavail * disk.f_frsize:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     zeros, written = bytes(min(nbytes, 1 << 20)), 0
     while written < nbytes:
         written += os.pwrite(fd, zeros[: nbytes - written], written)
