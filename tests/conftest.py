@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import resource
 import signal
 from collections.abc import Generator
 from pathlib import Path
@@ -19,6 +20,7 @@ from workbench.host.cores import compiled
 
 ROOT = Path(__file__).parents[1]
 COMPUTING_NICE = 5
+OPEN_FILES_MIN = 1024
 
 os.environ.setdefault("JAX_PLATFORMS", "cpu")
 # As learners that share cores have it: what a real run trained is replayed here in its own environment.
@@ -39,6 +41,11 @@ os.environ["PYTHONPATH"] = os.pathsep.join(
 # Tests press Ctrl-C; a shell that runs them in the background has them, and what they start, ignore it.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# Tests hold both ends of many connections, and a shell of macOS allows 256 open files.
+_soft_limit, _hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+if 0 <= _soft_limit < OPEN_FILES_MIN <= _hard_limit:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES_MIN, _hard_limit))
 
 # Shared machines make single examples slow, never wrong: only the whole test has a time limit.
 settings.register_profile("workbench", deadline=None, print_blob=True)
