@@ -1,4 +1,4 @@
-"""What tests need to know about the operating system."""
+"""Differences between operating systems that tests depend on."""
 
 import os
 

@@ -16,6 +16,7 @@ from workbench.cli.main import main
 from workbench.config import ConfigError, from_toml
 from workbench.tape import open_tape
 from workbench.tape.checkpoints.resume_point import move_corpus, resumable
+from workbench.virtual.train import resume_virtual
 
 
 def refused(capsys: pytest.CaptureFixture[str], *words: str) -> str:
@@ -65,12 +66,12 @@ def test_a_refused_resume_does_not_store_the_place_of_the_corpus(
 
 def test_a_run_is_not_resumed_in_a_folder_without_hard_links(small_words, tmp_path, monkeypatch):
     run = tmp_path / "run"
-    assert main(["train", *small_words, "--set", "rounds=12", "--set", "checkpoint_every=4", "--out", str(run)]) == 0
+    assert main(["train", *small_words, "--set", "rounds=40", "--set", "checkpoint_every=20", "--out", str(run)]) == 0
     journal = (run / "journal").read_bytes()
     monkeypatch.setattr(os, "link", Mock(side_effect=PermissionError))
     with pytest.raises(ConfigError) as refusal:
-        wb.resume(run, snapshot=1)
-    assert (refusal.value.code, refusal.value.key) == ("conflict", "out")
+        resume_virtual(run, 1)
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "out"), refusal.value
     assert (run / "journal").read_bytes() == journal
 
 

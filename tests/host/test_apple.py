@@ -5,7 +5,7 @@ import errno
 import fcntl
 import os
 from types import SimpleNamespace
-from unittest.mock import ANY, Mock
+from unittest.mock import ANY, MagicMock, Mock
 
 import pytest
 
@@ -47,7 +47,7 @@ def test_a_replay_finds_mps_only_on_a_mac(monkeypatch, chip, device, differences
 @pytest.mark.parametrize(("accelerator", "device", "count"), [("cpu", "mps", 1), ("auto", "mps", 0), ("cpu", "cpu", 0)])
 def test_a_script_that_takes_mps_against_the_settings_gets_a_warning(accelerator, device, count):
     config = RunConfig().set({"machine.accelerator": accelerator})
-    program = Mock(config=config, steps=0, description=Mock(device=device, warnings=[]))
+    program = MagicMock(config=config, steps=0, description=MagicMock(device=device, warnings=[]))
     assert sum("use_cpu" in line for line in ScriptProgram.warnings(program)) == count
 
 

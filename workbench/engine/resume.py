@@ -27,7 +27,6 @@ from workbench.tape.checkpoints.resume_point import (
     ResumableRun,
     admit_parts,
     check_corpus,
-    check_folder,
     choose_checkpoint,
     move_corpus,
     replacements,
@@ -176,7 +175,6 @@ def resume_stored(
     with alone:
         if held(folder.supervisor_lock):
             raise ConfigError(f"{run} is running; stop it first (workbench stop {typed(run)})")
-        check_folder(stored)
         # The checks above ran without the lock, so another resume may have continued the run meanwhile.
         if not stored.is_current:
             stored, cut = find(stored, request)

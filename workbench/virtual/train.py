@@ -42,7 +42,6 @@ from workbench.tape.checkpoints.resume_point import (
     ResumableRun,
     admit_parts,
     check_corpus,
-    check_folder,
     choose_checkpoint,
     replacements,
     rest_for,
@@ -506,7 +505,6 @@ def resume_virtual(
         rest = rest_for(stored, faults)
     cut = choose_checkpoint(stored, snapshot)
     replaced = replacements(stored, cut, settings or {})
-    check_folder(stored)
     registry.store(stored.folder.path, map(str, replaced.values()))
     notes = resume_notes(stored, cut, snapshot is not None)
     for line in (set_tape_aside(stored), store_config(stored), *notes):

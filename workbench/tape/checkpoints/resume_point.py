@@ -190,11 +190,6 @@ def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping
     return values
 
 
-def check_folder(run: ResumableRun) -> None:
-    """Refuse a run that was moved to a file system on which its tape cannot grow."""
-    require_hard_links(run.folder.path, "copy the run to a local disk, and resume it there")
-
-
 def check_corpus(run: ResumableRun, corpus: Corpus) -> None:
     """Refuse a corpus that is not the run's."""
     _check_corpus(run.folder, run.header, corpus)
@@ -238,9 +233,11 @@ def set_tape_aside(run: ResumableRun) -> str:
     """Move a tape away that holds more than the journal, which was cut by a user or by a loss of power.
 
     The next tape is built from the journal. Return a line about it, empty if there was nothing to do.
+    `ConfigError` if the run was copied to a file system on which no tape can be written.
     """
     from workbench.tape.store import repository  # heavy, and the syncer imports this module
 
+    require_hard_links(run.folder.path, "copy the run to a local disk, and resume it there")
     tape = run.folder.tape
     if not tape.exists():
         return ""
