@@ -176,7 +176,10 @@ class Life:
         before = _newest_checkpoint(self._run)
         command.terminate()
         command.wait(WAIT_LIMIT_S)
-        assert _newest_checkpoint(self._run) > before, "SIGTERM saved no checkpoint"
+        newest = _newest_checkpoint(self._run)
+        assert newest > before, "SIGTERM saved no checkpoint"
+        parts = list((self._run / "snapshots" / str(newest)).glob("L*"))
+        assert len(parts) == self.config.learners, "the checkpoint of SIGTERM lacks a learner"
         self._report("SIGTERM", Work.REAL)
 
     def _finish(self, command: subprocess.Popen[bytes]) -> None:

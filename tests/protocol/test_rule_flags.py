@@ -51,8 +51,8 @@ INTRODUCED = {
         "awaits_flowing_part",
         "waits_for_encoding",
         "avoids_narrow_donors",
-        "awaits_checkpoint_reader",
     },
+    19: {"awaits_checkpoint_reader"},
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
 

@@ -60,7 +60,7 @@ def adopted_checkpoints(records):
     return {learner_of(r.process): int(r.value) for r in adoptions}
 
 
-@pytest.mark.parametrize("rules", [NEWEST, HEALTHY_WORK - 1])
+@pytest.mark.parametrize("rules", [NEWEST, HEALTHY_WORK])
 def test_a_learner_that_reads_a_large_checkpoint_gets_the_model_once(rules):
     world = stopped(small_world(rules=rules), 20.5)
     world.times.adopt_ns = lambda learner, number, source: 20 * SECOND if source == "snapshot" else SECOND

@@ -38,7 +38,8 @@ FLOWING_BYTES = 15
 SEVERAL_DONORS = 16
 FRESH_OPTAX_STATE = 17
 HEALTHY_WORK = 18
-NEWEST = HEALTHY_WORK
+LARGE_CHECKPOINTS = 19
+NEWEST = LARGE_CHECKPOINTS
 """Revision of new runs."""
 
 
@@ -148,7 +149,7 @@ class RuleFlags:
         """A peer that neither copies nor sends its state is replaced after the heartbeat limit and two steps."""
         self.avoids_narrow_donors: Final = revision >= HEALTHY_WORK
         """A peer behind a narrow link is the last one to be asked for its state."""
-        self.awaits_checkpoint_reader: Final = revision >= HEALTHY_WORK
+        self.awaits_checkpoint_reader: Final = revision >= LARGE_CHECKPOINTS
         """A learner that reads its opt_state from a checkpoint gets an UPDATE again only after the state limit."""
         self.awaits_flowing_part: Final = revision >= HEALTHY_WORK
         """A learner's part of a checkpoint has no time limit while its bytes flow."""
