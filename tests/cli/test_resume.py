@@ -62,21 +62,21 @@ def test_a_refused_resume_does_not_store_the_place_of_the_corpus(
 
 
 def test_a_moved_corpus_is_recognized_by_its_content(
-    small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    small_words: list[str], corpus_path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    run = Path(shutil.copytree(small_run, tmp_path / "run"))
-    text = Path(from_toml((run / "config.toml").read_text()).data.path)
-    there, other = tmp_path / "renamed.txt", tmp_path / "other.txt"
+    text = Path(shutil.copy(corpus_path, tmp_path))  # other workers read the original meanwhile
+    run = tmp_path / "run"
+    words = [str(text) if word == str(corpus_path) else word for word in small_words]
+    assert main(["train", *words, "--set", "rounds=6", "--out", str(run)]) == 0
+    capsys.readouterr()
+    other = tmp_path / "other.txt"
     other.write_bytes(text.read_bytes()[1:])
-    text.rename(there)
-    try:
-        assert "--data PATH" in refused(capsys, "replay", str(run), "--upto", "1")
-        assert "data is not" in refused(capsys, "replay", str(run), "--data", str(other))
-        assert main(["replay", str(run), "--upto", "1", "--data", str(there)]) == 0
-        with pytest.raises(ConfigError, match=rf"{re.escape(str(run))} .*\.txt.*--data PATH"):
-            move_corpus(run, other)
-        assert resumable(run).config.data.path == str(text)
-        move_corpus(run, there)
-        assert resumable(run).config.data.path == from_toml(open_tape(run).attrs["config"]).data.path == str(there)
-    finally:
-        there.rename(text)
+    there = text.rename(tmp_path / "renamed.txt")
+    assert "--data PATH" in refused(capsys, "replay", str(run), "--upto", "1")
+    assert "data is not" in refused(capsys, "replay", str(run), "--data", str(other))
+    assert main(["replay", str(run), "--upto", "1", "--data", str(there)]) == 0
+    with pytest.raises(ConfigError, match=rf"{re.escape(str(run))} .*\.txt.*--data PATH"):
+        move_corpus(run, other)
+    assert resumable(run).config.data.path == str(text)
+    move_corpus(run, there)
+    assert resumable(run).config.data.path == from_toml(open_tape(run).attrs["config"]).data.path == str(there)
