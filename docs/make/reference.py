@@ -30,6 +30,7 @@ from workbench.effects.result import Effect
 from workbench.faults.kinds import FAULTS, PARTS, FaultParameter
 from workbench.tape.coordinates import DERIVED_VARIABLES, TABLE_COORDINATES
 from workbench.tape.schema import GROUPS
+from workbench.utils.caveat import OF_COMPARISONS, OF_EFFECTS, OF_WHAT_IFS
 
 DOCS = Path(__file__).parents[1]
 DEMO = DOCS.parent / "data" / "demo-tape"
@@ -98,6 +99,24 @@ def _values(parameter: FaultParameter) -> str:
         return f"{parameter.usual} ({', '.join(PARTS)})"
     usual = "random" if parameter.usual < parameter.low else f"{parameter.usual:g}"
     return f"{usual} ({parameter.low:g} to {parameter.high:g})"
+
+
+def caveats() -> Iterator[str]:
+    """Codes of caveats with their meanings."""
+    yield f"""# Caveats
+
+{MADE}
+
+A verdict, a comparison, a what-if and an effect each have `caveats`. A caveat has a `text`, whose wording may change,
+and a `code` for programs."""
+    sections = (
+        ("Comparisons", "These concern the two sides of any answer. The gravest come first.", OF_COMPARISONS),
+        ("What-ifs", "A what-if or an effect also says what it could not take from the tape.", OF_WHAT_IFS),
+        ("Effects", "These concern the pairs of an [effect](../analyse/effects.md).", OF_EFFECTS),
+    )
+    for title, introduction, meanings in sections:
+        yield f"\n## {title}\n\n{introduction}\n\n| code | meaning |\n|---|---|"
+        yield from (f"| `{code}` | {meaning} |" for code, meaning in meanings.items())
 
 
 def tape() -> Iterator[str]:
@@ -520,6 +539,7 @@ PAGES = {
     "reference/tape": tape,
     "reference/tables": tables,
     "reference/api": api,
+    "reference/caveats": caveats,
 }
 """Page of ``docs/`` and the function that makes it."""
 

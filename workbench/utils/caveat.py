@@ -1,12 +1,80 @@
-"""A limit of a result, as verdicts, comparisons and what-ifs carry it."""
+"""The caveats that an answer can carry. ``make reference`` writes docs/reference/caveats.md from these tables."""
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import NamedTuple, Self
+
+OF_COMPARISONS = {
+    "failed_seeds": "Runs of a configuration failed, or never reached the loss in question. That configuration "
+    "cannot win, since only its lucky seeds are left.",
+    "missing_seeds": "Some runs have no result yet.",
+    "unfinished": "Some runs were stopped, were cut off, or are still running.",
+    "before_fork": "The last loss of a run, or the chosen place or target loss, lies in the past that a what-if "
+    "shares with its parent. No difference is given.",
+    "validation_sets": "The configurations were evaluated on different validation sets.",
+    "validation_by_seed": "In `compare`, the configurations have different seeds, and their custom validation "
+    "batches [depend on the seed](../analyse/metrics.md#what-it-is-measured-on).",
+    "part_failed": "A merge rule or another part [failed](custom-parts.md#failures) at times in a run that went on, "
+    "so the result may include skipped rounds or contributions.",
+    "incomparable": "The configurations were trained on different corpora.",
+    "confounded": "The runs of a `verdict` differ in further settings, apart from learning rates and what a sweep, "
+    "method or budget sets.",
+    "no_effect": "Another setting switches this one off, or all results are identical.",
+    "too_short": "The warmup took over half of a run's steps, or each fragment was merged under 10 times. Or the "
+    "loss still fell by over 10 % in the last quarter of the tokens.",
+    "within_seed_noise": "The interval includes 0, or a configuration has only one seed. The seeds of a what-if "
+    "count as one: they draw only durations.",
+    "unequal_tokens": "The configurations' token counts differ by more than 2 %.",
+    "not_data_parallel": "`compare` met a run with one learner, which is no "
+    "[baseline](../train/runs.md#a-fair-baseline).",
+    "untuned": "A learning rate was not tuned separately for each configuration.",
+    "grid_edge": "The best learning rate is the lowest or highest that was tried.",
+    "emulated": "Part of a configuration's method is [emulated](methods.md#what-is-exact-emulated-and-left-out).",
+    "approximate": "In `compare`, some losses are of weights that [another "
+    "machine](replay-details.md#differences-between-machines) recomputed.",
+}
+OF_WHAT_IFS = {
+    "other_device": "The answer, or some arms of an effect, had [another kind of device or other "
+    "kernels](replay-details.md#differences-between-machines) than the run, or the run's kernels were not "
+    "deterministic.",
+    "kept_lr_schedule": "`rounds` changes, but the learning rate keeps the parent's schedule. Added merges run at "
+    "the final learning rate.",
+    "assumed_learner": "A learner that is added, or was never measured, gets the speed and link of the median learner.",
+    "assumed_bandwidth": "A transfer of a new size may be off by 5 % of a step at the estimated bandwidth. If no "
+    "fragment was measured, there is no limit.",
+    "assumed_packet_loss": "The parent has `virtual.packet_loss`. Other messages are lost, at the same rate.",
+    "assumed_no_later_faults": "The answer outlasts a parent whose plan had faults left. Those faults do not come.",
+    "assumed_step_time": "A real process takes time in proportion to a step's sequences, except under `shrink`.",
+    "assumed_compute_time": "Real processes are as fast with another codec, merge rule, optimiser or fragment size.",
+    "assumed_peer_links": "In another topology, real processes reach each other as fast as they reached the syncer.",
+    "assumed_restart": "A real syncer restarts at once. If the tape has no restart of a learner, one takes as long "
+    "as the launch.",
+    "assumed_own_cores": "Real learners shared cores, and `machine.min_step_s` did not set their pace. A learner "
+    "that waits or dies makes no other one faster.",
+}
+OF_EFFECTS = {
+    "simulated_past": "The recorded state at the fork could not be restored, for example with gossip. Both arms "
+    "start from the same simulation of the run up to the fork.",
+    "same_data": "All pairs gave the same result, for example because a custom loader ignores its seed. There is "
+    "then no interval.",
+    "unlike_recording": "Every unchanged arm differs from the recorded loss by more than 10 % plus the spread "
+    "between these arms, for example because the seed also determines the task.",
+    "unknown_device": "An earlier release stored pairs of a script with several GPUs for each copy. They may have "
+    "had fewer, and so another batch.",
+    "other_merges": "The arms may take different numbers of steps per merge, because of another method or "
+    "`pace=any_step`. Compare at equal tokens or equal time.",
+    "changed_again": "A later live change of the run replaces the setting in both arms.",
+    "after_the_horizon": "The arms end before a fault or a change that you asked about.",
+    "run_failed": "The run diverged or stalled after its last merge, which is where the arms end.",
+}
+CODES = (*OF_COMPARISONS, *OF_WHAT_IFS, *OF_EFFECTS)
+"""All codes, the gravest first."""
 
 
-class Caveat(NamedTuple):
-    """A limit of a verdict; `docs/reference/sweep-details.md` lists the codes."""
+class Caveat(NamedTuple("Caveat", [("code", str), ("text", str)])):
+    """A limit of an answer: one of `CODES` for programs, and a text for people."""
 
-    code: str
-    text: str
+    def __new__(cls, code: str, text: str) -> Self:
+        if code not in CODES:
+            raise ValueError(f"the caveat {code!r} is not declared; add it to a table of {__name__}")
+        return super().__new__(cls, code, text)

@@ -24,7 +24,7 @@ from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.learning_rates import LEARNING_RATES, UNKNOWN_OUTER
 from workbench.config.methods import METHODS
-from workbench.utils.caveat import Caveat
+from workbench.utils.caveat import CODES, Caveat
 from workbench.utils.formatting import plus_minus
 
 Sides = Mapping[Any, xr.Dataset]
@@ -32,27 +32,6 @@ Sides = Mapping[Any, xr.Dataset]
 AT_EQUAL_PLACES = (*CURVES.values(), *COSTS.values())
 """Variables that compare runs at the same tokens, time or loss, whatever their lengths."""
 OF_LOSS = ("val_loss", *AT_EQUAL_PLACES)
-GRAVEST_FIRST = (
-    "failed_seeds",
-    "missing_seeds",
-    "unfinished",
-    "before_fork",
-    "validation_sets",
-    "validation_by_seed",
-    "part_failed",
-    "incomparable",
-    "confounded",
-    "no_effect",
-    "too_short",
-    "within_seed_noise",
-    "unequal_tokens",
-    "not_data_parallel",
-    "untuned",
-    "grid_edge",
-    "emulated",
-    "approximate",
-)
-"""All codes."""
 
 
 def failed_seeds(side: xr.Dataset, variable: str) -> int:
@@ -77,7 +56,7 @@ def _seeds_with(mask: xr.DataArray) -> int:
 
 
 def in_order(*caveats: Caveat) -> tuple[Caveat, ...]:
-    return tuple(sorted(caveats, key=lambda caveat: GRAVEST_FIRST.index(caveat.code)))
+    return tuple(sorted(caveats, key=lambda caveat: CODES.index(caveat.code)))
 
 
 def caveats_of(
