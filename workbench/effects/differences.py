@@ -8,8 +8,8 @@ from typing import Any
 
 import numpy as np
 import xarray as xr
-from scipy.interpolate import PchipInterpolator  # type: ignore[import-untyped]
 
+from workbench.analysis.interpolation import loss_at
 from workbench.analysis.tables import Array, variable
 from workbench.effects.design import Design
 from workbench.effects.store import ARMS, FINISHED, ArmCurve, ArmPoint, Pair
@@ -61,12 +61,7 @@ class _Arm:
         return np.asarray(np.interp(merges, self.merges, self.columns[name], left=np.nan, right=np.nan))
 
     def loss_at(self, merges: Array) -> Array:
-        losses = np.full(len(merges), np.nan)
-        if len(self._losses) > 1:
-            # A straight line between two evaluations lies above a falling curve, and would favour the other arm.
-            losses = PchipInterpolator(self._evaluated_at, self._losses, extrapolate=False)(merges)
-            is_exact = np.isin(merges, self._evaluated_at)
-            losses[is_exact] = self._losses[np.searchsorted(self._evaluated_at, merges[is_exact])]
+        losses = loss_at(merges, self._evaluated_at, self._losses, smooth=True)
         if self.outcome == DIVERGED:
             losses[merges >= self.merges[-1]] = np.inf
         return losses

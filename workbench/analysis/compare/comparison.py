@@ -38,6 +38,7 @@ from workbench.analysis.compare.settings import (
     settings_of,
     validates_by_seed,
 )
+from workbench.analysis.interpolation import evaluations_around, loss_at
 from workbench.analysis.metrics.validation import (
     MEANINGS,
     approximation_mark,
@@ -383,15 +384,8 @@ def at_points(run: Mapping[str, Array], axis: str, points: Array) -> tuple[Array
     """Return the loss of a run at points of an axis, and the lower and the higher of the two measured around each."""
     if not len(points):
         return points, points, points
-    places, loss = np.asarray(run[axis], float), np.asarray(run["loss"], float)
-    behind = np.clip(np.searchsorted(places, points, "left"), 0, len(places) - 1)
-    before = np.clip(np.searchsorted(places, points, "right") - 1, 0, len(places) - 1)
-    around = np.stack([loss[before], loss[behind]])
-    measured = before >= behind
-    between = np.interp(points, places, np.log(loss)) if (loss > 0).all() else np.log(np.interp(points, places, loss))
-    near = np.where(measured, loss[before], np.exp(between))
-    least, most = np.where(measured, near, around.min(0)), np.where(measured, near, around.max(0))
-    return near, least, most
+    around = run["loss"][evaluations_around(points, run[axis])]
+    return loss_at(points, run[axis], run["loss"]), around.min(0), around.max(0)
 
 
 def common_points(axes: Sequence[Array]) -> Array:

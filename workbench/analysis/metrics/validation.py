@@ -236,9 +236,12 @@ def first_reach(loss: Array, spent: Array, target: float) -> Reach:
     last = int(at[0])
     first = max(last - 1, 0)
     above, below, after, by = float(loss[first]), float(loss[last]), float(spent[first]), float(spent[last])
-    if first == last or not math.isfinite(above) or below <= 0:
+    if first == last or not math.isfinite(above - below):
         return Reach(by, by if first == last else after, by)
-    part = math.log(above / target) / math.log(above / below)
+    if (np.asarray(loss, float) <= 0).any():  # a custom loss, which has no logarithm
+        part = (above - target) / (above - below)
+    else:
+        part = math.log(above / target) / math.log(above / below)
     return Reach(after + part * (by - after), after, by)
 
 

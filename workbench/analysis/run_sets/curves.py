@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 import xarray as xr
 
+from workbench.analysis.interpolation import loss_at
 from workbench.analysis.metrics.validation import LADDER, MEANINGS, TENTHS, first_reach
 from workbench.analysis.run_sets.grid import RunLayout
 from workbench.analysis.run_sets.records import RunRecord
@@ -61,23 +62,3 @@ def _common_points(places: Sequence[Array]) -> Array:
     if len(points) <= POINTS_MAX:
         return points
     return np.asarray(points[np.linspace(0, len(points) - 1, POINTS_MAX).round().astype(int)])
-
-
-def loss_at(points: Array, places: Array, loss: Array) -> Array:
-    """Return a run's loss at points of an axis, (point,); NaN before its first evaluation and after its last.
-
-    Between two evaluations the logarithm of the loss is interpolated, as for the cost of reaching a loss.
-
-    >>> loss_at(np.array([0, 50, 100, 150]), np.array([0.0, 100.0]), np.array([4.0, 1.0])).tolist()
-    [4.0, 2.0, 1.0, nan]
-    """
-    if not len(places):
-        return np.full(len(points), np.nan)
-    order = np.argsort(places, kind="stable")
-    places, loss = places[order], np.where(np.isfinite(loss), loss, np.nan)[order]
-    if (loss <= 0).any():  # a custom loss
-        between = np.interp(points, places, loss, left=np.nan, right=np.nan)
-    else:
-        between = np.exp(np.interp(points, places, np.log(loss), left=np.nan, right=np.nan))
-    latest = np.maximum(np.searchsorted(places, points, "right") - 1, 0)
-    return np.asarray(np.where(places[latest] == points, loss[latest], between))

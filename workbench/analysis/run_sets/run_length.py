@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import math
-
 import numpy as np
 
+from workbench.analysis.interpolation import loss_at
 from workbench.analysis.tables import Array
 from workbench.config import RunConfig, flatten
 from workbench.config.validate import idle_beside
@@ -44,7 +43,7 @@ def still_falling(tokens: Array, loss: Array) -> str:
     tokens, loss = tokens[known], loss[known]
     if not len(tokens) or not ((tokens >= tokens[-1] / 2) & (tokens <= 0.75 * tokens[-1])).any():
         return ""
-    fall = 1 - loss[-1] / math.exp(np.interp(0.75 * tokens[-1], tokens, np.log(loss)))
+    fall = 1 - loss[-1] / loss_at(0.75 * tokens[-1:], tokens, loss).item()
     if fall <= LAST_QUARTER_FALL_MAX:
         return ""
     return f"the loss fell by {100 * fall:.0f} % in the last quarter of the tokens"
