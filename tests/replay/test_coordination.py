@@ -7,6 +7,7 @@ import pytest
 
 import workbench as wb
 from tests.replay.runs import FAULTS, SECOND, config_of, live, replayed
+from workbench.analysis.compare.setting_history import SettingHistory
 from workbench.analysis.compare.settings import cautions, figures_of, held, settings_of
 from workbench.analysis.reports import overview
 from workbench.analysis.run_sets.figures import numbers_of
@@ -154,7 +155,7 @@ def test_a_comparison_knows_of_emulation_and_of_assigned_batches(gossip, tmp_pat
     equal = held(tapes, settings, figures_of(tapes))
     assert equal["joint_batch"] == {"equal": None, "values": [4 * 2 * 16, None]}
     assert len(cautions(settings, equal)) == 1
-    assert len(cautions([settings[0] | {"merge": "mean, rda from round 8"}], equal)) == 1
+    assert len(cautions([settings[0] | {"merge": SettingHistory("mean", [("rda", 8)])}], equal)) == 1
 
 
 @pytest.mark.parametrize("method", ["noloco", "collapipe"])

@@ -75,7 +75,7 @@ def _course_of_the_run(plan: WhatIfPlan, ended_ns: int) -> Iterator[Caveat]:
     faults, values = plan.faults, {} if plan.changes.is_twin else plan.changes.values
     kept = (change for change in live_changes_of(plan.parent) if change not in faults.undone)
     if later := [c for c in kept if plan.fork_ns <= c.time_ns < ended_ns and c.values.keys() & values.keys()]:
-        yield Caveat("changed_again", f"the setting holds only until the run's own {later[0].name}")
+        yield Caveat("changed_again", f"the setting holds only until the run's own {later[0].name.stored}")
     times_ns = [*faults.added_ns, *(f.time_ns for f in faults.removed), *(c.time_ns for c in faults.undone)]
     if count := sum(time_ns > ended_ns for time_ns in times_ns):
         yield Caveat(

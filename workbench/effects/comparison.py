@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 import uuid
 from collections import Counter
 from collections.abc import Hashable, Iterator, Mapping, Sequence
@@ -24,21 +23,17 @@ from workbench.effects.findings import CostBand, EffectFinding, change_incident,
 from workbench.effects.result import CAVEAT, Effect
 from workbench.effects.store import Pair, read_pairs, write_pair
 from workbench.errors import ConfigError
+from workbench.faults.incident_name import CHANGE, END
 from workbench.protocol.records import Kind, process_of
 from workbench.replay.environment import admit_parts
 from workbench.replay.what_if.changes import ChildFaults, RecordedFault
-from workbench.replay.what_if.live_changes import CHANGE, RecordedChange, live_changes_of
+from workbench.replay.what_if.live_changes import RecordedChange, live_changes_of
 from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.measuring import measure
-from workbench.replay.what_if.parent import END, ParentRun, RecordedExit, open_parent
+from workbench.replay.what_if.parent import ParentRun, RecordedExit, open_parent
 from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
 from workbench.tape.errors import TapeError
 from workbench.tape.run_files import folder_of
-
-_TIME_AND_NUMBER = re.compile(r" at -?[\d.]+ s( \([^()]*\))?$")
-"""End of an incident's name, which a timeline says by itself."""
-_KIND = re.compile(r"^the (?!(?:kill|cut|delay|stall|exit|end) )(\w+) of ")
-"""Start of the name of a fault whose kind does not read as a noun, such as ``slow`` or ``nan``."""
 
 _latest_model: dict[Hashable, MeasuredRun] = {}
 
@@ -81,7 +76,7 @@ class PairedComparison(NamedTuple):
         incident = subject = design.subject
         if design.happened and len(gone) == 1:
             incident = _incident_of(parent, gone[0])
-            subject = _KIND.sub(r'the fault "\1" of ', _TIME_AND_NUMBER.sub("", subject))
+            subject = f"the {gone[0].name.short}"
         return EffectFinding(
             run_id=parent.header["run_id"],
             epoch=next((record.epoch for record in reversed(parent.records) if record.kind == Kind.MERGED), 0),

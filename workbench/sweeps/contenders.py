@@ -13,7 +13,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.compare.caveats import OF_LOSS, failed_seeds
-from workbench.analysis.compare.conditions import FAULT_NAME, fault_conditions
+from workbench.analysis.compare.conditions import fault_conditions, faults_in
 from workbench.analysis.compare.findings import as_subject
 from workbench.analysis.compare.forks import BEFORE_FORK, fork_caveats, fork_place
 from workbench.analysis.compare.gaps import Contender, Gap, TokenCurve, gap_between
@@ -147,7 +147,7 @@ def _names_of(runs: xr.Dataset, key: str) -> list[str]:
     for fault_key in (ADDED, WITHOUT):
         # The what-if of a real run is virtual, so that the clock may be the dimension along which its faults differ.
         if key in (fault_key, "clock") and fault_key in runs.coords and runs[fault_key].dims == (key,):
-            faults = [[match[0] for match in FAULT_NAME.finditer(str(label))] for label in runs[fault_key].values]
+            faults = [faults_in(str(label)) for label in runs[fault_key].values]
             names = fault_conditions(faults, fault_key == WITHOUT)
     return [as_subject(name) for name in names] if len(set(names)) == len(names) else [str(label) for label in labels]
 

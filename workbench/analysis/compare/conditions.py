@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import re
+import shlex
+from collections import Counter
 from collections.abc import Sequence
 
+from workbench.faults.incident_name import IncidentName
 from workbench.utils.formatting import listed
 
-FAULT_NAME = re.compile(r"(?P<short>\w+ of (?:L\d+|the syncer|a learner)) at -?[\d.]+ s(?: \([^)]*\))?")
 FAULTS_NAMED_MAX = 2
 
 
@@ -20,15 +21,24 @@ def faults_text(names: Sequence[str], others: Sequence[str] = ()) -> str:
     """
     if len(names) > FAULTS_NAMED_MAX:
         return f"{len(names)} faults"
-    short = {name: match["short"] for name in (*names, *others) if (match := FAULT_NAME.match(name))}
+    incidents = {name: incident for name in (*names, *others) if (incident := IncidentName.read(name))}
+    counts = Counter((incident.kind, incident.target) for incident in incidents.values())
 
     def text(name: str) -> str:
-        if name not in short:
+        if (incident := incidents.get(name)) is None:
             return name
-        is_unique = list(short.values()).count(short[name]) == 1
-        return "the " + (short[name] if is_unique else re.sub(r" \(fault \d+\)$", "", name))
+        is_unique = counts[incident.kind, incident.target] == 1
+        return f"the {incident.short if is_unique else incident.unnumbered.stored}"
 
     return listed([text(name) for name in names])
+
+
+def faults_in(label: str) -> list[str]:
+    """Return the stored names in a label of a coordinate of faults, which quotes them as a shell does."""
+    try:
+        return [name for name in shlex.split(label) if IncidentName.read(name)]
+    except ValueError:  # a label of the user's own
+        return []
 
 
 def fault_conditions(faults: Sequence[Sequence[str]], are_removed: bool) -> list[str]:

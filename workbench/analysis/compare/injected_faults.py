@@ -6,7 +6,6 @@ what-if is described by how its records differ from those of a related run.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -15,7 +14,8 @@ import xarray as xr
 
 from workbench.analysis.presence import acted
 from workbench.analysis.tables import NS, Tables, tables_of
-from workbench.faults.kinds import FAULTS, Fault, injected_fault, kind_and_target
+from workbench.faults.incident_name import CHANGE, END, IncidentName
+from workbench.faults.kinds import FAULTS, Fault, injected_fault
 from workbench.protocol.records import Kind, Record
 from workbench.utils.files import parse_toml
 
@@ -29,7 +29,6 @@ SAME_TIME_S, SAME_PLANNED_TIME_S = 0.001, 0.5
 """Largest offset of one fault in two runs [s]: of one seed, and of two seeds, whose supervisors each had a delay."""
 
 Settings = dict[str, Any]
-_NUMBER = re.compile(r" \(fault \d+\)$")
 
 
 class InjectedFault(NamedTuple):
@@ -43,13 +42,8 @@ class InjectedFault(NamedTuple):
     trigger: int | None  # index of the scenario's table that ties it to a round or a merge
 
     @property
-    def name(self) -> str:
-        return f"{kind_and_target(self.fault)} at {self.time_s:.2f} s"
-
-    @property
-    def numbered_name(self) -> str:
-        """Name under which a what-if stores its removal."""
-        return f"{self.name} (fault {self.number})"
+    def name(self) -> IncidentName:
+        return IncidentName.of_fault(self.fault, round(self.time_s, 2), self.number)
 
     @property
     def parameters(self) -> str:
@@ -65,7 +59,7 @@ class InjectedFault(NamedTuple):
 
     @property
     def description(self) -> str:
-        return f"{self.name} ({self.parameters})" if self.parameters else self.name
+        return self.name._replace(number=None, parameters=self.parameters).stored
 
 
 def injected_faults(tables: Tables, scenario: str = "") -> list[InjectedFault]:
@@ -187,25 +181,27 @@ def _fault_keys(run: _RunFaults, earlier: Sequence[tuple[_RunFaults, Settings]])
         if of_relative is None and other.plan == run.plan:
             of_relative = _changed(keys, removed, added)
             if not run.is_child_of(other):
-                of_relative = _cancelled(
-                    of_relative, [fault for fault in other.faults if fault.numbered_name in removed]
-                )
+                of_relative = _cancelled(of_relative, [fault for fault in other.faults if fault.name.stored in removed])
     return of_relative
 
 
 def _changed(keys: Settings, removed: Sequence[str], added: Sequence[InjectedFault]) -> Settings:
     """Return the keys of a relative with further differences; a fault that only the relative left out is none."""
-    left_out = {_NUMBER.sub("", name): name for name in keys.get(WITHOUT, ())}
-    new = [fault.description for fault in added if fault.name not in left_out]
-    still_out = [name for bare, name in left_out.items() if all(fault.name != bare for fault in added)]
+    left_out = {_unnumbered(name): name for name in keys.get(WITHOUT, ())}
+    new = [fault.description for fault in added if fault.name.unnumbered not in left_out]
+    still_out = [name for bare, name in left_out.items() if all(fault.name.unnumbered != bare for fault in added)]
     lists = {WITHOUT: list(dict.fromkeys([*still_out, *removed])), ADDED: [*keys.get(ADDED, ()), *new]}
     return _with_lists(keys, lists)
+
+
+def _unnumbered(stored: str) -> IncidentName | str:
+    return name.unnumbered if (name := IncidentName.read(stored)) else stored
 
 
 def _cancelled(keys: Settings, lacking: Sequence[InjectedFault]) -> Settings:
     """Return the keys without those ``lacking`` faults that only a relative added: they were never left out."""
     foreign = [fault for fault in lacking if fault.description in keys.get(ADDED, ())]
-    names = {name for fault in foreign for name in (fault.description, fault.numbered_name)}
+    names = {name for fault in foreign for name in (fault.description, fault.name.stored)}
     lists = {key: [name for name in keys.get(key, ()) if name not in names] for key in (WITHOUT, ADDED)}
     return _with_lists(keys, lists)
 
@@ -218,7 +214,7 @@ def _with_lists(keys: Settings, lists: Settings) -> Settings:
 def _differences(run: _RunFaults, other: _RunFaults) -> tuple[list[str], list[InjectedFault]]:
     """Return the names of the faults that only the other run had, and the faults that only this what-if had."""
     is_child, left_out = run.is_child_of(other), run.lineage.get("without", [])
-    unmatched = [fault for fault in other.faults if not (is_child and fault.numbered_name in left_out)]
+    unmatched = [fault for fault in other.faults if not (is_child and fault.name.stored in left_out)]
     added = []
     for fault in run.faults:
         match = next((candidate for candidate in unmatched if _is_same(fault, run, candidate, other)), None)
@@ -229,8 +225,8 @@ def _differences(run: _RunFaults, other: _RunFaults) -> tuple[list[str], list[In
     if is_child:
         return list(left_out), added
     # A process that ended by itself left no record of an injection, so only the lineage knows that it was spared.
-    spared = [name for name in left_out if not _NUMBER.search(name)]
-    return [*(fault.numbered_name for fault in unmatched if fault.has_effect and run.could_have(fault)), *spared], added
+    spared = [stored for stored in left_out if not (name := IncidentName.read(stored)) or name.kind in (END, CHANGE)]
+    return [*(fault.name.stored for fault in unmatched if fault.has_effect and run.could_have(fault)), *spared], added
 
 
 def _is_same(mine: InjectedFault, run: _RunFaults, theirs: InjectedFault, other: _RunFaults) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Mapping, Sequence
 from itertools import takewhile, zip_longest
 from typing import Any
@@ -18,6 +17,7 @@ from workbench.analysis.compare.injected_faults import (
     WITHOUT,
     requested_faults,
 )
+from workbench.analysis.compare.setting_history import SettingHistory, values_of
 from workbench.analysis.run_summary import facts, summary
 from workbench.analysis.statistics import in_pairs, mean_difference, mean_interval
 from workbench.analysis.tables import RunLike, Tables, config_of, opened, or_none, tables_of, yardstick
@@ -116,7 +116,7 @@ def settings_of(
 
     Besides the configuration these are ``clock``, the planned faults (``faults.chaos``, ``faults.scenario``), and of a
     counterfactual the removed faults and its own seed. A key that changed during the run, or in a counterfactual from a
-    round on, has its values in order as text: ``2, 3 from round 99``. `ADDED` has the faults beyond the plan.
+    round on, has a `SettingHistory`. `ADDED` has the faults beyond the plan.
 
     ``config`` and ``tables`` are the tape's, if they are at hand. To compare what-ifs, pass the settings of all runs
     through `with_injected_faults`.
@@ -156,7 +156,8 @@ def _in_force(asked: dict[str, Any], tape: xr.DataTree) -> dict[str, Any]:
     opened = np.flatnonzero(events["kind"].values == int(Kind.ROUND_OPENED))
     rollbacks = tables_of(tape).rollbacks
     opened = opened[~is_undone(opened, rollbacks)]
-    rounds, settings = events["round"].values, dict(asked)
+    rounds = events["round"].values
+    changes: dict[str, list[tuple[Any, int | None]]] = {}
     columns = (rows[name].values.tolist() for name in ("key", "value", "event"))
     for key, text, event in zip(*columns, strict=True):
         if key == "quarantined":  # the state of a learner, which the tape keeps among the settings
@@ -164,16 +165,8 @@ def _in_force(asked: dict[str, Any], tape: xr.DataTree) -> dict[str, Any]:
         if is_undone(event, rollbacks):
             continue
         later = opened[np.searchsorted(opened, event) :]
-        since = f"from round {int(rounds[later[0]])}" if len(later) else "at its end"
-        settings[key] = f"{_plain(settings.get(key))}, {_plain(json.loads(text))} {since}"
-    return settings
-
-
-def _plain(value: Any) -> str:
-    """Return a value as it is written in a configuration."""
-    if value is None:
-        return "none"
-    return str(value).lower() if isinstance(value, bool) else str(value)
+        changes.setdefault(key, []).append((json.loads(text), int(rounds[later[0]]) if len(later) else None))
+    return asked | {key: SettingHistory(asked.get(key), own) for key, own in changes.items()}
 
 
 def differing(settings: Sequence[dict[str, Any] | None]) -> dict[str, list[Any]]:
@@ -349,8 +342,7 @@ def cautions(settings: Sequence[dict[str, Any] | None], held_equal: dict[str, di
     single = any(run["learners"] == 1 and run.get("data.streams", 1) == 1 for run in runs)
     if single and several and not held_equal["joint_batch"]["equal"]:
         messages.append(NOT_DATA_PARALLEL)
-    # After a live change a value is a history, as in "rda, mean from round 57".
-    named = [{**run, "merge": re.split(r"[(,@]", run["merge"])[0]} for run in runs]
+    named = [run | {"merge": merge} for run in runs for merge in values_of(run["merge"])]
     if labels := dict.fromkeys(label for run in named for label in emulated(run)):
         messages.append(f"emulated in some runs: {'; '.join(labels)}")
     return messages

@@ -15,6 +15,7 @@ from workbench.analysis.compare.findings import NOT_COMPARABLE, Wording, as_subj
 from workbench.analysis.compare.forks import BEFORE_FORK
 from workbench.analysis.compare.gaps import Contender, Gap, contender_of, gap_between
 from workbench.analysis.compare.injected_faults import ADDED, WITHOUT
+from workbench.analysis.compare.setting_history import new_value_text
 from workbench.analysis.compare.settings import LEVEL, NAMES_ONLY, SEEDS
 from workbench.analysis.statistics import widened_level
 from workbench.config.aliases import documented_key
@@ -80,12 +81,9 @@ def _conditions(comparison: Comparison) -> tuple[str, str] | None:
         return None
     changes = []
     for key, (before, after, *_) in settings.items():
-        if switch := re.fullmatch(rf"{re.escape(str(before))}, ([^,]+ from round \d+)", str(after)):
-            changes.append(f"{documented_key(key)} = {switch[1]}")
-        elif " from round " in f"{before}{after}":
+        if (value := new_value_text(before, after)) is None:
             return None
-        else:
-            changes.append(f"{documented_key(key)} = {after}")
+        changes.append(f"{documented_key(key)} = {value}")
     return what_if_conditions(changes, removed, added) if changes or new else None
 
 

@@ -17,6 +17,7 @@ from workbench.analysis.compare.injected_faults import (
     ADDED,
     WITHOUT,
 )
+from workbench.analysis.compare.setting_history import SettingHistory, values_of
 from workbench.analysis.compare.settings import settings_of
 from workbench.analysis.metrics.goodput import time_shares
 from workbench.analysis.metrics.rounds import pace
@@ -95,15 +96,16 @@ def summary(path: Path) -> RunSummary:
 def _changes(path: Path, changed_s: float, closed: bool) -> dict[str, str]:
     """Return what a live change or a what-if made different from the configuration: ``rda, mean from round 57``."""
 
-    def read() -> dict[str, str]:
+    def read() -> list[dict[str, Any]]:
         tape = open_tape(path)
         in_force = settings_of(tape) or {}
-        changes = {key: in_force[key] for key in tape["settings"].dataset["key"].values.tolist() if key in in_force}
+        changes = {key: vars(value) for key, value in in_force.items() if isinstance(value, SettingHistory)}
         faults = {"without": WITHOUT, "with": ADDED} if tape.attrs.get("parent") else {}
-        return changes | {word: ", ".join(in_force[key]) for word, key in faults.items() if key in in_force}
+        return [changes, {word: ", ".join(in_force[key]) for word, key in faults.items() if key in in_force}]
 
     # A running run is written to all the time, so it is read once a minute.
-    return _once("changes", path, changed_s if closed else changed_s // 60, read) or {}
+    changes, faults = _once("histories", path, changed_s if closed else changed_s // 60, read) or ({}, {})
+    return {key: SettingHistory(**fields) for key, fields in changes.items()} | dict(faults)
 
 
 def _settings(path: Path) -> tuple[Mapping[str, Any], int]:
@@ -245,9 +247,11 @@ def _text(value: Any) -> str:
 def matches(query: str, name: str, run: RunSummary) -> bool:
     """Return whether a run has every word of a filter; ``key=value`` matches each value that the setting has had.
 
-    >>> run = RunSummary("✓ finished", settings={"merge": "rda, mean from round 57", "seed": 21})
+    >>> run = RunSummary("✓ finished", settings={"merge": SettingHistory("rda", [("mean", 57)]), "seed": 21})
     >>> [matches(query, "first", run) for query in ("merge=mean FIR", "seed=2", "seed=21 finished")]
     [True, False, True]
+    >>> matches("outer_lr=0.50", "first", run._replace(settings={"outer_rate": SettingHistory(1.0, [(0.5, 9)])}))
+    True
     """
     text = f"{name} {run.state} {run.note}".lower()
     return all(word in text or _has_setting(word, run.settings) for word in query.lower().split())
@@ -259,10 +263,15 @@ def _has_setting(word: str, settings: Mapping[str, Any]) -> bool:
         return any(word in value.lower() for value in settings.values() if isinstance(value, str))
     with suppress(ConfigError):
         key = known_key(key, TYPED)
-        if key in settings and not isinstance(settings[key], str):
-            return bool(parse(key, wanted) == settings[key])
-    history = re.split(r", | from round \d+| at its end|[(@]", _text(settings.get(key)).lower())
-    return key in settings and (not wanted or wanted in history)
+    return key in settings and any(_is_value(key, wanted, value) for value in values_of(settings[key]))
+
+
+def _is_value(key: str, wanted: str, value: Any) -> bool:
+    """Return whether a typed text means a value; a part is found by its name alone."""
+    if not isinstance(value, str):
+        with suppress(ConfigError):
+            return bool(parse(known_key(key, TYPED), wanted) == value)
+    return wanted in ("", *re.split(r", |[(@]", _text(value).lower()))
 
 
 def _state(path: Path, seen: TapeSummary, wanted: int) -> str:

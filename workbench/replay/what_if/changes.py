@@ -23,6 +23,7 @@ from workbench.config.methods import horizon_of, method_name
 from workbench.config.script_limits import check_abilities, refuse_ignored
 from workbench.errors import ConfigError
 from workbench.faults.active import seeded
+from workbench.faults.incident_name import END, IncidentName
 from workbench.faults.kinds import (
     ENDING_KINDS,
     LASTING_KINDS,
@@ -32,11 +33,12 @@ from workbench.faults.kinds import (
     injected_fault,
     kind_and_target,
 )
+from workbench.faults.plan import planned_words
 from workbench.faults.scenario import check_for_script, fault_of
 from workbench.protocol.records import SYNCER, Kind, Record, same
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.live_changes import RecordedChange, live_changes_of
-from workbench.replay.what_if.parent import END, SHOWN, ParentRun, RecordedExit, ends_of, ends_without
+from workbench.replay.what_if.parent import SHOWN, ParentRun, RecordedExit, ends_of, ends_without
 from workbench.utils.files import parse_toml
 
 ARITHMETIC, SCHEDULE = "arithmetic", "schedule"
@@ -249,19 +251,16 @@ class RecordedFault(NamedTuple):
     skipped: bool = False
 
     @property
-    def name(self) -> str:
-        """Text for people."""
-        at_s = (self.time_ns - self.began_ns) / SECOND
-        return f"{kind_and_target(self.fault)} at {at_s:.2f} s (fault {self.number})"
+    def name(self) -> IncidentName:
+        return IncidentName.of_fault(self.fault, (self.time_ns - self.began_ns) / SECOND, self.number)
 
 
 def fault_words(fault: Fault, began_ns: int) -> str:
     if fault.kind == "late":
         return f"{kind_and_target(fault)}, started {fault.for_ns / SECOND:.2f} s later"
-    when = f"{(fault.at_ns - began_ns) / SECOND:.2f} s"
     if fault.is_tied:
-        when = f"round {fault.at_round}" if fault.at_round >= 0 else f"merge {fault.at_merge}"
-    return f"{kind_and_target(fault)} at {when}"
+        return planned_words(fault)
+    return IncidentName.of_fault(fault, (fault.at_ns - began_ns) / SECOND).stored
 
 
 def faults_of(parent: ParentRun) -> list[RecordedFault]:
@@ -354,7 +353,7 @@ def chosen(
 
 def _known(injected: Sequence[RecordedFault | RecordedChange]) -> str:
     more = f" and {len(injected) - SHOWN} more" if len(injected) > SHOWN else ""
-    return f"the tape has {'; '.join(s.name for s in injected[:SHOWN]) or 'none'}{more}"
+    return f"the tape has {'; '.join(s.name.stored for s in injected[:SHOWN]) or 'none'}{more}"
 
 
 def _check_moved(
@@ -442,8 +441,9 @@ class ChildFaults:
 
     @property
     def gone(self) -> list[str]:
-        """Removed faults, ends and live changes in words."""
-        return [s.name for s in self.removed] + [e.name for e in self.spared] + [c.name for c in self.undone]
+        """Removed faults, ends and live changes, as `IncidentName.stored` spells them."""
+        gone: list[RecordedFault | RecordedExit | RecordedChange] = [*self.removed, *self.spared, *self.undone]
+        return [incident.name.stored for incident in gone]
 
     @property
     def first_gone(self) -> int | None:

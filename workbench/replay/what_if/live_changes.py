@@ -7,13 +7,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from workbench.config.aliases import documented_key
+from workbench.faults.incident_name import CHANGE, IncidentName
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.parent import ParentRun
-
-CHANGE = "change"
-"""Name of all live changes in a question; ``change:2`` is the second."""
 
 
 class RecordedChange(NamedTuple):
@@ -27,10 +25,8 @@ class RecordedChange(NamedTuple):
     began_ns: int
 
     @property
-    def name(self) -> str:
-        """Text for people."""
-        at_s = (self.time_ns - self.began_ns) / SECOND
-        return f"change to {settings_words(self.values)} at {at_s:.2f} s ({CHANGE}:{self.number})"
+    def name(self) -> IncidentName:
+        return IncidentName(CHANGE, settings_words(self.values), (self.time_ns - self.began_ns) / SECOND, self.number)
 
     def is_called(self, name: int | str) -> bool:
         """Return whether a name in ``without`` means this change; that of a setting means all that changed it."""

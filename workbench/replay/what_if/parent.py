@@ -15,6 +15,7 @@ import xarray as xr
 
 from workbench.config import RunConfig, from_toml
 from workbench.errors import ConfigError
+from workbench.faults.incident_name import END, IncidentName
 from workbench.protocol import events as ev
 from workbench.protocol.details import CheckpointCut
 from workbench.protocol.learner.input_log import Begun, stored
@@ -405,8 +406,6 @@ def _ended(incarnation: RecordedIncarnation, seen_ns: int) -> RecordedIncarnatio
 
 SHOWN = 8
 """Largest number of ends in an error message."""
-END = "end"
-"""Name of such ends in a question."""
 
 
 class RecordedExit(NamedTuple):
@@ -424,9 +423,8 @@ class RecordedExit(NamedTuple):
     began_ns: int
 
     @property
-    def name(self) -> str:
-        """Text for people."""
-        return f"end of L{self.learner}'s process at {(self.first_ns - self.began_ns) / SECOND:.2f} s"
+    def name(self) -> IncidentName:
+        return IncidentName(END, f"L{self.learner}'s process", (self.first_ns - self.began_ns) / SECOND)
 
 
 def ends_of(parent: ParentRun, killed: Collection[tuple[int, int]]) -> list[RecordedExit]:
@@ -474,7 +472,7 @@ def ends_without(ends: Sequence[RecordedExit], without: Sequence[int | str]) -> 
         matching = [e for e in ends if not learner or learner.lstrip("L") == str(e.learner)]
         matching = [e for number, e in enumerate(matching, 1) if nth in ("", str(number))]
         if not matching:
-            known = "; ".join(e.name for e in ends[:SHOWN]) or "none"
+            known = "; ".join(e.name.stored for e in ends[:SHOWN]) or "none"
             raise ConfigError(
                 f"without = {name!r}: there is no such end of a process without a fault; the tape has {known}"
             )
