@@ -1,4 +1,4 @@
-"""The error for a request that cannot work."""
+"""The errors for a request that cannot work, and for a run that cannot be reproduced."""
 
 from __future__ import annotations
 
@@ -25,3 +25,7 @@ class ConfigError(ValueError):
         super().__init__(line)
         self.code = code
         self.key = key
+
+
+class ReplayDiffers(RuntimeError):
+    """A replay, or the past that a what-if or an effect recomputes, differs from the tape."""

@@ -102,3 +102,8 @@ def test_pairs_from_another_device_have_a_caveat(kill):
     pair = {name: msgspec.structs.replace(arm, **elsewhere) for name, arm in kill.pairs[0].items()}
     mixed = kill._replace(pairs=kill.pairs | {0: pair})
     assert [caveat.code for caveat in mixed.effect().caveats if caveat not in kill.effect().caveats] == ["other_device"]
+
+
+def test_arms_that_started_from_other_weights_have_a_caveat(kill):
+    pair = {name: msgspec.structs.replace(arm, start_digest=name) for name, arm in kill.pairs[0].items()}
+    assert "unequal_fork" in dict(kill._replace(pairs=kill.pairs | {0: pair}).effect().caveats)

@@ -209,7 +209,7 @@ def overview() -> str:
 
 def explain(error: Exception) -> tuple[str, int]:
     """Return the line for the user and the exit code of an error."""
-    from workbench.errors import STORAGE_FULL, ConfigError
+    from workbench.errors import STORAGE_FULL, ConfigError, ReplayDiffers
 
     tape = sys.modules.get("workbench.tape.errors")
     if tape is not None and isinstance(error, tape.StorageFull):
@@ -218,6 +218,8 @@ def explain(error: Exception) -> tuple[str, int]:
         return str(error), LOST
     if isinstance(error, ConfigError) or (tape is not None and isinstance(error, tape.TapeError)):
         return str(error), WRONG
+    if isinstance(error, ReplayDiffers):
+        return str(error), AGAINST
     if isinstance(error, WRONG_PATHS) or (isinstance(error, OSError) and error.errno in WRONG_NAMES):
         line = str(error)
         return line if len(line) <= 300 else f"{line[:200]}… {line[-80:]}", WRONG

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from workbench.dashboard.jobs import page_words
 from workbench.effects.findings import CostBand, EffectFinding
-from workbench.errors import ConfigError
+from workbench.errors import ConfigError, ReplayDiffers
 from workbench.host.worker_pool import WorkerDied
 from workbench.tape import TapeError, being_written
 from workbench.utils.formatting import about
@@ -162,7 +162,7 @@ class EffectQueue:
             question.close()
         except CancelledError:
             question.cancel()
-        except (ConfigError, TapeError, OSError, WorkerDied) as error:
+        except (ConfigError, ReplayDiffers, TapeError, OSError, WorkerDied) as error:
             question.close(f"No answer: {page_words(str(error))}.")
         except Exception as error:  # nobody awaits this thread, and the page would show progress for ever
             logger.exception("an effect could not be computed")

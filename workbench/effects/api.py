@@ -83,6 +83,8 @@ def effect(
         There is no tape, or it is an import.
     ConfigError
         The change is impossible, no merge follows its fork, or the run has no validation set.
+    ReplayDiffers
+        The run's past does not come out as recorded, and no other hardware explains that. The message names the step.
     KeyboardInterrupt
         On Ctrl-C. Finished pairs are kept.
 

@@ -10,6 +10,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from workbench.algorithms.digest import digest_of_weights
+from workbench.algorithms.flat_tensors import tensors_by_name
 from workbench.algorithms.rng import sub_seed
 from workbench.analysis.run_sets.records import LOSS_GROWTH_MAX
 from workbench.config import RunConfig, registry
@@ -28,12 +30,13 @@ from workbench.replay.environment import device_differences, device_here
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
 from workbench.replay.what_if.fault_spans import overlap
 from workbench.replay.what_if.measured import MeasuredRun
-from workbench.replay.what_if.plan import SIMULATE, Planner, WhatIfPlan, WhatIfQuestion
+from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
 from workbench.replay.what_if.recompute import WHO
 from workbench.replay.what_if.routes import Fork, program_of, reach_fork
 from workbench.replay.what_if.simulation import run_to_end
 from workbench.tape import open_tape
 from workbench.training.trainer import Program
+from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
 
 
@@ -91,8 +94,9 @@ class ArmTrainer:
 
         fork = reach_fork(plan, self._program(plan, None), note, measured)
         draft.restart_clock()
-        # A script has state that cannot be copied, so each of its arms goes the whole way.
-        self._fork = None if plan.config.script.command and plan.route != SIMULATE else fork
+        # A script has state that cannot be copied, and may load what the arm before has saved.
+        # So each of its arms goes the whole way, and is compared with the tape.
+        self._fork = None if plan.config.script.command else fork
         return fork
 
     def _train(self, fork: Fork, pair: int, arm: str, draft: DraftWriter) -> ArmCurve:
@@ -105,6 +109,7 @@ class ArmTrainer:
         if not plan.config.until.loss:  # nothing else reads the run's own evaluations
             world.config = replace(world.config, eval_every=0)
         _drop_final_stop(world, max((resume.again_ns for resume in parent.losses), default=-1))
+        start_digest = _weights_digest(world)
         observer = _ArmObserver(world, design, fork.plan, draft)
         observer.is_done()
         run_to_end(world, fork.patience_ns, until=observer.is_done)
@@ -117,13 +122,22 @@ class ArmTrainer:
             observer.points,
             observer.part_failures,
             device_here(parent.tape),
-            device_differences(parent.tape),
+            device_differences(parent.tape) + ([f"their past is {fork.approximation}"] if fork.approximation else []),
+            start_digest=start_digest,
         )
 
 
 def restored_merges(plan: WhatIfPlan) -> int:
     """Return the merges in the checkpoint at which a plan's arithmetic begins."""
     return sum(plan.checkpoint.parts[SYNCER].versions) if plan.checkpoint else 0
+
+
+def _weights_digest(world: World) -> str:
+    """Return the digest of the global weights, which does not depend on how a method cuts them into fragments."""
+    backend = world.arithmetic
+    assert isinstance(backend, JaxBackend)
+    params = tensors_by_name(backend.fragmentation, backend.current)
+    return digest_of_weights(params[name].ravel() for name in sorted(params))
 
 
 def _drop_final_stop(world: World, resumed_ns: int) -> None:

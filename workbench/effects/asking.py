@@ -21,7 +21,7 @@ from workbench.effects.drafts import ArmDraft, read_drafts
 from workbench.effects.findings import HORIZON, PAIRS, CostBand, EffectFinding
 from workbench.effects.store import ARMS, ArmCurve, Pair
 from workbench.effects.workers import Background, train_here, workload_of
-from workbench.errors import ConfigError
+from workbench.errors import ConfigError, ReplayDiffers
 from workbench.host.worker_pool import POLL_S
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
@@ -89,7 +89,7 @@ def warm_up(run: Path, incident: str, poll: Callable[[], None]) -> None:
 
     Custom code that this process does not trust yet is never executed, and no accelerator is taken.
     """
-    with suppress(ConfigError):  # a question will say the same to somebody who waits for it
+    with suppress(ConfigError, ReplayDiffers):  # a question will say the same to somebody who waits for it
         planner = planner_of(run, trust=False)
         tables = tables_of(planner.tape)
         config = tables.config

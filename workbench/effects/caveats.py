@@ -15,6 +15,7 @@ from workbench.replay.what_if.assumptions import assumptions
 from workbench.replay.what_if.live_changes import live_changes_of
 from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.plan import SIMULATE, WhatIfPlan
+from workbench.replay.what_if.side_effects import side_effects_of
 from workbench.utils.caveat import Caveat
 
 LOSS_GAP_MAX = 0.1
@@ -30,6 +31,14 @@ def caveats_of(plan: WhatIfPlan, measured: MeasuredRun, pairs: Mapping[int, Pair
     time_s = fork_s + max((arm.points[-1].time_s for arm in arms if arm.points), default=0.0)
     if plan.is_changed:
         yield from assumptions(measured, parent.config, plan.changes, plan.faults, time_s)
+        yield from side_effects_of(plan).caveats()
+    # In the run's own environment an arm stops unless it has the tape's weights, so this needs another one.
+    if unequal := sum(len({arm.start_digest for arm in pair.values()}) > 1 for pair in pairs.values()):
+        yield Caveat(
+            "unequal_fork",
+            f"in {unequal} of the {len(pairs)} pairs the two arms did not start from equal weights, so their "
+            "difference is not that of the change alone",
+        )
     if plan.fork_ns and (reasons := [arm.reason for arm in arms if arm.route == SIMULATE]):
         yield Caveat("simulated_past", f"the pairs start from a simulated state, not the recorded one: {reasons[0]}")
     if failing := sum(arm.part_failures > 0 for arm in arms):

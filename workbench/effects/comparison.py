@@ -32,6 +32,7 @@ from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.measuring import measure
 from workbench.replay.what_if.parent import ParentRun, RecordedExit, open_parent
 from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
+from workbench.replay.what_if.side_effects import side_effects_of
 from workbench.tape.errors import TapeError
 from workbench.tape.run_files import folder_of
 
@@ -67,6 +68,7 @@ class PairedComparison(NamedTuple):
         """Return the effect over the first so many pairs, or over all."""
         chosen = {number: pair for number, pair in self.pairs.items() if not pairs or number < pairs}
         dataset = differences(self.job.design, chosen, unit_of(self.plan.parent.tape))
+        dataset.coords["side_effects"] = side_effects_of(self.plan).sentence
         caveats = {CAVEAT + caveat.code: caveat.text for caveat in caveats_of(self.plan, self.job.measured, chosen)}
         return Effect(dataset.data_vars, dataset.coords, {"run": self.job.run, **caveats})
 

@@ -87,8 +87,7 @@ class Effect(xr.Dataset):
     @property
     def sentence(self) -> str:
         """The finding with its 95 % interval and its horizon; a line for each ``change``."""
-        sentences = (_sentence(row._trained) for row in self.rows)
-        return "\n".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences)
+        return "\n".join(_line(row._trained) for row in self.rows)
 
     @property
     def caveats(self) -> tuple[Caveat, ...]:
@@ -119,6 +118,14 @@ class Effect(xr.Dataset):
 
     def _repr_html_(self) -> str:
         return display.html(self) if self._is_whole else super()._repr_html_()
+
+
+def _line(effect: Effect) -> str:
+    """Return the sentence on one change, and what else that change does."""
+    sentence = _sentence(effect)
+    has_side_effects = "side_effects" in effect.coords and effect.verdict not in (PENDING, NO_DIFFERENCE)
+    side_effects = effect["side_effects"].item() if has_side_effects else ""
+    return f"{sentence[0].upper()}{sentence[1:]}. {side_effects}".rstrip()
 
 
 def _sentence(effect: Effect) -> str:

@@ -42,6 +42,7 @@ class ArmCurve(msgspec.Struct, omit_defaults=True):
     part_failures: int = 0  # of a merge rule or another part, since the fork
     device: str = ""  # the kind that trained it; earlier releases stored none
     device_differences: list[str] = []  # from the run, as `workbench.replay.environment.device_differences` has them
+    start_digest: str = ""  # of the weights with which its simulation began; earlier releases stored none
 
 
 Pair = dict[str, ArmCurve]

@@ -264,8 +264,7 @@ class VersionedSettings(msgspec.Struct):
         self.revision += 1
         if merge:
             changed = MergeSettings(**{**_values(self.merge, MERGE_KEYS), **merge})
-            is_another_part = without_options(changed.outer) != without_options(self.merge.outer)
-            if is_another_part or (renews_optax and is_optax_switch(self.merge.outer, changed.outer)):
+            if is_another_part(self.merge.outer, changed.outer, renews_optax):
                 self.outer_since = self.revision
             self.merge = changed
 
@@ -279,6 +278,11 @@ class VersionedSettings(msgspec.Struct):
             "inner.rate": learner.rate_scale * self.base_rate,
             **{name: v for slot in SLOTS for name, v in options_of(slot, getattr(self.merge, slot)).items()},
         }
+
+
+def is_another_part(before: str, after: str, renews_optax: bool = True) -> bool:
+    """Return whether a part's new value starts without the state of the old one; other options alone keep it."""
+    return without_options(before) != without_options(after) or (renews_optax and is_optax_switch(before, after))
 
 
 def is_optax_switch(before: str, after: str) -> bool:

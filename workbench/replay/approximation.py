@@ -19,18 +19,24 @@ class ApproximationCheck:
         self._tape = tape
 
     @cached_property
-    def _environment(self) -> list[str]:
+    def edits(self) -> list[str]:
+        """A line for each file of the run's script that has changed."""
         script = self._tape.attrs.get("script")
-        if script and changed_modules(script["modules"], script["cwd"]):
+        return changed_modules(script["modules"], script["cwd"]) if script else []
+
+    @cached_property
+    def differences(self) -> list[str]:
+        """Differences of the environment that can explain other values."""
+        if self.edits:
             return []  # an edited script is another experiment, and no matter of rounding
         return environment_differences(self._tape)
 
     def mark(self, findings: DifferenceLog) -> str:
         """Return the mark of an approximation; "" if the values agree, or if the environment cannot be the cause."""
-        if findings.match != "diverged" or not math.isfinite(findings.largest) or not self._environment:
+        if findings.match != "diverged" or not math.isfinite(findings.largest) or not self.differences:
             return ""
         return (
-            f"approximate: recomputed in another environment ({'; '.join(self._environment)}); losses and norms "
+            f"approximate: recomputed in another environment ({'; '.join(self.differences)}); losses and norms "
             f"differ from the tape's by up to {findings.largest:.2g} (relative)"
         )
 

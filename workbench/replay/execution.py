@@ -68,16 +68,24 @@ class ProgramCursor:
 
 
 class Execution:
-    """One execution of the programs of the ``run``; events in ``before`` (events,), bool, are not compared."""
+    """One execution of the programs of the ``run``; events in ``before`` (events,), bool, are not compared.
+
+    Differences are added to ``findings``, if the caller has a log of its own.
+    """
 
     def __init__(
-        self, config: RunConfig, programs: Programs, before: np.ndarray | None = None, run: Path | None = None
+        self,
+        config: RunConfig,
+        programs: Programs,
+        before: np.ndarray | None = None,
+        run: Path | None = None,
+        findings: DifferenceLog | None = None,
     ) -> None:
         self._run = run
         self.programs, self.merges = programs, programs.merges
         self.start = programs.starting_point
         self.fragmentation, self.initial = fragmentation_of(config, run), initial_weights(config, run)
-        self.here = DifferenceLog(before)  # differences that this process has found
+        self.here = findings or DifferenceLog(before)  # differences that this process has found
         self.syncer = ReplayedSyncer(config, self.fragmentation, self.initial, programs, self.here)
         self.walk = ProgramCursor(programs.steps, self.syncer.ready)
         self.stopped = False  # whether nothing more can be executed
@@ -136,8 +144,9 @@ class Replay(Execution):
         programs: Programs,
         before: np.ndarray | None = None,
         learner: type[ReplayedLearner] = ReplayedLearner,
+        findings: DifferenceLog | None = None,
     ) -> None:
-        super().__init__(config, programs, before, program.source)
+        super().__init__(config, programs, before, program.source, findings)
         self.frozen, self._program = program.frozen, program
         self.learners = {
             process: learner(config, process, program, self.initial, self.syncer, self.here)

@@ -80,6 +80,16 @@ def adopt_copied(executor: LearnerArithmetic, r: Record, copied: CopiedState) ->
     return unsent
 
 
+def compare_step(findings: DifferenceLog, step: ProgramStep, done: StepResult) -> None:
+    """Compare the sizes and the loss of a recomputed inner step with its record."""
+    r = step.record
+    recorded = (r.tokens, r.detail["batch"], r.detail["accumulation"])
+    for what, on_tape, here in zip(("tokens", "batch", "accumulation"), recorded, done[1:4], strict=True):
+        findings.values(step, PLACE, f"{what} of local step {r.step}", on_tape, here)
+    if r.tokens or LOOP_END not in done.measures:  # an empty step repeats a loss, perhaps from before the start
+        findings.losses(step, PLACE, done.loss)
+
+
 class ReplayPeers(Protocol):
     """Syncer and other learners, as a learner sees them; see `workbench.replay.syncer.ReplayedSyncer`."""
 
@@ -199,11 +209,7 @@ class ReplayedLearner:
         done = self.make_step(step)
         self.syncer.states.autosaves.after_step(r, self.executor)
         self.steps += self.findings.compares(step.event)
-        recorded = (r.tokens, r.detail["batch"], r.detail["accumulation"])
-        for what, on_tape, here in zip(("tokens", "batch", "accumulation"), recorded, done[1:4], strict=True):
-            self.findings.values(step, PLACE, f"{what} of local step {r.step}", on_tape, here)
-        if r.tokens or LOOP_END not in done.measures:  # an empty step repeats a loss, perhaps from before the start
-            self.findings.numbers(step, PLACE, f"loss of local step {r.step}", r.value, done.loss)
+        compare_step(self.findings, step, done)
         if (metrics := r.detail.get("measures")) is not None:
             self.findings.measures(step, PLACE, f" of local step {r.step}", *map(self._known, (metrics, done.measures)))
 

@@ -13,6 +13,7 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import tensors_by_name, with_frozen
 from workbench.algorithms.fragments import Fragmentation
 from workbench.config.registry import own_names
+from workbench.errors import ReplayDiffers
 from workbench.protocol.records import Kind, label_of
 from workbench.replay.program import OutOfOrder, ProgramStep
 from workbench.replay.starting_point import FROM_THE_START, StartingPoint
@@ -66,14 +67,16 @@ class DifferenceLog:
     """Differences of one replay: the first in journal order, their number, and the largest relative one.
 
     That is infinite if a step could not be executed. Events in ``before`` (events,), bool, are executed, because what
-    follows needs them, and not compared.
+    follows needs them, and not compared. Without ``compares_measures``, neither are the metrics beside loss and norm.
     """
 
-    def __init__(self, before: np.ndarray | None = None) -> None:
+    def __init__(self, before: np.ndarray | None = None, compares_measures: bool = True) -> None:
         self.before = before
+        self._compares_measures = compares_measures
         self.first: Difference | None = None
         self.count = 0
         self.largest = 0.0
+        self.first_loss_gap = 0.0  # relative difference of the first loss that is not `CLOSE`
 
     @property
     def match(self) -> str:
@@ -123,10 +126,19 @@ class DifferenceLog:
         self.note(_difference(step, place, what, repr(float(recorded)), repr(float(computed))))
         return False
 
+    def losses(self, step: ProgramStep, place: str, computed: float) -> None:
+        """Compare the loss of an inner step."""
+        recorded = step.record.value
+        is_equal = self.numbers(step, place, f"loss of local step {step.record.step}", recorded, computed)
+        if not is_equal and not self.first_loss_gap and (gap := relative(recorded, computed)) > CLOSE:
+            self.first_loss_gap = gap
+
     def measures(
         self, step: ProgramStep, place: str, where: str, recorded: dict[str, Any], computed: dict[str, Any]
     ) -> None:
         """Compare numbers and lists of numbers by name, bit for bit; of a list the first that differs is noted."""
+        if not self._compares_measures:
+            return
         for name in sorted(recorded.keys() | computed.keys()):
             on_tape, here = (np.ravel(each.get(name, [])).tolist() for each in (recorded, computed))
             is_digest = name.endswith("digest") or name == TENSORS  # these have no distance from each other
@@ -168,10 +180,6 @@ def _difference(step: ProgramStep, place: str, what: str, recorded: str = "", co
     r = step.record
     kind, process = Kind(r.kind).name.lower(), label_of(r.process)
     return Difference(step.event, kind, process, r.round, r.fragment, place, what, recorded, computed)
-
-
-class ReplayDiffers(RuntimeError):
-    """A replay differs from the tape."""
 
 
 class ReplayReport(NamedTuple):

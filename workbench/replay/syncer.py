@@ -13,11 +13,12 @@ from workbench.algorithms.custom_parts import weight_rule
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import slots_needed
 from workbench.algorithms.fragments import Fragmentation
-from workbench.algorithms.merging import MergeRow
+from workbench.algorithms.merging import MergeInfo, MergeRow
 from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
 from workbench.protocol.details import MergeDetail
+from workbench.protocol.events import MergeDone
 from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_of, process_of
 from workbench.replay.autosaves import ReplayedAutosaves
 from workbench.replay.program import Programs, ProgramStep, RecordedContribution, pulled_for
@@ -108,6 +109,16 @@ class _SyncerCheckpoint(NamedTuple):
     part: SyncerArrays
     versions: list[int]
     merged: dict[tuple[int, int], list[tuple[int, int]]]
+
+
+def compare_merge(findings: DifferenceLog, step: ProgramStep, info: MergeInfo | MergeDone) -> None:
+    """Compare the results of a recomputed merge with its record."""
+    r = step.record
+    findings.numbers(step, "merge", "norm of the outer gradient", r.detail["norm"], info.norm)
+    findings.digests(step, "merge", "hash of the merged fragment", r.digest, info.digest)
+    findings.digests(step, "merge", "hash of the outer state", r.detail["outer_digest"], info.outer_digest)
+    recorded_metrics = {name: r.detail.get(name, []) for name in info.measures}
+    findings.measures(step, "merge", "", recorded_metrics, dict(info.measures))
 
 
 class ReplayedSyncer:
@@ -327,11 +338,7 @@ class ReplayedSyncer:
             self.before_merge(step, rows, settings)
         info = self.arithmetic.merge(p, r.version, rows, settings)
         self.arithmetic.commit(p, r.version)
-        self.findings.numbers(step, "merge", "norm of the outer gradient", d["norm"], info.norm)
-        self.findings.digests(step, "merge", "hash of the merged fragment", r.digest, info.digest)
-        self.findings.digests(step, "merge", "hash of the outer state", d["outer_digest"], info.outer_digest)
-        recorded_metrics = {name: d.get(name, []) for name in info.measures}
-        self.findings.measures(step, "merge", "", recorded_metrics, dict(info.measures))
+        compare_merge(self.findings, step, info)
         self.versions[p] = r.version
         self.merges += 1
         self._keep_theta(p, r.version)

@@ -36,7 +36,10 @@ OF_COMPARISONS = {
 OF_WHAT_IFS = {
     "other_device": "The answer, or some arms of an effect, had [another kind of device or other "
     "kernels](replay-details.md#differences-between-machines) than the run, or the run's kernels were not "
-    "deterministic.",
+    "deterministic. Or rounding in another environment moved the [recomputed "
+    "past](replay-details.md#the-past-is-checked) away from the tape.",
+    "state_reset": "A change during the run also [discards the state](replay-details.md#side-effects-of-a-change) "
+    "of the part that it replaces, such as the outer momentum.",
     "kept_lr_schedule": "`rounds` changes, but the learning rate keeps the parent's schedule. Added merges run at "
     "the final learning rate.",
     "assumed_learner": "A learner that is added, or was never measured, gets the speed and link of the median learner.",
@@ -53,6 +56,8 @@ OF_WHAT_IFS = {
     "that waits or dies makes no other one faster.",
 }
 OF_EFFECTS = {
+    "unequal_fork": "The two arms of a pair did not start from equal weights, because kernels are not deterministic "
+    "or each arm had another kind of device.",
     "simulated_past": "The recorded state at the fork could not be restored, for example with gossip. Both arms "
     "start from the same simulation of the run up to the fork.",
     "same_data": "All pairs gave the same result, for example because a custom loader ignores its seed. There is "

@@ -16,6 +16,7 @@ from workbench.replay.what_if.changes import ARITHMETIC, SCHEDULE, fault_words
 from workbench.replay.what_if.plan import NO_INPUTS, RECOMPUTE, SIMULATE, WhatIfPlan, route_of
 from workbench.replay.what_if.result import RunWriter, WhatIf, calibrated, header_of, numbers_of, unlike, words_of
 from workbench.replay.what_if.routes import MergeCallback, program_of, reach_fork
+from workbench.replay.what_if.side_effects import side_effects_of
 from workbench.replay.what_if.simulation import run_to_end
 from workbench.tape import open_tape
 from workbench.tape.branch import share_checkpoint
@@ -128,10 +129,14 @@ class _Children:
         caveats: list[Caveat] = []
         if recomputed_parent is not None:
             caveats.append(_other_device(device_differences(parent.tape), recomputed_parent))
+        elif fork.approximation:
+            caveats.append(Caveat("other_device", f"the run's past is {fork.approximation}"))
+        side_effects = side_effects_of(plan)
         if plan.is_changed:
             time_s = max(child["time_s"] or 0.0 for child in children)
             caveats += assumptions(fork.measured, parent.config, plan.changes, plan.faults, time_s)
             caveats += baseline.wb.what_if_caveats(tapes)
+            caveats += [caveat for caveat in side_effects.caveats() if caveat.code not in dict(caveats)]
         tape_events = parent.omitted + len(parent.records)
         shared_events = tape_events if event is None else event
         words = ""
@@ -170,7 +175,9 @@ class _Children:
         )
         if not plan.is_changed:
             return answer
-        return dataclasses.replace(answer, finding=baseline.wb.what_if_finding(tapes, answer))
+        finding = baseline.wb.what_if_finding(tapes, answer)
+        claim = f"{finding.claim} {side_effects.sentence}".rstrip()
+        return dataclasses.replace(answer, finding=finding._replace(claim=claim))
 
 
 def _other_device(differences: list[str], recomputed_parent: Path) -> Caveat:

@@ -100,6 +100,8 @@ def what_if(
         There is no tape, or it lacks what the question needs.
     ConfigError
         The setting cannot be changed in a what-if, or a key, value or fault is unknown.
+    ReplayDiffers
+        The run's past does not come out as recorded, and no other hardware explains that. The message names the step.
     StorageFull, KeyboardInterrupt
         On a full disk, or on Ctrl-C. Finished answers are kept and named, and the others are removed.
     """

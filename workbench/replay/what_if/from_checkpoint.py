@@ -25,6 +25,7 @@ from workbench.protocol.syncer.late_contributions import payload_handles
 from workbench.replay.checkpoint_start import CheckpointStart, encode_again, lacks, programs_from
 from workbench.replay.stored_checkpoints import MISMATCH, RecordedCheckpoint, StoredCheckpoints, UnusableCheckpoint
 from workbench.replay.what_if.parent import BranchPoint, ParentRun
+from workbench.replay.what_if.past import PastCheck
 from workbench.replay.what_if.recompute import LearnerAtBranch, ScheduleReplay
 from workbench.replay.what_if.renumbering import ChangePoint, Renumbering
 from workbench.training.states import StateArrays, SyncerArrays
@@ -170,6 +171,7 @@ class CheckpointReplay(ScheduleReplay):
         program: Program,
         checkpoint: RecordedCheckpoint,
         changed_at: int,
+        past: PastCheck,
         stop_ns: int | None = None,
         asked: tuple[ChangePoint, Mapping[str, Any]] | None = None,
         renumbered: Renumbering | None = None,
@@ -190,7 +192,7 @@ class CheckpointReplay(ScheduleReplay):
         for number in stored.recorded:  # the machine will not order these again, but a joiner may ask for one
             if parent.origin is not None and number <= parent.origin.syncer.snapshot_serial:
                 numbers.snapshots.write(number, {}, {})
-        super().__init__(parent, config, numbers, stop_ns, asked, renumbered, programs)
+        super().__init__(parent, config, numbers, past, stop_ns, asked, renumbered, programs)
         self._executed = {step.event for steps in programs.steps.values() for step in steps}
         for process, part in checkpoint.parts.items():
             if process != SYNCER:

@@ -32,6 +32,7 @@ from workbench.protocol.settings import LearnerSettings
 from workbench.replay.learners import ReplayedCapture, ReplayedCaptures, adopt_copied, state_bytes
 from workbench.replay.program import METHODS, Programs, ProgramStep
 from workbench.replay.syncer import CopiedState, StateStore
+from workbench.replay.what_if.past import PastCheck
 from workbench.replay.what_if.renumbering import Renumbering, SettingsChangeStep
 from workbench.tape.checkpoints.machine_states import MachineStates
 from workbench.training.disk_arrays import move_to_disk
@@ -193,7 +194,7 @@ class RecomputedLearner:
 
     ``steps`` is its program, with captures next to the publication of their host copies. ``theta`` gives the versions
     to fold, ``settings`` are learners' settings by revision. The payload of the capture at event e gets the handle
-    ``first_handle + e``, whichever earlier steps were executed.
+    ``first_handle + e``, whichever earlier steps were executed. ``past`` sees every inner step.
     """
 
     def __init__(
@@ -207,6 +208,7 @@ class RecomputedLearner:
         handed_on: TransferredStates,
         renumbered: Renumbering,
         first_handle: int,
+        past: PastCheck,
     ) -> None:
         self.process, self.learner = process, learner_of(process)
         self._steps = steps
@@ -215,6 +217,7 @@ class RecomputedLearner:
         self._theta = theta
         self._by_revision = settings
         self._handed_on, self._renumbered = handed_on, renumbered
+        self._past = past
         self._at = 0
         self._first_handle = first_handle
         # From a checkpoint on, the program repeats an earlier change of settings, whose own record starts nothing.
@@ -325,6 +328,7 @@ class RecomputedLearner:
         offset = d.get("schedule_offset", 0)
         order = StartStep(r.step, r.global_step, d["batch"], d["accumulation"], scale, schedule_offset=offset)
         done = self._numbers.step(self.learner, order)
+        self._past.step(step, done)
         self._handed_on.states.autosaves.after_step(r, self._numbers.learners[self.learner])
         has_end = LOOP_END in done.measures or LOOP_END in d.get("measures", {})
         if has_end and bool(done.tokens) != bool(r.tokens):

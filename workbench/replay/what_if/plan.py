@@ -210,7 +210,6 @@ class Planner:
                 plan = self._plan(question, parent)
                 if plan.route == SIMULATE:
                     return
-                plan = replace(plan, changed_at=_changed_at(plan))
             completed = (r.value for r in parent.records[: plan.changed_at] if r.kind == Kind.SNAPSHOT_COMPLETED)
             if checkpoint.number in completed:
                 yield replace(plan, checkpoint=checkpoint)
@@ -244,7 +243,8 @@ class Planner:
             ended_s = (parent.ended_ns - parent.began_ns) / SECOND
             raise ConfigError(f"the added faults come after the end of the tape at {ended_s:.2f} s", code=AFTER_THE_END)
         plan = WhatIfPlan(question, parent, changes, faults)
-        return plan.by_route(*route_of(plan))
+        plan = plan.by_route(*route_of(plan))
+        return plan if plan.route == SIMULATE else replace(plan, changed_at=_changed_at(plan))
 
 
 def _is_before(cut: Record, from_round: int | None, faults: ChildFaults) -> bool:

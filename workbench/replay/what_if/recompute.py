@@ -33,6 +33,7 @@ from workbench.replay.what_if.changes import RecordedFault, differs
 from workbench.replay.what_if.learners import RecomputedLearner, TransferredStates, VersionStore
 from workbench.replay.what_if.live_changes import RecordedChange
 from workbench.replay.what_if.parent import BranchPoint, ParentRun, RecordedExit, RecordedIncarnation
+from workbench.replay.what_if.past import PastCheck
 from workbench.replay.what_if.renumbering import ChangePoint, InsertedRecords, Renumbering
 from workbench.tape import Input
 from workbench.tape.journal.rerun import LearnerRerun
@@ -67,7 +68,7 @@ class ScheduleReplay(SyncerRerun):
     ``numbers`` has the executors under that configuration. ``stop_ns`` branches before the first input at or after that
     time, even if no record differs. ``asked`` requests settings at a turn, and branches after the next input.
     ``renumbered`` has the removed records of numeric faults, or the added ones of a change that keeps the schedule.
-    ``programs`` are by default those of the whole tape.
+    ``programs`` are by default those of the whole tape. ``past`` compares steps and merges with the tape.
     """
 
     def __init__(
@@ -75,6 +76,7 @@ class ScheduleReplay(SyncerRerun):
         parent: ParentRun,
         config: RunConfig,
         numbers: JaxBackend,
+        past: PastCheck,
         stop_ns: int | None = None,
         asked: tuple[ChangePoint, Mapping[str, Any]] | None = None,
         renumbered: Renumbering | None = None,
@@ -82,6 +84,7 @@ class ScheduleReplay(SyncerRerun):
     ) -> None:
         super().__init__(config, parent.records, parent.origin)
         self.parent, self.numbers = parent, numbers
+        self._past = past
         self.stop_ns, self.asked, self.renumbered = stop_ns, asked, renumbered or Renumbering()
         self.log: list[tuple[list[Input], list[Record]]] = []  # the new journal from the parent's origin on
         self.records = parent.records[: parent.first_event]
@@ -109,7 +112,7 @@ class ScheduleReplay(SyncerRerun):
         self.versions = VersionStore(parent.records, read.steps, numbers, parent.origin)
         arguments = (parent.records, numbers, self.versions.theta, self.settings, self.handed_on, self.renumbered)
         self.learners = {
-            p: RecomputedLearner(p, self.renumbered.program(p, read.steps.get(p, [])), *arguments, first_handle)
+            p: RecomputedLearner(p, self.renumbered.program(p, read.steps.get(p, [])), *arguments, first_handle, past)
             for p in sorted({record.process for record in parent.records})
             if p >= FIRST_LEARNER
         }
@@ -201,6 +204,8 @@ class ScheduleReplay(SyncerRerun):
     def _take(self, number: int, item: Input) -> BranchPoint | None:
         start, stop = self.parent.positions[number], self.parent.ends[number]
         event = self.substituted(self.parent.decoded(number))
+        if isinstance(event, ev.MergeDone):
+            self._past.merge(range(start, stop), event)
         self.done = done = self._handled(item.time_ns, event)
         made = self._note(item.time_ns, done)
         recorded = self.renumbered.records(self.parent.records[start:stop])

@@ -151,13 +151,18 @@ def in_force(parent: ParentRun, from_round: int | None) -> RunConfig:
     event = next((event for event, t in opened if from_round is not None and t >= from_round), None)
     if event is None:
         return parent.config
-    # A record with a peer is about that learner's quarantine, and changes no setting.
-    changes = (r for r in parent.records[:event] if r.kind == Kind.SETTING_CHANGED and r.peer < 0)
-    values = {r.setting: r.detail["values"] for r in changes}  # a resume may have taken some back, and counted anew
     config = parent.config
-    for revision in sorted(r for r in values if r <= parent.records[event].setting):
-        config = config.set(values[revision])
+    for values in changes_up_to(parent.records[:event], parent.records[event].setting):
+        config = config.set(values)
     return config
+
+
+def changes_up_to(records: Sequence[Record], revision: int) -> list[dict[str, Any]]:
+    """Return the values of the changes among some records that lead to a revision of the settings, in order."""
+    # A record with a peer is about that learner's quarantine, and changes no setting.
+    changes = (r for r in records if r.kind == Kind.SETTING_CHANGED and r.peer < 0)
+    values = {r.setting: r.detail["values"] for r in changes}  # a resume may have taken some back, and counted anew
+    return [values[earlier] for earlier in sorted(values) if earlier <= revision]
 
 
 def turn_of(parent: ParentRun, from_round: int) -> ChangePoint:

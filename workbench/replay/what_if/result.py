@@ -138,8 +138,8 @@ class WhatIf:
 
     @property
     def exact(self) -> bool:
-        """Whether the answer has the recorded schedule, and was computed on the kind of device that the run used."""
-        return self.kind == "arithmetic" and self.recomputed_parent is None and not self.unlike
+        """Whether the answer has the recorded schedule, and this machine computes the values that the run did."""
+        return self.kind == "arithmetic" and "other_device" not in dict(self.caveats) and not self.unlike
 
     def __fspath__(self) -> str:
         """Folder of the first child."""

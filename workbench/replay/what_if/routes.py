@@ -17,6 +17,7 @@ from workbench.replay.what_if.from_checkpoint import CheckpointReplay
 from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.measuring import measure
 from workbench.replay.what_if.parent import BranchPoint, ParentRun
+from workbench.replay.what_if.past import PastCheck
 from workbench.replay.what_if.plan import BRANCH, RECOMPUTE, SIMULATE, WhatIfPlan
 from workbench.replay.what_if.recompute import WHO, BranchState, LearnerAtBranch, ScheduleReplay, learners_at
 from workbench.replay.what_if.renumbering import InsertedRecords, Renumbering
@@ -48,6 +49,7 @@ class Fork:
     """The end of what a ``plan`` takes from the recording; the plan has the route that was taken.
 
     `RECOMPUTE` has a ``replay`` of the whole schedule, `BRANCH` one up to the ``branch``, and `SIMULATE` none.
+    ``approximation`` says how far another environment has moved the past from the tape's.
     """
 
     plan: WhatIfPlan
@@ -55,6 +57,7 @@ class Fork:
     branch: BranchPoint | None = None
     measured: MeasuredRun | None = None
     learners: dict[int, LearnerAtBranch] = field(default_factory=dict)
+    approximation: str = ""
 
     @property
     def patience_ns(self) -> int:
@@ -92,19 +95,33 @@ class Fork:
 def reach_fork(
     plan: WhatIfPlan, program: Program, progress: MergeCallback | None = None, measured: MeasuredRun | None = None
 ) -> Fork:
-    """Recompute the recording as far as it holds; raises what `Planner.follow` handles."""
+    """Recompute the recording as far as it holds, and compare that with the tape.
+
+    It raises `ReplayDiffers` if this process does not reproduce the run, and what `Planner.follow` handles.
+    """
+    past = PastCheck(plan.parent, 0 if plan.route == SIMULATE else plan.changed_at)
+    # Any other question only repeats the run, and its answer is how many records differ.
+    if plan.is_changed or plan.question.paired or plan.question.resimulate:
+        past.replay_beyond(program, plan.checkpoint)
+    fork = _follow_route(plan, program, past, progress, measured)
+    return replace(fork, approximation=past.approximation)
+
+
+def _follow_route(
+    plan: WhatIfPlan, program: Program, past: PastCheck, progress: MergeCallback | None, measured: MeasuredRun | None
+) -> Fork:
     if plan.route == SIMULATE:
         return Fork(plan, measured=measured or measure(plan.parent))
     if plan.route == RECOMPUTE and (plan.faults.removed or plan.turn is not None):
-        replay = _replay(plan, program, renumbered=_renumbering(plan))
+        replay = _replay(plan, program, past, renumbered=_renumbering(plan))
         if replay.run(progress) is None:
             return Fork(plan, replay)
         # A decision differs after all. No world can go on from renumbered records, so fork at the change instead.
     if plan.question.paired:
-        replay = _replay(plan, program, stop_ns=plan.fork_ns)
+        replay = _replay(plan, program, past, stop_ns=plan.fork_ns)
     else:
         asked = None if plan.turn is None else (plan.turn, plan.changes.values)
-        replay = _replay(plan, program, stop_ns=plan.faults.cut_ns, asked=asked)
+        replay = _replay(plan, program, past, stop_ns=plan.faults.cut_ns, asked=asked)
     branch = replay.run(progress)
     if branch is None:
         reason = plan.reason if plan.kind == ARITHMETIC else "no decision comes out otherwise"
@@ -123,10 +140,10 @@ def _renumbering(plan: WhatIfPlan) -> Renumbering:
     return Renumbering(parent.records, plan.faults.removed, inserted)
 
 
-def _replay(plan: WhatIfPlan, program: Program, **change: Any) -> ScheduleReplay:
+def _replay(plan: WhatIfPlan, program: Program, past: PastCheck, **change: Any) -> ScheduleReplay:
     if plan.checkpoint is None:
-        return ScheduleReplay(plan.parent, plan.config, _new_backend(plan, program), **change)
-    return CheckpointReplay(plan.parent, plan.config, program, plan.checkpoint, plan.changed_at, **change)
+        return ScheduleReplay(plan.parent, plan.config, _new_backend(plan, program), past, **change)
+    return CheckpointReplay(plan.parent, plan.config, program, plan.checkpoint, plan.changed_at, past, **change)
 
 
 def _new_backend(plan: WhatIfPlan, program: Program) -> JaxBackend:

@@ -1,0 +1,111 @@
+"""What a change of settings does beside itself, so that an answer does not credit it with that."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Any, NamedTuple
+
+from workbench.algorithms.outer import OUTER_OPTIMIZERS
+from workbench.algorithms.part_state import keeps_state
+from workbench.config import flatten
+from workbench.config.keys import slot_of, with_options
+from workbench.config.outer_step import step_length_change
+from workbench.protocol.records import Kind
+from workbench.protocol.settings import MERGE_KEYS, is_another_part, live_value
+from workbench.replay.what_if.parent import ParentRun
+from workbench.replay.what_if.plan import WhatIfPlan
+from workbench.replay.what_if.renumbering import changes_up_to, in_force
+from workbench.utils.caveat import Caveat
+from workbench.utils.formatting import listed
+
+PARTS = {"outer": "the outer optimiser", "merge": "the merge rule", "correct": "the correction", "codec": "the codec"}
+"""Parts that can have a state, and can change during a run, by key."""
+
+
+class SideEffects(NamedTuple):
+    """Side effects of a question's changes, and of the live changes that it leaves out.
+
+    reset: keys of the `PARTS` whose state is discarded
+    step_length: as `step_length_change` returns it
+    """
+
+    reset: tuple[str, ...] = ()
+    step_length: str = ""
+
+    @property
+    def sentence(self) -> str:
+        """The sentence that follows a finding; empty without a side effect."""
+        predicates = [f"also resets the state of {self._parts}"] if self.reset else []
+        predicates += [self.step_length] if self.step_length else []
+        return f"The change {', and '.join(predicates)}." if predicates else ""
+
+    def caveats(self) -> Iterator[Caveat]:
+        """Yield for each side effect how to ask without it."""
+        if self.reset:
+            yield Caveat(
+                "state_reset",
+                f"only the side with the change loses the state of {self._parts}; to compare the parts alone, change "
+                "them from the start of the run",
+            )
+        if self.step_length:
+            yield Caveat(
+                "untuned",
+                "the outer learning rate was not tuned for each side, and a step of another length can lead at first "
+                "and trail later; a sweep with tune=True (--tune) tunes it",
+            )
+
+    @property
+    def _parts(self) -> str:
+        return listed([PARTS[key] for key in self.reset])
+
+
+class _Switch(NamedTuple):
+    """A change at an event of the parent, with all settings by key."""
+
+    event: int
+    before: Mapping[str, Any]
+    after: Mapping[str, Any]
+
+
+def side_effects_of(plan: WhatIfPlan) -> SideEffects:
+    switches = list(_switches(plan))
+    late = [switch for switch in switches if _follows_a_round(plan.parent, switch.event)]
+    reset = tuple(key for key in PARTS if any(_resets(key, switch) for switch in late))
+    lengths = (step_length_change(switch.before, switch.after) for switch in switches)
+    return SideEffects(reset, next(filter(None, lengths), ""))
+
+
+def _switches(plan: WhatIfPlan) -> Iterator[_Switch]:
+    parent = plan.parent
+    if plan.changes.values:
+        before = flatten(in_force(parent, plan.question.from_round))
+        yield _Switch(plan.turn.event if plan.turn else 0, before, flatten(plan.changes.config))
+    for change in plan.faults.undone:
+        record = parent.records[change.event]
+        before = flatten(parent.config)
+        for values in changes_up_to(parent.records[: change.event], record.setting - 1):
+            before = _with_change(before, values)
+        yield _Switch(change.event, before, _with_change(before, record.detail["values"]))
+
+
+def _with_change(settings: dict[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:
+    """Return settings with what a live change has requested for the merges."""
+    values = {key: live_value(key, value) for key, value in requested.items() if (slot_of(key) or key) in MERGE_KEYS}
+    return settings | with_options(values, lambda slot: settings[slot])
+
+
+def _follows_a_round(parent: ParentRun, event: int) -> bool:
+    """Return whether a part can have a state by an event."""
+    if event and parent.place.merges:
+        return True
+    return any(record.kind == Kind.ROUND_OPENED for record in islice(parent.records, event))
+
+
+def _resets(key: str, switch: _Switch) -> bool:
+    before = switch.before
+    if key == "outer":
+        has_idle_momentum = before["outer"] in OUTER_OPTIMIZERS and not before["outer_momentum"]
+        if has_idle_momentum or before["inner.payload"] == "gradient":
+            return False
+    return is_another_part(before[key], switch.after[key]) and keeps_state(key, before[key])
