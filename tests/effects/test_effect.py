@@ -13,9 +13,13 @@ import xarray as xr
 
 import workbench as wb
 from tests.replay.runs import SECOND, config_of, live, tape_of
+from workbench.algorithms.rng import sub_seed
 from workbench.cli.main import main
 from workbench.config import registry
+from workbench.datasets.sampling import FreshData
 from workbench.effects import arms, workers
+from workbench.effects.calibration import shorter_settings
+from workbench.effects.findings import read_findings
 from workbench.faults.kinds import Fault
 
 KILL = Fault("kill", 16 * SECOND // 10, learner=1, for_ns=SECOND)
@@ -85,8 +89,36 @@ def test_each_gives_a_row_for_every_fault_and_live_change(run):
     assert (toggle["difference_in_tokens"] < 0).all() and (toggle["difference_in_seconds"] < 0).all()
     tokens = kill["tokens_processed"].isel(merge=-1)
     assert (tokens.sel(arm="changed") > tokens.sel(arm="unchanged")).all()
-    xr.testing.assert_equal(wb.effect(run, without="kill", pairs=0), kill)
+    alone = wb.effect(run, without="kill", pairs=0)
+    xr.testing.assert_equal(alone, kill)
+    assert (alone.level, kill.level) == (0.95, 0.975)
+    assert np.ptp(kill.interval) / np.ptp(alone.interval) == pytest.approx(6.205 / 4.303, rel=1e-3)
     assert len(each.sentence.splitlines()) == 2 and "<img" in each._repr_html_()
+
+
+def test_a_run_is_calibrated_once_by_the_runs_that_one_would_train(run, config, tmp_path, monkeypatch):
+    # The calibration has pairs 0 and 1. The first of them gets the recorded data, to be held against fresh runs.
+    first_seed = sub_seed(config.seed, "pair", 0) % 2**31
+    monkeypatch.setattr(arms, "FreshData", lambda seed, steps: None if seed == first_seed else FreshData(seed, steps))
+    reports = []
+    cheap = wb.effect(run, outer_learning_rate=0.6, pairs=3)
+    assert np.isnan(cheap["equivalent_tokens"]) and "equivalent" not in cheap.sentence
+    effect = wb.effect(run, outer_learning_rate=0.6, pairs=4, progress=lambda *counts: reports.append(counts))
+    assert effect["equivalent_tokens"] * effect.interval[0] > 0 and "equivalent" in effect.sentence
+    assert [finding.sentence for finding in read_findings(run, epoch=0)] == [effect.sentence]
+
+    (stored,) = run.glob("effects/calibration-*/pair-0.json")
+    for arm, length in (("unchanged", {}), ("changed", shorter_settings(config))):
+        fresh = tape_of(live(config.set(length), snapshots=tmp_path / f"files-{arm}" / "snapshots"), tmp_path / arm)
+        loss = json.loads(stored.read_text())["arms"][arm]["points"][-1][-1]
+        # The durations of the steps that the kill prevented are drawn. The arms are 0.12 apart.
+        assert loss == pytest.approx(fresh["evals"]["loss"].values[-1], abs=0.003)
+
+    for pairs in (0, 2, 4):
+        again = wb.effect(run, outer_learning_rate=0.6, pairs=pairs, progress=lambda *counts: reports.append(counts))
+        assert np.isfinite(again["equivalent_tokens"])
+    assert reports == [(4, 4), (5, 6), (6, 6)]
+    assert np.isnan(wb.effect(run, outer_learning_rate=0.6, horizon=8, pairs=1)["equivalent_tokens"])
 
 
 def test_ctrl_c_keeps_finished_pairs_and_more_pairs_add_to_them(run):

@@ -11,6 +11,7 @@ from tests.training.test_process_setup import host  # noqa: F401
 from workbench.dashboard.folders import DEMO
 from workbench.effects import workers
 from workbench.effects.asking import seconds_left
+from workbench.effects.calibration import calibrated
 from workbench.effects.comparison import comparison_of, planner_of
 from workbench.effects.drafts import ArmDraft, DraftWriter, read_drafts
 from workbench.effects.findings import read_findings, write_finding
@@ -22,7 +23,9 @@ from workbench.views.timeline import timeline_data
 
 @pytest.fixture(scope="module")
 def kill():
-    return comparison_of(planner_of(DEMO, False), WhatIfQuestion(without=("kill",), paired=True), None)
+    planner = planner_of(DEMO, False)
+    comparison = comparison_of(planner, WhatIfQuestion(without=("kill",), paired=True), None)
+    return calibrated(planner, [comparison], pairs=0, train=pytest.fail)[0]
 
 
 def test_every_fault_of_the_demo_tape_has_the_finding_of_its_pairs(kill):

@@ -143,6 +143,7 @@ def _run_effect(
     arguments: argparse.Namespace, tape: Any, values: dict[str, Any], moved: dict[int, float], added: Sequence[Any]
 ) -> int:
     from workbench.effects.api import effect
+    from workbench.effects.result import notes_on_level
 
     with reporting("pairs") as report:
         result = effect(
@@ -159,7 +160,8 @@ def _run_effect(
             trust=arguments.trust,
         )
     caveats = (Text(f"caveat: {caveat.text}", style="yellow") for caveat in result.caveats)
-    output.print_result(arguments.json, result.to_json(), [Text(result.sentence), *caveats])
+    sentences = map(Text, [result.sentence, *notes_on_level(result)])
+    output.print_result(arguments.json, result.to_json(), [*sentences, *caveats])
     return 0
 
 

@@ -11,11 +11,14 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
+from workbench.analysis.statistics import widened_level
 from workbench.config.footprint import Work
 from workbench.effects.arms import EffectJob
+from workbench.effects.calibration import calibrated
 from workbench.effects.comparison import PairedComparison, comparison_of, incidents_of, planner_of
+from workbench.effects.equivalents import CALIBRATION_PAIRS
 from workbench.effects.on_ray import train_on_ray
-from workbench.effects.result import Effect
+from workbench.effects.result import LEVEL, Effect
 from workbench.effects.store import Pair
 from workbench.effects.workers import train_here, workload_of
 from workbench.errors import ConfigError
@@ -54,6 +57,9 @@ def effect(
     From the fork, each pair trains a changed and an unchanged arm on the same fresh data. Both run in virtual time with
     the durations of the tape. Pairs are kept in the run's folder, and are not trained again.
 
+    To express a difference as an equivalent in training, the run is calibrated once by arms that are planned a fifth
+    shorter. This happens only if it adds at most half to the merges of the question.
+
     Parameters
     ----------
     run : path or xarray.DataTree
@@ -62,7 +68,7 @@ def effect(
         As for `workbench.what_if`. Settings without ``from_round`` fork at the start of the run.
     without : str, or sequence of int or str
         Faults and live changes to leave out, as for `workbench.what_if`. ``"each"`` leaves out one at a time, and gives
-        the result the dimension ``change``.
+        the result the dimension ``change``; its intervals are widened so that all hold together at 95 %.
     pairs : int
         Number of pairs. With 0 nothing is trained, and all stored pairs are returned.
     horizon : int, optional
@@ -70,7 +76,7 @@ def effect(
     on : str
         ``"ray"`` trains on a Ray cluster; by default this machine trains as many arms at once as fit.
     progress : callable, optional
-        Called with (pairs done, pairs in all) whenever a pair has been stored.
+        Called with (pairs done, pairs in all) whenever a pair has been stored. A calibration adds two pairs.
 
     Returns
     -------
@@ -101,6 +107,15 @@ def effect(
     rows = _each_row(planner, question, horizon) if is_each else [comparison_of(planner, question, horizon)]
     with reporting("pairs", progress, QUIET_S) as report:
         _train_missing(rows, pairs, on, report)
+        asked = pairs * len(rows)
+
+        def calibrate(shorter: PairedComparison) -> None:
+            _train_missing([shorter], CALIBRATION_PAIRS, on, lambda done, total: report(asked + done, asked + total))
+
+        rows = calibrated(planner, rows, pairs, calibrate)
+    if pairs:
+        for row in rows:
+            row.store_finding()
     return _result(rows, pairs, is_each)
 
 
@@ -136,9 +151,6 @@ def _each_row(planner: Planner, question: WhatIfQuestion, horizon: int | None) -
 
 
 def _train_missing(rows: list[PairedComparison], pairs: int, on: str, report: ProgressCallback) -> None:
-    for row in rows:
-        if pairs and row.pairs:  # earlier releases stored pairs without a finding
-            row.store_finding()
     tasks = [(row.job, number) for row in rows for number in range(pairs) if number not in row.pairs]
     if not tasks:
         return
@@ -164,7 +176,8 @@ def _train_missing(rows: list[PairedComparison], pairs: int, on: str, report: Pr
         design = rows[0].job.design
         # By default the horizon of a live run grows, and other horizons have other pairs.
         again = "again" if parent.is_closed else f"with horizon = {design.last_merge - design.fork_merge}"
-        raise KeyboardInterrupt(f"interrupted with {plural(done(), 'finished pair')}; ask {again} to go on") from None
+        finished = "all pairs finished" if rows[0].plan.question.calibrates else plural(done(), "finished pair")
+        raise KeyboardInterrupt(f"interrupted with {finished}; ask {again} to go on") from None
 
 
 def _result(rows: list[PairedComparison], pairs: int, is_each: bool) -> Effect:
@@ -173,4 +186,4 @@ def _result(rows: list[PairedComparison], pairs: int, is_each: bool) -> Effect:
         return effects[0]
     dataset = xr.concat(effects, "change", "all", "all", compat="equals", join="outer", fill_value={"outcome": ""})
     attrs = {name: text for effect in effects for name, text in effect.attrs.items()}
-    return Effect(dataset.data_vars, dataset.coords, attrs)
+    return Effect(dataset.data_vars, dataset.coords, attrs | {"level": widened_level(LEVEL, len(rows))})

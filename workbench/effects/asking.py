@@ -15,9 +15,11 @@ import numpy as np
 from workbench.analysis.tables import NS, tables_of
 from workbench.config.footprint import Work
 from workbench.effects.arms import restored_merges
+from workbench.effects.calibration import calibrated
 from workbench.effects.comparison import PairedComparison, comparison_of, incidents_of, planner_of
 from workbench.effects.design import Design
 from workbench.effects.drafts import ArmDraft, read_drafts
+from workbench.effects.equivalents import CALIBRATION_PAIRS
 from workbench.effects.findings import HORIZON, PAIRS, CostBand, EffectFinding
 from workbench.effects.store import ARMS, ArmCurve, Pair
 from workbench.effects.workers import Background, train_here, workload_of
@@ -80,8 +82,11 @@ def answer(
     if missing := [number for number in range(PAIRS) if number not in comparison.pairs]:
         check_room_for(planner.tape, Work.EFFECT)
         _train(comparison, missing, report, is_beside_run)
-    comparison.store_finding()
-    return comparison.finding()
+    (answered,) = calibrated(
+        planner, [comparison], PAIRS, lambda shorter: _calibrate(shorter, comparison.finding(), report, is_beside_run)
+    )
+    answered.store_finding()
+    return answered.finding()
 
 
 def warm_up(run: Path, incident: str, poll: Callable[[], None]) -> None:
@@ -95,7 +100,7 @@ def warm_up(run: Path, incident: str, poll: Callable[[], None]) -> None:
         config = tables.config
         if config.script.command or available(config) or tables.events.count > WARM_EVENTS_MAX:
             return
-        plan, job, _ = comparison_of(planner, _question(planner, incident), config.fragments + 1)
+        plan, job, *_ = comparison_of(planner, _question(planner, incident), config.fragments + 1)
         restored = restored_merges(plan)
         if job.measured.model_bytes <= WARM_BYTES_MAX and job.design.fork_merge - restored <= WARM_MERGES_MAX:
             background = Background(lambda arms_at_once: poll(), is_beside_run=False, on_wait=_give_up)
@@ -171,6 +176,27 @@ def _train(comparison: PairedComparison, numbers: list[int], report: ProgressRep
             lambda _, number, pair: comparison.keep(number, pair),
             Background(poll, is_beside_run, lambda reason: report(f"Waiting for {reason}", None, finding)),
         )
+
+
+def _calibrate(shorter: PairedComparison, finding: EffectFinding, report: ProgressReport, is_beside_run: bool) -> None:
+    """Train the missing pairs of a calibration, while the page shows the ``finding`` of the question."""
+    tasks = [(shorter.job, number) for number in range(CALIBRATION_PAIRS) if number not in shorter.pairs]
+    if not tasks:
+        return
+    tape = shorter.plan.parent.tape
+    check_room_for(tape, Work.EFFECT)
+    background = Background(
+        lambda _: report("Training shorter runs, to express this in tokens", None, finding, finding.band),
+        is_beside_run,
+        lambda reason: report(f"Waiting for {reason}", None, finding),
+    )
+    train_here(
+        workload_of(shorter.plan),
+        process_setup_of(tape),
+        tasks,
+        lambda _, number, pair: shorter.keep(number, pair),
+        background,
+    )
 
 
 def _pairs_of(drafts: Sequence[ArmDraft]) -> dict[int, Pair]:

@@ -19,6 +19,7 @@ from workbench.effects.arms import EffectJob
 from workbench.effects.caveats import caveats_of
 from workbench.effects.design import design_of
 from workbench.effects.differences import differences
+from workbench.effects.equivalents import Calibration, with_equivalents
 from workbench.effects.findings import CostBand, EffectFinding, change_incident, fault_incident, write_finding
 from workbench.effects.result import CAVEAT, Effect
 from workbench.effects.store import Pair, read_pairs, write_pair
@@ -53,6 +54,7 @@ class PairedComparison(NamedTuple):
     plan: WhatIfPlan
     job: EffectJob
     pairs: dict[int, Pair]
+    calibration: Calibration = Calibration()
 
     def keep(self, number: int, pair: Pair) -> None:
         """Store a finished pair, and the finding of all pairs so far."""
@@ -62,13 +64,15 @@ class PairedComparison(NamedTuple):
         self.store_finding()
 
     def store_finding(self) -> None:
-        write_finding(Path(self.job.run), self.job.design.key, self.finding())
+        if not self.plan.question.calibrates:
+            write_finding(Path(self.job.run), self.job.design.key, self.finding())
 
     def effect(self, pairs: int = 0) -> Effect:
         """Return the effect over the first so many pairs, or over all."""
         chosen = {number: pair for number, pair in self.pairs.items() if not pairs or number < pairs}
         dataset = differences(self.job.design, chosen, unit_of(self.plan.parent.tape))
         dataset.coords["side_effects"] = side_effects_of(self.plan).sentence
+        dataset = with_equivalents(dataset, chosen, self.calibration)
         caveats = {CAVEAT + caveat.code: caveat.text for caveat in caveats_of(self.plan, self.job.measured, chosen)}
         return Effect(dataset.data_vars, dataset.coords, {"run": self.job.run, **caveats})
 

@@ -22,6 +22,8 @@ NAMED_MAX = 3
 """Most faults that a sentence names."""
 EVALUATIONS_MIN, EVALUATIONS_MAX = 8, 48
 """Bounds on the evaluations of an arm; between them the run's own ``eval_every`` holds."""
+CALIBRATION_PREFIX = "calibration-"
+"""Start of the key of a run's calibration."""
 
 
 class Design(NamedTuple):
@@ -82,6 +84,9 @@ def design_of(plan: WhatIfPlan, horizon: int | None) -> Design:
     identity = REVISION, parent.header["run_id"], recovery.state.epoch, change, plan.fork_ns, last_merge, to_the_end
     happened = bool(plan.faults.gone) and not (plan.changes.values or plan.faults.added)
     key = f"{digest(repr(identity).encode()):016x}"
+    if plan.question.calibrates:
+        key = CALIBRATION_PREFIX + key
+        eval_every = span  # only its final losses are read
     times_s = {merge: time_s for merge, time_s in times_s.items() if merge <= tape_merges}
     return Design(key, subject, happened, fork_merge, last_merge, to_the_end, eval_every, fresh_steps, times_s)
 

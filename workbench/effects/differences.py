@@ -23,9 +23,9 @@ VARIABLES: dict[str, tuple[tuple[str, ...], str]] = {
     "final_loss_difference": (OF_PAIRS, "last validation loss, changed minus unchanged [{unit}]"),
     "difference_in_tokens": (
         OF_PAIRS,
-        "tokens in which the better arm made up that difference, with its sign [tokens]",
+        "last tokens over which the better arm's loss fell by as much, with its sign [tokens]",
     ),
-    "difference_in_seconds": (OF_PAIRS, "time in which the better arm made up that difference, with its sign [s]"),
+    "difference_in_seconds": (OF_PAIRS, "the same in time; the learning rate schedule shapes both [s]"),
     "loss": (ARM_CURVES, "validation loss [{unit}]"),
     "tokens_processed": (ARM_CURVES, "tokens processed since the fork [tokens]"),
     "time_s": (ARM_CURVES, "time since the fork [s]"),
@@ -124,11 +124,11 @@ def _of_pair(pair: Pair, merges: Array) -> dict[str, Any]:
         budgets = np.fmin(changed.at(name, merges), unchanged.at(name, merges))
         losses = [arm.loss_within(name, budgets, merges) for arm in arms]
         row[f"loss_difference_at_equal_{equal}"] = losses[0] - losses[1]
-        row[f"difference_in_{unit}"] = _worth(changed, unchanged, name)
+        row[f"difference_in_{unit}"] = _along_the_curve(changed, unchanged, name)
     return row
 
 
-def _worth(changed: _Arm, unchanged: _Arm, name: str) -> float:
+def _along_the_curve(changed: _Arm, unchanged: _Arm, name: str) -> float:
     """Return the tokens or time in which the better arm got from the other's final loss to its own, with a sign."""
     difference = changed.final_loss - unchanged.final_loss
     if not difference or not math.isfinite(difference):

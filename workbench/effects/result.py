@@ -17,6 +17,7 @@ from workbench.utils.formatting import plural
 
 WORSE, BETTER, UNDECIDED, NO_DIFFERENCE, PENDING = "worse", "better", "undecided", "no_difference", "pending"
 """Verdicts on the changed arm, beside the outcomes ``diverged`` and ``stalled`` of either arm."""
+LEVEL = 0.95
 NEGLIGIBLE = 2e-5
 """Share of the loss below which a difference is one of rounding, however well the pairs agree."""
 NOTICEABLE_TIME = 0.02
@@ -59,12 +60,17 @@ class Effect(xr.Dataset):
         return self.isel(pair=np.isin(self["outcome"].values, (FINISHED, *FAILED)).all(-1))
 
     @property
+    def level(self) -> float:
+        """Coverage of each interval: 0.95, or more with ``without="each"``, so that all rows hold together at 0.95."""
+        return float(self.attrs.get("level", LEVEL))
+
+    @property
     def interval(self) -> tuple[float, float, float]:
-        """Mean of ``final_loss_difference``, and the ends of its 95 % interval, which are NaN with one pair."""
+        """Mean of ``final_loss_difference``, and the ends of its interval at `level`, which are NaN with one pair."""
         differences = self._trained["final_loss_difference"].values
         if not np.isfinite(differences).all():
             return math.nan, math.nan, math.nan
-        return mean_interval(differences.tolist())
+        return mean_interval(differences.tolist(), self.level)
 
     @property
     def verdict(self) -> str:
@@ -86,7 +92,7 @@ class Effect(xr.Dataset):
 
     @property
     def sentence(self) -> str:
-        """The finding with its 95 % interval and its horizon; a line for each ``change``."""
+        """The finding with its interval and its horizon; a line for each ``change``."""
         return "\n".join(_line(row._trained) for row in self.rows)
 
     @property
@@ -98,7 +104,7 @@ class Effect(xr.Dataset):
     def to_json(self) -> dict[str, Any]:
         """Return the findings and all variables as plain data."""
         effects = [
-            {"sentence": row.sentence, "verdict": row.verdict, "interval": list(row.interval)}
+            {"sentence": row.sentence, "verdict": row.verdict, "interval": list(row.interval), "level": row.level}
             | {str(name): column.values.tolist() for name, column in row.variables.items()}
             for row in self.rows
         ]
@@ -114,7 +120,7 @@ class Effect(xr.Dataset):
     def __repr__(self) -> str:
         if not self._is_whole:
             return super().__repr__()
-        return "\n".join([self.sentence, *(f"caveat: {caveat.text}" for caveat in self.caveats)])
+        return "\n".join([self.sentence, *notes_on_level(self), *(f"caveat: {caveat.text}" for caveat in self.caveats)])
 
     def _repr_html_(self) -> str:
         return display.html(self) if self._is_whole else super()._repr_html_()
@@ -126,6 +132,13 @@ def _line(effect: Effect) -> str:
     has_side_effects = "side_effects" in effect.coords and effect.verdict not in (PENDING, NO_DIFFERENCE)
     side_effects = effect["side_effects"].item() if has_side_effects else ""
     return f"{sentence[0].upper()}{sentence[1:]}. {side_effects}".rstrip()
+
+
+def notes_on_level(effect: Effect) -> list[str]:
+    """Return a line that says why the intervals are wider than those of a single question, if they are."""
+    if effect.level == LEVEL:
+        return []
+    return [f"± gives the {100 * effect.level:.4g} % interval, so that those of all changes hold together at 95 %."]
 
 
 def _sentence(effect: Effect) -> str:
@@ -161,18 +174,24 @@ def _sentence(effect: Effect) -> str:
 
 
 def _worth(effect: Effect) -> str:
-    tokens, seconds = (float(effect[f"difference_in_{unit}"].values.mean()) for unit in ("tokens", "seconds"))
+    """Return a clause with the calibrated equivalent, or else with what the better arm's curve shows."""
+    tokens = abs(float(effect.get("equivalent_tokens", math.nan)))
+    seconds = abs(float(effect.get("equivalent_seconds", math.nan)))
+    if math.isfinite(tokens + seconds):
+        return f": the equivalent of {_two_digits(tokens)} tokens, or {_two_digits(seconds)} s of training"
+    tokens = float(effect["difference_in_tokens"].values.mean())
     if not math.isfinite(tokens):
-        return ": in some pairs more than all training since then"
+        return ": in some pairs more than the loss has fallen since then"
     if tokens * effect.interval[0] <= 0:  # the curves are too rough to convert the difference
         return ""
-    return f": the equivalent of {_two_digits(abs(tokens))} tokens, or {_two_digits(abs(seconds))} s of training"
+    fell = f"as much as the loss fell in the last {_two_digits(abs(tokens))} tokens"
+    return f": {fell}, which depends on the learning rate schedule"
 
 
 def _timing(effect: Effect, sign: int) -> str:
     """Return a clause on the time that the subject added or saved, if any."""
     changed_s, unchanged_s = (effect["duration_s"].sel(arm=arm).values for arm in ARMS)
-    added_s, low, high = mean_interval((sign * (changed_s - unchanged_s)).tolist())
+    added_s, low, high = mean_interval((sign * (changed_s - unchanged_s)).tolist(), effect.level)
     if abs(added_s) <= NOTICEABLE_TIME * unchanged_s.mean() or low <= 0 <= high:
         return ""
     took = "took" if sign < 0 else "would take"

@@ -10,7 +10,7 @@ import xarray as xr
 
 from workbench.analysis.statistics import mean_interval
 from workbench.analysis.tables import Array
-from workbench.effects.result import Effect
+from workbench.effects.result import Effect, notes_on_level
 from workbench.errors import ConfigError
 from workbench.utils.formatting import plural
 from workbench.views import markup
@@ -28,13 +28,14 @@ CURVES = {
 
 
 def difference_figure(source: xr.Dataset, variable: str, style: FigureStyle) -> hv.Overlay:
-    """Draw the loss with each change minus that without it, around a zero line, with its 95 % band.
+    """Draw the loss with each change minus that without it, around a zero line, with its confidence band.
 
     As in the sentence, what lies above zero is a cost. The mean ends where an arm has diverged or ended.
     """
     if variable not in CURVES:
         raise ConfigError(f"{variable!r} is not a curve of an effect; allowed: {', '.join(CURVES)}")
-    rows = [row for row in Effect(source.data_vars, source.coords).rows if row.sizes["pair"]]
+    effect = Effect(source.data_vars, source.coords, source.attrs)
+    rows = [row for row in effect.rows if row.sizes["pair"]]
     curves = [_curves(row, variable) for row in rows]
     merges = np.concatenate([[], *(at for at, _, _ in curves)])
     shown = np.concatenate([[0.0], *(values.ravel() for _, *arrays in curves for values in arrays)])
@@ -52,7 +53,7 @@ def difference_figure(source: xr.Dataset, variable: str, style: FigureStyle) -> 
         if len(rows) == 1:
             layers += [line(at, pair, axes, "", colour, width=0.75, alpha=0.4) for pair in pairs]
         layers.append(line(at, mean, axes, label, colour, line_dash=line_dash(style.theme, number), tools=["hover"]))
-    title = f"Validation loss with minus without{CURVES[variable]} (95 % band)"
+    title = f"Validation loss with minus without{CURVES[variable]} ({100 * effect.level:.4g} % band)"
     return chart(layers, style, title, axes, empty="no pair has been trained", legend=len(rows) > 1)
 
 
@@ -60,7 +61,7 @@ def _curves(row: Effect, variable: str) -> tuple[Array, Array, Array]:
     """Return merges (point,), each pair's cost (pair, point), and mean and interval (point, 3), from the fork on."""
     costs = (-1 if row["happened"] else 1) * row[variable].transpose("pair", "merge").values
     costs = np.pad(np.where(np.isfinite(costs), costs, np.nan), ((0, 0), (1, 0)))
-    intervals = np.array([mean_interval(point.tolist()) for point in costs.T])
+    intervals = np.array([mean_interval(point.tolist(), row.level) for point in costs.T])
     return np.r_[row["fork_merge"].item(), row["merge"].values], costs, intervals
 
 
@@ -73,6 +74,7 @@ def effect_card(effect: Effect) -> str:
     parts.append(
         markup.html('<img style="max-width:100%" alt="{}" src="data:image/svg+xml;base64,{}">', ALT_TEXT, source)
     )
+    parts += map(markup.note, notes_on_level(effect))
     parts += [markup.note(f"caveat: {caveat.text}") for caveat in effect.caveats]
     parts.append(
         markup.details("variables", markup.html("<pre>{}</pre>", xr.Dataset.__repr__(effect.drop_attrs(deep=False))))

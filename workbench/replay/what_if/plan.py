@@ -50,7 +50,10 @@ NO_INPUTS = "the tape does not say which messages the learners had received at t
 
 @dataclass(frozen=True)
 class WhatIfQuestion:
-    """Arguments of `workbench.what_if`. A ``paired`` question is an effect's: it is simulated even without a change."""
+    """Arguments of `workbench.what_if`. A ``paired`` question is an effect's: it is simulated even without a change.
+
+    In one that ``calibrates``, ``values`` plan the run for another length, and ``without`` holds for both arms.
+    """
 
     values: Mapping[str, Any] = field(default_factory=dict)
     from_round: int | None = None
@@ -59,6 +62,7 @@ class WhatIfQuestion:
     added: Sequence[Fault] = ()
     resimulate: bool = False
     paired: bool = False
+    calibrates: bool = False
 
 
 @dataclass(frozen=True)
@@ -112,7 +116,8 @@ class WhatIfPlan:
 
     def unchanged(self) -> WhatIfPlan:
         """Return the plan for the run as it was, by the same route and from the same checkpoint."""
-        changes, faults = changes_of(self.parent.config, {}), ChildFaults.of(self.parent, (), {}, ())
+        changes = changes_of(self.parent.config, {})
+        faults = self.faults if self.question.calibrates else ChildFaults.of(self.parent, (), {}, ())
         return replace(self, question=WhatIfQuestion(paired=self.question.paired), changes=changes, faults=faults)
 
 
@@ -231,7 +236,10 @@ class Planner:
 
     def _plan(self, question: WhatIfQuestion, parent: ParentRun) -> WhatIfPlan:
         before = in_force(parent, question.from_round)
-        changes = changes_of(before, question.values)
+        if question.calibrates:  # any other question keeps the tape's learning rate schedule
+            changes = Changes(before.set(dict(question.values)), dict(question.values), SCHEDULE, from_start=True)
+        else:
+            changes = changes_of(before, question.values)
         check_script_changes(parent, changes, question.added)
         faults = ChildFaults.of(parent, question.without, question.moved, question.added)
         if question.from_round is not None:
