@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 _compat.install()
 _install_log_handler()
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 __all__ = [
     "Cluster",
