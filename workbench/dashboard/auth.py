@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hmac
 import ipaddress
+import logging
 import os
 import secrets
 from collections.abc import Callable, Mapping, Sequence
@@ -11,6 +12,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple, NoReturn
 from urllib.parse import parse_qsl
 
+import tornado
 from bokeh.server.auth_provider import NullAuth
 from tornado.web import Finish
 
@@ -19,9 +21,13 @@ from workbench.dashboard.urls import address_of, token_of
 from workbench.errors import ConfigError
 from workbench.views.markup import html, join
 
+logger = logging.getLogger(__name__)
+
 Role = Literal["view", "control"]
 TOKEN_LETTERS_MIN, TOKEN_LETTERS_MAX = 16, 200
 LOOPBACK = ("localhost", "127.0.0.1")
+PATCHED_TORNADO = (6, 6, 1)
+"""Older releases lack security fixes. They can be installed only because Colab pins one."""
 SERVED_MAX = 100
 """Most servers whose addresses are kept."""
 
@@ -67,6 +73,12 @@ def new_access(view: str = "", control: str = "", hosts: tuple[str, ...] = LOOPB
             )
     if access.view == access.control:
         raise ConfigError("the view token is the control token; give two different ones, or none and they are drawn")
+    if tornado.version_info < PATCHED_TORNADO and not all(map(is_loopback, hosts)):
+        logger.warning(
+            "the pages are served to other machines by Tornado %s, which lacks security fixes "
+            "(try pip install --upgrade tornado)",
+            tornado.version,
+        )
     return access
 
 
