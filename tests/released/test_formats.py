@@ -1,20 +1,25 @@
 """Samples of stored formats that no frozen run holds, and the migration of a script's description."""
 
 import shutil
+import tarfile
 from pathlib import Path
 
 import msgspec
 import pytest
 
+import workbench as wb
 from workbench.config import from_toml
 from workbench.effects.findings import read_findings
 from workbench.effects.store import read_pairs
+from workbench.protocol.records import adopts_autosave
+from workbench.replay.machines import rerun_machines
 from workbench.tape.checkpoints.machine_states import states_after
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import read_manifest, read_part, stored_state_bytes, write_checkpoint
 from workbench.training.script.side_state import stored_counters
 from workbench.training.script.start import description_path, load_description, save_description
 from workbench.training.states import state_digest
+from workbench.virtual.train import resume_virtual
 from workbench_loop.plan import FIRST_REVISION, CopyPlan, LoopShape
 
 SAMPLES = Path(__file__).parent / "formats"
@@ -48,6 +53,17 @@ def test_a_checkpoint_in_format_1_keeps_its_digests_in_format_2(commit, tmp_path
     write_checkpoint(tmp_path, 2, manifest, {name: read_part(folder, 2, name) for name in manifest["digests"]})
     assert read_manifest(tmp_path, 2) == manifest | {"format": 2}
     assert all(read_part(tmp_path, 2, name) for name in manifest["digests"])
+
+
+def test_a_run_without_its_last_weights_resumes_from_a_stored_autosave(tmp_path, monkeypatch):
+    with tarfile.open(SAMPLES / "autosave-1.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    monkeypatch.chdir(tmp_path)
+    resume_virtual("run")
+    tape = wb.open_tape("run")
+    assert sorted(r.version for r in tape.wb.records() if adopts_autosave(r)) == [29, 30]
+    assert tape.wb.summary()["merges"] == 20
+    assert rerun_machines(tape).equal
 
 
 def test_a_stored_pair_keeps_its_values(tmp_path):

@@ -10,8 +10,13 @@ import pytest
 
 import workbench as wb
 from tests.engine.real_runs import tiny
+from tests.training.test_state_files import STATE
+from workbench.tape import StorageFull
+from workbench.tape.journal.file import JournalWriter
+from workbench.training import checkpoint_thinning, state_files
 from workbench.training.checkpoint_files import MANIFEST, list_checkpoints
-from workbench.training.checkpoint_thinning import OLDER_MAX, thin_out, thinned
+from workbench.training.checkpoint_thinning import OLDER_MAX, make_room_for_journal, thin_out, thinned
+from workbench.virtual.checkpoint_stores import DiskCheckpointStore
 
 SIZE = 1000
 
@@ -60,3 +65,50 @@ def test_a_run_in_virtual_time_keeps_older_checkpoints(tmp_path):
     *older, newest = list_checkpoints(tmp_path / "thinned" / "snapshots")
     assert older == list(range(1, newest)) and newest >= 5
     assert list_checkpoints(tmp_path / "newest" / "snapshots") == [newest]
+
+
+@pytest.mark.parametrize(("damaged", "kept"), [([], 3), ([3], 2), ([1, 2, 3], 3)])
+def test_a_full_disk_keeps_the_last_sound_checkpoint_and_the_one_in_progress(damaged, kept, tmp_path, monkeypatch):
+    write(tmp_path, range(1, 5), newest_kept=0, budget_gb=0)
+    state = SimpleNamespace(
+        snapshot=SimpleNamespace(number=4),
+        snapshot_done=3,
+        stored_parts={0: [1, 2, 3]},
+        members={0: SimpleNamespace(unusable_parts=damaged)},
+    )
+    assert not make_room_for_journal(tmp_path, state)
+    monkeypatch.setattr(checkpoint_thinning, "has_room", lambda folder, nbytes: False)
+    assert [make_room_for_journal(tmp_path, state) for _ in range(3)] == [True, True, False]
+    assert list_checkpoints(tmp_path) == [kept, 4]
+
+
+def test_a_journal_without_room_takes_that_of_the_oldest_checkpoint(tmp_path, monkeypatch):
+    folder = tmp_path / "run" / "snapshots"
+    append = JournalWriter.append
+
+    def has_room(*arguments):
+        return len(list_checkpoints(folder)) < 3
+
+    def append_if_there_is_room(journal, items):
+        if not has_room():
+            raise StorageFull("no room")
+        return append(journal, items)
+
+    monkeypatch.setattr(checkpoint_thinning, "has_room", has_room)
+    monkeypatch.setattr(JournalWriter, "append", append_if_there_is_room)
+    assert wb.train_virtual(tiny(2, rounds=19, snapshot_every=4), folder.parent).merges == 19
+    assert list_checkpoints(folder) == [3, 4]
+
+
+def test_an_autosave_gives_way_to_the_second_checkpoint_but_not_to_the_first(tmp_path, monkeypatch):
+    autosave = tmp_path / "autosave"
+    autosave.mkdir()
+    store = DiskCheckpointStore(tmp_path / "snapshots", kept=0)
+    monkeypatch.setattr(state_files, "has_room", lambda folder, nbytes: not autosave.exists())
+    store.begin(1, previous=-1)
+    store.stage(STATE)
+    assert autosave.exists()
+    write(store.folder, [1], newest_kept=0, budget_gb=0)
+    store.begin(2, previous=1)
+    store.stage(STATE)
+    assert not autosave.exists() and store.has(1)

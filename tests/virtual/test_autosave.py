@@ -2,6 +2,7 @@
 
 import errno
 import itertools
+import json
 import shutil
 from unittest.mock import Mock
 
@@ -113,3 +114,12 @@ def test_after_a_power_cut_the_run_goes_back_to_what_is_intact_of_the_autosave(l
     assert sorted(adopted(records)) == [0, 2]
     assert (run / "journal.ahead-1").read_bytes() == (lost / "journal").read_bytes()
     assert wb.replay(trained.tape).verify().bit_exact
+
+
+def test_a_part_whose_manifest_names_another_step_is_not_taken(lost, tmp_path):
+    run = shutil.copytree(lost, tmp_path / "run")
+    path = next(run.glob("autosave/L0/*/manifest.json"))
+    manifest = json.loads(path.read_text())
+    path.write_text(json.dumps(manifest | {"step": manifest["step"] ^ 1}))
+    resume_virtual(run)
+    assert sorted(adopted(records_of(run))) == [1, 2]

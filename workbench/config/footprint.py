@@ -72,6 +72,8 @@ LEARNER_BYTES = 110_000_000
 """Memory of a learner's process beside what it shares with the others and what grows with the model."""
 SCRIPT_BYTES = 300_000_000
 """Assumed memory of a script's process without its model."""
+JOURNAL_RESERVE_BYTES = 2_000_000
+"""Disk space that checkpoints leave free for the next writes of journal and tape."""
 WITH_MOMENTUM = ("nesterov", "heavy_ball", "momentum_lookahead")
 """Outer optimisers with a vector of state; their own table would load numba."""
 TRAINING = (Work.REAL, Work.SYNCER, Work.VIRTUAL)
@@ -117,8 +119,8 @@ def estimate_footprint(
     if config.script.command:
         host_bytes += (learners + 1) * SCRIPT_BYTES
     states_bytes = round(_checkpoints(config, work) * checkpoint_bytes(config, sizes))
-    disk_bytes = _weights_on_disk(config, work, sizes) + states_bytes
-    return Footprint(host_bytes, least.device_bytes, disk_bytes)
+    disk_bytes = _weights_on_disk(config, work, sizes) + states_bytes + _autosave_bytes(config, work, sizes)
+    return Footprint(host_bytes, least.device_bytes, disk_bytes + JOURNAL_RESERVE_BYTES)
 
 
 def least_footprint(
@@ -195,6 +197,13 @@ def _weights_on_disk(config: RunConfig, work: Work, sizes: ModelSizes) -> int:
         return 0
     initial_bytes = 4 * sizes.params if work in (Work.REAL, Work.SYNCER) else 0
     return initial_bytes + slots_needed(config.anchor, config.anchors_kept) * 8 * sizes.params + 4 * sizes.frozen
+
+
+def _autosave_bytes(config: RunConfig, work: Work, sizes: ModelSizes) -> int:
+    """Return the size of a virtual run's autosave, which lies beside its checkpoints."""
+    if work != Work.VIRTUAL or not config.machine.autosave_s:
+        return 0
+    return checkpoint_bytes(config, sizes) - config.learners * 8 * sizes.params
 
 
 def _checkpoints(config: RunConfig, work: Work) -> float:

@@ -357,7 +357,8 @@ class Run(FaultActions):
             raise TimeoutError(f"{self.path} did not end within {timeout_s:g} s; see {self.folder.logs}")
         self._reap()
         if asked:
-            log_notes(logger, [read_checkpoint_failure(self.path)], logging.WARNING)
+            code, line = self.outcome()
+            log_notes(logger, [line if code else "", read_checkpoint_failure(self.path)], logging.WARNING)
 
     def _is_saving(self) -> bool:
         """Return whether a checkpoint is being saved, or a script runs the code after its loop; both have limits."""

@@ -9,6 +9,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from workbench.config.footprint import JOURNAL_RESERVE_BYTES
+from workbench.protocol.syncer.checkpoints import last_sound, next_to_complete
+from workbench.protocol.syncer.state import SyncerState
 from workbench.training.checkpoint_files import list_checkpoints, remove_checkpoint
 from workbench.training.disk_arrays import has_room
 
@@ -67,7 +70,7 @@ def remove_oldest(folder: Path, writing: int, previous: int) -> bool:
     folder
         The run's ``snapshots``.
     writing
-        Number of the checkpoint that needs the room.
+        Number of the checkpoint in progress, or of the next one. Only earlier ones are removed.
     previous
         Number of the checkpoint from which the run would resume. After a rollback it is not the highest.
     """
@@ -75,7 +78,7 @@ def remove_oldest(folder: Path, writing: int, previous: int) -> bool:
     if len(earlier) < 2:
         return False
     earlier.remove(previous if previous in earlier else earlier[-1])
-    logger.warning("the disk is full, so checkpoint %d makes room for checkpoint %d", earlier[0], writing)
+    logger.warning("the disk is full, so checkpoint %d is deleted", earlier[0])
     remove_checkpoint(folder, earlier[0])
     return not (folder / str(earlier[0])).exists()
 
@@ -86,6 +89,13 @@ def make_room_for_next(folder: Path, writing: int, previous: int) -> None:
     while needed_bytes and not has_room(folder, needed_bytes):
         if not remove_oldest(folder, writing, previous):
             return
+
+
+def make_room_for_journal(folder: Path, state: SyncerState) -> bool:
+    """Call `remove_oldest` if anything has filled the disk up to its reserve; return whether that made room."""
+    if not folder.is_dir() or has_room(folder, JOURNAL_RESERVE_BYTES):
+        return False
+    return remove_oldest(folder, next_to_complete(state), last_sound(state))
 
 
 def _size_of(checkpoint: Path) -> int:

@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 import numpy as np
 
+from workbench.config.footprint import JOURNAL_RESERVE_BYTES
 from workbench.training.disk_arrays import ALIGNMENT, as_bytes, has_room, is_large, map_file, no_space, remove_file
 from workbench.training.state_layout import HEADER_BYTES_MAX, LENGTH_BYTES, ArraySpec, header_end, layout_of, views_of
 from workbench.utils.files import private
@@ -82,7 +83,7 @@ class StateFileWriter:
         self._head = bytearray() if layout is None else None  # pieces that wait for the index
         path.unlink(missing_ok=True)
         # Checked ahead, because a write up to the last byte of a disk would stop the journal too.
-        while not has_room(path.parent, nbytes):
+        while not has_room(path.parent, nbytes + JOURNAL_RESERVE_BYTES):
             if not make_room():
                 raise no_space(path.parent)
         self._file = open(path, "x+b", buffering=0, opener=private)  # noqa: SIM115

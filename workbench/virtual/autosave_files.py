@@ -10,14 +10,18 @@ from __future__ import annotations
 import logging
 import shutil
 from collections.abc import Mapping
+from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
+import msgspec
 import numpy as np
 
+from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import RuleMemory, mapped_slots, slots_needed
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
 from workbench.errors import ConfigError
+from workbench.protocol.syncer.checkpoints import last_sound, next_to_complete
 from workbench.protocol.syncer.state import SyncerState
 from workbench.tape.checkpoints.resume_point import ResumableRun, checkpoint_numbers, slots_are_whole
 from workbench.tape.journal.tail import place_digest
@@ -32,6 +36,7 @@ from workbench.training.checkpoint_files import (
     read_part,
     write_checkpoint,
 )
+from workbench.training.checkpoint_thinning import remove_oldest
 from workbench.training.saved_opt_state import SavedOptState
 from workbench.training.states import StateArrays, SyncerArrays, learner_arrays, learner_state, syncer_part
 from workbench.utils.files import private, sync_to_disk
@@ -49,7 +54,7 @@ class AutosavePart(NamedTuple):
 def write_opt_state(folder: RunFolder, state: SyncerState, learner: int, opt_state: SavedOptState) -> None:
     """Replace a learner's part, or raise `OSError` and leave it."""
     arrays = learner_arrays(StateArrays([], opt_state.leaves, {}, {}))
-    _write(folder, learner_part(learner), {"epoch": state.epoch, "step": opt_state.step}, arrays)
+    _write(folder, state, learner_part(learner), {"epoch": state.epoch, "step": opt_state.step}, arrays)
 
 
 def write_weights(folder: RunFolder, state: SyncerState, syncer: SyncerArithmetic) -> None:
@@ -58,17 +63,27 @@ def write_weights(folder: RunFolder, state: SyncerState, syncer: SyncerArithmeti
     assert kept is not None
     part = SyncerArrays(*kept)
     manifest = {"epoch": state.epoch, "merges": state.merges, "versions": state.versions, "outer": part.rules}
-    _write(folder, SYNCER, {**manifest, "checkpoint": state.snapshot_done}, part.arrays())
+    _write(folder, state, SYNCER, {**manifest, "checkpoint": state.snapshot_done}, part.arrays())
 
 
-def _write(folder: RunFolder, name: str, manifest: Mapping[str, Any], arrays: Mapping[str, np.ndarray]) -> None:
+def _fields_digest(manifest: Mapping[str, Any]) -> str:
+    """Return the digest of a manifest's own fields. Unlike a checkpoint's, they have no copy in the journal."""
+    fields = {key: value for key, value in manifest.items() if key not in ("format", "digests", "fields_digest")}
+    return f"{digest(msgspec.json.encode(fields, order='sorted')):016x}"
+
+
+def _write(
+    folder: RunFolder, state: SyncerState, name: str, manifest: Mapping[str, Any], arrays: Mapping[str, np.ndarray]
+) -> None:
     sync_to_disk(folder.journal)  # after a power cut, no part may be ahead of it
     offset = folder.journal.stat().st_size
-    place = {"snapshot": offset, "journal": f"{place_digest(folder.journal, offset):016x}"}
+    fields = {**manifest, "snapshot": offset, "journal": f"{place_digest(folder.journal, offset):016x}"}
     parent = folder.autosave / name
     for path in (folder.autosave, parent):
         path.mkdir(mode=0o700, exist_ok=True)
-    write_checkpoint(parent, offset, {**manifest, **place}, {name: arrays})
+    fields["fields_digest"] = _fields_digest(fields)
+    make_room = partial(remove_oldest, folder.snapshots, next_to_complete(state), last_sound(state))
+    write_checkpoint(parent, offset, fields, {name: arrays}, make_room=make_room)
     for other in set(list_checkpoints(parent)) - {offset}:
         shutil.rmtree(parent / str(other), ignore_errors=True)
 
@@ -82,6 +97,8 @@ def _read(run: ResumableRun, name: str) -> AutosavePart | None:
     expected = (run.history.syncer.state.epoch, f"{place_digest(run.folder.journal, offset):016x}")
     try:
         manifest = read_manifest(parent, offset)
+        if manifest.get("fields_digest") != _fields_digest(manifest):
+            raise CheckpointDamaged(f"the manifest in {parent / str(offset)} is damaged")
         if (manifest.get("epoch"), manifest.get("journal")) == expected:
             return AutosavePart(manifest, read_part(parent, offset, name))
     except CheckpointDamaged as error:
@@ -119,6 +136,8 @@ def return_to(run: ResumableRun, weights: AutosavePart) -> str:
         aside = next(path for n in count(1) if not (path := folder.path / f"journal.ahead-{n}").exists())
         with folder.journal.open("r+b") as journal, open(aside, "wb", opener=private) as copy:
             shutil.copyfileobj(journal, copy)
+            copy.flush()
+            sync_to_disk(aside)
             journal.truncate(weights.manifest["snapshot"])
     return (
         f"the weights on disk are damaged; the run goes back from merge {run.merges} to its autosave at merge "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import shutil
 import weakref
 from collections.abc import Mapping
 from contextlib import suppress
@@ -21,6 +22,7 @@ from workbench.training.checkpoint_files import (
     STATES,
     CheckpointDamaged,
     clear_states,
+    list_checkpoints,
     read_manifest,
     read_part,
     write_checkpoint,
@@ -39,6 +41,17 @@ _serial = itertools.count()
 
 def _arrays_of(part: Part) -> Arrays:
     return learner_arrays(from_bytes(part)) if isinstance(part, np.ndarray) else part
+
+
+def _make_room(folder: Path, writing: int, previous: int) -> bool:
+    """Call `remove_oldest`, and as a last resort remove the autosave, unless it alone protects the run."""
+    if remove_oldest(folder, writing, previous):
+        return True
+    autosave = RunFolder(folder.parent).autosave
+    if previous not in list_checkpoints(folder) or not autosave.exists():
+        return False
+    shutil.rmtree(autosave, ignore_errors=True)
+    return not autosave.exists()
 
 
 class CheckpointStore(Protocol):
@@ -70,7 +83,7 @@ class DiskCheckpointStore:
 
     def begin(self, number: int, previous: int) -> None:
         self.clear()
-        self._make_room = partial(remove_oldest, self.folder, number, previous)
+        self._make_room = partial(_make_room, self.folder, number, previous)
         make_room_for_next(self.folder, number, previous)
 
     def clear(self) -> None:

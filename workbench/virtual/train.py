@@ -7,6 +7,7 @@ import os
 import shutil
 import socket
 import time
+import weakref
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from functools import partial
@@ -38,6 +39,7 @@ from workbench.protocol.syncer.checkpoint_notices import notice_of
 from workbench.protocol.syncer.fresh_opt_states import FreshOptStates, expects_opt_state, fresh_opt_state_line
 from workbench.run_plan import plan_run, requested_config
 from workbench.tape.checkpoints.history import RunHistory
+from workbench.tape.checkpoints.last_failure import last_checkpoint_failure
 from workbench.tape.checkpoints.resume_point import (
     ResumableRun,
     admit_parts,
@@ -53,12 +55,14 @@ from workbench.tape.checkpoints.resume_point import (
     store_config,
 )
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
+from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import Input, JournalWriter
 from workbench.tape.outages import read_simulated
 from workbench.tape.recorder import Recorder
 from workbench.tape.run_folder import RunFolder, folder_for
 from workbench.trackers.tensorboard import TensorBoardFollower
 from workbench.training.attention import kernel_note
+from workbench.training.checkpoint_thinning import make_room_for_journal
 from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import recorded_frozen, save_frozen
 from workbench.training.process_setup import VIRTUAL, prepare_process
@@ -67,6 +71,7 @@ from workbench.training.programs import new_program, open_program, program_sizes
 from workbench.training.room import Demand, check_room, refuse_oversized
 from workbench.training.script.errors import ScriptError
 from workbench.training.script.run_warnings import final_warnings
+from workbench.training.state_files import MakeRoom
 from workbench.training.trainer import Program
 from workbench.utils.interrupts import first_interrupt
 from workbench.utils.logs import log_notes
@@ -159,10 +164,23 @@ class TapeWriter:
         self.same_data = SameDataDetector() if "script" in header else None
         self.failures: list[str] = []
         """Errors of the user's functions since the last merge."""
+        self.make_room: MakeRoom = bool
+        self.has_lost_checkpoint = False
+
+    def _with_room(self, write: Callable[[], object]) -> None:
+        """Repeat a write that finds the disk full, for as long as room can be made."""
+        while True:
+            try:
+                write()
+                return
+            except StorageFull:
+                if not self.make_room():
+                    raise
 
     def append(self, inputs: list[InputRow], records: list[Record]) -> None:
         """Write inputs of the machine and the records that follow from them."""
-        self.journal.append([*(Input(*item) for item in inputs), *records])
+        self._with_room(partial(self.journal.append, [*(Input(*item) for item in inputs), *records]))
+        self.has_lost_checkpoint |= any(record.kind == Kind.SNAPSHOT_ABANDONED for record in records)
         self.divergence.observe(records)
         if self.same_data is not None:
             self.same_data.observe(records)
@@ -186,11 +204,12 @@ class TapeWriter:
         now = time.monotonic()
         if now - self.drained >= self.recorder.interval_s(now - self.began):
             self.drained = now
-            self.recorder.drain()
+            self._with_room(self.recorder.drain)
             self.tensorboard.follow()
 
     def close(self, complete: bool = True) -> None:
         """Complete the tape, and close it if the run has reached its end."""
+        self.make_room()
         self.journal.close()
         self.tensorboard.close()
         if complete:
@@ -373,6 +392,7 @@ def finish(
     """
     try:
         world = build_world()
+        writer.make_room = partial(_make_room, writer.folder, weakref.proxy(world))  # the world refers to its writer
         with first_interrupt() as interrupted:
             cause = _go(world, writer, progress, interrupted)
     except (KeyboardInterrupt, ScriptError):
@@ -382,10 +402,12 @@ def finish(
         writer.release()
         raise
     writer.close()
-    if world.finished == INTERRUPTED:
-        raise KeyboardInterrupt
     merges = world.syncer.machine.state.merges
     run = TrainedRun(writer.folder.path, merges, time.monotonic() - began, world.now / 1e9, digest())
+    if writer.has_lost_checkpoint:
+        log_notes(logger, [last_checkpoint_failure(run.tape)], logging.WARNING)
+    if world.finished == INTERRUPTED:
+        raise KeyboardInterrupt
     if world.finished in (*FAILED, SAME_DATA):
         raise RunFailed(run, world.finished, cause)
     if world.finished in budget.REACHED and isinstance(world.arithmetic, JaxBackend):
@@ -394,6 +416,10 @@ def finish(
     if world.config.script.command:
         log_notes(logger, final_warnings(run.path, run.tape), logging.WARNING)
     return run
+
+
+def _make_room(folder: RunFolder, world: World) -> bool:
+    return make_room_for_journal(folder.snapshots, world.syncer.machine.state)
 
 
 def _go(

@@ -67,6 +67,7 @@ from workbench.tape.journal.file import JournalWriter, read_header
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import STATES, clear_states
+from workbench.training.checkpoint_thinning import make_room_for_journal
 from workbench.utils.files import sync_to_disk
 from workbench.utils.logs import NO_PREFIX, log_notes
 
@@ -475,6 +476,7 @@ class SyncerProcess:
         )
 
     def _report(self, last: bool = False) -> None:
+        make_room_for_journal(self.folder.snapshots, self.driver.machine.state)  # the recorder needs that room too
         line = self.refusal_log.line(self.wire.refused, self.wire.last_refusal, math.inf if last else None)
         if line:
             logger.warning("syncer: %s", line, extra=NO_PREFIX)
@@ -491,7 +493,9 @@ class SyncerProcess:
         return {**status, "checkpoint": checkpoint, "refused": dict(self.wire.refused)}
 
     def _no_room(self, line: str) -> None:
-        """Report that the journal cannot be written, and end the run if that was requested."""
+        """Make room for the journal, or report that it cannot be written, and end the run if that was requested."""
+        if make_room_for_journal(self.folder.snapshots, self.driver.machine.state):
+            return
         self._report()
         for message in self.link.read():
             if "stop" in message or "close" in message:

@@ -80,6 +80,20 @@ def _has_participants(state: SyncerState) -> bool:
     return any(participants(state)) or not state.flags.checkpoint_needs_learner
 
 
+def last_sound(state: SyncerState) -> int:
+    """Return the checkpoint that must outlast a full disk: the newest that no learner found damaged; -1 for none."""
+    damaged = {number for member in state.members.values() for number in member.unusable_parts}
+    if state.snapshot_done not in damaged:
+        return state.snapshot_done
+    stored = {number for numbers in state.stored_parts.values() for number in numbers}
+    return max(stored - damaged, default=state.snapshot_done)
+
+
+def next_to_complete(state: SyncerState) -> int:
+    """Return the number of the checkpoint in progress, or else of the next one."""
+    return state.snapshot_serial + 1 if state.snapshot is None else state.snapshot.number
+
+
 def _start(core: SyncerCore) -> None:
     state = core.state
     state.snapshot_serial += 1
@@ -91,7 +105,7 @@ def _start(core: SyncerCore) -> None:
     seq = core.record(Kind.SNAPSHOT_RECORDED, value=float(number), detail=manifest)
     parts = {m.learner: CheckpointParticipant(m.incarnation) for m in participants(state)}
     state.snapshot = CheckpointInProgress(number, seq, core.now, manifest, parts)
-    core.out.append(TakeCheckpoint(number, list(state.versions), state.snapshot_done))
+    core.out.append(TakeCheckpoint(number, list(state.versions), last_sound(state)))
     last = bool(state.ending)
     for learner in parts:
         member = state.members[learner]
