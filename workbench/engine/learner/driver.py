@@ -188,11 +188,12 @@ class LearnerDriver:
             self._signal = 0
             self.give(ev.LeaveRequested("interrupted"))
             return
+        if self.machine.state.stopping and self.machine.state.welcomed:
+            return  # the syncer decides how long the checkpoint of a stop waits for this learner
         notice_ns = int(self.arithmetic.config.machine.notice_s * 1e9)
         waited_ns = self.now() - self._signalled_at
         # A learner with nothing to hand in would leave at once, and be missing from the checkpoint of a stop.
-        wait_ns = notice_ns if self.machine.state.stopping else min(STOP_WAIT_NS, notice_ns // 10)
-        if waited_ns >= wait_ns:
+        if waited_ns >= min(STOP_WAIT_NS, notice_ns // 2):
             self._signal = 0
             self.give(ev.LeaveRequested(number.name, max(notice_ns - waited_ns, 1) if notice_ns else 0))
 
