@@ -15,6 +15,7 @@ from workbench.config.footprint import WITH_MOMENTUM, Work, checkpoint_bytes, es
 from workbench.config.load import parse_sets
 from workbench.config.sizes import ModelSizes, recorded_sizes, sizes_of
 from workbench.engine.remote.standalone_learner import JoinSettings, StandaloneLearner
+from workbench.sweeps.training import SweepCell, order_of, result_of, train
 from workbench.training import room
 from workbench.training.room import Demand, check_room, size_text
 from workbench.virtual.train import resume_virtual
@@ -77,7 +78,8 @@ def test_a_model_that_no_run_can_hold_gets_fewer_layers(machine):
     config = LARGE.set({"model.layers": 400})
     machine(memory=24 * GB)
     changes = proposed_in(refusal_of(check_room, Demand(config, Work.VIRTUAL)))
-    assert list(changes) == ["model.layers"] and check_room(Demand(config.set(changes), Work.VIRTUAL)) == ""
+    assert 1 < int(changes["model.layers"]) < 400 and "learners" not in changes
+    assert check_room(Demand(config.set(changes), Work.VIRTUAL)) == ""
 
 
 def test_checkpoints_that_may_never_come_only_warn(machine, tmp_path):
@@ -145,3 +147,10 @@ def test_doctor_notes_the_work_that_does_not_fit(machine, monkeypatch, tmp_path)
 def test_the_estimate_knows_the_states_that_a_checkpoint_holds():
     assert set(WITH_MOMENTUM) == {name for name, outer in OUTER_OPTIMIZERS.items() if outer.vectors}
     assert checkpoint_bytes(LARGE, ModelSizes(1, opt_state_bytes=8)) == 8 + 16 * LARGE.learners
+
+
+def test_a_sweep_stops_at_a_disk_that_is_too_small_and_blames_no_run(machine, tmp_path):
+    machine(disk=1000)
+    order = order_of(SweepCell((), "small", tiny(2, rounds=4)), tmp_path, "")
+    refusal_of(train, order)
+    assert result_of(order) is None

@@ -104,7 +104,7 @@ def test_a_pool_takes_vacant_gpus_and_shares_a_busy_one_only_if_it_surely_fits(m
     monkeypatch.setattr(scheduler, "free_device_memory", lambda: {"GPU-0abc": 20 * GB, "GPU-3abc": GB // 10})
     hold(Tenant.RUN, [0])
     hold(Tenant.PROCESS, [1])
-    assert placed(TINY) == (["1", "2"], 2)
+    assert placed(TINY) == (["2", "1"], 2)
     assert placed(TINY, Tenant.PROCESS)[0] == ["12"]
     sweep = hold(Tenant.POOL, [1, 2, 3])
     assert placed(TINY) == (["0"], 1)
@@ -172,6 +172,21 @@ def test_pools_are_as_large_as_the_unclaimed_memory_allows(hold, monkeypatch):
     monkeypatch.setattr(claims, "free_memory", lambda: each // 2)
     assert placed_after(starting, workload) == ([], 1)
     assert workers_that_fit(workload, 4) == 1
+
+
+def test_small_work_waits_only_for_what_a_run_certainly_takes_and_counts_its_larger_claim(hold, monkeypatch):
+    monkeypatch.setattr(claims, "free_memory", lambda: 22 * GB)
+    hold(Tenant.RUN, host_bytes=8 * GB)
+    with_model = hold(Tenant.RUN, host_bytes=30 * GB)
+    assert placed(TINY) == ([], 1)
+    assert placed_after(with_model, TINY, is_background=True) == ([], 5)
+
+
+def test_work_in_virtual_time_prefers_the_gpus_that_no_other_process_holds(machine, hold):
+    machine("cuda", 4)
+    hold(Tenant.PROCESS, [0, 1])
+    assert placed(TINY, Tenant.PROCESS)[0] == ["2301"]
+    assert placed(TINY)[0] == ["2", "3", "0", "1"]
 
 
 def test_the_claim_of_a_killed_process_ends(tmp_path):

@@ -303,6 +303,8 @@ def virtual_outcome(
     except KeyboardInterrupt as error:
         if (out / "tape").is_dir():
             closed = f"interrupted; the tape is closed: workbench inspect {typed(out)}"
+            if (out / "journal").exists():
+                closed += f", or continue it: workbench resume {typed(out)}"
             unsaved = ""
             with suppress(TapeError):  # it may have no event yet
                 unsaved = last_checkpoint_failure(open_tape(out))

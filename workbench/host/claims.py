@@ -85,9 +85,12 @@ def claiming() -> Iterator[list[Holder]]:
         yield holders()
 
 
-def unclaimed_memory(others: list[Holder]) -> int:
-    """Return the free memory without what these holders are still expected to take [bytes]."""
-    to_come = (max(0, holder.host_bytes - resident_bytes(holder.pid)) for holder in others if holder.host_bytes)
+def unclaimed_memory(others: list[Holder], share: float = 1.0) -> int:
+    """Return the free memory without what these holders still lack of a ``share`` of their claims [bytes]."""
+    # Work may claim again once it knows its model, and then the larger claim counts.
+    by_size = sorted(others, key=lambda holder: holder.host_bytes)
+    claimed = {(holder.pid, holder.tenant): int(share * holder.host_bytes) for holder in by_size if holder.host_bytes}
+    to_come = (max(0, host_bytes - resident_bytes(pid)) for (pid, _), host_bytes in claimed.items())
     return max(0, free_memory() - sum(to_come))
 
 

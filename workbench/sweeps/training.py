@@ -52,6 +52,7 @@ from workbench.sweeps.inputs import changed_inputs, read_tracker, script_inputs
 from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_folder import RunFolder, being_written
+from workbench.training.room import DiskTooSmall
 from workbench.training.script.length import awaits_length, ending_after
 from workbench.training.trainer import Program
 from workbench.utils.files import write_private
@@ -365,13 +366,14 @@ def train(order: RunSpec) -> dict[str, Any]:
             random_faults + planned_faults if planned_faults.faults else random_faults,
             lambda now: write_private(folder / MERGES, b"%d" % (now.merges + now.declined)),
             began,
+            autosaves=False,
         )
         record = record_of(run.tape)
         write_versioned(folder / RECORD, to_keep(record, folder))
         result = result_from(record)
     except RunFailed as failure:
         result = {"outcome": failure.outcome, "lost": str(failure)}
-    except StorageFull:  # no other run could be stored either
+    except (StorageFull, DiskTooSmall):  # no other run could be stored either
         raise
     except Exception as error:
         result = store_crash(order, registry.line_about(error))

@@ -51,12 +51,13 @@ def smaller_runs(config: RunConfig) -> list[list[Changes]]:
 
 
 def fewer_layers(config: RunConfig) -> list[list[Changes]]:
-    """Return the ladders that shrink a model whose sizes are settings: alone, and in the smallest run."""
+    """Return the ladders that shrink a built-in model: with the smallest steps, and in the smallest run."""
     if not is_built_in_model(config) or config.model.pretrained:
         return []
     layers = [{"model.layers": count} for count in range(config.model.layers - 1, 0, -1)]
     smallest_run = next((ladder[-1] for ladder in reversed(smaller_runs(config)) if ladder), {})
-    return [layers, [smallest_run | changes for changes in layers]]
+    smallest_steps = next(reversed(smaller_steps(config)), {})
+    return [[smallest | changes for changes in layers] for smallest in (smallest_steps, smallest_run)]
 
 
 def without_checkpoints(config: RunConfig) -> list[Changes]:

@@ -27,6 +27,10 @@ RESOURCES = (MEMORY, DEVICE, DISK)
 UNLIMITED = 1 << 80
 
 
+class DiskTooSmall(ConfigError):
+    """The refusal of a run for its disk, which says nothing about its method."""
+
+
 class Demand(NamedTuple):
     """Work that is about to start on this machine.
 
@@ -80,13 +84,15 @@ def refuse_oversized(demand: Demand) -> None:
     ):
         if least <= limit or (resource == DISK and demand.is_recorded):  # its weights have their room already
             continue
+        advice = _advice(demand, resource, limits._replace(host_bytes=_attainable_memory()))
         place = f"the disk of {demand.folder}" if resource == DISK else "this machine"
         line = (
             f"{_subject(demand)} needs at least {size_text(least)} of {resource} (about {size_text(expected)} at its "
-            f"peak), and {place} has {size_text(limit)}; {_advice(demand, resource, limits)}"
+            f"peak), and {place} has {size_text(limit)}; {advice}"
         )
         is_crowded = demand.work == Work.REAL and demand.config.learners * LEARNER_BYTES > limits.host_bytes
-        raise ConfigError(line, code="conflict", key="learners" if is_crowded else "model")
+        refusal = DiskTooSmall if resource == DISK else ConfigError
+        raise refusal(line, code="conflict", key="learners" if is_crowded else "model")
 
 
 def size_text(num_bytes: float) -> str:
@@ -184,11 +190,12 @@ def _fitting_flags(demand: Demand, limits: Footprint) -> str:
         sizes = demand.sizes if changed.model.layers == config.model.layers else None
         return _fits(demand._replace(config=changed, sizes=sizes), limits)
 
-    if remedy := first_remedy(config, [without_checkpoints(config), *smaller_runs(config)], fits):
+    remedy = first_remedy(config, [without_checkpoints(config), *smaller_runs(config)], fits)
+    if remedy and remedy.get("learners") != 1:  # one learner has nothing to merge with
         return as_flags(remedy)
     if demand.work == Work.REAL and not _device_groups(demand) and _fits(demand._replace(work=Work.VIRTUAL), limits):
         return "--clock virtual"
-    return as_flags(first_remedy(config, fewer_layers(config), fits))
+    return as_flags(remedy or first_remedy(config, fewer_layers(config), fits))
 
 
 def _fits(demand: Demand, limits: Footprint) -> bool:

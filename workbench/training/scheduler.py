@@ -9,6 +9,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
 from workbench.config import RunConfig
@@ -144,6 +145,12 @@ def place(
         time.sleep(RETRY_S)
 
 
+def claim_memory(workload: Workload, tenant: Tenant, run: Path) -> Claim:
+    """Claim the memory of a run that is about to train; at its placement, the model's sizes may have been unknown."""
+    footprint = workload.footprint(sum(device.devices for device in workload.devices))
+    return Claim(Holder(tenant, f"the run {run.name!r}", host_bytes=footprint.host_bytes))
+
+
 def preview_run(config: RunConfig) -> str:
     """Return the `placement_line` of a run that its supervisor is about to place; raises as that and `place` do."""
     line = placement_line(config)
@@ -250,7 +257,8 @@ class _HostPlanner:
         others = [holder for holder in self._holders if holder.host_bytes]
         if not self._is_background:
             others = [holder for holder in others if holder.tenant != Tenant.PROCESS]
-        if others and self._host_bytes > free * (1 if self._is_background else OVERESTIMATE_MAX):
+        certain = 1 if self._is_background else 1 / OVERESTIMATE_MAX
+        if others and certain * self._host_bytes > unclaimed_memory(self._holders, certain):
             raise _Occupied(f"{byte_size(self._host_bytes, 'GB')} of memory", others)
         return max(1, free // self._host_bytes)
 
@@ -265,8 +273,13 @@ class _HostPlanner:
     def _groups(self, width: int, is_usable: Callable[[Accelerator], bool]) -> list[AcceleratorGroup]:
         """Return disjoint groups of usable devices; the chips of a group must be neighbours."""
         devices = self._devices if self._on_tpu else tuple(filter(is_usable, self._devices))
+        if not self._on_tpu and not self._has_script:
+            devices = tuple(sorted(devices, key=self._other_holders))
         groups = (devices[first : first + width] for first in range(0, len(devices) - width + 1, width))
         return [group for group in groups if all(map(is_usable, group))]
+
+    def _other_holders(self, device: Accelerator) -> int:
+        return sum(holder.pid != os.getpid() for holder in self._holders_of((device,)))
 
     def _is_vacant(self, device: Accelerator) -> bool:
         has_room = self._free_bytes.get(identity_of(device), self._device_bytes) >= self._device_bytes

@@ -8,8 +8,9 @@ import shutil
 import socket
 import time
 import weakref
-from collections.abc import Callable, Mapping
-from contextlib import closing
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -26,6 +27,7 @@ from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import REAL, facts_of, numbered, plan_clock, skipped_line
 from workbench.faults.scenario import FaultPlanLike, plan_of
 from workbench.health.forecast import narrow_link_notes
+from workbench.host.claims import Tenant
 from workbench.models.custom import constants_note
 from workbench.protocol.details import Detail
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED, DivergenceDetector
@@ -69,10 +71,12 @@ from workbench.training.process_setup import VIRTUAL, prepare_process
 from workbench.training.program import run_header
 from workbench.training.programs import new_program, open_program, program_sizes, script_warnings
 from workbench.training.room import Demand, check_room, refuse_oversized
+from workbench.training.scheduler import PLACED, claim_memory
 from workbench.training.script.errors import ScriptError
 from workbench.training.script.run_warnings import final_warnings
 from workbench.training.state_files import MakeRoom
 from workbench.training.trainer import Program
+from workbench.training.workload import Workload
 from workbench.utils.interrupts import first_interrupt
 from workbench.utils.logs import log_notes
 from workbench.virtual import autosave_files
@@ -165,6 +169,7 @@ class TapeWriter:
         self.failures: list[str] = []
         """Errors of the user's functions since the last merge."""
         self.make_room: MakeRoom = bool
+        self.autosaves = True
         self.has_lost_checkpoint = False
 
     def _with_room(self, write: Callable[[], object]) -> None:
@@ -283,11 +288,17 @@ def train_program(
     faults: FaultPlanLike,
     progress: Callable[[TrainingProgress], None] | None,
     began: float,
+    autosaves: bool = True,
 ) -> TrainedRun:
-    """Train a `checked_program` as `train_virtual` does; ``began`` is the `time.monotonic` of the start [s]."""
+    """Train a `checked_program` as `train_virtual` does; ``began`` is the `time.monotonic` of the start [s].
+
+    A run that nobody would resume needs no ``autosaves``.
+    """
     config = program.config
     plan = plan_run(config, "virtual", faults)
     demand = Demand(config, Work.VIRTUAL, program_sizes(program), folder_for(config) if out is None else Path(out))
+    if not autosaves:
+        demand = demand._replace(config=replace(config, machine=replace(config.machine, autosave_s=0.0)))
     log_notes(logger, [check_room(demand)], logging.WARNING)
     header = run_header(config, program.corpus, program, "virtual", facts_of(plan.faults, config, "virtual"))
     folder = plan.create_folder(out)
@@ -296,9 +307,19 @@ def train_program(
     program.train_in(folder.path)
     numbers = JaxBackend(config, program, folder.snapshots, folder.slots)
     writer = TapeWriter(folder, header)
+    writer.autosaves = autosaves
     make_world = partial(_world, numbers, writer, header, numbered(plan.faults))
-    with closing(program):
+    with closing(program), _memory_claimed(demand, folder):
         return finish(make_world, numbers.digest, writer, progress, began)
+
+
+def _memory_claimed(demand: Demand, folder: RunFolder) -> ExitStack:
+    """Return a context in which pools leave this run its memory, unless its own pool has claimed that."""
+    stack = ExitStack()
+    if PLACED not in os.environ:
+        claim = claim_memory(Workload(demand.config, demand.work, demand.sizes), Tenant.PROCESS, folder.path)
+        stack.callback(lambda: claim.release())
+    return stack
 
 
 def checked_program(config: RunConfig) -> Program:
@@ -432,7 +453,9 @@ def _go(
     numbers = world.arithmetic
     # a simulated cluster trains no model, and repairs all of its outages
     stalls = StallDetector(world, 4 * sum(numbers.fragmentation.sizes)) if isinstance(numbers, JaxBackend) else None
-    autosaves = autosaving(world, numbers.syncer, writer.folder) if isinstance(numbers, JaxBackend) else iter(())
+    autosaves: Iterator[None] = iter(())
+    if writer.autosaves and isinstance(numbers, JaxBackend):
+        autosaves = autosaving(world, numbers.syncer, writer.folder)
     cause = ""
     count = 0
     while not world.finished and not world.failed:
@@ -560,5 +583,5 @@ def resume_virtual(
             say(skipped_line(world.supervisor.injector.skipped))
         return world
 
-    with closing(program):
+    with closing(program), _memory_claimed(demand, stored.folder):
         return finish(build_world, numbers.digest, writer, progress, began)

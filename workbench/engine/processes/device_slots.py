@@ -10,23 +10,35 @@ from pathlib import Path
 
 from workbench.config import RunConfig
 from workbench.config.footprint import Work
+from workbench.config.sizes import recorded_sizes
 from workbench.engine.remote.auth import read_listening
 from workbench.engine.run_files import read_config
 from workbench.host.accelerators import TPU, identity_of
-from workbench.host.claims import Tenant, holders
+from workbench.host.claims import Claim, Tenant, holders
 from workbench.supervisor.events import REMOVED, ManagedProcess
+from workbench.tape.journal.file import read_header
+from workbench.tape.run_folder import RunFolder
 from workbench.training.placement import claim_for_learner, group_of, release_learner_claims
 from workbench.training.process_setup import selecting
-from workbench.training.scheduler import PLACED, place
+from workbench.training.scheduler import PLACED, claim_memory, place
 from workbench.training.workload import Workload
+
+
+def _workload_of(run: Path) -> Workload:
+    is_remote = read_listening(run) is not None
+    return Workload(read_config(run), Work.SYNCER if is_remote else Work.REAL, was_on_cpu=is_remote)
+
+
+def claim_for_model(folder: RunFolder) -> Claim:
+    """Claim the memory of a prepared run, whose journal has the sizes of any model."""
+    sizes = recorded_sizes(read_header(folder.journal))
+    return claim_memory(_workload_of(folder.path)._replace(sizes=sizes), Tenant.RUN, folder.path)
 
 
 @contextmanager
 def placed_run(run: Path) -> Iterator[None]:
     """Claim a run's devices and memory, and leave those that others hold out of its supervisor's environment."""
-    config = read_config(run)
-    is_remote = read_listening(run) is not None
-    workload = Workload(config, Work.SYNCER if is_remote else Work.REAL, was_on_cpu=is_remote)
+    workload = _workload_of(run)
     placement = place([workload], Tenant.RUN, f"the run {run.name!r}")
     if placement.devices != workload.devices:
         os.environ.update(selecting(placement.devices))

@@ -18,7 +18,7 @@ from workbench.engine.mirror.supervision import EVICTIONS, MIRROR_FILE, MirrorCo
 from workbench.engine.processes.affinity import beside_steps, place_of
 from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.processes.child import thread_exists
-from workbench.engine.processes.device_slots import DeviceSlots
+from workbench.engine.processes.device_slots import DeviceSlots, claim_for_model
 from workbench.engine.processes.launchers import LocalLauncher, load_programs
 from workbench.engine.remote.auth import read_listening
 from workbench.engine.remote.ray_messages import FromCluster
@@ -33,6 +33,7 @@ from workbench.engine.supervisor.scripts import SCRIPT_MESSAGES, ScriptCoordinat
 from workbench.engine.transport.control_link import ProcessLink
 from workbench.engine.transport.link_faults import fault_table
 from workbench.faults.kinds import SCENARIO, FaultPlan
+from workbench.host.claims import Claim
 from workbench.protocol.details import Detail
 from workbench.protocol.records import EVALUATOR, FOREVER, SUPERVISOR, AuxiliaryProcess, Kind, RecordColumns
 from workbench.protocol.syncer_status import SyncerStatus
@@ -102,6 +103,7 @@ class SupervisorDriver:
         self.syncer, self.recorder, self.evaluator = machine.syncer, machine.recorder, machine.evaluator
         self.learners = machine.learners
         self.device_slots = DeviceSlots(config, self.learners)
+        self._memory_claim: Claim | None = None
         self._auxiliary = {number: AuxiliaryProcess(number) for number in (SUPERVISOR, EVALUATOR)}
         self.checkpoints = CheckpointCoordinator(self)
         self.resumed: ResumeInfo | None = None
@@ -257,6 +259,7 @@ class SupervisorDriver:
         if (resumed := answer.get("resumed")) is not None:
             self._continue_from(msgspec.convert(resumed, ResumeInfo))
         self.check_folder()
+        self._memory_claim = claim_for_model(self.folder)
         self.start(self.syncer)
         if self.ray_launcher is None:
             self._start_learners()
