@@ -7,8 +7,10 @@ import os
 import shutil
 import socket
 import time
-from collections.abc import Callable, Mapping
-from contextlib import closing
+import weakref
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -25,6 +27,7 @@ from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import REAL, facts_of, numbered, plan_clock, skipped_line
 from workbench.faults.scenario import FaultPlanLike, plan_of
 from workbench.health.forecast import narrow_link_notes
+from workbench.host.claims import Tenant
 from workbench.models.custom import constants_note
 from workbench.protocol.details import Detail
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED, DivergenceDetector
@@ -38,6 +41,7 @@ from workbench.protocol.syncer.checkpoint_notices import notice_of
 from workbench.protocol.syncer.fresh_opt_states import FreshOptStates, expects_opt_state, fresh_opt_state_line
 from workbench.run_plan import plan_run, requested_config
 from workbench.tape.checkpoints.history import RunHistory
+from workbench.tape.checkpoints.last_failure import last_checkpoint_failure
 from workbench.tape.checkpoints.resume_point import (
     ResumableRun,
     admit_parts,
@@ -53,21 +57,26 @@ from workbench.tape.checkpoints.resume_point import (
     store_config,
 )
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
+from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import Input, JournalWriter
 from workbench.tape.outages import read_simulated
 from workbench.tape.recorder import Recorder
 from workbench.tape.run_folder import RunFolder, folder_for
 from workbench.trackers.tensorboard import TensorBoardFollower
 from workbench.training.attention import kernel_note
+from workbench.training.checkpoint_thinning import make_room_for_journal
 from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import recorded_frozen, save_frozen
 from workbench.training.process_setup import VIRTUAL, prepare_process
 from workbench.training.program import run_header
 from workbench.training.programs import new_program, open_program, program_sizes, script_warnings
 from workbench.training.room import Demand, check_room, refuse_oversized
+from workbench.training.scheduler import PLACED, claim_memory
 from workbench.training.script.errors import ScriptError
 from workbench.training.script.run_warnings import final_warnings
+from workbench.training.state_files import MakeRoom
 from workbench.training.trainer import Program
+from workbench.training.workload import Workload
 from workbench.utils.interrupts import first_interrupt
 from workbench.utils.logs import log_notes
 from workbench.virtual import autosave_files
@@ -159,10 +168,24 @@ class TapeWriter:
         self.same_data = SameDataDetector() if "script" in header else None
         self.failures: list[str] = []
         """Errors of the user's functions since the last merge."""
+        self.make_room: MakeRoom = bool
+        self.autosaves = True
+        self.has_lost_checkpoint = False
+
+    def _with_room(self, write: Callable[[], object]) -> None:
+        """Repeat a write that finds the disk full, for as long as room can be made."""
+        while True:
+            try:
+                write()
+                return
+            except StorageFull:
+                if not self.make_room():
+                    raise
 
     def append(self, inputs: list[InputRow], records: list[Record]) -> None:
         """Write inputs of the machine and the records that follow from them."""
-        self.journal.append([*(Input(*item) for item in inputs), *records])
+        self._with_room(partial(self.journal.append, [*(Input(*item) for item in inputs), *records]))
+        self.has_lost_checkpoint |= any(record.kind == Kind.SNAPSHOT_ABANDONED for record in records)
         self.divergence.observe(records)
         if self.same_data is not None:
             self.same_data.observe(records)
@@ -186,11 +209,12 @@ class TapeWriter:
         now = time.monotonic()
         if now - self.drained >= self.recorder.interval_s(now - self.began):
             self.drained = now
-            self.recorder.drain()
+            self._with_room(self.recorder.drain)
             self.tensorboard.follow()
 
     def close(self, complete: bool = True) -> None:
         """Complete the tape, and close it if the run has reached its end."""
+        self.make_room()
         self.journal.close()
         self.tensorboard.close()
         if complete:
@@ -264,11 +288,17 @@ def train_program(
     faults: FaultPlanLike,
     progress: Callable[[TrainingProgress], None] | None,
     began: float,
+    autosaves: bool = True,
 ) -> TrainedRun:
-    """Train a `checked_program` as `train_virtual` does; ``began`` is the `time.monotonic` of the start [s]."""
+    """Train a `checked_program` as `train_virtual` does; ``began`` is the `time.monotonic` of the start [s].
+
+    A run that nobody would resume needs no ``autosaves``.
+    """
     config = program.config
     plan = plan_run(config, "virtual", faults)
     demand = Demand(config, Work.VIRTUAL, program_sizes(program), folder_for(config) if out is None else Path(out))
+    if not autosaves:
+        demand = demand._replace(config=replace(config, machine=replace(config.machine, autosave_s=0.0)))
     log_notes(logger, [check_room(demand)], logging.WARNING)
     header = run_header(config, program.corpus, program, "virtual", facts_of(plan.faults, config, "virtual"))
     folder = plan.create_folder(out)
@@ -277,9 +307,19 @@ def train_program(
     program.train_in(folder.path)
     numbers = JaxBackend(config, program, folder.snapshots, folder.slots)
     writer = TapeWriter(folder, header)
+    writer.autosaves = autosaves
     make_world = partial(_world, numbers, writer, header, numbered(plan.faults))
-    with closing(program):
+    with closing(program), _memory_claimed(demand, folder):
         return finish(make_world, numbers.digest, writer, progress, began)
+
+
+def _memory_claimed(demand: Demand, folder: RunFolder) -> ExitStack:
+    """Return a context in which pools leave this run its memory, unless its own pool has claimed that."""
+    stack = ExitStack()
+    if PLACED not in os.environ:
+        claim = claim_memory(Workload(demand.config, demand.work, demand.sizes), Tenant.PROCESS, folder.path)
+        stack.callback(lambda: claim.release())
+    return stack
 
 
 def checked_program(config: RunConfig) -> Program:
@@ -373,6 +413,7 @@ def finish(
     """
     try:
         world = build_world()
+        writer.make_room = partial(_make_room, writer.folder, weakref.proxy(world))  # the world refers to its writer
         with first_interrupt() as interrupted:
             cause = _go(world, writer, progress, interrupted)
     except (KeyboardInterrupt, ScriptError):
@@ -382,10 +423,12 @@ def finish(
         writer.release()
         raise
     writer.close()
-    if world.finished == INTERRUPTED:
-        raise KeyboardInterrupt
     merges = world.syncer.machine.state.merges
     run = TrainedRun(writer.folder.path, merges, time.monotonic() - began, world.now / 1e9, digest())
+    if writer.has_lost_checkpoint:
+        log_notes(logger, [last_checkpoint_failure(run.tape)], logging.WARNING)
+    if world.finished == INTERRUPTED:
+        raise KeyboardInterrupt
     if world.finished in (*FAILED, SAME_DATA):
         raise RunFailed(run, world.finished, cause)
     if world.finished in budget.REACHED and isinstance(world.arithmetic, JaxBackend):
@@ -394,6 +437,10 @@ def finish(
     if world.config.script.command:
         log_notes(logger, final_warnings(run.path, run.tape), logging.WARNING)
     return run
+
+
+def _make_room(folder: RunFolder, world: World) -> bool:
+    return make_room_for_journal(folder.snapshots, world.syncer.machine.state)
 
 
 def _go(
@@ -406,7 +453,9 @@ def _go(
     numbers = world.arithmetic
     # a simulated cluster trains no model, and repairs all of its outages
     stalls = StallDetector(world, 4 * sum(numbers.fragmentation.sizes)) if isinstance(numbers, JaxBackend) else None
-    autosaves = autosaving(world, numbers.syncer, writer.folder) if isinstance(numbers, JaxBackend) else iter(())
+    autosaves: Iterator[None] = iter(())
+    if writer.autosaves and isinstance(numbers, JaxBackend):
+        autosaves = autosaving(world, numbers.syncer, writer.folder)
     cause = ""
     count = 0
     while not world.finished and not world.failed:
@@ -534,5 +583,5 @@ def resume_virtual(
             say(skipped_line(world.supervisor.injector.skipped))
         return world
 
-    with closing(program):
+    with closing(program), _memory_claimed(demand, stored.folder):
         return finish(build_world, numbers.digest, writer, progress, began)
