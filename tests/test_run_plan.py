@@ -4,7 +4,9 @@ import pytest
 
 from workbench.config import from_toml, load
 from workbench.run_plan import plan_run, requested_config
+from workbench.sweeps.sweep import planned
 
+IDLE_DECAY = {"inner.optimizer": "lion", "inner.weight_decay": 0.3}
 KILL = [{"kind": "kill", "learner": 0, "at_s": 4.0, "down_s": 2.0}]
 
 
@@ -31,3 +33,16 @@ def test_the_folder_holds_the_requested_config(tmp_path):
     folder = plan_run(requested_config(base, {"seed": 5}, "virtual"), "virtual").create_folder(tmp_path / "run")
     stored = from_toml(folder.config.read_text())
     assert (stored.learners, stored.seed) == (3, 5)
+
+
+@pytest.mark.parametrize("clock", ["real", "virtual"])
+def test_every_new_run_names_its_settings_without_effect_once(clock, tmp_path, caplog):
+    plan = plan_run(load(**IDLE_DECAY), clock)
+    plan_run(plan.config, clock).create_folder(tmp_path / "run")
+    assert ["inner.weight_decay" in note for note in caplog.messages] == [True]
+
+
+def test_a_sweep_names_a_setting_that_acts_in_none_of_its_runs():
+    (note,) = planned({"quorum": [1, 2]}, seeds=1, **IDLE_DECAY).warnings()
+    assert "inner.weight_decay" in note
+    assert planned({"inner.optimizer": ["lion", "adamw"]}, seeds=1, **{"inner.weight_decay": 0.3}).warnings() == []

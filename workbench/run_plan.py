@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,6 +15,7 @@ from workbench.config.methods import is_whole
 from workbench.config.script_limits import refuse_ignored
 from workbench.config.script_trust import admit_command
 from workbench.config.sync_interval import with_rare_hand_overs
+from workbench.config.validate import idle_in
 from workbench.datasets import corpus_of
 from workbench.datasets.prepare import store_data_files
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
@@ -23,6 +24,7 @@ from workbench.faults.scenario import FaultPlanLike, check_for_script, plan_of
 from workbench.tape.outages import SimulatedCluster, config_under, outages
 from workbench.tape.run_folder import RunFolder, create_run_folder, folder_for
 from workbench.training.script.length import awaits_length
+from workbench.utils.logs import log_notes
 
 logger = logging.getLogger(__name__)
 
@@ -33,9 +35,11 @@ class RunPlan(NamedTuple):
     config: RunConfig
     faults: FaultPlan
     notes: tuple[str, ...]
+    idle_notes: Sequence[str] = ()  # on settings without effect
 
     def create_folder(self, out: str | Path | None) -> RunFolder:
         """Create the run's folder with its config and data files; by default a new one under ``runs``."""
+        log_notes(logger, self.idle_notes)  # here, because a run may be planned twice, but is created once
         folder = create_run_folder(folder_for(self.config) if out is None else out, to_toml(self.config))
         if not self.config.script.command:
             store_data_files(self.config.data, folder.path)
@@ -122,4 +126,4 @@ def plan_run(
     # With a longer interval a killed learner would lose more steps, and a fault at merge N would come at another step.
     if clock == REAL and given_keys is not None and not fault_plan.faults:
         config, sync_note = with_rare_hand_overs(config, given_keys)
-    return RunPlan(config, fault_plan, tuple(filter(None, (*outage_plan.notes, sync_note))))
+    return RunPlan(config, fault_plan, tuple(filter(None, (*outage_plan.notes, sync_note))), idle_in(config, clock))

@@ -76,13 +76,14 @@ def test_a_strict_run_that_lost_a_learner_is_code_1_and_names_it(
 
 
 def test_settings_without_effect_are_reported_beside_the_result(
-    calls: list[dict[str, Any]], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    small_words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["train", *VIRTUAL, "--set", "grace_s=1", "--out", str(tmp_path / "run"), "--json"]) == 0
+    settings = ["--set", "grace_s=1", "--set", "rounds=2"]
+    assert main(["train", *small_words, *settings, "--out", str(tmp_path / "run"), "--json"]) == 0
     out, err = capsys.readouterr()
     (note,) = [line for line in err.splitlines() if "grace_s" in line]
     assert_mentions(note, "workbench: grace_s ", "no effect", "grace = adaptive")
-    assert json.loads(out)["merges"] == RunConfig().rounds
+    assert json.loads(out)["merges"] == 2
 
 
 def test_flags_reach_the_configuration(calls: list[dict[str, Any]], tmp_path: Path) -> None:

@@ -17,7 +17,6 @@ from workbench.config.keys import SETTINGS, allowed
 from workbench.config.load import given_keys, origins, parse_sets, typed_keys
 from workbench.config.methods import planned_merges
 from workbench.config.script_trust import admit_command
-from workbench.config.validate import idle_in
 from workbench.datasets.discovery import check_exists
 from workbench.errors import ConfigError
 from workbench.protocol.divergence import FAILED
@@ -115,8 +114,7 @@ def run_train(arguments: argparse.Namespace) -> int:
         config, arguments.clock, faults, cluster=under, keep_batch=arguments.keep_batch, like=like, given_keys=given
     )
     config = plan.config
-    idle = idle_in(config, "virtual") if arguments.clock == "virtual" else []  # `launch` reports its own
-    notes = (*faults.notes, *plan.notes, *idle, *_alone(config), _other_outages(run_outages, plan.faults))
+    notes = (*faults.notes, *plan.notes, *_alone(config), _other_outages(run_outages, plan.faults))
     for note in filter(None, notes):
         print(f"workbench: {note}", file=sys.stderr)
     if (arguments.clock == "virtual" and arguments.on) or (arguments.elastic and not arguments.on):

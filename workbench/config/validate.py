@@ -358,3 +358,9 @@ def idle_notes(values: Mapping[str, Any], keys: Iterable[str], clock: str) -> li
 def idle_in(config: RunConfig, clock: str) -> list[str]:
     """Return notes on the keys in which a configuration differs from its preset."""
     return idle_notes(flatten(config), diff(starting_point(config), config), clock)
+
+
+def idle_in_all(configs: Iterable[RunConfig], clock: str) -> list[str]:
+    """Return the notes of `idle_in` that hold for all of some configurations."""
+    first, *others = (idle_in(config, clock) for config in configs)
+    return [note for note in first if all(note in notes for notes in others)]

@@ -11,7 +11,6 @@ from typing import Any
 from workbench.config import DataConfig, RunConfig
 from workbench.config.footprint import Work
 from workbench.config.sync_interval import allows_rare_hand_overs
-from workbench.config.validate import idle_in
 from workbench.datasets.prepare import data_warnings, prepare_data
 from workbench.engine import control
 from workbench.engine.mirror.supervision import LEASE_S, MIRROR_FILE, check_apart, new_mirror
@@ -131,7 +130,7 @@ def launch(
     data_lines = data_note.splitlines()  # a description of the corpus, then warnings about it
     log_notes(logger, data_lines[:1])
     log_notes(logger, data_lines[1:], logging.WARNING)
-    log_notes(logger, [*plan.notes, *idle_in(config, REAL), *placement_notes])
+    log_notes(logger, [*plan.notes, *placement_notes])
 
     folder = plan._replace(config=config).create_folder(out)
     save(folder.path / PLAN_FILE, numbered(plan.faults))

@@ -31,6 +31,7 @@ from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.load import SCRIPT, TYPED
 from workbench.config.methods import merges_per_period, step_tokens
 from workbench.config.script_trust import require_trusted, trust_command
+from workbench.config.validate import idle_in_all
 from workbench.datasets.prepare import data_warnings
 from workbench.errors import ConfigError
 from workbench.protocol.divergence import DIVERGED
@@ -176,7 +177,8 @@ class SweepPlan(NamedTuple):
     def warnings(self) -> list[str]:
         """Return what limits the comparison and is known before training."""
         configs = [cell.config for cell in self.cells if cell.place[-1] == 0]
-        notes = list(dict.fromkeys(note for config in configs for note in no_effect_notes(config, self.axes)))
+        swept = [note for config in configs for note in no_effect_notes(config, self.axes)]
+        notes = list(dict.fromkeys([*swept, *idle_in_all(configs, "virtual")]))
         tokens = [_planned_tokens(config) for config in configs if not (config.until.seconds or config.script.command)]
         has_steps = any(cell.conditions.total_steps for cell in self.cells)  # its arms differ in tokens on purpose
         if tokens and not has_steps and min(tokens) < (1 - WITHIN) * max(tokens):

@@ -367,6 +367,7 @@ def train(order: RunSpec) -> dict[str, Any]:
             lambda now: write_private(folder / MERGES, b"%d" % (now.merges + now.declined)),
             began,
             autosaves=False,
+            logs_idle=False,
         )
         record = record_of(run.tape)
         write_versioned(folder / RECORD, to_keep(record, folder))

@@ -289,6 +289,7 @@ def train_program(
     progress: Callable[[TrainingProgress], None] | None,
     began: float,
     autosaves: bool = True,
+    logs_idle: bool = True,
 ) -> TrainedRun:
     """Train a `checked_program` as `train_virtual` does; ``began`` is the `time.monotonic` of the start [s].
 
@@ -296,6 +297,8 @@ def train_program(
     """
     config = program.config
     plan = plan_run(config, "virtual", faults)
+    if not logs_idle:  # a sweep names its settings without effect once for all runs
+        plan = plan._replace(idle_notes=())
     demand = Demand(config, Work.VIRTUAL, program_sizes(program), folder_for(config) if out is None else Path(out))
     if not autosaves:
         demand = demand._replace(config=replace(config, machine=replace(config.machine, autosave_s=0.0)))
