@@ -9,12 +9,13 @@ from workbench.config import ConfigError, RunConfig
 from workbench.config.keys import flatten
 from workbench.dashboard.components.fault_form import KINDS, FaultForm, number_of, usual_numbers
 from workbench.dashboard.components.fields import text_of
-from workbench.dashboard.jobs import WhatIfRequest, sentence_of
+from workbench.dashboard.jobs import WhatIfRequest, progress_text, sentence_of
 from workbench.dashboard.live import commands
 from workbench.dashboard.live.commands import CommandHistory
 from workbench.dashboard.live.controls import SettingsForm
 from workbench.faults.kinds import FAULT_KINDS, SYNCER_KINDS
 from workbench.faults.scenario import fault_of, keys_of
+from workbench.utils.progress import FOR_PAGE, reporting, tell_page
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -119,3 +120,17 @@ def test_the_line_that_says_what_is_wrong_is_found() -> None:
         "quorum = 9"
     )
     assert sentence_of(["killed"]) == "killed" and sentence_of([]) == ""
+
+
+def test_a_page_reads_progress_as_values(monkeypatch, capsys) -> None:
+    assert not tell_page(waiting_for="GPU 0")
+    monkeypatch.setenv(FOR_PAGE, "1")
+    tell_page(waiting_for="GPU 0")
+    for what in ("merges", "tokenizing"):
+        with reporting(what) as report:
+            report(1200, 1200, "loss 2.5")
+    waiting, merges, other = map(progress_text, capsys.readouterr().err.splitlines())
+    assert "GPU 0" in waiting
+    assert merges.count("1,200") == 2 and "loss 2.5" in merges
+    assert other == ""
+    assert {progress_text(line) for line in ("a script's merges 1/2", '{"loss": 2}', "3", "")} == {None}

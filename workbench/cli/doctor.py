@@ -100,7 +100,7 @@ def devices(folder: Path) -> Iterator[Diagnostic]:
     prepare_process(RunConfig(), REPLAY)  # a run may be using most of the memory
     kinds = sorted({device.device_kind for device in jax.devices()})
     value = f"{jax.device_count()} x {', '.join(kinds)} (platform {jax.default_backend()})"
-    note = f"the {accelerators[0].name} is idle: {why_unused().partition('; type ')[0]}" if why_unused() else ""
+    note = f"the {accelerators[0].name} is idle: {why_unused(with_install=False)}" if why_unused() else ""
     remedy = INSTALL[accelerators[0].platform] if note and not has_plugin(accelerators[0].platform) else ""
     yield Diagnostic("devices", value, note, remedy)
 

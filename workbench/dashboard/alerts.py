@@ -26,7 +26,7 @@ def notify(target: str, run: str, alert: Alert) -> None:
     """
     try:
         if target.startswith(("http://", "https://")):
-            body = json.dumps({"run": run, **alert._asdict()}).encode()
+            body = json.dumps({"run": run, "kind": alert.kind, "learner": alert.learner, "text": alert.text}).encode()
             with urlopen(Request(target, body, {"Content-Type": "application/json"}), timeout=NOTIFY_LIMIT_S):
                 return
         subprocess.run([*shlex.split(target), f"{run}: {alert.text}"], timeout=NOTIFY_LIMIT_S, check=True)

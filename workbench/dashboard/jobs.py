@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import re
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from workbench.config.aliases import documented_key
-from workbench.host.priority import BACKGROUND, BATCH_NICE, WAITING
+from workbench.host.priority import BACKGROUND, BATCH_NICE
 from workbench.utils.environ import user_environment
+from workbench.utils.logs import PREFIX
+from workbench.utils.progress import FOR_PAGE
 
 OUTPUT_MAX = 4000
 """Longest output that is kept [characters]."""
-PROGRESS = re.compile(r"merges (\d+)/(\d+|\?) ?(.*)")
-ERROR = re.compile(r"^workbench(?: what-if)?: (?:error: )?(.+)$")
-
-
 FLAGGED, FLAG = re.compile(r"--set (\S+?)=([^\s);,]+)"), re.compile(r" \(--[a-z-]+\)")
 
 
@@ -88,15 +88,11 @@ class Job:
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
                 text=True,
-                env=user_environment() | {BACKGROUND: "1"},
+                env=user_environment() | {BACKGROUND: "1", FOR_PAGE: "1"},
             ) as self._process:
                 for line in self._process.stderr or ():
-                    if match := PROGRESS.search(line):
-                        more = f", {match[3]}" if match[3] else ""
-                        total = "" if match[2] == "?" else f" of {int(match[2]):,}"
-                        self.progress = f"{int(match[1]):,}{total} merges{more}"
-                    elif line.startswith(f"workbench: {WAITING} "):
-                        self.progress = line.removeprefix("workbench: ").strip()
+                    if (progress := progress_text(line)) is not None:
+                        self.progress = progress or self.progress
                     else:
                         last_lines = [*last_lines, line.strip()][-20:]
             if code := self._process.returncode:
@@ -151,7 +147,19 @@ class WhatIfJob(Job):
         return [self.out] if self.question.seeds == 1 else [self.out / f"seed-{n}" for n in range(self.question.seeds)]
 
 
+def progress_text(line: str) -> str | None:
+    """Return a line of `tell_page` in words, or "" if pages do not show it; None for any other output."""
+    with suppress(ValueError):
+        match json.loads(line):
+            case {"waiting_for": occupied}:
+                return f"waiting for {occupied}"
+            case {"what": what, "done": done, "total": total, "remark": remark}:
+                count = f"{done:,} merges" if total is None else f"{done:,} of {total:,} merges"
+                return ", ".join(filter(None, (count, remark))) if what == "merges" else ""
+    return None
+
+
 def sentence_of(lines: Sequence[str]) -> str:
     shown = [line for line in lines if line]
-    errors = [match[1] for line in shown if (match := ERROR.match(line))]
+    errors = [line.removeprefix(PREFIX) for line in shown if line.startswith(PREFIX)]
     return (errors or shown or [""])[-1][:OUTPUT_MAX]

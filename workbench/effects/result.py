@@ -144,7 +144,8 @@ def notes_on_level(effect: Effect) -> list[str]:
 def _sentence(effect: Effect) -> str:
     subject, happened, verdict = effect["change"].item(), bool(effect["happened"]), effect.verdict
     merges = plural(effect["horizon"].item(), "merge")
-    when = f"by the end, {merges} later" if effect["to_the_end"] else f"so far, {merges} later"
+    until = "by the end" if effect["to_the_end"] else "so far"
+    when = f"{until}, {merges} later"
     if verdict == PENDING:
         return f"no pair has been trained for {subject}, over {merges}"
     if verdict in FAILED:
@@ -153,7 +154,7 @@ def _sentence(effect: Effect) -> str:
     sign, made = (-1, "made") if happened else (1, "would make")
     with_it, without_it = (effect["last_merge"].mean("pair") - effect["fork_merge"]).values[::sign]
     if abs(with_it - without_it) >= 1:  # a budget has ended an arm
-        when = f"{when.partition(',')[0]}, after {with_it:,.0f} merges with it and {without_it:,.0f} without"
+        when = f"{until}, after {with_it:,.0f} merges with it and {without_it:,.0f} without"
     mean, low, high = effect.interval
     unit, timing = effect["loss"].attrs.get("units", "nats"), _timing(effect, sign)
     if verdict == NO_DIFFERENCE:

@@ -237,7 +237,8 @@ def _value(table: dict[str, Any], parameter: FaultParameter, where: str) -> Any:
         )
         allowed = f"a {'whole ' if is_integer else ''}number from {ends}"
     if not fits:
-        raise ConfigError(f"{where}: {parameter.key} = {shown(value)}; allowed: {allowed}{_unquoted(value)}")
+        line = f"{where}: {parameter.key} = {shown(value)}; allowed: {allowed}{_unquoted(value)}"
+        raise ConfigError(line, key=parameter.key)
     if parameter.field.endswith("_ns"):
         return int(value * SECOND)
     return float(value) if isinstance(parameter.usual, float) else value

@@ -119,14 +119,15 @@ def usable() -> tuple[Accelerator, ...]:
     return () if why_unused() else visible()
 
 
-def why_unused() -> str:
+def why_unused(with_install: bool = True) -> str:
     """Return why JAX leaves the visible accelerators idle, and the remedy; "" if it uses them, or there are none."""
     if not (devices := visible()):
         return ""
     platform, platforms = devices[0].platform, user_environment().get("JAX_PLATFORMS", "")
     if platforms and platforms.split(",")[0] not in (platform, TPU if platform == TPU else "gpu"):
         return f"JAX_PLATFORMS={platforms} says so; unset it"
-    return "" if has_plugin(platform) else f"JAX has no plugin for it; type {INSTALL[platform]}"
+    remedy = f"; type {INSTALL[platform]}" if with_install else ""
+    return "" if has_plugin(platform) else f"JAX has no plugin for it{remedy}"
 
 
 @cache

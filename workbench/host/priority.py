@@ -10,5 +10,3 @@ BATCH_NICE = 5
 """Niceness that batch work adds to that of the process which started it."""
 BACKGROUND = "WORKBENCH_BACKGROUND"
 """Variable of a command that a page has started: it waits for devices and memory that other work holds."""
-WAITING = "waiting for"
-"""Start of the line in which a command says so."""

@@ -37,8 +37,6 @@ logger = logging.getLogger(__name__)
 NAMED_MAX = 3
 """Most files that an error names."""
 
-NOT_DETERMINISTIC = "the run's GPU kernels were not deterministic"
-
 NAMES = {"nproc": "threads: nproc", "visible_cores": "threads: visible_cores"}
 """Descriptions of fingerprint entries whose names are unclear."""
 
@@ -77,23 +75,34 @@ def environment_differences(tape: xr.DataTree) -> list[str]:
 
     They read ``numpy 2.3.1 there, 2.4.0 here``. Without any, bits can be expected to be the same.
     """
-    here, (hosts, learners) = fingerprint(), _fingerprints(tape)
+    return list(dict(_differences(tape)))
+
+
+def _differences(tape: xr.DataTree) -> Iterator[tuple[str, bool]]:
+    """Yield each difference in words, and whether it is one of the `device_differences`."""
+    hosts, learners = _fingerprints(tape)
     if not learners:
-        return ["the tape holds no fingerprint"]
-    differing = [
-        f"{NAMES.get(name, name)} {_word(fingerprint.get(name))} there, {_word(here.get(name))} here"
-        for fingerprints, ignored in ((hosts, {*DEVICE_ENTRIES}), (learners, set()))
-        for fingerprint in fingerprints
-        for name in sorted({*fingerprint, *here} - ignored - {"attention"})
-        if fingerprint.get(name, "") != here.get(name, "")
-    ]
-    if any(_on_gpu(fingerprint) and not is_deterministic(fingerprint.get("xla_flags", "")) for fingerprint in learners):
-        differing.append(NOT_DETERMINISTIC)
-    script = tape.attrs.get("script")
+        yield "the tape holds no fingerprint", False
+        return
+    config = from_toml(tape.attrs["config"])
+    if script := tape.attrs.get("script"):
+        yield from ((line, False) for line in changed_modules(script["modules"], script["cwd"]))
+    yield from ((line, True) for line in _other_kernels(tape, learners))
+    here = fingerprint()
+    grave = {"device_kind", "matmul_precision"}
+    if config.model.dtype == "bf16":  # other kernels round at other places, by up to 4e-3
+        grave |= {"jaxlib", "plugin", "machine", "cpu_features", "xla_flags"}
+    for fingerprints, ignored in ((hosts, {*DEVICE_ENTRIES}), (learners, set())):
+        for there in fingerprints:
+            unknown = set() if there.get("device_kind") else {"device_kind"}
+            for name in sorted({*there, *here} - ignored - {"attention"}):
+                if there.get(name, "") != here.get(name, ""):
+                    line = f"{NAMES.get(name, name)} {_word(there.get(name))} there, {_word(here.get(name))} here"
+                    yield line, name in grave - unknown
+    if any(_on_gpu(there) and not is_deterministic(there.get("xla_flags", "")) for there in learners):
+        yield "the run's GPU kernels were not deterministic", True
     if script:
-        differing += _script_device_lines(script, from_toml(tape.attrs["config"]))
-    changed_files = changed_modules(script["modules"], script["cwd"]) if script else []
-    return list(dict.fromkeys([*changed_files, *_other_kernels(tape, learners), *differing]))
+        yield from ((line, True) for line in _script_device_lines(script, config))
 
 
 def _script_device_lines(script: Mapping[str, Any], config: RunConfig) -> Iterator[str]:
@@ -108,12 +117,7 @@ def _script_device_lines(script: Mapping[str, Any], config: RunConfig) -> Iterat
 
 def device_differences(tape: xr.DataTree) -> list[str]:
     """Return those `environment_differences` that change values by more than the last bits of float32."""
-    prefixes = ["device_kind ", "matmul_precision ", "attention kernel ", NOT_DETERMINISTIC]
-    prefixes += ["the script's kernels ", "the script's device "]
-    if from_toml(tape.attrs["config"]).model.dtype == "bf16":  # other kernels round at other places, by up to 4e-3
-        prefixes += ["jaxlib ", "plugin ", "machine ", "cpu_features ", "xla_flags "]
-    differences = (line for line in environment_differences(tape) if not line.startswith("device_kind none there"))
-    return [line for line in differences if line.startswith(tuple(prefixes))]
+    return [line for line, is_grave in dict(_differences(tape)).items() if is_grave]
 
 
 def _other_kernels(tape: xr.DataTree, learners: list[Mapping[str, str]]) -> Iterator[str]:

@@ -18,7 +18,7 @@ from workbench.errors import ConfigError
 from workbench.host.accelerators import TPU, Accelerator, free_device_memory, identity_of
 from workbench.host.claims import Claim, Holder, Tenant, claiming, unclaimed_memory
 from workbench.host.cores import usable_cores
-from workbench.host.priority import BACKGROUND, WAITING
+from workbench.host.priority import BACKGROUND
 from workbench.training.environment import holds_accelerator
 from workbench.training.placement import (
     AUTO,
@@ -32,6 +32,7 @@ from workbench.training.placement import (
 from workbench.training.workload import DEVICE_SHARE, Workload
 from workbench.utils.environ import user_environment
 from workbench.utils.formatting import byte_size
+from workbench.utils.progress import tell_page
 
 logger = logging.getLogger(__name__)
 
@@ -139,8 +140,8 @@ def place(
                 raise ConfigError(line, code=DEVICES_BUSY, key="machine.devices") from None
             if on_wait is not None:
                 on_wait(str(occupied))
-            elif reason != str(occupied):
-                logger.warning("%s %s", WAITING, occupied)
+            elif reason != str(occupied) and not tell_page(waiting_for=str(occupied)):
+                logger.warning("waiting for %s", occupied)
             reason = str(occupied)
         time.sleep(RETRY_S)
 

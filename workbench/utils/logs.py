@@ -10,6 +10,7 @@ import logging
 import sys
 from collections.abc import Iterable
 
+PREFIX = "workbench: "
 NO_PREFIX = {"prefix": ""}
 """``extra`` of a message that names its own source, such as ``L2 waits for the syncer``."""
 
@@ -21,7 +22,7 @@ class StderrHandler(logging.StreamHandler):  # type: ignore[type-arg]
 
     def __init__(self) -> None:
         super().__init__()
-        self.setFormatter(logging.Formatter("%(prefix)s%(message)s", defaults={"prefix": "workbench: "}))
+        self.setFormatter(logging.Formatter("%(prefix)s%(message)s", defaults={"prefix": PREFIX}))
 
     def emit(self, record: logging.LogRecord) -> None:
         # Looked up for each record: progress bars, notebooks and a forked process's log file all replace sys.stderr.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -18,6 +20,15 @@ QUIET_S = 2.0
 """Time after which functions of the package begin to show progress [s]; commands do so at once."""
 LINE_S = 5.0
 """Time between two lines where no bar can be drawn [s]."""
+FOR_PAGE = "WORKBENCH_PROGRESS_JSON"
+"""Variable of a command whose progress a page shows: it reports in lines of JSON."""
+
+
+def tell_page(**values: object) -> bool:
+    """Send values to the page that started this command; return False if none did."""
+    if FOR_PAGE in os.environ:
+        print(json.dumps(values, default=int), file=sys.stderr, flush=True)  # a count may be numpy's
+    return FOR_PAGE in os.environ
 
 
 @contextmanager
@@ -54,7 +65,8 @@ def reporting(what: str, callback: ProgressCallback | None = None, quiet_s: floa
             bar.update(task, completed=done, total=total, total_text=total_text, remark=remark)
         elif (total is not None and done >= total) or now - last >= LINE_S:
             last = now
-            print(f"{what} {done}/{total_text} {remark}".rstrip(), file=sys.stderr, flush=True)
+            if not tell_page(what=what, done=done, total=total, remark=remark):
+                print(f"{what} {done}/{total_text} {remark}".rstrip(), file=sys.stderr, flush=True)
 
     try:
         if drawn and not quiet_s:

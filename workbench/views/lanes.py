@@ -19,6 +19,7 @@ from workbench.views.figure_style import AxisSpec, FigureStyle, HatchHook, chart
 from workbench.views.lines import covered, evenly
 from workbench.views.palette import GREEN, ORANGE, VERMILLION, YELLOW, Theme, line_colour
 from workbench.views.sources import EventBand, FigureSource, bands, known, placed, span_s, tables
+from workbench.views.status import fault_word
 from workbench.views.timeline.model import HEAT_MAP_FROM
 
 HALF = 0.36
@@ -173,7 +174,7 @@ def fault_layers(injected: Sequence[EventBand], window: LaneWindow) -> tuple[lis
     if stops.any():
         box = _boxes(low[stops], high[stops], lane[stops], "stopped")
         above.append(box.opts(color=theme.ground, line_alpha=0, hooks=[HatchHook(theme)], backend="bokeh"))
-    kinds = [name.rpartition(" ")[0] for name in names]
+    kinds = [fault_word(band.kind) for band in injected]
     labels = hv.Labels((np.maximum(low, window.low), lane, kinds), ["time_s", "rows"], "fault")
     above.append(
         labels.opts(

@@ -186,16 +186,17 @@ def troubled(learners: Sequence[LearnerProcessStatus]) -> str:
 
     >>> fine = {"state": "running", "connected": True, "healed": True, "behind": 0.2}
     >>> troubled([{**fine, "learner": 0}, {**fine, "learner": 1, "behind": 3.0}, {"learner": 2, "state": "failed"}])
-    'L2 failed, L1 3.0 versions behind'
+    'L2 failed, L1 is 3.0 versions behind'
     """
     states = {learner["learner"]: state_of(learner) for learner in learners}
-    named = [f"L{m} {state}" for m, state in states.items() if state not in ("training", "slow", *OVER)]
+    held_up = {m: state for m, state in states.items() if state not in ("training", "slow", *OVER)}
+    named = [f"L{m} failed" if state == "failed" else f"L{m} is {state}" for m, state in held_up.items()]
     there = (learner for learner in learners if states[learner["learner"]] in ("training", "slow"))
     lag = {learner["learner"]: float(learner.get("behind") or 0.0) for learner in there}
     usual = sorted(lag.values())[(len(lag) - 1) // 2] if lag else 0.0
     late = sorted(((value, m) for m, value in lag.items() if value >= usual + BEHIND), reverse=True)
     left = len(named) + len(late) - NAMED
-    lags = ", ".join(f"L{m} {value:.1f}" for value, m in late[: max(0, NAMED - len(named))])
+    lags = ", ".join(f"L{m} is {value:.1f}" for value, m in late[: max(0, NAMED - len(named))])
     text = ", ".join([*named[:NAMED], *([f"{lags} versions behind"] if lags else [])])
     return f"{text} and {left} more" if left > 0 else text
 
@@ -206,8 +207,11 @@ def fault_name(kind: str, process: int) -> str:
     >>> fault_name("kill", 4), fault_name("kill_syncer", 0), fault_name("lose_up", 3)
     ('kill L1', 'kill syncer', 'lose up L0')
     """
-    target = label_of(process)
-    return f"{kind.removesuffix(f'_{target}')} {target}".replace("_", " ")
+    return f"{fault_word(kind)} {label_of(process)}"
+
+
+def fault_word(kind: str) -> str:
+    return kind.removesuffix("_syncer").replace("_", " ")
 
 
 SILENT_S = 2.0
@@ -378,11 +382,13 @@ class Alert(NamedTuple):
     kind: ``stalled``, ``diverging``, ``dead``, ``starved``, ``long_rounds``, ``opt_state``, ``disk`` (nearly full),
       ``full``, ``mirror``, ``checkpoint`` or ``silent``; of a run that is over, ``died`` or ``failed``
     learner: -1: the whole run
+    predicate: what the text says of its learner, if a page may say it of several at once
     """
 
     kind: str
     learner: int
     text: str
+    predicate: str = ""
 
 
 class AlertTracker:
@@ -416,7 +422,8 @@ class AlertTracker:
             if starved := undiagnosed.get(m):
                 under = f" under {', '.join(map(tape_text.word, learner['acting']))}" if learner.get("acting") else ""
                 why = tape_text.REASONS.get(starved["cause"], tape_text.word(starved["cause"]))
-                alerts.append(Alert("starved", m, f"L{m} is in no merge{under}: {why}{_helps(starved)}"))
+                predicate = f"is in no merge{under}: {why}{_helps(starved)}"
+                alerts.append(Alert("starved", m, f"L{m} {predicate}", predicate))
             if (fresh_at_s := learner.get("fresh_opt_state_at_s")) is not None and now_s - fresh_at_s < OPT_STATE_S:
                 alerts.append(Alert("opt_state", m, fresh_opt_state_line(m)))
         return [*alerts, *_storage_alerts(status, free), *_checkpoint_alerts(status)]

@@ -155,16 +155,16 @@ def slope(trend: Sequence[Any], loss: float = math.inf) -> str:
     loss: its present value. A loss that would be gone within a minute falls by the second.
 
     >>> slope((-0.01, -0.02, -0.005), 2.0), slope((-0.1, -0.2, -0.05), 2.0), slope((0.0, -0.1, 0.1))
-    ('falling 0.6 a minute', 'falling 0.1 a second', 'no clear trend')
+    ('is falling 0.6 a minute', 'is falling 0.1 a second', 'has no clear trend')
     """
     middle, low, high, *_ = trend
     if math.isnan(low):
         return ""
     if low <= 0 <= high:
-        return "no clear trend"
+        return "has no clear trend"
     fast = abs(middle) * 60 > loss
     speed = f"{abs(middle):.2g} a second" if fast else f"{abs(middle) * 60:.2g} a minute"
-    return f"{'falling' if middle < 0 else 'rising'} {speed}"
+    return f"is {'falling' if middle < 0 else 'rising'} {speed}"
 
 
 def validation_set_text(validation_set: Mapping[str, Any] | None) -> str:

@@ -9,7 +9,7 @@ import panel as pn
 
 from workbench.config.keys import shown
 from workbench.dashboard.components import style
-from workbench.dashboard.components.fields import Fields, text_of
+from workbench.dashboard.components.fields import Fields, beside_field, text_of
 from workbench.dashboard.components.widgets import Dial
 from workbench.dashboard.live import commands
 from workbench.dashboard.live.commands import ControlCommand
@@ -151,7 +151,7 @@ class FaultForm:
         try:
             asked = self.asked()
         except ConfigError as error:
-            self.refuse(str(error))
+            self.refuse(error)
             return
         self.fields.problems = self._why()
         if message.get("go") and not self._why():
@@ -162,10 +162,10 @@ class FaultForm:
         values = {key: number_of(key, text) for key, text in self._texts.items() if text.strip()}
         return commands.fault(self._kind, -1 if self._kind in SYNCER_KINDS else self._target, **values)
 
-    def refuse(self, why: str) -> None:
+    def refuse(self, error: ConfigError) -> None:
         """Show an error at the field that it names."""
-        named = {key: why.rpartition("; ")[2] for key in (*self._texts, "at_s") if f"{key} = " in why}
-        self.fields.problems = named or {"fault": why}
+        has_field = error.key in (*self._texts, "at_s")
+        self.fields.problems = {error.key: beside_field(error)} if has_field else {"fault": str(error)}
 
 
 def usual_numbers(kind: str) -> dict[str, str]:
@@ -184,4 +184,4 @@ def number_of(key: str, text: str) -> float | int | bool | str:
     try:
         return int(text) if key in ("count", "seed") else float(text)
     except ValueError:
-        raise ConfigError(f"{key} = {shown(text)}; allowed: a number") from None
+        raise ConfigError(f"{key} = {shown(text)}; allowed: a number", key=key) from None

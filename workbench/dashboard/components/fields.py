@@ -98,6 +98,11 @@ def assignments(text: str) -> dict[str, str]:
     return texts
 
 
+def beside_field(error: ConfigError) -> str:
+    """Shorten an error to its last clause, since the field shows key and value."""
+    return str(error).rpartition("; ")[2]
+
+
 def typed(texts: FieldTexts) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the values of typed texts, and the errors of the others, by key.
 
@@ -109,7 +114,7 @@ def typed(texts: FieldTexts) -> tuple[dict[str, Any], dict[str, str]]:
         try:
             values[key] = parse(key, text)
         except ConfigError as error:
-            problems[key] = str(error).rpartition("; ")[2]
+            problems[key] = beside_field(error)
     return values, problems
 
 

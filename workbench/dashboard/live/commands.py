@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -49,18 +48,18 @@ SHOWING = frozenset(
     }
 )
 """Kinds of record that a stage may wait for."""
-NO_MORE = "\0"
-"""Sentinel at the end of a stage's text: the later stages will not come."""
 
 
 class EffectStage(NamedTuple):
     """One visible stage of an effect.
 
     is_vital: later stages wait for this one. Other stages may be skipped, because telemetry can lose their records.
+    names_round: the round of its record follows its text
     """
 
     shows: EffectMatcher
     is_vital: bool = True
+    names_round: bool = False
 
 
 def _of_fault(kind: str, learner: int, *, for_good: bool = False) -> list[EffectStage]:
@@ -80,18 +79,13 @@ def _of_fault(kind: str, learner: int, *, for_good: bool = False) -> list[Effect
     if kind in SYNCER_KINDS:
         return [injected, gone, _of(Kind.SYNCER_STARTED, lambda record: "started again")]
     joined = _of(Kind.LEARNER_JOINED, lambda record: "joined again", learner)
-    return [
-        injected,
-        gone,
-        joined,
-        _of(Kind.MERGED, lambda record: f"merged again in the round of step {record.round:,}", learner),
-    ]
+    return [injected, gone, joined, _of(Kind.MERGED, lambda record: "merged again", learner)]
 
 
 def _of_coming(learner: int | None, begins: Kind, words: Callable[[Record], str]) -> list[EffectStage]:
     """Return the stages of a learner that comes (back): it joins and is merged. With None the answer names it."""
     joined = _of(Kind.LEARNER_JOINED, lambda record: "joined", learner)
-    merged = _of(Kind.MERGED, lambda record: f"merged in the round of step {record.round:,}", learner)
+    merged = _of(Kind.MERGED, lambda record: "merged", learner)
     return [_of(begins, words, learner), *([] if begins == Kind.SETTING_CHANGED else [joined]), merged]
 
 
@@ -104,7 +98,7 @@ def _of(kind: Kind, words: Callable[[Record], str], learner: int | None = -1) ->
         which = int(answer["learner"]) if learner is None else learner
         return words(record) if record.kind == kind and (which < 0 or _is_about(record, process_of(which))) else ""
 
-    return EffectStage(shows)
+    return EffectStage(shows, names_round=kind == Kind.MERGED)
 
 
 def _is_about(record: Record, process: int) -> bool:
@@ -124,7 +118,7 @@ def _injected(record: Record, answer: ControlReply) -> str:
     if record.kind != Kind.FAULT_INJECTED or record.detail.get("fault") != answer.get("fault"):
         return ""
     missed = missed_by(record.detail)
-    return f"on the tape, without effect: {missed}{NO_MORE}" if missed else "on the tape"
+    return f"on the tape, without effect: {missed}" if missed else "on the tape"
 
 
 def _over(record: Record, answer: ControlReply) -> str:
@@ -196,7 +190,7 @@ class ControlCommand:
         self._left, self.stage_texts, self.done = list(stages), list[str](), False
         self.number = self.syncers = -1
         self.requested = time.strftime("%H:%M:%S")
-        self.acknowledged = self.refused = self._unseen = ""
+        self.acknowledged = self.refused = self._unseen = self._newest = ""
         self._began_s = time.monotonic()
         self._answer: ControlReply | None = None
         self.answered_s = self._missing_s = float("inf")
@@ -214,7 +208,7 @@ class ControlCommand:
     @property
     def last_seen(self) -> str:
         """The newest effect, without the round in which it was seen."""
-        return re.sub(r" \(round of step [\d,]+\)| in the round of step [\d,]+", "", self.seen.rpartition("; ")[2])
+        return self._newest or self._unseen
 
     @property
     def revision(self) -> int:
@@ -265,26 +259,28 @@ class ControlCommand:
             if record.kind in SHOWING:
                 self._early.append((record, origin_s, round_))
             return
-        shown = self._stage(record, self._answer)
-        if shown:
-            at = "before training began" if origin_s is None else f"at {record.time_ns / 1e9 - origin_s:.2f} s"
-            place = (
-                f" (round of step {round_:,})" if round_ >= 0 and not self.stage_texts and "round" not in shown else ""
-            )
-            self.stage_texts.append(f"{shown} {at}{place}")
-
-    def _stage(self, record: Record, answer: ControlReply) -> str:
         for place, stage in enumerate(self._left):
-            if text := stage.shows(record, answer):
-                self._left = [] if text.endswith(NO_MORE) else self._left[place + 1 :]
+            if shown := stage.shows(record, self._answer):
+                has_missed = record.kind == Kind.FAULT_INJECTED and missed_by(record.detail)
+                self._left = [] if has_missed else self._left[place + 1 :]
                 self.done = not self._left
-                return text.removesuffix(NO_MORE)
-            if stage.is_vital:
-                break
-        return ""
+                self._add_text(shown, stage, record, origin_s, round_)
+            if shown or stage.is_vital:
+                return
+
+    def _add_text(self, shown: str, stage: EffectStage, record: Record, origin_s: float | None, round_: int) -> None:
+        at = "before training began" if origin_s is None else f"at {record.time_ns / 1e9 - origin_s:.2f} s"
+        text = self._newest = f"{shown} {at}"
+        has_own_round = record.kind == Kind.SETTING_APPLIED and record.round >= 0
+        if stage.names_round:
+            text = f"{shown} in the round of step {record.round:,} {at}"
+        elif round_ >= 0 and not self.stage_texts and not has_own_round:
+            text += f" (round of step {round_:,})"
+        self.stage_texts.append(text)
 
     def _end(self, text: str) -> None:
         self._left, self.done = [], True
+        self._newest = text
         self.stage_texts.append(text)
 
     def on_status(self, status: Status, asked_s: float) -> None:

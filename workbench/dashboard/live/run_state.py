@@ -75,15 +75,14 @@ def run_banner(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> Ru
 def alerts_text(alerts: Sequence[Alert]) -> str:
     """Join alerts; learners that are starved for the same reason share one.
 
-    >>> alerts_text([Alert("starved", 0, "L0 is in no merge"), Alert("starved", 2, "L2 is in no merge")])
+    >>> alerts_text([Alert("starved", m, f"L{m} is in no merge", "is in no merge") for m in (0, 2)])
     'each of L0, L2 is in no merge'
     """
     groups: dict[str, list[Alert]] = {}
     for alert in {alert.text: alert for alert in alerts}.values():  # one text may name several learners
-        text = alert.text.removeprefix(f"L{alert.learner} is ") if alert.kind == "starved" else alert.text
-        groups.setdefault(text, []).append(alert)
+        groups.setdefault(alert.predicate or alert.text, []).append(alert)
     return "; ".join(
-        f"each of {labels([alert.learner for alert in group])} is {text}" if len(group) > 1 else group[0].text
+        f"each of {labels([alert.learner for alert in group])} {text}" if len(group) > 1 else group[0].text
         for text, group in groups.items()
     )
 

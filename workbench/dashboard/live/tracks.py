@@ -67,7 +67,7 @@ def live_tracks(
     drawn = [min(group, key=lambda merge: len(merge.learners)) for group in groups]
     track, thinned = _merge_track(drawn, origin_s, explained), ""
     if len(drawn) < len(merges):
-        thinned = f"Thinned: {thinned_merges_text(len(drawn), len(merges))}."
+        thinned = thinned_merges_text(len(drawn), len(merges))
         add_groups(
             track,
             starts=np.cumsum([0, *map(len, groups[:-1])]),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -93,8 +92,7 @@ def progress_sentence(status: Status, now: RecentMetrics, config: RunConfig) -> 
     if math.isfinite(left_s := seconds_left(status, now, config)):
         progress += f", {'at most' if config.until.loss else 'about'} {formatting.about(left_s)} left"
     slope = tape_text.slope(now.trend, _training_loss(status)) if now.trend is not None else ""
-    verb = "has" if slope.startswith("no ") else "is"
-    loss = f"The loss {verb} {slope}." if slope else ""
+    loss = f"The loss {slope}." if slope else ""
     return " ".join(filter(None, (f"{progress}.", loss, _learners_sentence(status))))
 
 
@@ -103,7 +101,7 @@ def _learners_sentence(status: Status) -> str:
         return f"Nothing merges: {_quorum_note(status)}."
     learners = status["learners"]
     if trouble := troubled(learners):
-        return re.sub(r"(L\d+) (?!failed)", r"\1 is ", trouble) + "."
+        return f"{trouble}."
     states = {learner["learner"]: state_of(learner) for learner in learners}
     if slow := [learner for learner, state in states.items() if state == "slow"]:
         return f"{tape_text.labels(slow)} {'is' if len(slow) == 1 else 'are'} slowed down."

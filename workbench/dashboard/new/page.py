@@ -262,7 +262,7 @@ class _NewExperimentView:
             if self.experiment is not None:
                 Experiment(self.experiment.config, {}, faults=(table,)).plan()
         except ConfigError as error:
-            self.fault_form.refuse(str(error))
+            self.fault_form.refuse(error)
             return
         self.faults.append(table)
         self._draw()

@@ -47,6 +47,8 @@ def study_figures(runs: xr.Dataset, choice: FigureChoice) -> dict[str, Any]:
         figures["differences"] = differences_of_runs(runs, choice.variable, choice.over, style, reference)
     drawn = {name: _compact(rendered(figure), choice.over) for name, figure in figures.items()}
     drawn["curves"].title.text = "Loss by setting"
+    if "effect" in drawn:
+        drawn["effect"].title.text = f"Effect of {SETTING_NAMES.get(choice.over, choice.over).removesuffix(' [s]')}"
     _zoom_to_the_end(drawn["curves"], runs[CURVES[choice.x]], choice.x)
     return drawn
 
@@ -63,11 +65,8 @@ def _compact(figure: Any, over: str) -> Any:
         legend.update(location="top_right", label_text_font_size="11px", background_fill_alpha=0.7)
     if hasattr(ticker := figure.xaxis[0].ticker, "desired_num_ticks"):
         ticker.desired_num_ticks = 4
-    name = SETTING_NAMES.get(over, over)
-    if figure.title.text.startswith("Effect of"):
-        figure.title.text = f"Effect of {name.removesuffix(' [s]')}"
     if figure.xaxis[0].axis_label == over:
-        figure.xaxis[0].axis_label = name
+        figure.xaxis[0].axis_label = SETTING_NAMES.get(over, over)
     return figure
 
 

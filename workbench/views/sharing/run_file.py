@@ -146,7 +146,7 @@ def amid_worst_fault(timeline: TimelineData) -> float | None:
 
 def thinning_of(timeline: TimelineData) -> str:
     """Return what a timeline leaves out of its window, "" if nothing."""
-    ways = [timeline["thinned"].removeprefix("Thinned: ").removesuffix(".")]
+    ways = [timeline["thinned"]]
     track = timeline["merges"]
     incomplete = [why for why, missing in zip(track["why"], track["missing"], strict=True) if missing]
     explained = sum(why is not None for why in incomplete)

@@ -116,7 +116,7 @@ def timeline_data(
         "faults": _faults_near(tables, window),
         "changes": _changes(tables),
         "effects": stored_effects(tape),
-        "thinned": f"Thinned: {'; '.join(thinned)}." if thinned else "",
+        "thinned": "; ".join(thinned),
         "untold": untold,
     }
 

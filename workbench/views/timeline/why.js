@@ -68,7 +68,6 @@ const answerOf = whatIf => [
   element("h3", "", "What if: " + whatIf.name),
   element("p", "tl-verdict", whatIf.verdict),
   ...whatIf.caveats.map(caveat => element("p", "tl-caveat", element("b", "", "Caveat: "), caveat)),
-  ...(whatIf.caveats.some(caveat => /\bB\b/.test(caveat)) ? [element("p", "tl-letters", "A is this run, B the what-if.")] : []),
 ];
 
 const legendOf = ({ data, palette, layout, cone }) => {
@@ -86,6 +85,6 @@ const legendOf = ({ data, palette, layout, cone }) => {
     ...(layout.heatMap ? [entry("box", palette.fault, "missed a merge")] : marks),
     entry("frame", palette.quiet, "grace window"),
     ...(data.faults.length ? [entry("frame", palette.fault, "fault, until back in merges")] : []),
-    ...(data.thinned ? [element("span", "tl-thinned", data.thinned)] : []),
+    ...(data.thinned ? [element("span", "tl-thinned", `Thinned: ${data.thinned}.`)] : []),
   ];
 };
