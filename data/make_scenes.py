@@ -8,6 +8,7 @@ timeline change.
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import tempfile
 from pathlib import Path
@@ -196,6 +197,8 @@ def merges_in(timeline: TimelineData, window: Window) -> MergeTrack:
 
 def main() -> None:
     print(wb.effect(TAPE, without="each"))
+    for path in (TAPE / "effects").rglob("*.json"):  # published results hold on every machine, until REVISION rises
+        path.write_text(re.sub(r'"inputs":\{[^}]*\}', '"inputs":{}', path.read_text("utf-8")), "utf-8")
     for path in (TAPE / "effects", *(TAPE / "effects").rglob("*")):  # a run's files are private, but these are shipped
         path.chmod(0o755 if path.is_dir() else 0o644)
     with tempfile.TemporaryDirectory() as scratch:

@@ -17,6 +17,7 @@ from workbench.dashboard.study.reading import QUESTION, read_study
 from workbench.dashboard.urls import PageAddress
 from workbench.sweeps import inputs
 from workbench.sweeps.sweep import orders_of, planned
+from workbench.training.validity import ARITHMETIC
 
 pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 
@@ -62,7 +63,7 @@ def test_the_button_counts_the_runs_that_other_code_has_trained(tmp_path, monkey
         Path(order.folder).mkdir(parents=True)
         Path(order.folder, RESULT).write_text('{"outcome": "diverged", "lost": "diverged"}')
     assert "(4 runs" in with_more_seeds(FILE, plan, tmp_path).label
-    monkeypatch.setattr(inputs, "_code_digest", lambda: "updated")
+    monkeypatch.setattr(inputs, "software", lambda: {ARITHMETIC: "updated"})
     assert f"({8 + len(trials)} runs" in with_more_seeds(FILE, plan, tmp_path).label
 
 

@@ -55,7 +55,7 @@ def test_a_band_grows_as_far_as_the_second_pair_is(kill):
 
 def test_the_longest_whole_finding_of_this_run_and_epoch_is_read(kill, tmp_path):
     finding = kill.finding()
-    others = [{"pairs": 2}, {"epoch": 1}, {"run_id": "other"}, {"format": 2}, {"revision": 0}, {"horizon": 3}]
+    others = [{"pairs": 2}, {"epoch": 1}, {"run_id": "other"}, {"format": 3}, {"revision": 0}, {"horizon": 3}]
     for key, changes in enumerate([{"horizon": 50}, *({"horizon": 99} | other for other in others), {}]):
         (tmp_path / "effects" / str(key)).mkdir(parents=True)
         write_finding(tmp_path, str(key), msgspec.structs.replace(finding, **changes))
@@ -88,7 +88,7 @@ def test_workers_beside_a_live_run_get_half_of_the_cores_and_no_gpu_for_a_cpu_ru
     host("cuda", 1)
     monkeypatch.setattr("workbench.host.claims.free_memory", lambda: 10**12)
     monkeypatch.setattr("workbench.training.scheduler.usable_cores", lambda: 8)
-    monkeypatch.setattr(WorkerPool, "run", lambda pool, *call: pool.variables)
+    monkeypatch.setattr(WorkerPool, "run", lambda pool, *call: mock.Mock(inputs={}, variables=pool.variables))
     environments, at_once = {}, set()
     background = workers.Background(at_once.add, is_beside_run=True)
     tasks = [(kill.job, pair) for pair in range(5)]
@@ -96,7 +96,7 @@ def test_workers_beside_a_live_run_get_half_of_the_cores_and_no_gpu_for_a_cpu_ru
         workers.workload_of(kill.plan), "", tasks, lambda *kept: environments.update(kept[2]), background
     )
     workers.close_idle_workers()
-    assert environments["changed"]["JAX_PLATFORMS"] == "cpu"
+    assert environments["changed"].variables["JAX_PLATFORMS"] == "cpu"
     assert at_once == {4}
 
 

@@ -22,12 +22,13 @@ from workbench.dashboard.new.experiment import Experiment, form_of
 from workbench.dashboard.new.page import preview_html
 from workbench.dashboard.site import Site
 from workbench.dashboard.start import housekeeping
-from workbench.sweeps.inputs import changed_inputs, identities_of, script_inputs
+from workbench.sweeps.inputs import identities_of, script_inputs
 from workbench.sweeps.progress import SweepProgress
 from workbench.tape.checkpoints.weights import run_weights
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.training import programs
+from workbench.training.validity import changed_inputs
 
 HOSTILE = "<img src=x onerror=alert(1)>$(touch x)"
 LOGGING_SCRIPT = f"""

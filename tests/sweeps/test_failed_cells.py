@@ -72,9 +72,9 @@ def test_a_changed_module_or_file_of_a_custom_part_is_trained_again(small: dict[
     plan, out = planned({"merge": ["rules.py:scaled"]}, **small), Path("runs")
     before = plan.run(out)["val_loss"].item()
     Path("sweep_scaling.py").write_text(SCALING.replace("return", "return 0.5 *"), encoding="utf-8")
-    assert plan.so_far(out)["outcome"].item() == ""
+    assert plan.so_far(out).attrs["outdated_by"] == [str(Path("sweep_scaling.py").resolve())]
     Path("sweep_scaling.py").write_text(SCALING, encoding="utf-8")
-    assert plan.so_far(out)["val_loss"].item() == before
+    assert plan.so_far(out)["val_loss"].item() == before and "outdated_by" not in plan.so_far(out).attrs
     Path("sweep_scaling.txt").write_text("0.01", encoding="utf-8")
     assert plan.run(out)["val_loss"].item() > before
     (outdated,) = out.glob("outdated-*")

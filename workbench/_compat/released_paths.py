@@ -765,6 +765,14 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "NOT_BY_HAND": "NO_STANDALONE_STEP",
         "Starts": "RestartPolicy",
     },
+    "sweeps.inputs": {
+        "LIBRARIES": "training.validity.LIBRARIES",
+        "PACKAGE": "training.validity.PACKAGE",
+        "PRESENTATION": "training.validity.PRESENTATION",
+        "ReadTracker": "sweeps.recording.ReadTracker",
+        "changed_inputs": "training.validity.changed_inputs",
+        "read_tracker": "sweeps.recording.read_tracker",
+    },
     "sweeps.on_ray": {
         "train_away": "train_on_node",
         "LOOK_S": "host.worker_pool.POLL_S",
@@ -784,6 +792,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Axis": "SweepAxis",
         "Cell": "SweepCell",
         "Order": "RunSpec",
+        "OUTDATED": "analysis.run_sets.sweep_files.OUTDATED",
         "FINISHED": "analysis.run_sets.sweep_files.FINISHED",
         "LOSS_GROWTH_MAX": "analysis.run_sets.records.LOSS_GROWTH_MAX",
         "SweepMetric": "analysis.run_sets.figures.SweepMetric",

@@ -336,6 +336,11 @@ def trusted() -> dict[str, str]:
     return dict(_sources)
 
 
+def sources_in(text: str) -> list[str]:
+    """Return the sources of the trusted custom parts in a text, such as a configuration."""
+    return [_sources[digest] for digest in dict.fromkeys(_DIGEST.findall(text)) if digest in _sources]
+
+
 def known(value: str) -> bool:
     """Return whether this process has the sources of all custom parts in a setting's value."""
     return all(digest in _sources for digest in _DIGEST.findall(value))

@@ -55,7 +55,7 @@ def effect(
     """Measure what a fault or a change of settings costs in loss, with a confidence interval.
 
     From the fork, each pair trains a changed and an unchanged arm on the same fresh data. Both run in virtual time with
-    the durations of the tape. Pairs are kept in the run's folder, and are not trained again.
+    the durations of the tape. Pairs are kept in the run's folder, and serve until one of their inputs changes.
 
     To express a difference as an equivalent in training, the run is calibrated once by arms that are planned a fifth
     shorter. This happens only if it adds at most half to the merges of the question.
@@ -151,7 +151,7 @@ def _each_row(planner: Planner, question: WhatIfQuestion, horizon: int | None) -
 
 
 def _train_missing(rows: list[PairedComparison], pairs: int, on: str, report: ProgressCallback) -> None:
-    tasks = [(row.job, number) for row in rows for number in range(pairs) if number not in row.pairs]
+    tasks = [(row.job, number) for row in rows for number in row.missing(pairs, on)]
     if not tasks:
         return
     parent, run = rows[0].plan.parent, Path(rows[0].job.run)

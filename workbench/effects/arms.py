@@ -34,6 +34,7 @@ from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
 from workbench.replay.what_if.recompute import WHO
 from workbench.replay.what_if.routes import Fork, program_of, reach_fork
 from workbench.replay.what_if.simulation import run_to_end
+from workbench.sweeps.recording import UserFiles
 from workbench.tape import open_tape
 from workbench.training.trainer import Program
 from workbench.virtual.jax_backend import JaxBackend
@@ -52,6 +53,7 @@ class EffectJob(NamedTuple):
     checkpoint: int | None  # number of the one that the caller has planned to start from
     measured: MeasuredRun  # one model of time for all arms, whichever checkpoint each can use
     sources: dict[str, str]  # code that the caller trusts, by digest
+    files: UserFiles  # those that its arms rest on
     drafts: str = ""  # folder in which arms tell how far they are
 
 

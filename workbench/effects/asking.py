@@ -79,7 +79,7 @@ def answer(
     planner = planner_of(run, trust)
     horizon_max = horizon or (None if _has_reached_its_end(planner) else HORIZON)
     comparison = comparison_of(planner, _question(planner, incident), horizon_max)
-    if missing := [number for number in range(PAIRS) if number not in comparison.pairs]:
+    if missing := comparison.missing(PAIRS):
         check_room_for(planner.tape, Work.EFFECT)
         _train(comparison, missing, report, is_beside_run)
     (answered,) = calibrated(
@@ -180,7 +180,7 @@ def _train(comparison: PairedComparison, numbers: list[int], report: ProgressRep
 
 def _calibrate(shorter: PairedComparison, finding: EffectFinding, report: ProgressReport, is_beside_run: bool) -> None:
     """Train the missing pairs of a calibration, while the page shows the ``finding`` of the question."""
-    tasks = [(shorter.job, number) for number in range(CALIBRATION_PAIRS) if number not in shorter.pairs]
+    tasks = [(shorter.job, number) for number in shorter.missing(CALIBRATION_PAIRS)]
     if not tasks:
         return
     tape = shorter.plan.parent.tape

@@ -21,6 +21,7 @@ from workbench.replay.what_if.live_changes import live_changes_of
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import Planner, WhatIfQuestion
 from workbench.tape.run_folder import RunFolder
+from workbench.training.validity import changed_inputs
 
 LENGTH_SHARE = 0.8
 """Planned length of the shorter arm, as a share of the run's."""
@@ -46,6 +47,8 @@ def calibrated(
     comparison = comparison_of(planner, question, None)
     if may_train:
         train(comparison)
+    if any(changed_inputs(comparison.inputs, row.inputs) for row in rows):
+        return list(rows)
     return [row._replace(calibration=Calibration.of(comparison.pairs)) for row in rows]
 
 

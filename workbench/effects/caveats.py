@@ -60,23 +60,16 @@ def caveats_of(plan: WhatIfPlan, measured: MeasuredRun, pairs: Mapping[int, Pair
             "before new ones are merged",
         )
     if arms:
-        yield from _other_devices(plan, arms)
+        yield from _other_devices(arms)
         downtime_ns = sum(r.again_ns - r.at_ns for r in parent.losses if r.again_ns > plan.fork_ns)
         yield from _course_of_the_run(plan, parent.began_ns + int(time_s * 1e9) + downtime_ns)
     if controls:
         yield from _against_the_recording(plan, controls)
 
 
-def _other_devices(plan: WhatIfPlan, arms: list[ArmCurve]) -> Iterator[Caveat]:
+def _other_devices(arms: list[ArmCurve]) -> Iterator[Caveat]:
     if differences := dict.fromkeys(line for arm in arms for line in arm.device_differences):
         yield Caveat("other_device", f"arms were not computed exactly as the run was: {'; '.join(differences)}")
-    counts = (plan.parent.header.get("script") or {}).get("device_counts", ())
-    if max(counts, default=0) > 1 and not all(arm.device for arm in arms):
-        yield Caveat(
-            "unknown_device",
-            f"an earlier release stored pairs that may have had fewer than the script's {max(counts)} devices, and so "
-            "another batch; delete the run's folder effects to train them again",
-        )
 
 
 def _course_of_the_run(plan: WhatIfPlan, ended_ns: int) -> Iterator[Caveat]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import uuid
 from collections import Counter
@@ -14,7 +15,8 @@ import xarray as xr
 
 from workbench.analysis.statistics import mean_interval
 from workbench.analysis.tables import unit_of
-from workbench.config import registry
+from workbench.config import registry, to_toml
+from workbench.config.script_folder import present_path
 from workbench.effects.arms import EffectJob
 from workbench.effects.caveats import caveats_of
 from workbench.effects.design import design_of
@@ -22,7 +24,8 @@ from workbench.effects.differences import differences
 from workbench.effects.equivalents import Calibration, with_equivalents
 from workbench.effects.findings import CostBand, EffectFinding, change_incident, fault_incident, write_finding
 from workbench.effects.result import CAVEAT, Effect
-from workbench.effects.store import Pair, read_pairs, write_pair
+from workbench.effects.store import UNRECORDED, Pair, inputs_of, make_room, read_pairs, write_pair
+from workbench.effects.workers import workload_of
 from workbench.errors import ConfigError
 from workbench.faults.incident_name import CHANGE, END
 from workbench.protocol.records import Kind, process_of
@@ -34,8 +37,23 @@ from workbench.replay.what_if.measuring import measure
 from workbench.replay.what_if.parent import ParentRun, RecordedExit, open_parent
 from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
 from workbench.replay.what_if.side_effects import side_effects_of
+from workbench.sweeps.inputs import devices_of, named_files
+from workbench.sweeps.recording import UserFiles
 from workbench.tape.errors import TapeError
 from workbench.tape.run_files import folder_of
+from workbench.training.script.start import present_modules
+from workbench.training.validity import (
+    ARITHMETIC,
+    DEVICES,
+    UNKNOWN,
+    changed_inputs,
+    inputs_text,
+    mixed_inputs,
+    outdated_text,
+    refuse_mixed,
+)
+
+logger = logging.getLogger(__name__)
 
 _latest_model: dict[Hashable, MeasuredRun] = {}
 
@@ -56,9 +74,32 @@ class PairedComparison(NamedTuple):
     pairs: dict[int, Pair]
     calibration: Calibration = Calibration()
 
+    @property
+    def inputs(self) -> dict[str, str]:
+        """What the pairs rest on. An input in which they differ, as after two calls at once, is unknown."""
+        records = inputs_of(self.pairs.values())
+        inputs = {name: value for record in records for name, value in record.items()}
+        if not all(records) and (self.job.files.sources or self.plan.config.script.command):
+            inputs |= UNRECORDED
+        return inputs | dict.fromkeys(mixed_inputs(records), UNKNOWN)
+
+    def missing(self, pairs: int, on: str = "") -> list[int]:
+        """Return the numbers that must be trained ``on`` a place to have so many pairs; forget outdated pairs."""
+        if pairs and self.pairs:
+            changed = changed_inputs(self.inputs, {DEVICES: devices_of(workload_of(self.plan), on)})
+            if not self.inputs and not self.pairs.keys() >= set(range(pairs)):
+                changed = [ARITHMETIC]  # pairs without a record are served, but new ones cannot join them
+            if changed:
+                logger.info("the stored pairs are trained anew, since %s may have changed", inputs_text(changed))
+                self.pairs.clear()
+        return [number for number in range(pairs) if number not in self.pairs]
+
     def keep(self, number: int, pair: Pair) -> None:
         """Store a finished pair, and the finding of all pairs so far."""
         design = self.job.design
+        refuse_mixed(inputs_of([*self.pairs.values(), pair]))
+        if not self.pairs:
+            make_room(Path(self.job.run), design.key, pair)
         write_pair(Path(self.job.run), design.key, design.subject, number, pair)
         self.pairs[number] = pair
         self.store_finding()
@@ -74,6 +115,8 @@ class PairedComparison(NamedTuple):
         dataset.coords["side_effects"] = side_effects_of(self.plan).sentence
         dataset = with_equivalents(dataset, chosen, self.calibration)
         caveats = {CAVEAT + caveat.code: caveat.text for caveat in caveats_of(self.plan, self.job.measured, chosen)}
+        if changed := changed_inputs(self.inputs):
+            caveats = {CAVEAT + "outdated": outdated_text(changed), **caveats}
         return Effect(dataset.data_vars, dataset.coords, {"run": self.job.run, **caveats})
 
     def finding(self) -> EffectFinding:
@@ -93,6 +136,7 @@ class PairedComparison(NamedTuple):
             pairs=len(self.pairs),
             horizon=design.last_merge - design.fork_merge,
             is_whole=parent.is_closed and design.last_merge == max(design.times_s),
+            inputs=self.inputs,
             band=self.band({}),
         )
 
@@ -138,8 +182,20 @@ def comparison_of(planner: Planner, question: WhatIfQuestion, horizon: int | Non
         checkpoint=plan.checkpoint.number if plan.checkpoint else None,
         measured=_model_of_time(plan.parent),
         sources=registry.trusted(),
+        files=_files_of(plan),
     )
     return PairedComparison(plan, job, read_pairs(Path(job.run), design.key))
+
+
+def _files_of(plan: WhatIfPlan) -> UserFiles:
+    """Return the user's code and files of both arms, with the parts that live changes chose."""
+    parent = plan.parent
+    configs = parent.config, plan.changes.config
+    texts = [*map(to_toml, configs), *map(str, parent.tape["settings"].dataset["value"].values.tolist())]
+    cwd = parent.config.script.cwd
+    modules = present_modules((parent.header.get("script") or {}).get("modules", {}), cwd)
+    named = [*modules, *(path for config in configs for path in named_files(config))]
+    return UserFiles(registry.sources_in("\n".join(texts)), named, present_path(cwd, cwd))
 
 
 def _model_of_time(parent: ParentRun) -> MeasuredRun:

@@ -10,14 +10,18 @@ from pathlib import Path
 
 import msgspec
 
-from workbench.effects.store import REVISION
+from workbench.analysis.run_sets.sweep_files import is_outdated
+from workbench.config import registry
+from workbench.effects.store import REVISION, UNRECORDED
 from workbench.protocol.records import SYNCER
 from workbench.tape.run_folder import RunFolder
+from workbench.training.validity import changed_inputs, outdated_text
 from workbench.utils.files import write_private
 
 logger = logging.getLogger(__name__)
 
-FORMAT = 1
+FORMAT = 2
+"""Format 2 adds the inputs."""
 FILE = "finding.json"
 PAIRS = 5
 """Pairs that a page trains for a question."""
@@ -56,6 +60,8 @@ class EffectFinding(msgspec.Struct, kw_only=True):
     pairs: int
     horizon: int  # merges after the fork
     is_whole: bool  # the run has ended, and the arms reach its last merge
+    inputs: dict[str, str] = {}  # of its pairs
+    is_outdated: bool = False  # decided when it is read
     band: CostBand
 
 
@@ -70,9 +76,14 @@ def change_incident(revision: int, time_ns: int) -> str:
 
 
 def read_findings(run: Path, epoch: int, run_id: str | None = None) -> list[EffectFinding]:
-    """Return for each question the stored finding that looks furthest with enough pairs, in order of their forks."""
+    """Return for each question the stored finding that looks furthest with enough pairs, in order of their forks.
+
+    An outdated one is marked, and returned only if its question has no valid one.
+    """
     findings = []
     for path in sorted(RunFolder(run).effects.glob(f"*/{FILE}")):
+        if is_outdated(path.parent):  # newer pairs have taken its place
+            continue
         try:
             finding = msgspec.json.decode(path.read_bytes(), type=EffectFinding)
         except (OSError, UnicodeDecodeError, msgspec.MsgspecError) as error:
@@ -81,10 +92,24 @@ def read_findings(run: Path, epoch: int, run_id: str | None = None) -> list[Effe
         if finding.format > FORMAT:
             logger.warning("%s is left out: it has format %d; update the workbench", path, finding.format)
         elif (finding.revision, finding.epoch) == (REVISION, epoch) and run_id in (None, finding.run_id):
-            findings.append(finding)
-    findings.sort(key=lambda finding: (min(finding.pairs, PAIRS), finding.horizon, finding.is_whole))
+            findings.append(_marked(finding, run))
+    findings.sort(
+        key=lambda finding: (not finding.is_outdated, min(finding.pairs, PAIRS), finding.horizon, finding.is_whole)
+    )
     best = {finding.incident: finding for finding in findings if finding.band.t}
     return sorted(best.values(), key=lambda finding: finding.band.t[0])
+
+
+def _marked(finding: EffectFinding, run: Path) -> EffectFinding:
+    inputs = finding.inputs
+    if finding.format == 1:
+        is_incident = finding.incident.rpartition(":")[2].isdecimal()  # any other question may name a custom part
+        has_code = (run / registry.FOLDER).exists() or (run / "script").exists()
+        inputs = {} if is_incident and not has_code else UNRECORDED
+    if not (changed := changed_inputs(inputs)):
+        return finding
+    caveats = list(dict.fromkeys([outdated_text(changed), *finding.caveats]))
+    return msgspec.structs.replace(finding, is_outdated=True, sentence=f"Outdated: {finding.sentence}", caveats=caveats)
 
 
 def write_finding(run: Path, key: str, finding: EffectFinding) -> None:

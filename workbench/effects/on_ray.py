@@ -10,12 +10,13 @@ from tempfile import TemporaryDirectory
 
 from workbench.effects.arms import ArmTrainer, EffectJob
 from workbench.effects.store import ARMS, Pair
-from workbench.effects.workers import PairCallback, PairTask, run_all
-from workbench.errors import ConfigError
+from workbench.effects.workers import PairCallback, PairTask, run_all, train_arm
+from workbench.sweeps.inputs import devices_of
+from workbench.sweeps.on_ray import require_inputs
 from workbench.sweeps.runner import TrainingTask, joined_ray
 from workbench.tape.run_folder import RunFolder, being_written
 from workbench.training.checkpoint_files import list_checkpoints
-from workbench.training.environment import code_version
+from workbench.training.validity import DEVICES, Inputs, software
 from workbench.training.workload import Workload
 
 
@@ -27,10 +28,8 @@ def train_on_ray(
     Each machine gets a copy of the ``run`` with these ``checkpoints``, and needs the corpus at the run's path.
     """
     archive = joined_ray().put(packed(RunFolder(run), checkpoints))
-    calls = {
-        index: TrainingTask(workload, train_on_node, (archive, code_version(), *task))
-        for index, task in enumerate(tasks)
-    }
+    inputs = software() | {DEVICES: devices_of(workload, "ray")}
+    calls = {index: TrainingTask(workload, train_on_node, (archive, inputs, *task)) for index, task in enumerate(tasks)}
     run_all(calls, None, lambda index, pair: keep(*tasks[index], pair))
 
 
@@ -53,10 +52,9 @@ def packed(folder: RunFolder, checkpoints: Collection[int]) -> bytes:
     return buffer.getvalue()
 
 
-def train_on_node(archive: bytes, version: str, job: EffectJob, pair: int) -> Pair:
-    if code_version() != version:
-        raise ConfigError("a machine of the Ray cluster has another version of the workbench")
+def train_on_node(archive: bytes, inputs: Inputs, job: EffectJob, pair: int) -> Pair:
+    require_inputs(inputs, {})
+    trainers: dict[str, ArmTrainer] = {}
     with TemporaryDirectory() as run, tarfile.open(fileobj=io.BytesIO(archive)) as files:
         files.extractall(run, filter="data")
-        trainer = ArmTrainer(job._replace(run=run))
-        return {arm: trainer.train(pair, arm) for arm in ARMS}
+        return {arm: train_arm(job._replace(run=run), pair, arm, inputs[DEVICES], trainers) for arm in ARMS}

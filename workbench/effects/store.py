@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
+from workbench.analysis.run_sets.sweep_files import set_aside
 from workbench.tape.errors import TapeError
 from workbench.tape.run_folder import RunFolder
+from workbench.training.validity import UNKNOWN, Inputs, changed_inputs, mixed_inputs
 from workbench.utils.files import write_private
 
 logger = logging.getLogger(__name__)
 
-FORMAT = 1
+FORMAT = 2
+"""Format 2 adds the inputs of each arm."""
 REVISION = 1
-"""Rises when a correction changes the values of pairs, so that old and new ones are never mixed."""
+"""Rises when a correction changes values. It stands for our code in results that were published or record no inputs."""
+UNRECORDED = {"custom code": UNKNOWN}
+"""Inputs of a result in format 1 that may rest on the user's code."""
 CHANGED, UNCHANGED = ARMS = ("changed", "unchanged")
 FINISHED = "finished"
 
@@ -43,6 +50,7 @@ class ArmCurve(msgspec.Struct, omit_defaults=True):
     device: str = ""  # the kind that trained it; earlier releases stored none
     device_differences: list[str] = []  # from the run, as `workbench.replay.environment.device_differences` has them
     start_digest: str = ""  # of the weights with which its simulation began; earlier releases stored none
+    inputs: dict[str, str] = {}  # as `workbench.training.validity` compares them
 
 
 Pair = dict[str, ArmCurve]
@@ -53,6 +61,10 @@ class _PairFile(msgspec.Struct):
     format: int
     subject: str = ""  # for a person who opens the file
     arms: Pair = {}
+
+
+def inputs_of(pairs: Iterable[Pair]) -> list[Inputs]:
+    return [arm.inputs for pair in pairs for arm in pair.values()]
 
 
 def read_pairs(run: Path, key: str) -> dict[int, Pair]:
@@ -72,6 +84,14 @@ def read_pairs(run: Path, key: str) -> dict[int, Pair]:
         if stored.arms.keys() == set(ARMS):
             pairs[number] = stored.arms
     return pairs
+
+
+def make_room(run: Path, key: str, pair: Pair) -> None:
+    """Set the stored pairs of a design aside, unless they are valid and have the inputs of this new one."""
+    stored = inputs_of(read_pairs(run, key).values())
+    if mixed_inputs([*stored, *inputs_of([pair])]) or any(map(changed_inputs, stored)):
+        with suppress(OSError):  # `write_pair` warns of such a folder
+            set_aside(RunFolder(run).effects / key, key)
 
 
 def write_pair(run: Path, key: str, subject: str, number: int, pair: Pair) -> None:

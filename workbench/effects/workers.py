@@ -22,10 +22,13 @@ from workbench.host.priority import BATCH_NICE
 from workbench.host.worker_pool import WorkerDied
 from workbench.replay.environment import recorded_workload
 from workbench.replay.what_if.plan import WhatIfPlan
+from workbench.sweeps.inputs import devices_of
+from workbench.sweeps.recording import is_fresh, recording
 from workbench.sweeps.runner import Key, TrainingTask, run_tasks
 from workbench.sweeps.workers import SweepWorkers
 from workbench.tape.run_files import folder_of
 from workbench.training.placement import available
+from workbench.training.validity import DEVICES, changed_inputs
 from workbench.training.workload import Workload
 from workbench.utils.environ import user_environment
 
@@ -78,15 +81,20 @@ def train_here(
 ) -> None:
     """Train pairs in their order, as many arms at once as fit; ``keep`` gets each pair as soon as it is whole.
 
-    Workers of an earlier call are used again if its ``setup`` was the same.
+    Workers of an earlier call are used again if its ``setup`` was the same, and none of their inputs has changed.
     """
     setup = setup, os.getcwd(), tuple(sorted(user_environment().items())), background is None
     workers = _take_idle(setup) or SweepWorkers()
     close_idle_workers()
+    if changed_inputs(workers.inputs):
+        workers.close()
+        workers = SweepWorkers()
+    devices = devices_of(workload)
     unfinished: dict[int, Pair] = defaultdict(dict)
 
     def keep_arm(key: tuple[int, str], curve: ArmCurve) -> None:
         index, arm = key
+        workers.inputs |= curve.inputs
         unfinished[index][arm] = curve
         if len(unfinished[index]) == len(ARMS):
             keep(*tasks[index], unfinished.pop(index))
@@ -97,9 +105,9 @@ def train_here(
 
     with ExitStack() as stack:
         stack.callback(workers.close)
-        train = _place(workers, workload, len(tasks) * len(ARMS), background)
+        train = _place(workers, workload, tasks, background)
         calls = {
-            (index, arm): TrainingTask(workload, train, (*task, arm))
+            (index, arm): TrainingTask(workload, train, (*task, arm, devices))
             for index, task in enumerate(tasks)
             for arm in ARMS
         }
@@ -110,14 +118,15 @@ def train_here(
 
 
 def _place(
-    workers: SweepWorkers, workload: Workload, arms: int, background: Background | None
-) -> Callable[[EffectJob, int, str], ArmCurve]:
+    workers: SweepWorkers, workload: Workload, tasks: Sequence[PairTask], background: Background | None
+) -> Callable[[EffectJob, int, str, str], ArmCurve]:
     """Place the workers, and return the function with which they train an arm."""
     options: dict[str, Any] = {}
     if background is not None:
         options = {"is_background": True, "is_beside_run": background.is_beside_run, "on_wait": background.on_wait}
-    workers.place([workload], "an effect", tasks=arms, **options)
-    if background is None and usable_cores() == 1 and not available(workload.config):
+    workers.place([workload], "an effect", tasks=len(tasks) * len(ARMS), **options)
+    is_alone = background is None and usable_cores() == 1 and not available(workload.config)
+    if is_alone and is_fresh(list({source for job, _ in tasks for source in job.files.sources})):
         workers.placement = workers.placement._replace(workers=0)  # a worker would only add the time of its start
     if not workers.placement.workers:
         return partial(train_arm, trainers={})
@@ -141,19 +150,24 @@ def run_all(
         raise KeyboardInterrupt
 
 
-def train_arm(job: EffectJob, pair: int, arm: str, trainers: dict[str, ArmTrainer] = _trainers) -> ArmCurve:
-    """Train an arm; ``trainers`` keeps the way to its fork for the next one."""
-    if job.ticket not in trainers:
-        if trainers:
-            trainers.clear()
-            gc.collect()  # its worlds are full of cycles, and the pool has no room for two
-        trainers[job.ticket] = ArmTrainer(job)
-    return trainers[job.ticket].train(pair, arm)
+def train_arm(
+    job: EffectJob, pair: int, arm: str, devices: str, trainers: dict[str, ArmTrainer] = _trainers
+) -> ArmCurve:
+    """Train an arm, and record its inputs; ``trainers`` keeps the way to its fork for the next one."""
+    if trainers and job.ticket not in trainers:
+        trainers.clear()
+        gc.collect()  # its worlds are full of cycles, and the pool has no room for two
+    with recording(job.files) as inputs:
+        if not trainers:
+            trainers[job.ticket] = ArmTrainer(job)
+        curve = trainers[job.ticket].train(pair, arm)
+    curve.inputs = inputs | {DEVICES: devices}
+    return curve
 
 
-def train_arm_as_batch_work(job: EffectJob, pair: int, arm: str) -> ArmCurve:
+def train_arm_as_batch_work(job: EffectJob, pair: int, arm: str, devices: str) -> ArmCurve:
     _lower_priority()
-    return train_arm(job, pair, arm)
+    return train_arm(job, pair, arm, devices)
 
 
 @cache

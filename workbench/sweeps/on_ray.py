@@ -10,8 +10,9 @@ from typing import Any
 
 from workbench.config import from_toml
 from workbench.errors import ConfigError
-from workbench.sweeps.inputs import identities_of
+from workbench.sweeps.inputs import data_digest
 from workbench.sweeps.training import RunSpec, train
+from workbench.training.validity import DATA, Inputs, changed_inputs, inputs_text
 
 
 def unpack_run(order: RunSpec, result: tuple[dict[str, Any], bytes]) -> dict[str, Any]:
@@ -23,13 +24,15 @@ def unpack_run(order: RunSpec, result: tuple[dict[str, Any], bytes]) -> dict[str
     return metrics
 
 
+def require_inputs(asked: Inputs, here: Inputs) -> None:
+    """Refuse a task unless this node has the caller's inputs; ``here`` are its own beside the software."""
+    if changed := changed_inputs(asked, here):
+        raise ConfigError(f"a machine of the Ray cluster differs from this one in {inputs_text(changed)}")
+
+
 def train_on_node(order: RunSpec) -> tuple[dict[str, Any], bytes]:
     """Train a run in a folder of this machine; return its numbers, and the folder as a tar archive."""
-    config = from_toml(order.toml)
-    if identities_of([config])[config] != order.identity:
-        raise ConfigError(
-            "a machine of the Ray cluster has other versions of the workbench or its libraries, or other data"
-        )
+    require_inputs(order.inputs, {DATA: data_digest(from_toml(order.toml))})
     with TemporaryDirectory() as place:
         metrics = train(order._replace(folder=f"{place}/run"))
         packed = io.BytesIO()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +21,7 @@ from workbench.analysis.run_sets.sweep_files import (
     TUNING,
     SweepPlace,
     outcome_of,
+    read_inputs,
     write_versioned,
 )
 from workbench.config import RunConfig, flatten
@@ -39,6 +39,7 @@ from workbench.sweeps.arms import ArmsSpec, chosen_arms, split_conditions
 from workbench.sweeps.dispatch import train_runs
 from workbench.sweeps.duration import workload_text
 from workbench.sweeps.inputs import identities_of
+from workbench.sweeps.outdated import OUTDATED_BY, mark_outdated, outdated_by, stored_runs
 from workbench.sweeps.paper.catalog import adapted, is_study, study_spec
 from workbench.sweeps.paper.corpus import DICTIONARY, corpus_folder, write_corpus
 from workbench.sweeps.parity import checked_margin
@@ -53,7 +54,6 @@ from workbench.sweeps.training import (
     axis_of,
     base_of,
     cells_of,
-    file_name,
     order_of,
     result_of,
 )
@@ -66,6 +66,7 @@ from workbench.sweeps.tuning import (
     used_keys,
     with_tuned_values,
 )
+from workbench.training.validity import changed_inputs, outdated_text, refuse_mixed
 from workbench.utils.files import write_private
 from workbench.utils.logs import NO_PREFIX
 from workbench.utils.paths import local_path
@@ -211,6 +212,8 @@ class SweepPlan(NamedTuple):
 
         With ``needs_loss`` a script that has no validation loss is refused before any run.
         """
+        if on not in ("", "ray"):
+            raise ConfigError(f"on = {on!r:.60} is not a place to train; allowed: 'ray', or nothing for this machine")
         for cell in self.cells:
             require_trusted(cell.config.script)
         self.prepare_corpus()
@@ -250,11 +253,11 @@ class SweepPlan(NamedTuple):
         trials: list[SweepCell] = []
 
         def cached_losses(cells: list[SweepCell]) -> dict[SweepCell, float] | None:
-            trials.extend(uncached(cells, out / TUNING))
-            return None if trials else _losses(_stored(cells, out / TUNING))
+            trials.extend(uncached(cells, out / TUNING, on))
+            return None if trials else _losses(stored_runs(orders_of(cells, out / TUNING, on)))
 
         tuned = tune_sides(self.searches, cached_losses)
-        runs = self.cells if tuned is None else uncached(with_tuned_values(self.cells, tuned), out)
+        runs = self.cells if tuned is None else uncached(with_tuned_values(self.cells, tuned), out, on)
         if runs:
             logger.info("%s", workload_text([cell.config for cell in runs], [cell.config for cell in trials], on))
 
@@ -280,15 +283,16 @@ class SweepPlan(NamedTuple):
                     write_versioned(Path(order.folder, PLACE), place._asdict())
 
     def so_far(self, out: Path) -> xr.Dataset:
-        """Return the dataset as from `sweep`, with NaN for unfinished runs."""
-        tuned = tune_sides(self.searches, lambda cells: _losses(_stored(cells, out / TUNING)))
-        runs = {} if tuned is None else _stored(with_tuned_values(self.cells, tuned), out)
-        return self._labelled(runs, tuned)
+        """Return the dataset as from `sweep`, with NaN for unfinished runs; the attribute `OUTDATED_BY` marks it."""
+        tuned = tune_sides(self.searches, lambda cells: _losses(stored_runs(orders_of(cells, out / TUNING))))
+        runs = {} if tuned is None else stored_runs(orders_of(with_tuned_values(self.cells, tuned), out))
+        changed = outdated_by(runs)
+        return self._labelled(runs, tuned).assign_attrs({OUTDATED_BY: changed} if changed else {})
 
 
-def uncached(cells: Sequence[SweepCell], out: Path) -> list[SweepCell]:
+def uncached(cells: Sequence[SweepCell], out: Path, on: str = "") -> list[SweepCell]:
     """Return the runs that a sweep into this folder would train."""
-    results = {cell: result_of(order) for cell, order in orders_of(cells, out).items()}
+    results = {cell: result_of(order) for cell, order in orders_of(cells, out, on).items()}
     return [cell for cell, result in results.items() if result is None or outcome_of(result) == CRASHED]
 
 
@@ -296,18 +300,6 @@ def _report_failures(runs: TrainedCells, expected: str = "") -> None:
     for cell, (_, result) in runs.items():
         if result and "lost" in result and outcome_of(result) != expected:
             logger.warning("%s, seed %s: %s", cell.name, cell.config.seed, result["lost"], extra=NO_PREFIX)
-
-
-def _stored(cells: Sequence[SweepCell], out: Path) -> TrainedCells:
-    """Return the results in a folder, for display: also those that another version of the code has trained."""
-    names = Counter(map(file_name, cells))
-    runs: TrainedCells = {}
-    for cell, order in orders_of(cells, out).items():
-        if not Path(order.folder).exists() and names[file_name(cell)] == 1:
-            before = sorted(out.glob(f"{file_name(cell)}_*/{RESULT}"), key=lambda path: path.stat().st_mtime)
-            order = order._replace(folder=str(before[-1].parent)) if before else order
-        runs[cell] = order, result_of(order)
-    return runs
 
 
 def _losses(runs: TrainedCells) -> dict[SweepCell, float] | None:
@@ -382,9 +374,9 @@ def _spec_with(source: Mapping[str, Any] | str | Path, fixed: Mapping[str, Any])
     )
 
 
-def orders_of(cells: Sequence[SweepCell], out: str | Path) -> dict[SweepCell, RunSpec]:
+def orders_of(cells: Sequence[SweepCell], out: str | Path, on: str = "") -> dict[SweepCell, RunSpec]:
     """Return the runs with their folders."""
-    identities = identities_of(cell.config for cell in cells)
+    identities = identities_of((cell.config for cell in cells), on)
     return {cell: order_of(cell, local_path(out, "out"), identities[cell.config]) for cell in cells}
 
 
@@ -401,9 +393,7 @@ def train_all(
 
     ``keep`` gets each run and its numbers as soon as these are known; not one that crashed.
     """
-    if on not in ("", "ray"):
-        raise ConfigError(f"on = {on!r:.60} is not a place to train; allowed: 'ray', or nothing for this machine")
-    orders = orders_of(cells, out)
+    orders = orders_of(cells, out, on)
     cell_of = {order: cell for cell, order in orders.items()}
     results: dict[RunSpec, dict[str, Any]] = {}
 
@@ -420,6 +410,11 @@ def train_all(
             store(order, result)
     left = {order: cell for order, cell in cell_of.items() if order not in results}
     interrupted = bool(left) and train_runs(left, store, progress, on_ray=bool(on), needs_loss=needs_loss)
+    mark_outdated(local_path(out, "out"), results)
+    recorded = {order: read_inputs(Path(order.folder)) for order in results}
+    refuse_mixed(filter(None, recorded.values()))
+    if changed := [name for order, inputs in recorded.items() for name in changed_inputs(inputs, order.inputs)]:
+        logger.warning("%s", outdated_text(changed))
     return {cell: (order, results.get(order)) for cell, order in orders.items()}, interrupted
 
 

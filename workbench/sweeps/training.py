@@ -6,6 +6,7 @@ import gc
 import itertools
 import json
 import math
+import os
 import re
 import shutil
 import time
@@ -25,10 +26,13 @@ from workbench.analysis.run_sets.sweep_files import (
     ARM,
     CHAOS,
     CRASHED,
-    OUTDATED,
+    INPUTS,
     RECORD,
     RESULT,
+    outcome_of,
+    read_inputs,
     read_json,
+    set_aside,
     write_versioned,
 )
 from workbench.config import RunConfig, flatten, from_toml, load, registry
@@ -48,13 +52,15 @@ from workbench.faults.plan import virtual_chaos
 from workbench.host.cores import keep_compiled
 from workbench.sweeps.arms import SweepArm, arm_changes, options_of_arms_parts
 from workbench.sweeps.conditions import NO_CONDITIONS, Conditions, conditions_of, under_conditions, with_length
-from workbench.sweeps.inputs import changed_inputs, read_tracker, script_inputs
+from workbench.sweeps.inputs import data_digest, script_inputs
+from workbench.sweeps.recording import UserFiles, begin_tracking, recording
 from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_folder import RunFolder, being_written
 from workbench.training.room import DiskTooSmall
 from workbench.training.script.length import awaits_length, ending_after
 from workbench.training.trainer import Program
+from workbench.training.validity import CONFIG, DATA, changed_inputs
 from workbench.utils.files import write_private
 
 RUNS_MAX = 10_000
@@ -247,8 +253,9 @@ def file_name(cell: SweepCell) -> str:
     return re.sub(r"[^\w.-]+", "-", f"{text[:80]}_seed-{cell.config.seed}").lstrip("_")
 
 
-MERGES, INPUTS, TRACEBACK = "merges", "inputs.json", "traceback.txt"
-"""Files in a run's folder: its merges so far, digests of what its custom parts read, why it crashed."""
+MERGES = "merges"
+TRACEBACK = "traceback.txt"
+"""Files in a run's folder: its merges so far, and why it crashed."""
 
 
 class RunSpec(NamedTuple):
@@ -260,6 +267,12 @@ class RunSpec(NamedTuple):
     chaos: str = ""
     identity: str = ""
     conditions: Conditions = NO_CONDITIONS
+
+    @property
+    def inputs(self) -> dict[str, str]:
+        """The inputs that are known before it trains; all seeds of a configuration have the same."""
+        settings = re.sub(r"(?m)^seed = .*", "", self.toml, count=1) + self.chaos + self.conditions.identity
+        return {CONFIG: f"{digest(settings.encode()):016x}", **json.loads(self.identity or "{}")}
 
 
 def order_of(cell: SweepCell, out: Path, identity: str) -> RunSpec:
@@ -276,9 +289,14 @@ def order_of(cell: SweepCell, out: Path, identity: str) -> RunSpec:
 
 
 def result_of(order: RunSpec) -> dict[str, Any] | None:
-    """Return the numbers of a run that has ended, unless a file that it read has changed since; else None."""
+    """Return the numbers of a run that has ended, unless one of its inputs has changed since; else None."""
     folder = Path(order.folder)
-    result = None if changed_inputs_of(folder) else read_json(folder / RESULT)
+    return None if changed_inputs(read_inputs(folder), order.inputs) else stored_result(folder)
+
+
+def stored_result(folder: Path) -> dict[str, Any] | None:
+    """Return the numbers in a run's folder, valid or not."""
+    result = read_json(folder / RESULT)
     if result and "val_loss" in result and not VARIABLES.keys() <= result.keys():
         return {**read_record(folder).figures, **result}  # an earlier release stored fewer variables
     return result
@@ -286,7 +304,7 @@ def result_of(order: RunSpec) -> dict[str, Any] | None:
 
 def changed_inputs_of(folder: Path) -> list[str]:
     """Return the paths that the custom parts or the script of a sweep's run read, and that have changed since."""
-    return changed_inputs(read_json(folder / INPUTS) or {})
+    return list(filter(os.path.isabs, changed_inputs(read_inputs(folder))))
 
 
 def merges_of(order: RunSpec) -> int:
@@ -296,15 +314,13 @@ def merges_of(order: RunSpec) -> int:
         return 0
 
 
-def _load(order: RunSpec) -> RunConfig:
-    """Prepare a worker process for a run, and return its configuration."""
+def _load(order: RunSpec) -> tuple[RunConfig, list[str]]:
+    """Prepare a worker process for a run; return its configuration, and the sources of its custom parts."""
     keep_compiled()
     registry.trust(dict(order.sources))
-    config = from_toml(order.toml)
-    for source_digest, source in order.sources:
-        if source_digest != command_digest(config.script):  # `identities_of` has the files that a command names
-            read_tracker().add_named_in(source)
-    return config
+    sources = registry.sources_in(order.toml)
+    begin_tracking(sources)  # reading the configuration may execute them
+    return from_toml(order.toml), sources
 
 
 def check_run(order: RunSpec, needs_loss: bool = False) -> tuple[ModelSizes, int] | None:
@@ -316,7 +332,7 @@ def check_run(order: RunSpec, needs_loss: bool = False) -> tuple[ModelSizes, int
     from workbench.virtual.train import checked_program
 
     try:
-        config = _load(order)
+        config, _ = _load(order)
         check_length(config)
         under_conditions(config, order.conditions)
         if config.virtual.trace:
@@ -349,12 +365,24 @@ def _measured(program: Program) -> tuple[ModelSizes, int]:
 
 def train(order: RunSpec) -> dict[str, Any]:
     """Train a run and return its numbers; one that failed has only its ``outcome`` and ``lost``, the reason."""
-    from workbench.virtual.train import RunFailed, checked_program, train_program
-
     gc.collect()  # the world of this worker's last run is full of cycles, and the pool has no room for two
     folder = Path(order.folder)
     clear(folder)
-    config = _load(order)
+    config, sources = _load(order)
+    data = {} if config.script.command else {DATA: data_digest(config)}  # it may have changed since the sweep began
+    with recording(UserFiles(sources, cwd=config.script.cwd)) as inputs:
+        result = _trained(order, config)
+    if outcome_of(result) != CRASHED:
+        modules = script_inputs(read_header(RunFolder(folder).journal)) if config.script.command else {}
+        write_versioned(folder / INPUTS, order.inputs | data | inputs | modules)
+    write_private(folder / RESULT, json.dumps(result).encode())
+    return result
+
+
+def _trained(order: RunSpec, config: RunConfig) -> dict[str, Any]:
+    from workbench.virtual.train import RunFailed, checked_program, train_program
+
+    folder = Path(order.folder)
     began = time.monotonic()
     try:
         config, planned_faults = under_conditions(config, order.conditions)
@@ -379,11 +407,6 @@ def train(order: RunSpec) -> dict[str, Any]:
     except Exception as error:
         result = store_crash(order, registry.line_about(error))
         write_private(folder / TRACEBACK, traceback.format_exc().encode())
-        return result
-    if order.sources:
-        digests = read_tracker().digests() | script_inputs(read_header(RunFolder(folder).journal))
-        write_private(folder / INPUTS, json.dumps(digests).encode())
-    write_private(folder / RESULT, json.dumps(result).encode())
     return result
 
 
@@ -413,8 +436,7 @@ def clear(folder: Path) -> None:
     """Delete the remains of an interrupted or crashed run; set aside a finished one whose inputs have changed."""
     if being_written(folder):
         raise ConfigError(f"{folder} is being trained by another process; wait for it, or give another folder (out)")
-    if changed_inputs_of(folder):
-        names = (folder.with_name(f"{OUTDATED}{n}_{folder.name.rpartition('_')[0]}") for n in itertools.count(1))
-        folder.rename(next(name for name in names if not name.exists()))
+    if (folder / INPUTS).exists():
+        set_aside(folder, folder.name.rpartition("_")[0])
     elif folder.exists():
         shutil.rmtree(folder)

@@ -31,6 +31,7 @@ class SweepWorkers(WorkerPool):
     def __init__(self, configs: Iterable[RunConfig] = ()) -> None:
         super().__init__()
         self.placement = Placement()
+        self.inputs: dict[str, str] = {}  # of their results so far: they may still hold what they have loaded
         self._vacant: list[int] = []
         self._setups: dict[int, Hashable] = {}
         self._lock = threading.Lock()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple, Self
 
 OF_COMPARISONS = {
+    "outdated": "An input of a [stored result](stored-results.md) has changed since it was trained, or is unknown.",
     "failed_seeds": "Runs of a configuration failed, or never reached the loss in question. That configuration "
     "cannot win, since only its lucky seeds are left.",
     "missing_seeds": "Some runs have no result yet.",
@@ -64,8 +65,6 @@ OF_EFFECTS = {
     "then no interval.",
     "unlike_recording": "Every unchanged arm differs from the recorded loss by more than 10 % plus the spread "
     "between these arms, for example because the seed also determines the task.",
-    "unknown_device": "An earlier release stored pairs of a script with several GPUs for each copy. They may have "
-    "had fewer, and so another batch.",
     "other_merges": "The arms may take different numbers of steps per merge, because of another method or "
     "`pace=any_step`. Compare at equal tokens or equal time.",
     "changed_again": "A later live change of the run replaces the setting in both arms.",

@@ -23,12 +23,13 @@ from workbench.analysis.run_sets.grid import RUN, SWEPT, RunLayout, layout_of, r
 from workbench.analysis.run_sets.padded_tables import TABLES, padded, table_of
 from workbench.analysis.run_sets.reading import read_record
 from workbench.analysis.run_sets.records import MISSING, UNREADABLE, RunRecord, differences_of_inputs, record_of
-from workbench.analysis.run_sets.sweep_files import FINISHED, SweepPlace, read_place
+from workbench.analysis.run_sets.sweep_files import FINISHED, RECORD, SweepPlace, read_inputs, read_place
 from workbench.analysis.tables import on_one_validation_set, opened
 from workbench.config.learning_rates import untuned_of
 from workbench.config.validate import idle_notes
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, run_files
+from workbench.training.validity import inputs_text, mixed_inputs
 from workbench.utils.progress import QUIET_S, reporting
 
 logger = logging.getLogger(__name__)
@@ -100,6 +101,9 @@ def open_runs(source: Any, *, reach: float | Iterable[float] | None = None, tabl
     elif swept:
         results.attrs[SWEPT] = " ".join(swept)
     _warn(list(runs), records, quiet_about=set() if not is_sweep else _untrained(source))
+    folders = filter(None, map(folder_in, runs.values()))
+    if mixed := mixed_inputs(read_inputs(folder) for folder in folders if (folder / RECORD).exists()):
+        logger.warning("these runs were trained with different inputs: %s", inputs_text(mixed))
     if table is None:
         return results.assign(curves_of(records, layout, targets, unit))
     tables = [

@@ -10,7 +10,7 @@ from typing import Any
 
 import xarray as xr
 
-from workbench.analysis.run_sets.sweep_files import OUTDATED, RESULT
+from workbench.analysis.run_sets.sweep_files import RESULT, is_outdated
 from workbench.errors import ConfigError
 from workbench.tape import open_tape
 from workbench.tape.mirror.bucket import is_mirror
@@ -73,7 +73,7 @@ def _at(location: str) -> list[RunSource]:
     if path.is_file():
         raise ConfigError(f"{location} is a file; {EXPECTED}")
     if path.is_dir() and not _is_run(path):
-        inside = [run for run in sorted(path.iterdir()) if _is_run(run) and not run.name.startswith(OUTDATED)]
+        inside = [run for run in sorted(path.iterdir()) if _is_run(run) and not is_outdated(run)]
         if not inside:
             raise ConfigError(f"{location} is no run and holds none; {EXPECTED}")
         return list(inside)

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import xarray as xr
-import xxhash
 
 from workbench.analysis.run_sets.figures import VARIABLES
 from workbench.analysis.run_sets.quick_tables import quick_tables
@@ -18,10 +17,9 @@ from workbench.datasets.cache import cached_until_changed
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, being_written, open_tape, run_files
 from workbench.tape.run_folder import RunFolder, held
+from workbench.training.validity import software
 
-PACKAGE = Path(__file__).parents[2]
-COMPUTING = ("analysis", "tape/ledger")
-"""Folders of the code that computes a record."""
+_software_at_first_use = functools.cache(software)
 
 
 def read_record(run: Path | xr.DataTree) -> RunRecord:
@@ -84,18 +82,10 @@ def _from_tape(path: Path) -> RunRecord:
     # Every commit adds a file to the tape's snapshots.
     files = (folder.tape / "snapshots", path / "snapshots", folder.journal, folder.config, path / run_files.FILE)
     watched = [str(file) for file in files if file.exists()]
-    key = ["run", str(path.resolve()), _code_digest()]
+    key = ["run", str(path.resolve()), _software_at_first_use()]
     return RunRecord(*cached_until_changed(watched or [str(path)], key, lambda: _computed(path)))
 
 
 def _computed(path: Path) -> RunRecord:
     quick = quick_tables(path)
     return record_of(open_tape(path)) if quick is None else record_of(*quick)
-
-
-@functools.cache
-def _code_digest() -> str:
-    state = xxhash.xxh3_64()
-    for path in sorted(path for folder in COMPUTING for path in (PACKAGE / folder).rglob("*.py")):
-        state.update(path.read_bytes())
-    return state.hexdigest()

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.tape.errors import TapeError
+from workbench.training.validity import UNKNOWN
 from workbench.utils.files import write_private
 
 RESULT = "result.json"
@@ -16,10 +18,14 @@ RECORD = "record.json"
 """The run's `RunRecord`, with its curve."""
 PLACE = "swept.json"
 """The run's `SweepPlace`."""
+INPUTS = "inputs.json"
+"""What the run rests on (`workbench.training.validity`)."""
 FORMAT = 1
-"""Format of `RECORD` and `PLACE`. Folders of earlier releases have neither, and are read from their tapes."""
+"""Format of `RECORD`, `PLACE` and `INPUTS`. Folders of earlier releases lack them, and are read from their tapes."""
 OUTDATED = "outdated-"
-"""Prefix of the folder of a run that was trained again."""
+"""Prefix of a folder whose result was trained again in its place."""
+OUTDATED_NOTE = "outdated.txt"
+"""The inputs that had changed when a sweep last asked for the run's settings, a line each."""
 SWEEP = "sweep.toml"
 """File of a sweep in its folder, where pages and shared files look for it."""
 TUNING = "tuning"
@@ -67,6 +73,24 @@ def read_place(folder: Path | None) -> SweepPlace | None:
     """Return the place of a run in its sweep; None for a run of no sweep."""
     content = None if folder is None else read_versioned(folder / PLACE)
     return SweepPlace(**content) if content and content.keys() == set(SweepPlace._fields) else None
+
+
+def read_inputs(folder: Path) -> dict[str, str]:
+    """Return the inputs of a sweep's run. Earlier releases stored only files, and no format."""
+    path = folder / INPUTS
+    inputs = read_versioned(path) or read_json(path)
+    return {INPUTS: UNKNOWN} if inputs is None and path.exists() else inputs or {}
+
+
+def is_outdated(folder: Path) -> bool:
+    """Return whether a folder is marked as outdated."""
+    return folder.name.startswith(OUTDATED) or (folder / OUTDATED_NOTE).exists()
+
+
+def set_aside(folder: Path, name: str) -> None:
+    """Keep an outdated result as ``outdated-N_name``, so that a new one can take its place."""
+    places = (folder.with_name(f"{OUTDATED}{number}_{name}") for number in itertools.count(1))
+    folder.rename(next(place for place in places if not place.exists()))
 
 
 def outcome_of(result: Mapping[str, Any] | None) -> str:

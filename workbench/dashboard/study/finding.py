@@ -9,7 +9,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from workbench.analysis.run_sets.sweep_files import OUTDATED, PLACE, RESULT, TUNING, read_place
+from workbench.analysis.run_sets.sweep_files import PLACE, RESULT, TUNING, is_outdated, read_place
 from workbench.dashboard.folders import changed_s
 from workbench.dashboard.site import SWEEP, Site
 from workbench.errors import ConfigError
@@ -34,7 +34,7 @@ class Study(NamedTuple):
 
     def holds(self, run: Path) -> bool:
         """Return whether a member is a result of the sweep, and neither tuned it nor was trained again."""
-        return run.parent == self.folder and not run.name.startswith(OUTDATED)
+        return run.parent == self.folder and not is_outdated(run)
 
     @property
     def state(self) -> tuple[Any, ...]:

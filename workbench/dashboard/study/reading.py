@@ -19,10 +19,13 @@ from workbench.config.aliases import documented_key
 from workbench.dashboard.site import SWEEP
 from workbench.dashboard.study.finding import Study, lineage_of
 from workbench.dashboard.study.results import SETTING_NAMES, UNTRAINED
+from workbench.sweeps.outdated import OUTDATED_BY
 from workbench.sweeps.spec import QUESTION
 from workbench.sweeps.sweep import SweepPlan, planned
 from workbench.sweeps.verdicts import findings, verdict
 from workbench.tape.notes import read_note
+from workbench.training.validity import outdated_text
+from workbench.utils.caveat import Caveat
 from workbench.utils.finding import Finding
 
 WHAT_IF, RECORDED = "what-if", "as recorded"
@@ -65,6 +68,9 @@ def read_study(study: Study) -> StudyResults:
     runs = on_grid(open_runs(folders if plan is None else _ended_runs(plan, study.folder)))
     has_losses = bool(np.isfinite(runs["val_loss"]).any())
     answers = findings(runs) if has_losses else []
+    if changed := runs.attrs.get(OUTDATED_BY):
+        outdated = Caveat("outdated", outdated_text(changed))
+        answers = [answer._replace(caveats=(outdated, *answer.caveats)) for answer in answers]
     tuned = " (tuned for each value)" if plan and plan.searches else ""
     return StudyResults(_question(study.folder, _settings(runs)) + tuned, runs, answers)
 

@@ -23,6 +23,8 @@ def stored_effects(tape: xr.DataTree) -> list[EffectTrack]:
 
 def effect_track(finding: EffectFinding) -> EffectTrack:
     again = "" if finding.is_whole else "Look further"
+    if finding.pairs < PAIRS:
+        again = "Add pairs"
     return {
         "incident": finding.incident,
         "name": finding.name,
@@ -31,5 +33,5 @@ def effect_track(finding: EffectFinding) -> EffectTrack:
         "pairs": finding.pairs,
         "horizon": finding.horizon,
         "band": msgspec.structs.asdict(finding.band),
-        "again": "Add pairs" if finding.pairs < PAIRS else again,
+        "again": "Ask again" if finding.is_outdated else again,
     }

@@ -1,0 +1,65 @@
+"""Outdated runs in the folder of a sweep: they are kept and marked, and shown only until a valid one exists."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from workbench.analysis.run_sets.sweep_files import CRASHED, INPUTS, OUTDATED_NOTE, RESULT, outcome_of, read_inputs
+from workbench.sweeps.results import TrainedCells
+from workbench.sweeps.training import RunSpec, SweepCell, file_name, result_of, stored_result
+from workbench.training.validity import ARITHMETIC, CONFIG, DEVICES, UNKNOWN, changed_inputs, mixed_inputs
+from workbench.utils.files import write_private
+
+OUTDATED_BY = "outdated_by"
+"""Attribute of the Dataset that a page shows: the inputs that have changed since its runs were trained."""
+
+
+def mark_outdated(out: Path, orders: Iterable[RunSpec]) -> None:
+    """Mark the runs in a folder that have the settings of these, with any seed, but other inputs."""
+    asked = {order.inputs[CONFIG]: order.inputs for order in orders}
+    for folder in (path.parent for path in out.glob(f"*/{INPUTS}")):
+        inputs = read_inputs(folder)
+        if inputs.get(CONFIG) not in asked:
+            continue
+        with suppress(OSError):  # a folder that cannot be written still serves its cached results
+            if changed := changed_inputs(inputs, asked[inputs[CONFIG]]):
+                write_private(folder / OUTDATED_NOTE, "\n".join(changed).encode(errors="replace"))
+            else:
+                (folder / OUTDATED_NOTE).unlink(missing_ok=True)
+
+
+def stored_runs(orders: Mapping[SweepCell, RunSpec]) -> TrainedCells:
+    """Return the valid results, for display. If there is none, return the latest ones that share their inputs."""
+    runs: TrainedCells = {cell: (order, result_of(order)) for cell, order in orders.items()}
+    if any(result for _, result in runs.values()):
+        return runs
+    names = Counter(map(file_name, orders))
+    cells = {
+        path: cell
+        for cell, order in orders.items()
+        if names[file_name(cell)] == 1
+        for path in Path(order.folder).parent.glob(f"{file_name(cell)}_*/{RESULT}")
+    }
+    shown: list[dict[str, str]] = []
+    for path in sorted(cells, key=lambda path: -path.stat().st_mtime_ns):
+        order, result = runs[cells[path]]
+        # Runs of one name but other settings must not mix either.
+        inputs = read_inputs(path.parent)
+        inputs[cells[path].name] = inputs.get(CONFIG, UNKNOWN)
+        if result is None and (inputs in shown or not mixed_inputs([*shown, inputs])):
+            runs[cells[path]] = order._replace(folder=str(path.parent)), stored_result(path.parent)
+            shown.append(inputs)
+    return runs
+
+
+def outdated_by(runs: TrainedCells) -> list[str]:
+    """Return the inputs that have changed since these results were trained; they may be shown on any device."""
+    changed = []
+    for order, result in runs.values():
+        if outcome_of(result) not in ("", CRASHED):
+            asked = {name: value for name, value in order.inputs.items() if name != DEVICES}
+            changed += changed_inputs({ARITHMETIC: UNKNOWN, **read_inputs(Path(order.folder))}, asked)
+    return list(dict.fromkeys(changed))

@@ -1,0 +1,174 @@
+"""The record of a result's inputs, made by the process that trains it."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import json
+import os
+import re
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from importlib.util import resolve_name
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from types import FrameType
+from typing import NamedTuple
+
+import psutil
+
+import workbench
+from workbench.training.validity import ARITHMETIC, UNKNOWN, changed_inputs, content_digest, software, source_files
+from workbench_loop.reads import LOG_VARIABLE, changed_ns, is_tracked, watch_files
+
+_CUSTOM_PART = re.compile(r"<\w+@[0-9a-f]{16}>")
+"""File name of the code of a custom part (`workbench.config.registry.place_of`)."""
+
+
+class UserFiles(NamedTuple):
+    """The ``sources`` of a task's custom parts, further files that it may read, and its script's working folder."""
+
+    sources: Sequence[str] = ()
+    named: Sequence[str] = ()
+    cwd: str = ""
+
+
+@contextmanager
+def recording(files: UserFiles) -> Iterator[dict[str, str]]:
+    """Yield the inputs of the training in this context; they are complete once it has ended."""
+    begin_tracking(files.sources)
+    inputs = dict(loaded_software())
+    with NamedTemporaryFile("r", encoding="utf-8", prefix="workbench-reads-") as log:
+        began_ns = changed_ns(log.name)  # the clock of files lags behind time.time()
+        os.environ[LOG_VARIABLE] = log.name
+        try:
+            yield inputs
+        finally:
+            os.environ.pop(LOG_VARIABLE, None)
+        inputs |= _logged_inputs(list(map(json.loads, log)), files, began_ns)
+    if files.sources:
+        inputs |= read_tracker().digests()
+
+
+def begin_tracking(sources: Sequence[str]) -> None:
+    """Note this process's software, and from now on what these custom parts read; call it before they are executed."""
+    loaded_software()
+    for source in sources:
+        read_tracker().add_named_in(source)
+
+
+def is_fresh(sources: Sequence[str]) -> bool:
+    """Return whether this process is known to compute with these custom parts as a new one would."""
+    has_imported = any(_loaded_imports(source) for source in sources)
+    return not has_imported and not changed_inputs(loaded_software() | (read_tracker().digests() if sources else {}))
+
+
+@functools.cache
+def loaded_software() -> dict[str, str]:
+    """Return the `software` of this process, which keeps the modules that it has loaded."""
+    is_edited = max(map(changed_ns, source_files())) > workbench._IMPORTED_NS
+    return software() | ({ARITHMETIC: UNKNOWN} if is_edited else {})
+
+
+def _logged_inputs(rows: list[tuple[str, bool, int]], files: UserFiles, began_ns: int) -> dict[str, str]:
+    """Return the digests of what a script's copies have read or name, without what they have made themselves."""
+    written = {path for path, is_written, _ in rows if is_written}
+    first_read = {path: stamp_ns for path, _, stamp_ns in reversed(rows)}
+    modules = {path for path in first_read if path.endswith(".py") and os.path.isfile(path)}
+    literals = (path for module in modules for path in _named_in(Path(module).read_bytes(), files.cwd))
+    digests = {}
+    for path in sorted({*first_read, *map(os.path.abspath, files.named), *literals} - written):
+        now_ns = changed_ns(path)
+        read_ns = first_read.get(path, now_ns)
+        if read_ns > began_ns and path not in modules:  # native code writes without an audit event
+            continue
+        if read_ns == now_ns:
+            digests[path] = content_digest(path)
+        elif read_ns and os.path.isfile(path):
+            digests[path] = UNKNOWN
+    return digests
+
+
+def _nodes(source: str | bytes) -> Iterable[ast.AST]:
+    try:
+        return ast.walk(ast.parse(source))
+    except (SyntaxError, ValueError):  # a script may have another Python
+        return ()
+
+
+def _named_in(source: str | bytes, cwd: str = "") -> list[str]:
+    """Return the files that a source names: native libraries open them without an audit event."""
+    texts = (node.value for node in _nodes(source) if isinstance(node, ast.Constant) and isinstance(node.value, str))
+    paths = (os.path.abspath(os.path.join(cwd, text)) for text in texts)
+    return [path for path in paths if os.path.isfile(path) and is_tracked(path)]
+
+
+def _loaded_imports(source: str | bytes, package: str = "") -> dict[str, str]:
+    """Return the packages by path of the user's modules that a source imports, and that this process has loaded."""
+    names = []
+    for node in _nodes(source):
+        if isinstance(node, ast.Import):
+            names += [alias.name for alias in node.names]
+        elif isinstance(node, ast.ImportFrom) and (package or not node.level):
+            parent = resolve_name("." * node.level + (node.module or ""), package)
+            names += [parent, *(f"{parent}.{alias.name}" for alias in node.names)]
+    specs = filter(None, (getattr(sys.modules.get(name), "__spec__", None) for name in names))
+    return {spec.origin: spec.parent for spec in specs if spec.has_location and is_tracked(spec.origin)}
+
+
+class ReadTracker:
+    """Modules, files and folders that custom parts have read in this process, with their digests at that time.
+
+    Nothing is forgotten between runs: a later run uses the modules and caches that an earlier one has loaded.
+    """
+
+    def __init__(self) -> None:
+        self._digests: dict[str, str] = {}
+        self._written: set[str] = set()
+
+    def digests(self) -> dict[str, str]:
+        """Return the digests by path, without the files that the parts write, such as their logs."""
+        return {path: digest for path, digest in self._digests.items() if path not in self._written}
+
+    def add_named_in(self, source: str | bytes, package: str = "") -> None:
+        """Add what a source uses without an audit event: the files that it names, and modules that are loaded."""
+        for path in _named_in(source):
+            self._add(path)
+        for path, parent in _loaded_imports(source, package).items():
+            if path not in self._digests:
+                self._add(path, parent)
+                if changed_ns(path) / 1e9 > psutil.Process().create_time():  # it may be an earlier text that runs
+                    self._digests[path] = UNKNOWN
+
+    def note(self, path: str, is_written: bool) -> None:
+        """Take an event of `watch_files`."""
+        if not _inside_custom_part(sys._getframe(1)) or not is_tracked(path):
+            return
+        if is_written:
+            self._written.add(path)
+        else:
+            self._add(path)
+
+    def _add(self, path: str, package: str = "") -> None:
+        if path not in self._digests:
+            self._digests[path] = content_digest(path)
+            if path.endswith(".py") and os.path.isfile(path):
+                self.add_named_in(Path(path).read_bytes(), package)
+
+
+def _inside_custom_part(frame: FrameType | None) -> bool:
+    """Return whether a part has made a call, and not the tracker, which opens files to hash them."""
+    while frame is not None and frame.f_code.co_filename != __file__:
+        if _CUSTOM_PART.fullmatch(frame.f_code.co_filename):
+            return True
+        frame = frame.f_back
+    return False
+
+
+@functools.cache
+def read_tracker() -> ReadTracker:
+    """Return the tracker of this process; an audit hook cannot be removed, so there is only one."""
+    tracker = ReadTracker()
+    watch_files(tracker.note)
+    return tracker

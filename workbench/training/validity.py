@@ -1,0 +1,138 @@
+"""The one rule for stored results and warm workers: they are valid while every input that they recorded is the same.
+
+`docs/reference/stored-results.md` lists the inputs.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+import xxhash
+
+from workbench.datasets.cache import cached_until_changed
+from workbench.errors import ConfigError
+from workbench.host.plugins import package_version
+
+Inputs = Mapping[str, str]
+"""What a result rests on: texts by the names below, and digests of files and folders by absolute path."""
+CONFIG = "settings"
+DATA = "data"
+DEVICES = "devices"
+ARITHMETIC = "the workbench's code"
+LIBRARIES = ("jax", "jaxlib", "flax", "optax", "numpy", "numba")
+UNKNOWN = "unknown"
+"""Value of an input that was not recorded, or that changed while it was in use. It is never valid."""
+
+PACKAGE = Path(__file__).parents[1]
+PRESENTATION = ("cli", "dashboard", "views", "examples")
+"""Folders that change no result."""
+LARGE_FILE_BYTES = 1 << 24
+"""Size from which a file's digest is kept in the user's cache."""
+NAMED_MAX = 3
+_LONG_STRING = r'"""(?:[^"\\]++|\\.|"(?!""))*+"""'
+_STRING = "|".join([_LONG_STRING, _LONG_STRING.replace('"', "'"), r'"(?:[^"\\]|\\.)*+"', r"'(?:[^'\\]|\\.)*+'"])
+_COMMENT = re.compile(rf"({_STRING})|#[^\n]*", re.DOTALL)
+_DOCSTRING = re.compile(rf"([(\[{{,]\s*r?{_LONG_STRING}|{_STRING})|\n *r?{_LONG_STRING}(?= *\n)", re.DOTALL)
+
+
+def changed_inputs(digests: Inputs, asked: Mapping[str, str] = {}) -> list[str]:
+    """Return the names of the inputs of a result that have changed; it is valid if there is none.
+
+    Parameters
+    ----------
+    digests
+        The inputs that the result recorded.
+    asked
+        Inputs that follow from a question, such as `DEVICES`. A page that only shows a result asks for none.
+    """
+    present = {**(software() if ARITHMETIC in digests.keys() - asked.keys() else {}), **asked}
+    present |= {path: content_digest(path) for path in digests if os.path.isabs(path)}
+    return [name for name, value in digests.items() if value == UNKNOWN or value != present.get(name, value)]
+
+
+def mixed_inputs(results: Iterable[Inputs]) -> list[str]:
+    """Return the names of the inputs in which results differ. Data and devices may follow from their settings."""
+    values = defaultdict(set)
+    for inputs in results:
+        for name, value in {ARITHMETIC: UNKNOWN, **inputs}.items():
+            scope = inputs.get(CONFIG) if name in (CONFIG, DATA, DEVICES) else None
+            values[name, scope].add(value)
+    return list(dict.fromkeys(name for (name, _), distinct in values.items() if len(distinct) > 1))
+
+
+def refuse_mixed(results: Iterable[Inputs]) -> None:
+    """Raise `ConfigError` if the results that one answer would rest on have different inputs."""
+    if names := mixed_inputs(results):
+        line = f"{inputs_text(names)} changed during training, and results of different inputs are never mixed"
+        raise ConfigError(f"{line}; ask again to train the outdated ones anew", code="conflict")
+
+
+def outdated_text(names: Iterable[str]) -> str:
+    return f"this result is outdated, since {inputs_text(names)} may have changed; ask again to train it anew"
+
+
+def inputs_text(names: Iterable[str]) -> str:
+    """Name some inputs, without their folders, which a shared page must not reveal."""
+    words = list(dict.fromkeys(map(os.path.basename, names)))
+    more = f" and {len(words) - NAMED_MAX} more" if len(words) > NAMED_MAX else ""
+    return ", ".join(words[:NAMED_MAX]) + more
+
+
+def software() -> dict[str, str]:
+    """Return the inputs that all results have: our code as it is on disk, and the versions of `LIBRARIES`."""
+    paths = source_files()
+    code = cached_until_changed(paths, ["code", paths], lambda: _code_digest(tuple(paths), tuple(map(_stamp, paths))))
+    return {ARITHMETIC: code, **{name: package_version(name) for name in LIBRARIES}}
+
+
+def source_files() -> list[str]:
+    """Return the paths of the modules that may decide a result."""
+    layers = [folder for folder in PACKAGE.iterdir() if folder.is_dir() and folder.name not in PRESENTATION]
+    nested = (path for folder in (*layers, PACKAGE.parent / "workbench_loop") for path in folder.rglob("[!.]*.py"))
+    return sorted(map(str, [*PACKAGE.glob("[!.]*.py"), *nested]))
+
+
+def without_remarks(source: str) -> str:
+    """Return a module without its comments, docstrings and empty lines. Parsing all of ours would take seconds."""
+    code = _DOCSTRING.sub(r"\1", _COMMENT.sub(r"\1", f"\n{source}\n"))
+    return "\n".join(filter(None, map(str.rstrip, code.split("\n"))))
+
+
+@functools.lru_cache(maxsize=1)  # for a user whose cache cannot be written
+def _code_digest(paths: tuple[str, ...], stamps: tuple[tuple[int, ...], ...]) -> str:
+    sources = (without_remarks(Path(path).read_text(encoding="utf-8")) for path in paths)
+    return xxhash.xxh3_64_hexdigest("\0".join(sources).encode())
+
+
+def content_digest(path: str) -> str:
+    """Return the digest of a file's content or of the names in a folder; empty for anything else."""
+    try:
+        if os.path.isdir(path):
+            names = sorted(set(os.listdir(os.fsencode(path))) - {b"__pycache__"})
+            return xxhash.xxh3_64_hexdigest(b"/".join(names))
+        return _file_digest(path, _stamp(path)) if os.path.isfile(path) else ""
+    except OSError:
+        return ""
+
+
+def _stamp(path: str) -> tuple[int, ...]:
+    stat = os.stat(path)
+    return stat.st_ino, stat.st_size, stat.st_ctime_ns
+
+
+@functools.lru_cache(maxsize=1 << 16)
+def _file_digest(path: str, stamp: tuple[int, ...]) -> str:
+    def compute() -> str:
+        state = xxhash.xxh3_64()
+        with open(path, "rb") as file:
+            while block := file.read(1 << 20):
+                state.update(block)
+        return state.hexdigest()
+
+    is_large = os.path.getsize(path) >= LARGE_FILE_BYTES
+    return str(cached_until_changed([path], ["content", path], compute)) if is_large else compute()
