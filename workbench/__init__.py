@@ -44,9 +44,11 @@ if TYPE_CHECKING:
     from workbench.replay.audit import audit
     from workbench.replay.exact import replay
     from workbench.replay.what_if.api import what_if
+    from workbench.sweeps.paper.inputs import study_inputs
     from workbench.sweeps.sweep import sweep
     from workbench.sweeps.verdicts import verdict
     from workbench.tape import TapeError, open_tape
+    from workbench.training.validity import changed_inputs
     from workbench.virtual.train import train_virtual
 
 _compat.install()
@@ -68,6 +70,7 @@ __all__ = [
     "attach",
     "audit",
     "baseline",
+    "changed_inputs",
     "compare",
     "effect",
     "efficiency_ratio",
@@ -89,6 +92,7 @@ __all__ = [
     "sample",
     "simulate",
     "simulate_tape",
+    "study_inputs",
     "sweep",
     "train_virtual",
     "verdict",
@@ -107,6 +111,7 @@ _HOMES = {
     "attach": "workbench.engine.launch",
     "audit": "workbench.replay.audit",
     "baseline": "workbench.analysis.compare.settings",
+    "changed_inputs": "workbench.training.validity",
     "compare": "workbench.analysis.compare.comparison",
     "effect": "workbench.effects.api",
     "efficiency_ratio": "workbench.analysis.metrics.validation",
@@ -128,6 +133,7 @@ _HOMES = {
     "sample": "workbench.inference.sampling",
     "simulate": "workbench.cluster_sim.sweeps",
     "simulate_tape": "workbench.cluster_sim.protocol_rounds",
+    "study_inputs": "workbench.sweeps.paper.inputs",
     "sweep": "workbench.sweeps.sweep",
     "train_virtual": "workbench.virtual.train",
     "verdict": "workbench.sweeps.verdicts",

@@ -6,9 +6,9 @@ from tests.replay.runs import SECOND
 from tests.replay.what_if.conftest import killed  # noqa: F401
 from workbench.effects.comparison import planner_of
 from workbench.effects.design import design_of
-from workbench.effects.store import REVISION
 from workbench.faults.kinds import Fault
 from workbench.replay.what_if.plan import WhatIfQuestion
+from workbench.training.validity import REVISION
 
 STALL = Fault("stall", 2 * SECOND, learner=0, for_ns=SECOND)
 LONGER_STALL = Fault("stall", 2 * SECOND, learner=0, for_ns=2 * SECOND)

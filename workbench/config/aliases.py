@@ -6,6 +6,7 @@ import dataclasses
 import difflib
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from workbench.config.data_paths import missing_paths
@@ -194,6 +195,23 @@ def nearest(word: str, words: Iterable[str]) -> str:
 def unquoted(text: str) -> str:
     """Return a text without the pair of quotes around it, if any."""
     return text[1:-1] if len(text) >= 2 and text[0] == text[-1] and text[0] in "\"'" else text
+
+
+def unquoted_numbers(value: Any) -> Any:
+    """Return a value with each text that spells a number as that number, also inside lists and tables.
+
+    >>> unquoted_numbers({"seeds": ["2", "1k"], "margin": "0.01", "budget": "time"})
+    {'seeds': [2, 1000], 'margin': 0.01, 'budget': 'time'}
+    """
+    if isinstance(value, Mapping):
+        return {key: unquoted_numbers(item) for key, item in value.items()}
+    if type(value) in (list, tuple):
+        return type(value)(map(unquoted_numbers, value))
+    if isinstance(value, str) and re.search(r"\d", value):  # "nan" is a kind of fault
+        for kind in (int, float):
+            with suppress(ValueError, OverflowError):
+                return number_of("", value, kind)
+    return value
 
 
 def number_of(key: str, text: str, kind: type) -> float | int:

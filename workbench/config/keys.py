@@ -15,7 +15,16 @@ from collections.abc import Callable, Mapping
 from typing import Any, get_type_hints
 
 from workbench.config import inner_optimizers, registry
-from workbench.config.aliases import ALIASES, documented_key, documented_keys, known_key, number_of, unquoted, word_of
+from workbench.config.aliases import (
+    ALIASES,
+    documented_key,
+    documented_keys,
+    known_key,
+    number_of,
+    unquoted,
+    unquoted_numbers,
+    word_of,
+)
 from workbench.config.data_paths import join_paths
 from workbench.config.declaration import Setting, declared
 from workbench.config.schema import RunConfig
@@ -211,7 +220,7 @@ def convert(key: str, value: Any) -> Any:
             code="wrong_type",
             key=key,
         )
-    return tuple(_checked(key, setting.kind, item) for item in value)
+    return tuple(_checked(key, setting.kind, item) for item in unquoted_numbers(value))
 
 
 def _command_of(value: Any) -> tuple[str, ...]:

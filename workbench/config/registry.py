@@ -25,7 +25,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from workbench.config import capture
-from workbench.config.aliases import documented_key, word_of
+from workbench.config.aliases import documented_key, unquoted_numbers, word_of
 from workbench.errors import ConfigError
 from workbench.utils.files import write_private
 from workbench.utils.paths import local_path
@@ -73,11 +73,12 @@ class PartSpec(NamedTuple):
     def changed(self, options: Mapping[str, Any]) -> PartSpec:
         """Return the part with other options, each of the type of its present value."""
         updated = dict(self.options)
-        for name, value in options.items():
+        for name, given in options.items():
             if name not in updated:
                 there = ", ".join(updated) or "none"
                 raise ConfigError(f"{self.name} has no option {name!r}; it has: {there}")
             kind = type(updated[name])
+            value = unquoted_numbers(given) if kind in (int, float) else given
             if (type(value) is not kind and not (kind is float and type(value) is int)) or value != value:
                 problem = f"{self.name}: {name} = {value!r:.60} is not like {updated[name]!r}, its present value"
                 hint = f"""; a string needs quotes, in a shell '"{value!s:.60}"'""" if kind is str else ""

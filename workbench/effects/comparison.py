@@ -76,7 +76,7 @@ class PairedComparison(NamedTuple):
 
     @property
     def inputs(self) -> dict[str, str]:
-        """What the pairs rest on. An input in which they differ, as after two calls at once, is unknown."""
+        """The inputs of the pairs. One in which they differ, as after two calls at once, is unknown."""
         records = inputs_of(self.pairs.values())
         inputs = {name: value for record in records for name, value in record.items()}
         if not all(records) and (self.job.files.sources or self.plan.config.script.command):

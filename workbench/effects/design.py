@@ -7,7 +7,6 @@ from dataclasses import fields
 from typing import NamedTuple
 
 from workbench.algorithms.digest import digest
-from workbench.effects.store import REVISION
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import SYNCER, Kind
@@ -17,6 +16,7 @@ from workbench.replay.machines import SyncerRerun
 from workbench.replay.what_if.changes import fault_words
 from workbench.replay.what_if.live_changes import settings_words
 from workbench.replay.what_if.plan import AFTER_THE_END, WhatIfPlan
+from workbench.training.validity import REVISION
 
 NAMED_MAX = 3
 """Most faults that a sentence names."""

@@ -12,10 +12,10 @@ import msgspec
 
 from workbench.analysis.run_sets.sweep_files import is_outdated
 from workbench.config import registry
-from workbench.effects.store import REVISION, UNRECORDED
+from workbench.effects.store import UNRECORDED
 from workbench.protocol.records import SYNCER
 from workbench.tape.run_folder import RunFolder
-from workbench.training.validity import changed_inputs, outdated_text
+from workbench.training.validity import REVISION, changed_inputs, outdated_text
 from workbench.utils.files import write_private
 
 logger = logging.getLogger(__name__)

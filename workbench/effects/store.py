@@ -19,8 +19,6 @@ logger = logging.getLogger(__name__)
 
 FORMAT = 2
 """Format 2 adds the inputs of each arm."""
-REVISION = 1
-"""Rises when a correction changes values. It stands for our code in results that were published or record no inputs."""
 UNRECORDED = {"custom code": UNKNOWN}
 """Inputs of a result in format 1 that may rest on the user's code."""
 CHANGED, UNCHANGED = ARMS = ("changed", "unchanged")

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig
-from workbench.config.aliases import with_known_keys
+from workbench.config.aliases import unquoted_numbers, with_known_keys
 from workbench.config.keys import SETTINGS, options_of, slot_of
 from workbench.config.load import TYPED, asked, from_a_file
 from workbench.errors import ConfigError
@@ -33,7 +33,7 @@ class SweepArm(NamedTuple):
 def split_conditions(values: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the settings among some values, and the conditions."""
     settings = {key: value for key, value in values.items() if key not in CONDITIONS}
-    return settings, {key: value for key, value in values.items() if key in CONDITIONS}
+    return settings, {key: unquoted_numbers(value) for key, value in values.items() if key in CONDITIONS}
 
 
 def arms_of(tables: Any) -> dict[str, SweepArm]:
@@ -80,7 +80,7 @@ def options_of_arms_parts(fixed: Mapping[str, Any], arms: Mapping[str, SweepArm]
 def arm_changes(changes: Mapping[str, Any], base: RunConfig, keep_global_batch: bool) -> dict[str, Any]:
     """Return the changes of one combination with what follows from its number of learners."""
     changes = dict(changes)
-    learners = changes.get("learners", base.learners)
+    learners = unquoted_numbers(changes.get("learners", base.learners))
     if changes.get("quorum") == ALL_LEARNERS:
         changes["quorum"] = learners
     has_own_batch = base.global_batch or any(key in changes for key in BATCH_KEYS)

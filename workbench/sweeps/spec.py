@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from workbench.config.aliases import documented_key, known_key
+from workbench.config.aliases import documented_key, known_key, unquoted_numbers
 from workbench.config.load import TYPED, from_a_file
 from workbench.errors import ConfigError
 from workbench.sweeps.arms import PAPER, SweepArm, arms_of, split_conditions
@@ -55,7 +55,7 @@ def spec_of(path: str | Path) -> SweepSpec:
     varied, arms = tree.pop("sweep", {}), arms_of(tree.pop("arms", {}))
     if not isinstance(varied, Mapping):
         raise ConfigError(f"sweep = {varied!r:.60} in {path} is no table; write [sweep] above the lists of values")
-    options = {key: tree.pop(key, None) for key in OPTIONS}
+    options = {key: unquoted_numbers(tree.pop(key, None)) for key in OPTIONS}
     paper, first_line = str(tree.pop(PAPER, "")), text.partition("\n")[0]
     settings, conditions = split_conditions(tree)
     return SweepSpec(

@@ -25,8 +25,8 @@ from workbench.analysis.run_sets.sweep_files import (
     write_versioned,
 )
 from workbench.config import RunConfig, flatten
-from workbench.config.aliases import with_known_keys
-from workbench.config.keys import METHOD, resolve_options, slot_of
+from workbench.config.aliases import unquoted_numbers, with_known_keys
+from workbench.config.keys import METHOD, options_of, resolve_options, slot_of
 from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.load import SCRIPT, TYPED
 from workbench.config.methods import merges_per_period, step_tokens
@@ -322,6 +322,14 @@ def _resolved(axis: SweepAxis, axes: Sequence[SweepAxis], base: RunConfig) -> Sw
     return axis_of(key, axis.values)
 
 
+def _with_numbers(axis: SweepAxis, config: RunConfig) -> SweepAxis:
+    """Return the axis of a part's option with numbers in place of quoted ones, unless that option is a text."""
+    slot = slot_of(axis.key)
+    if not slot or isinstance(options_of(slot, flatten(config)[slot]).get(axis.key), str):
+        return axis
+    return axis_of(axis.key, unquoted_numbers(axis.values))
+
+
 def planned(
     settings: Mapping[str, Any] | str | Path | None = None,
     *,
@@ -343,7 +351,7 @@ def planned(
     options = {"seeds": seeds, "tune": tune, "search": search, "margin": margin}
     if study and tune is True:  # the study knows which keys
         del options["tune"]
-    given: dict[str, Any] = {key: value for key, value in options.items() if value is not None}
+    given: dict[str, Any] = {key: unquoted_numbers(value) for key, value in options.items() if value is not None}
     spec = spec._replace(arms=chosen_arms(spec.arms, arms), **given)
     checked_margin(spec.margin)
     axes = [axis_of(key, values) for key, values in with_known_keys(spec.settings, TYPED).items()]
@@ -353,6 +361,7 @@ def planned(
         axes.insert(0, SweepAxis(ARM, tuple(spec.arms), tuple(spec.arms)))
     chosen = seeds_of(SEEDS if spec.seeds is None else spec.seeds, base.seed)
     cells = cells_of(base, spec.fixed, axes, chosen, spec.arms, spec.conditions)
+    axes = [_with_numbers(axis, cells[0].config) for axis in axes]
     cells = [cell._replace(chaos=cell.chaos or chaos) for cell in cells]
     for cell in cells if trust else ():
         trust_command(cell.config.script)

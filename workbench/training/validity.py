@@ -1,6 +1,6 @@
 """The one rule for stored results and warm workers: they are valid while every input that they recorded is the same.
 
-`docs/reference/stored-results.md` lists the inputs.
+`docs/reference/sweep-details.md` lists the inputs.
 """
 
 from __future__ import annotations
@@ -19,12 +19,14 @@ from workbench.errors import ConfigError
 from workbench.host.plugins import package_version
 
 Inputs = Mapping[str, str]
-"""What a result rests on: texts by the names below, and digests of files and folders by absolute path."""
+"""The inputs of a result: texts by the names below, and digests of files and folders by absolute path."""
 CONFIG = "settings"
 DATA = "data"
 DEVICES = "devices"
 ARITHMETIC = "the workbench's code"
 LIBRARIES = ("jax", "jaxlib", "flax", "optax", "numpy", "numba")
+REVISION = 1
+"""Rises when a correction changes values. It stands for our code in results that were published or record no inputs."""
 UNKNOWN = "unknown"
 """Value of an input that was not recorded, or that changed while it was in use. It is never valid."""
 
@@ -40,15 +42,15 @@ _COMMENT = re.compile(rf"({_STRING})|#[^\n]*", re.DOTALL)
 _DOCSTRING = re.compile(rf"([(\[{{,]\s*r?{_LONG_STRING}|{_STRING})|\n *r?{_LONG_STRING}(?= *\n)", re.DOTALL)
 
 
-def changed_inputs(digests: Inputs, asked: Mapping[str, str] = {}) -> list[str]:
+def changed_inputs(digests: Mapping[str, str], asked: Mapping[str, str] = {}) -> list[str]:
     """Return the names of the inputs of a result that have changed; it is valid if there is none.
 
     Parameters
     ----------
-    digests
-        The inputs that the result recorded.
-    asked
-        Inputs that follow from a question, such as `DEVICES`. A page that only shows a result asks for none.
+    digests : mapping
+        The inputs that the result recorded. Files, libraries and the workbench's code are looked up here.
+    asked : mapping
+        Today's values of further inputs, such as settings and devices. Any other input is not compared.
     """
     present = {**(software() if ARITHMETIC in digests.keys() - asked.keys() else {}), **asked}
     present |= {path: content_digest(path) for path in digests if os.path.isabs(path)}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple, Self
 
 OF_COMPARISONS = {
-    "outdated": "An input of a [stored result](stored-results.md) has changed since it was trained, or is unknown.",
+    "outdated": "An input of a [stored result](sweep-details.md#cached-runs) has changed, or is unknown.",
     "failed_seeds": "Runs of a configuration failed, or never reached the loss in question. That configuration "
     "cannot win, since only its lucky seeds are left.",
     "missing_seeds": "Some runs have no result yet.",

@@ -29,7 +29,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _check(results: Results, side: Side, out: Path, on: str) -> bool:
     """Print a stored run beside the same run of today; return whether their digits are equal."""
-    stored, again = results.of(side)[0], train_again(results, side, out, on)
+    stored, again = results.stored(side)[0], train_again(results, side, out, on)
     print(f"{side.name}: " + ", ".join(f"{name} {stored[name]} -> {again.get(name)}" for name in COMPARED))
     return all(stored[name] == again.get(name) for name in COMPARED)
 
@@ -39,9 +39,9 @@ def main(argv: list[str] | None = None) -> int:
     arguments = parser.parse_args(argv)
     if unknown := [name for name in arguments.studies if name not in STUDIES]:
         parser.error(f"unknown study {unknown[0]!r}; allowed: {', '.join(STUDIES)}")
-    results = Results(arguments.results)
+    results = Results(arguments.results, arguments.on)
     sides = {side.name: side for name in arguments.studies or STUDIES for side in STUDIES[name]}
-    if unknown := [name for name in arguments.check or () if name not in sides or not results.of(sides[name])]:
+    if unknown := [name for name in arguments.check or () if name not in sides or not results.stored(sides[name])]:
         parser.error(f"{arguments.results} has no configuration {unknown[0]!r}")
     try:
         if arguments.check:

@@ -95,6 +95,8 @@ To repeat a section from scratch and write its page beside a new results file, r
 [Ray cluster](../analyse/sweeps.md#on-several-machines)."""
     if waiting := [name for name, sides in STUDIES.items() if not results.has(sides)]:
         yield f"These studies are designed, and not trained to the end: {', '.join(f'`{name}`' for name in waiting)}."
+    if outdated := [f"`{name}`" for name, sides in STUDIES.items() if any(map(results.changed, sides))]:
+        yield f"Outdated runs of these studies stay in the file, and are left out here: {', '.join(outdated)}."
     yield f"""- **Training.** Gradients are real, and time is virtual. Decoupled DiLoCo is
   [`decoupled_paper`](../reference/methods.md) with H = {common["sync_interval"]} and P = {common["fragments"]},
   which are not tuned. AdamW warms up for a tenth of the steps, and decays by a cosine to a tenth of its peak. The

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from docs.make.findings.sides import INNER, Hyperparameters, Side
+import xxhash
+
+import workbench as wb
+from docs.make.findings.sides import HOLD_BACK, INNER, STUDY, Hyperparameters, Side
 
 RESULTS = Path(__file__).parents[2] / "results" / "findings.json"
 Result = dict[str, Any]
@@ -21,25 +25,45 @@ def run_key(hyperparameters: Hyperparameters, seed: int) -> str:
 class Results:
     """Results by side and run; the file has a line for each run.
 
+    on: where runs would train, as for `workbench.sweep`
     common: the settings that all sides have from the study
     kills: the faults of the sides with ``kills``, as tables of a scenario, by seed
     """
 
-    def __init__(self, path: Path = RESULTS) -> None:
+    def __init__(self, path: Path = RESULTS, on: str = "") -> None:
         self.path = path
+        self._shared = wb.study_inputs(STUDY, on=on, published=path == RESULTS)
         published = json.loads(RESULTS.read_text(encoding="utf-8"))
         self.common: dict[str, Any] = published["common"]
         self.kills: dict[str, list[dict[str, Any]]] = published["kills"]
         stored = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {"sides": {}}
         self.sides: dict[str, dict[str, Any]] = stored["sides"]
 
+    def inputs(self, side: Side) -> dict[str, str]:
+        """Return what a side's runs would rest on today, apart from the hyperparameters and seeds in their keys."""
+        arm = side.arm({})
+        if side.staleness:  # its code counts, not its place
+            arm["correct"] = HOLD_BACK.read_text(encoding="utf-8")
+        settings = [side.definition, arm, side.inner_factor, self.kills if side.faults == "kills" else {}]
+        return {"side": xxhash.xxh3_64_hexdigest(json.dumps(settings, sort_keys=True).encode()), **self._shared}
+
+    def changed(self, side: Side) -> list[str]:
+        """Return the inputs of a stored side that have changed since it was trained."""
+        if side.name not in self.sides:
+            return []
+        stored = self.sides[side.name]
+        return wb.changed_inputs(stored["inputs"], self.inputs(side)) if "inputs" in stored else ["inputs"]
+
     def runs(self, side: Side) -> dict[str, Result]:
-        """Return all results of a side by `run_key`; none if its definition has changed since."""
-        stored = self.sides.get(side.name)
-        return stored["runs"] if stored and stored["definition"] == side.definition else {}
+        """Return all results of a side by `run_key`, valid or not."""
+        return dict(self.sides.get(side.name, {}).get("runs", {}))
 
     def keep(self, side: Side, runs: Mapping[str, Result]) -> None:
-        self.sides[side.name] = {"definition": side.definition, "runs": dict(runs)}
+        """Store the runs of a side; outdated ones stay in the file under another name."""
+        if self.changed(side):
+            names = (f"outdated-{number} {side.name}" for number in itertools.count(1))
+            self.sides[next(name for name in names if name not in self.sides)] = self.sides[side.name]
+        self.sides[side.name] = {"definition": side.definition, "inputs": self.inputs(side), "runs": dict(runs)}
         self.write()
 
     def write(self) -> None:
@@ -65,7 +89,11 @@ class Results:
         return None if start is None else {**start, INNER: start[INNER] * side.inner_factor}
 
     def of(self, side: Side) -> list[Result]:
-        """Return the results of a side in the order of its seeds; none unless it has all."""
+        """Return the results of a side in the order of its seeds; none unless it has all, and they are valid."""
+        return [] if self.changed(side) else self.stored(side)
+
+    def stored(self, side: Side) -> list[Result]:
+        """Return the same as `of`, but also outdated results."""
         best, runs = self.best(side), self.runs(side)
         keys = [] if best is None else [run_key(best, seed) for seed in side.seeds]
         return [runs[key] for key in keys] if runs.keys() >= set(keys) else []
@@ -75,6 +103,6 @@ class Results:
         return all(map(self.of, sides))
 
 
-def _side_text(name: str, definition: str, runs: dict[str, Result]) -> str:
+def _side_text(name: str, runs: dict[str, Result], **head: Any) -> str:
     lines = ",\n".join(f"  {json.dumps(key)}: {json.dumps(result)}" for key, result in sorted(runs.items()))
-    return f' {json.dumps(name)}: {{"definition": {json.dumps(definition)}, "runs": {{\n{lines}\n }}}}'
+    return f' {json.dumps(name)}: {json.dumps(head)[:-1]}, "runs": {{\n{lines}\n }}}}'

@@ -60,7 +60,7 @@ def train(results: Results, sides: Sequence[Side], out: Path, on: str = "") -> N
 
 def retrain(results: Results, sides: Sequence[Side], out: Path, on: str = "") -> None:
     """Replace the stored runs of these sides by those of today's code, with the stored hyperparameters."""
-    for group in _sweeps_of(replace(side, tuned=()) for side in sides if results.of(side)):
+    for group in _sweeps_of(replace(side, tuned=()) for side in sides if results.stored(side)):
         _train_seeds(results, [(side, results.best(side) or {}) for side in group], out, on)
 
 

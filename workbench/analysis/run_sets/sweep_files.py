@@ -19,7 +19,7 @@ RECORD = "record.json"
 PLACE = "swept.json"
 """The run's `SweepPlace`."""
 INPUTS = "inputs.json"
-"""What the run rests on (`workbench.training.validity`)."""
+"""The inputs of the run (`workbench.training.validity`)."""
 FORMAT = 1
 """Format of `RECORD`, `PLACE` and `INPUTS`. Folders of earlier releases lack them, and are read from their tapes."""
 OUTDATED = "outdated-"

@@ -49,7 +49,7 @@ def with_tuning(toml: str, plan: SweepPlan) -> FollowUp:
 def _with_key(toml: str, key: str, value: Any) -> str:
     """Set a key above the tables of a file, and keep its comments, which hold the question."""
     line = f"{key} = {value_text(value)}"
-    changed, count = re.subn(rf"(?m)^[ \t]*{key}[ \t]*=[ \t]*(\[[^\]]*\]|\w+)", line, toml, count=1)
+    changed, count = re.subn(rf"(?m)^[ \t]*{key}[ \t]*=[ \t]*(\[[^\]]*\]|[\w'\"]+)", line, toml, count=1)
     if not count:
         changed = re.sub(r"\A(#.*\n)*", lambda comments: f"{comments[0]}{line}\n", toml, count=1)
     if parse_toml(changed, "the sweep") != parse_toml(toml, "the sweep") | {key: value}:

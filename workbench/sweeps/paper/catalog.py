@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from workbench.config.aliases import documented_key, known_key, with_known_keys
+from workbench.config.aliases import documented_key, known_key, unquoted_numbers, with_known_keys
 from workbench.config.data_paths import join_paths
 from workbench.config.keys import COMMAND, SETTINGS
 from workbench.config.load import NAMED_BY, SCRIPT, TYPED, key_of
@@ -117,7 +117,7 @@ def _refuse_conflicts(study: SweepSpec, given: Mapping[str, Any], conditions: Ma
                     key=key,
                 )
     learners = study.fixed["learners"]
-    if given.get("learners", learners) == learners:
+    if unquoted_numbers(given.get("learners", learners)) == learners:
         return
     if "virtual.slow" in study.fixed and "virtual.slow" not in given:
         raise ConfigError(

@@ -1,0 +1,46 @@
+"""A quoted number in the file of a sweep means that number."""
+
+import re
+
+import pytest
+
+from workbench.dashboard.study.follow_ups import with_more_seeds
+from workbench.errors import ConfigError
+from workbench.sweeps.sweep import planned
+
+RULES = '\n[sweep]\nmerge = ["rda", "mean"]'
+
+
+def plan_of(text, folder):
+    (folder / "sweep.toml").write_text(text)
+    return planned(folder / "sweep.toml")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'seeds = "2"' + RULES,
+        'seeds = "12"\nmargin = "0.01"\nlearners = "2"\nseed = "3"\nvirtual.slow = ["1", "2.5"]' + RULES,
+        'seeds = ["7", "11"]\ntotal_steps = "48"\nscavenged = "0.5"\ntransfer_steps = "2"' + RULES,
+        'total_steps = "48"\ncluster = { chips = "98304", step_s = "2.5" }' + RULES,
+        'faults = [{ kind = "nan", learner = "1", at_s = "2.5" }]' + RULES,
+        'merge = "trimmed_mean"\nquorum = "3"\n[sweep]\n"merge.trim" = ["0.1", "0.3"]\nlearners = ["3", "4"]',
+        'merge = "trimmed_mean"\nquorum = 3\ntune = { "merge.trim" = ["0.1", "0.3"] }\n[sweep]\nlr = ["1e-3", "1e-2"]',
+        'keep_global_batch = true\n[arms.A]\nlearners = "2"\nquorum = "learners"\n[arms.B]\ntotal_steps = "24"',
+    ],
+)
+def test_quotes_around_numbers_change_nothing(text, tmp_path):
+    quoted = plan_of(text, tmp_path)
+    plain = plan_of(re.sub(r'"(\d[\d.e-]*)"', r"\1", text), tmp_path)
+    assert quoted._replace(spec=quoted.spec.margin) == plain._replace(spec=plain.spec.margin)
+
+
+@pytest.mark.parametrize("seeds", ["two", "2.5", "0", "1,2", ""])
+def test_a_text_that_is_no_number_of_seeds_is_refused(seeds):
+    with pytest.raises(ConfigError):
+        planned({"merge": ["rda"]}, seeds=seeds)
+
+
+def test_a_page_adds_seeds_to_a_quoted_number(tmp_path):
+    text = 'seeds = "2"' + RULES
+    assert plan_of(with_more_seeds(text, plan_of(text, tmp_path), tmp_path).toml, tmp_path).seeds == [0, 1, 2, 3]

@@ -1,0 +1,33 @@
+"""The inputs of a study, for results that are kept apart from their runs, as those of the manual's findings are."""
+
+from __future__ import annotations
+
+import json
+
+import xxhash
+
+from workbench.config import RunConfig
+from workbench.config.footprint import Work
+from workbench.sweeps.inputs import devices_of
+from workbench.sweeps.paper import corpus
+from workbench.sweeps.paper.catalog import study_spec
+from workbench.training.validity import CONFIG, DATA, DEVICES, REVISION, software
+from workbench.training.workload import Workload
+
+
+def study_inputs(study: str, *, on: str = "", published: bool = False) -> dict[str, str]:
+    """Return the inputs that all arms of one of the paper's studies share, to store beside its numbers.
+
+    Parameters
+    ----------
+    study : str
+        Such as ``"paper/failures"``.
+    on : str
+        Where it trains, as for `workbench.sweep`.
+    published : bool
+        Whether the numbers are to hold on every machine and in later versions, until a correction changes values.
+    """
+    spec = study_spec(study)
+    settings = json.dumps([spec.fixed, spec.conditions], sort_keys=True)
+    inputs = {CONFIG: xxhash.xxh3_64_hexdigest(settings.encode()), DATA: corpus.DIGEST, "revision": str(REVISION)}
+    return inputs if published else inputs | software() | {DEVICES: devices_of(Workload(RunConfig(), Work.VIRTUAL), on)}
