@@ -120,6 +120,16 @@ def device_differences(tape: xr.DataTree) -> list[str]:
     return [line for line, is_grave in dict(_differences(tape)).items() if is_grave]
 
 
+def may_round_coarsely(tape: xr.DataTree) -> bool:
+    """Return whether one step here may differ from the run's by more than the last bits of float32."""
+    if device_differences(tape):
+        return True
+    if not tape.attrs.get("script"):
+        return False
+    here = fingerprint()  # no tape says whether a script computes in bfloat16
+    return any(there.get(name) != here[name] for there in _fingerprints(tape)[1] for name in ("cpu_features", "jaxlib"))
+
+
 def _other_kernels(tape: xr.DataTree, learners: list[Mapping[str, str]]) -> Iterator[str]:
     """Yield a line for each learner whose attention kernel is not the one that this process uses."""
     model = from_toml(tape.attrs["config"]).model

@@ -13,7 +13,7 @@ from workbench.protocol.events import MergeDone
 from workbench.protocol.records import Kind, Record
 from workbench.replay.approximation import ApproximationCheck
 from workbench.replay.checkpoint_start import programs_from
-from workbench.replay.environment import device_differences
+from workbench.replay.environment import may_round_coarsely
 from workbench.replay.execution import Replay
 from workbench.replay.extent import restricted
 from workbench.replay.learners import compare_step
@@ -29,8 +29,8 @@ from workbench.virtual.backend import StepOutput
 
 STEPS_MIN = 4
 """Fewest steps for each learner that are compared. Another opt_state shows only in the losses after an update."""
-ROUNDING_MAX = 0.01
-"""Largest relative difference with which a loss can leave the tape's through rounding; bfloat16 has 0.8 %."""
+ROUNDING_MAX = 1e-3
+"""Largest relative difference with which a loss can leave the tape's through the rounding of float32."""
 
 
 class PastCheck:
@@ -45,11 +45,11 @@ class PastCheck:
         self._environment = ApproximationCheck(parent.tape)
         # A script may log its speed, which no answer rests on.
         self._findings = DifferenceLog(compares_measures=False)
-        self._is_other_device = bool(device_differences(parent.tape))
+        self._gap_max = math.inf if may_round_coarsely(parent.tape) else ROUNDING_MAX
 
     @property
     def approximation(self) -> str:
-        """How far the past is from the tape's in this other environment; empty if they agree."""
+        """The mark of a past that another environment has moved from the tape's; empty if they agree."""
         return self._environment.mark(self._findings)
 
     def step(self, step: ProgramStep, done: StepOutput) -> None:
@@ -108,7 +108,7 @@ class PastCheck:
         findings = self._findings
         if findings.first is None:
             return
-        is_gradual = self._is_other_device or findings.first_loss_gap <= ROUNDING_MAX
+        is_gradual = findings.first_loss_gap <= self._gap_max
         if self._environment.differences and is_gradual and math.isfinite(findings.largest):
             return
         raise ReplayDiffers(f"the run's past does not come out as recorded: {findings.first.text()}; {self._cause}")

@@ -1,4 +1,4 @@
-"""What a change of settings does beside itself, so that an answer does not credit it with that."""
+"""Side effects of a change of settings, with which an answer must not credit the change itself."""
 
 from __future__ import annotations
 
