@@ -105,12 +105,12 @@ def test_a_pool_takes_vacant_gpus_and_shares_a_busy_one_only_if_it_surely_fits(m
     hold(Tenant.RUN, [0])
     hold(Tenant.PROCESS, [1])
     assert placed(TINY) == (["2", "1"], 2)
-    assert placed(TINY, Tenant.PROCESS)[0] == ["12"]
+    assert placed(TINY, Tenant.PROCESS)[0] == ["21"]
     sweep = hold(Tenant.POOL, [1, 2, 3])
     assert placed(TINY) == (["0"], 1)
     assert placed(TINY._replace(was_on_cpu=True)) == ([], 10)
     assert placed(TINY._replace(was_on_cpu=True), is_background=True) == ([], 5)
-    assert placed_after(sweep, TINY, is_background=True) == (["1", "2"], 2)
+    assert placed_after(sweep, TINY, is_background=True) == (["2", "1"], 2)
     pair = Workload(script.set(learners=2), Work.EFFECT, device_counts=(1, 1))
     assert placed_after(hold(Tenant.RUN, [1, 2, 3]), pair) == (["12"], 1)
 
