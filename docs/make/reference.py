@@ -30,7 +30,7 @@ from workbench.effects.result import Effect
 from workbench.faults.kinds import FAULTS, PARTS, FaultParameter
 from workbench.tape.coordinates import DERIVED_VARIABLES, TABLE_COORDINATES
 from workbench.tape.schema import GROUPS
-from workbench.utils.caveat import OF_COMPARISONS, OF_EFFECTS, OF_WHAT_IFS
+from workbench.utils.caveat import NOT_COMPARABLE, OF_COMPARISONS, OF_EFFECTS, OF_WHAT_IFS
 
 DOCS = Path(__file__).parents[1]
 DEMO = DOCS.parent / "data" / "demo-tape"
@@ -110,6 +110,7 @@ def caveats() -> Iterator[str]:
 A verdict, a comparison, a what-if and an effect each have `caveats`. A caveat has a `text`, whose wording may change,
 and a `code` for programs."""
     sections = (
+        ("Not comparable", "With one of these, an answer has no winner and no difference.", NOT_COMPARABLE),
         ("Comparisons", "These concern the two sides of any answer. The gravest come first.", OF_COMPARISONS),
         ("What-ifs", "A what-if or an effect also says what it could not take from the tape.", OF_WHAT_IFS),
         ("Effects", "These concern the pairs of an [effect](../analyse/effects.md).", OF_EFFECTS),

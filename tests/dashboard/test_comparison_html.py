@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 import re
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -10,6 +9,7 @@ import holoviews as hv
 import pytest
 
 from tests.analysis.compare.test_comparison import records, run
+from tests.analysis.run_sets.made_runs import made
 from tests.analysis.runs import CONFIG, rec
 from tests.analysis.tapes import taped
 from tests.messages import assert_mentions
@@ -17,7 +17,6 @@ from workbench.dashboard.compare.tables import LinkedRuns, figures_html, setting
 from workbench.dashboard.replay.figures import _group_differences
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
-from workbench.utils.caveat import Caveat
 from workbench.views.summary_table import quantity
 
 
@@ -105,14 +104,15 @@ def test_a_run_that_diverged_wins_no_comparison_and_its_quarantines_are_no_setti
     pair = linked(run(tmp_path / "slow", 2.0), tmp_path / "fast")
     assert list(pair.comparison.settings) == ["inner.rate"]
     assert list(pair.comparison.failed) == [1]
-    assert pair.comparison.unfairness == []
+    assert dict(pair.comparison.caveats)["failed_seeds"] not in pair.comparison.unfairness
+    assert (pair.comparison.contest, pair.finding.leading) == (None, ())
     assert verdict_of(pair).startswith(f"No winner. {pair.titles[1]} diverged")
 
 
 def test_a_caveat_names_the_sides_as_the_verdict_does(tmp_path: Path) -> None:
-    runs = linked(run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, CONFIG.set(quorum=2), digest=5))
-    runs.comparison = replace(runs.comparison, caveats=(Caveat("emulated", "9 for B, 8 MB for A"),))
-    assert dict(runs.finding.caveats) == {"emulated": "9 for “quorum 2”, 8 MB for “quorum 1”"}
+    runs = linked(made(tmp_path / "a", [6.0, 2.0]), made(tmp_path / "b", [6.0, 2.5], end="", quorum=2))
+    assert dict(runs.comparison.caveats)["unfinished"].startswith("B ")
+    assert dict(runs.finding.caveats)["unfinished"].startswith("quorum 2 ")
 
 
 def test_runs_of_a_sweep_are_named_without_letters_or_digests(tmp_path: Path) -> None:

@@ -188,9 +188,9 @@ class TapeAnalyses(TapeAccessor):
 
     def what_if_caveats(self, children: Sequence[Any]) -> tuple[Caveat, ...]:
         """Return the caveats of comparing the tapes of a what-if with this tape, which is their parent."""
-        from workbench.analysis.compare.contest import what_if_caveats
+        from workbench.analysis.compare.contest import what_if_judge
 
-        return what_if_caveats(self._tree, children)
+        return what_if_judge(self._tree, children).rule(1, 0).caveats
 
     def what_if_finding(self, children: Sequence[Any], answer: Any) -> Finding:
         """Return the finding of a `WhatIf` with these tapes, whose parent this one is."""

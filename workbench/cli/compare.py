@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -62,20 +63,20 @@ def run_compare(arguments: argparse.Namespace) -> int:
         raise ConfigError(f"one run has nothing to be compared with; type workbench compare {only} RUN")
 
     from workbench.analysis.compare.comparison import compare
+    from workbench.analysis.compare.standings import comparison_finding
+    from workbench.views.cards import names_of
 
     comparison = compare(*arguments.runs, axis=arguments.axis, reach=reach)
-    output.print_result(arguments.json, comparison.to_json(), shown(comparison))
+    finding = comparison_finding(comparison, names_of(comparison, comparison.labels))
+    lines = chain(output.finding_lines(finding), shown(comparison))
+    output.print_result(arguments.json, comparison.to_json() | {"finding": finding.to_json()}, lines)
     return 0
 
 
 def shown(comparison: Comparison) -> Iterator[Any]:
-    """Yield the finding, and then the comparison, in which runs are named by letters."""
-    from workbench.analysis.compare.standings import comparison_finding
-    from workbench.views.cards import names_of
-
+    """Yield the comparison, in which runs are named by letters."""
     letters = [chr(ord("A") + number) for number in range(len(comparison.labels))]
     heads = ("", *(f">{letter}" for letter in letters))
-    yield from output.finding_lines(comparison_finding(comparison, names_of(comparison, comparison.labels)))
     yield from _runs(comparison, letters)
     yield ""
     yield from _settings(comparison, letters)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
 import xarray as xr
 
 from workbench import display
+from workbench.analysis.compare.judge import LAST_LOSS, Criterion, Judge
+from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.statistics import mean_interval
 from workbench.effects.store import ARMS, CHANGED, FINISHED, UNCHANGED
 from workbench.protocol.divergence import FAILED
@@ -18,8 +21,6 @@ from workbench.utils.formatting import plural
 WORSE, BETTER, UNDECIDED, NO_DIFFERENCE, PENDING = "worse", "better", "undecided", "no_difference", "pending"
 """Verdicts on the changed arm, beside the outcomes ``diverged`` and ``stalled`` of either arm."""
 LEVEL = 0.95
-NEGLIGIBLE = 2e-5
-"""Share of the loss below which a difference is one of rounding, however well the pairs agree."""
 NOTICEABLE_TIME = 0.02
 """Share by which the arms' durations must differ for the sentence to say so."""
 CAVEAT = "caveat_"
@@ -83,12 +84,10 @@ class Effect(xr.Dataset):
             return PENDING
         if failures := [outcome for outcome in FAILED if (trained["outcome"] == outcome).any()]:
             return failures[0]
-        if abs(trained["final_loss_difference"]).max() <= NEGLIGIBLE * abs(trained["loss"]).min():
-            return NO_DIFFERENCE
-        _, low, high = self.interval
-        if not low < high or low <= 0 <= high:  # equal pairs are one sample
-            return UNDECIDED
-        return WORSE if low > 0 else BETTER
+        gap = Judge(list(_sides(trained)), Criterion(level=self.level)).rule(CHANGED, UNCHANGED).gap
+        if gap.is_won("lower") or gap.is_won("higher"):
+            return WORSE if gap.difference.middle > 0 else BETTER
+        return UNDECIDED if gap.difference.middle or gap.difference.high > 0 else NO_DIFFERENCE
 
     @property
     def sentence(self) -> str:
@@ -139,6 +138,15 @@ def notes_on_level(effect: Effect) -> list[str]:
     if effect.level == LEVEL:
         return []
     return [f"± gives the {100 * effect.level:.4g} % interval, so that those of all changes hold together at 95 %."]
+
+
+def _sides(effect: Effect) -> Iterator[Side]:
+    """Yield both arms. A selection may lack their last losses, so the differences are added to a typical loss."""
+    differences = effect["final_loss_difference"].values
+    unchanged = np.full(len(differences), float(abs(effect["loss"]).min().fillna(0)))
+    for arm, losses in ((CHANGED, unchanged + differences), (UNCHANGED, unchanged)):
+        runs = [SideRun(pair, loss) for pair, loss in enumerate(losses)]
+        yield Side(arm, arm, xr.Dataset({LAST_LOSS: ("seed", losses)}), runs)
 
 
 def _sentence(effect: Effect) -> str:

@@ -47,6 +47,7 @@ def _shares(gap: Gap) -> tuple[float, float] | None:
     """Return the smallest and the largest size of the difference that its interval allows, over the second's mean."""
     if gap.seeds < 2 or gap.first.failed or gap.second.failed:
         return None
-    reference = abs(fmean(value for seed, value in gap.second.values.items() if seed in gap.first.values))
+    paired = [value for seed, value in gap.second.values.items() if seed in gap.first.values]
+    reference = abs(fmean(paired or gap.second.values.values()))
     low, high = gap.difference.low, gap.difference.high
     return (max(low, -high, 0.0) / reference, max(high, -low) / reference) if reference else None

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.compare.caveats import caveats_of, failed_seeds, in_order, seed_noise
+from workbench.analysis.compare.caveats import caveats_of
 from workbench.analysis.compare.findings import Wording, ranking
-from workbench.analysis.compare.gaps import Contender, Gap
+from workbench.analysis.compare.judge import LAST_LOSS, Criterion, Judge
+from workbench.analysis.compare.sides import Side
 from workbench.analysis.run_sets.curves import CURVES, TARGET
 from workbench.analysis.run_sets.dataset import open_runs
 from workbench.analysis.run_sets.figures import MISNAMED
@@ -22,7 +23,7 @@ from workbench.analysis.run_sets.grid import on_grid
 from workbench.analysis.statistics import widened_level
 from workbench.config.aliases import documented_keys
 from workbench.errors import ConfigError
-from workbench.sweeps.contenders import Contenders
+from workbench.sweeps.contenders import sides_along, title_of
 from workbench.sweeps.pairs import dimension_named, pair_in
 from workbench.sweeps.parity import MARGIN, checked_margin, parity_of, parity_sentence
 from workbench.utils.caveat import Caveat
@@ -49,13 +50,15 @@ class Verdict:
     Attributes
     ----------
     better : object
-        The better value, None if the data do not decide, or if the leading value failed in some seeds.
+        The better value, None if the data do not decide, if the runs are not comparable, or if the leading value
+        failed in some seeds.
     between : tuple
         Both values.
     difference, low, high : float
-        Mean of the first value minus that of the second over the pairs, and its interval.
+        Mean of the first value minus that of the second over the pairs, and its interval; NaN if the runs are not
+        comparable. Losses of runs with different lengths are taken where the shortest ends.
     pairs : int
-        Number of seeds that both values have.
+        Number of seeds that both values have; if they share too few, those of the value with fewer.
     over : tuple of str
         Other settings, averaged over.
     key : str
@@ -159,15 +162,15 @@ def verdict(
     keys = [dimension_named(key, column)] if key else _settings(column)
     if between is not None:
         key, pair = pair_in(column, keys, between)
-        return _Judge(sweep, variable, direction, key, level, 1, sources, margin).verdict(pair)
+        return _SweptSetting(sweep, key, Criterion(variable, direction, level), sources, margin, pair).verdict(pair)
     varied = [key for key in keys if column.sizes[key] > 1]
     if not varied:
         raise ConfigError(
             f"no two values to compare: {f'{key} has one' if key else 'no setting differs'} in these runs"
         )
-    judge = _Judge(sweep, variable, direction, varied[0], level, _pairs(column, varied), sources, margin)
-    best, runner_up, *_ = judge.ranked
-    return replace(judge.verdict((best, runner_up)), finding=judge.finding(judge.ranked))
+    criterion = Criterion(variable, direction, level, _pairs(column, varied))
+    setting = _SweptSetting(sweep, varied[0], criterion, sources, margin)
+    return replace(setting.verdict(setting.contests[0]), finding=setting.finding())
 
 
 def _checked(sweep: Any, variable: str, better: str) -> tuple[xr.Dataset, str]:
@@ -194,94 +197,67 @@ def _settings(column: xr.DataArray) -> list[str]:
     return [str(dim) for dim in column.dims if dim != "seed"]
 
 
-class _Judge:
-    """Verdicts on the values of one setting, whose intervals hold at ``level`` for ``pairs`` comparisons at once."""
+class _SweptSetting:
+    """The judge's rulings on values of the setting ``key``, by default on all, as verdicts and findings."""
 
     def __init__(
         self,
         sweep: xr.Dataset,
-        variable: str,
-        direction: str,
         key: str,
-        level: float,
-        pairs: int,
+        criterion: Criterion,
         sources: Mapping[str, RunSource],
         margin: float,
+        labels: Sequence[Any] = (),
     ) -> None:
+        def setting_caveats(*sides: Side) -> tuple[Caveat, ...]:
+            return caveats_of(sweep, variable, key, {side.name: side.label for side in sides})
+
+        variable = criterion.variable
+        sides = sides_along(sweep, variable, key, labels or sweep[key].values.tolist(), sources)
+        self.judge = Judge(sides, criterion._replace(setting_caveats=setting_caveats))
+        best, *others = self.judge.ranked()
+        self.contests = [(best, other) for other in others]
+        self._key = key
         self._margin = margin
-        self.ranked = _ranked(sweep, variable, direction, key)
-        self._sides = Contenders(sweep, variable, key, widened_level(level, pairs), sources)
         self._over = tuple(dim for dim in _settings(sweep[variable]) if dim != key and sweep.sizes[dim] > 1)
         self._unit = str(sweep[variable].attrs.get("units", ""))
-        self._caveats: dict[frozenset[Any], tuple[Caveat, ...]] = {}
         self._wording = Wording(
             figure=FIGURES.get(variable, variable),
             unit="" if self._unit == "1" else self._unit,
-            better=direction,
-            setting=self._sides.title,
-            level=level,
-            pairs=pairs,
+            setting=title_of(sweep, key),
             remark=f"Results are averaged over {documented_keys(self._over)}." if self._over else "",
         )
 
     def verdict(self, between: tuple[Any, Any]) -> Verdict:
-        sides = self._sides
-        first, second = map(sides.side, between)
-        gap, failed = sides.gap(first, second), (first.failed, second.failed)
-        noise = () if any(failed) else seed_noise(sides.variable, gap.difference, gap.seeds)
-        caveats = in_order(*self._caveats_of(first, second), *noise)
-        finding = self._with_parity(self._ranking([label for label in self.ranked if label in between])[0], [gap])
+        gap, caveats, _ = self.judge.rule(*between)
+        finding = self.finding(between)
         return Verdict(
             finding.leading[0] if finding.behind else None,
             between,
-            sides.variable,
+            self.judge.criterion.variable,
             self._unit,
             *gap.difference[:3],
             pairs=gap.seeds,
             over=self._over,
-            key=sides.key,
+            key=self._key,
             caveats=caveats,
-            failed=failed,
-            level=sides.level,
+            failed=(gap.first.failed, gap.second.failed),
+            level=gap.level,
             finding=finding,
             parity=parity_of(gap, self._margin),
         )
 
-    def finding(self, ranked: Sequence[Any]) -> Finding:
-        finding, (best, *others) = self._ranking(ranked)
-        return self._with_parity(finding, (self._sides.gap(other, best) for other in others))
-
-    def _with_parity(self, finding: Finding, gaps: Iterable[Gap]) -> Finding:
-        if not self._margin:
-            return finding
+    def finding(self, between: Sequence[Any] = ()) -> Finding:
+        finding = ranking(self.judge, self._wording, between)
+        pairs = [between] if between else [(other, best) for best, other in self.contests]
+        gaps = [self.judge.rule(*pair).gap for pair in pairs if self._margin]
         sentences = [parity_sentence(gap, self._margin) for gap in gaps if gap.seeds]
         return finding._replace(details=(*finding.details, *sentences))
-
-    def _ranking(self, ranked: Sequence[Any]) -> tuple[Finding, list[Contender]]:
-        """Return the finding about some values, and their sides with the best one first."""
-        sides = [self._sides.side(label) for label in ranked]
-        # While seeds are missing, the best mean may be that of the easiest seeds, so the pairs choose the best side.
-        best = next((side for side in sides if side.values and not self._is_outdone(side, sides)), sides[0])
-        others = [side for side in sides if side is not best]
-        caveats = in_order(*(caveat for other in others for caveat in self._caveats_of(best, other)))
-        return ranking([best, *others], self._sides.gap, self._wording, caveats), [best, *others]
-
-    def _is_outdone(self, side: Contender, sides: Sequence[Contender]) -> bool:
-        sign = 1 if self._wording.better == "lower" else -1
-        rivals = (other for other in sides if other is not side and not other.failed)
-        return any(sign * self._sides.gap(other, side).difference.middle < 0 for other in rivals)
-
-    def _caveats_of(self, first: Contender, second: Contender) -> tuple[Caveat, ...]:
-        sides, labels, names = self._sides, (first.label, second.label), (first.name, second.name)
-        if (pair := frozenset(labels)) not in self._caveats:
-            of_forks = dict.fromkeys(sides.fork_caveats(first, second))
-            self._caveats[pair] = (*caveats_of(sides.runs, sides.variable, sides.key, labels, names), *of_forks)
-        return self._caveats[pair]
 
 
 def findings(sweep: xr.Dataset, variable: str = "val_loss") -> list[Finding]:
     """Return a finding about all values of each setting that varies, with the intervals of `verdicts`."""
-    return [judge.finding(judge.ranked) for judge in _judges(sweep, variable)]
+    return [setting.finding() for setting in _swept_settings(sweep, variable)]
 
 
 def verdicts(sweep: xr.Dataset, variable: str = "val_loss") -> list[Verdict]:
@@ -290,15 +266,26 @@ def verdicts(sweep: xr.Dataset, variable: str = "val_loss") -> list[Verdict]:
     The data choose these pairs among all, so the intervals are widened for all (Bonferroni): where nothing differs,
     at most 5 % of sweeps get any winner.
     """
-    judges = _judges(sweep, variable)
-    return [judge.verdict((judge.ranked[0], other)) for judge in judges for other in judge.ranked[1:][:VERDICTS_MAX]]
+    settings = _swept_settings(sweep, variable)
+    return [setting.verdict(pair) for setting in settings for pair in setting.contests[:VERDICTS_MAX]]
 
 
-def _judges(sweep: xr.Dataset, variable: str) -> list[_Judge]:
+def judged_losses(sweep: xr.Dataset, key: str, reference: Any) -> xr.DataArray:
+    """Return the losses that a verdict sets against those of ``reference``, (key, seed); NaN if not comparable."""
+    sweep, _ = _checked(sweep, LAST_LOSS, "lower")
+    judge = _SweptSetting(sweep, key, Criterion(), {}, 0.0).judge
+    losses = np.full((sweep.sizes[key], sweep.sizes["seed"]), np.nan)
+    for row, (label, side) in zip(losses, judge.contenders.items(), strict=True):
+        if label == reference or not judge.rule(reference, label).refusal:
+            row[list(side.values)] = list(side.values.values())
+    return xr.DataArray(losses, {key: sweep[key].variable, "seed": sweep["seed"].variable}, (key, "seed"))
+
+
+def _swept_settings(sweep: xr.Dataset, variable: str) -> list[_SweptSetting]:
     sweep, direction = _checked(sweep, variable, "lower" if variable == "val_loss" else "")
     keys = [key for key in _settings(sweep[variable]) if sweep.sizes[key] > 1]
-    pairs, margin = _pairs(sweep[variable], keys), _own_margin(sweep, variable)
-    return [_Judge(sweep, variable, direction, key, LEVEL, pairs, {}, margin) for key in keys]
+    criterion = Criterion(variable, direction, LEVEL, _pairs(sweep[variable], keys))
+    return [_SweptSetting(sweep, key, criterion, {}, _own_margin(sweep, variable)) for key in keys]
 
 
 def _own_margin(sweep: xr.Dataset, variable: str) -> float:
@@ -312,15 +299,3 @@ def pair_level(column: xr.DataArray) -> float:
 
 def _pairs(column: xr.DataArray, keys: Sequence[str]) -> int:
     return sum(math.comb(column.sizes[key], 2) for key in keys)
-
-
-def _ranked(sweep: xr.Dataset, variable: str, direction: str, key: str) -> list[Any]:
-    """Return the values of a setting, the best first: by failed seeds, then by the mean of a variable."""
-    sign = 1 if direction == "lower" else -1
-
-    def rank(value: Any) -> tuple[int, float]:
-        side = sweep.sel({key: value})
-        finite = side[variable].values[np.isfinite(side[variable].values)]
-        return failed_seeds(side, variable), sign * float(finite.mean()) if len(finite) else math.inf
-
-    return sorted(sweep[key].values.tolist(), key=rank)

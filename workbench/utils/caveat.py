@@ -4,17 +4,23 @@ from __future__ import annotations
 
 from typing import NamedTuple, Self
 
+NOT_COMPARABLE = {
+    "validation_sets": "The configurations were evaluated on different validation sets, or that of one is unknown.",
+    "validation_by_seed": "The configurations have different seeds, and their custom validation batches "
+    "[depend on the seed](../analyse/metrics.md#what-it-is-measured-on).",
+    "loss_functions": "Two runs have equal weights after every merge, but different losses.",
+    "unequal_start": "Runs of one model and seed started from different weights. This is checked between runs with "
+    "the same fragments, on the same kind of machine.",
+    "before_fork": "The last loss of a run, or the chosen place or target loss, lies in the past that two runs share.",
+    "distant_evaluations": "The loss at the [point of comparison](sweep-details.md#the-point-of-comparison) is "
+    "interpolated, and may be off by more than the difference and its seed noise.",
+}
 OF_COMPARISONS = {
     "outdated": "An input of a [stored result](sweep-details.md#cached-runs) has changed, or is unknown.",
     "failed_seeds": "Runs of a configuration failed, or never reached the loss in question. That configuration "
     "cannot win, since only its lucky seeds are left.",
     "missing_seeds": "Some runs have no result yet.",
     "unfinished": "Some runs were stopped, were cut off, or are still running.",
-    "before_fork": "The last loss of a run, or the chosen place or target loss, lies in the past that a what-if "
-    "shares with its parent. No difference is given.",
-    "validation_sets": "The configurations were evaluated on different validation sets.",
-    "validation_by_seed": "In `compare`, the configurations have different seeds, and their custom validation "
-    "batches [depend on the seed](../analyse/metrics.md#what-it-is-measured-on).",
     "part_failed": "A merge rule or another part [failed](custom-parts.md#failures) at times in a run that went on, "
     "so the result may include skipped rounds or contributions.",
     "incomparable": "The configurations were trained on different corpora.",
@@ -71,7 +77,7 @@ OF_EFFECTS = {
     "after_the_horizon": "The arms end before a fault or a change that you asked about.",
     "run_failed": "The run diverged or stalled after its last merge, which is where the arms end.",
 }
-CODES = (*OF_COMPARISONS, *OF_WHAT_IFS, *OF_EFFECTS)
+CODES = (*NOT_COMPARABLE, *OF_COMPARISONS, *OF_WHAT_IFS, *OF_EFFECTS)
 """All codes, the gravest first."""
 
 

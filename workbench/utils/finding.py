@@ -16,6 +16,8 @@ class Finding(NamedTuple):
     caveats: those that the sentences do not state already
     leading: the best side, and then those that tie with it
     behind: the sides that the best one is ahead of, beyond seed noise
+    not_comparable: code of the caveat for which there is no winner; "" if the sides compare
+    proviso: code of the caveat that qualifies the claim itself, if any
     """
 
     claim: str
@@ -24,6 +26,8 @@ class Finding(NamedTuple):
     caveats: tuple[Caveat, ...] = ()
     leading: tuple[Any, ...] = ()
     behind: tuple[Any, ...] = ()
+    not_comparable: str = ""
+    proviso: str = ""
 
     @property
     def sentences(self) -> list[str]:

@@ -19,7 +19,7 @@ from workbench.config.aliases import documented_key
 from workbench.config.learning_rates import LEARNING_RATES
 from workbench.errors import ConfigError
 from workbench.sweeps.pairs import dimension_named
-from workbench.sweeps.verdicts import pair_level, verdict
+from workbench.sweeps.verdicts import judged_losses, pair_level, verdict
 from workbench.views.effects import difference_figure
 from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line
 from workbench.views.palette import line_colour, line_dash
@@ -137,6 +137,8 @@ def paired_differences(runs: xr.Dataset, variable: str, over: str, reference: An
     elif reference is None:
         reference = column[over].values[0]
     means = column.mean([dim for dim in column.dims if dim not in (over, SEED)], skipna=False)
+    if variable == "val_loss":
+        means = judged_losses(runs, over, reference)
     differences = means - means.sel({over: reference}, drop=True)
     return xr.Dataset({variable: differences.assign_attrs(column.attrs, long_name="difference")}), reference
 

@@ -64,10 +64,13 @@ def test_a_run_finds_out_whether_its_validation_batches_depend_on_the_seed(data,
         ("a0 b1", False, True),
         ("a0 a1", False, False),
         ("a0 a1 b1 b0", False, False),
-        ("a0 a1 b1", False, True),
+        ("a0 a1 b1", False, False),  # only seed 1 counts
     ],
 )
 def test_configurations_compare_only_seed_by_seed(runs, names, is_equal, has_caveat) -> None:
     comparison = wb.compare(*(runs[name] for name in names.split()))
     assert comparison.held["yardstick"]["equal"] is is_equal
     assert ("validation_by_seed" in dict(comparison.caveats)) == has_caveat
+    if "b" in names:
+        answer = wb.verdict([runs[name] for name in names.split()])
+        assert (answer.finding.not_comparable == "validation_by_seed") == has_caveat == (comparison.contest is None)

@@ -88,9 +88,8 @@ def test_the_verdict_of_a_what_if_is_of_the_ends(runs):
     names = cards.names_of(comparison, ["a", "b"])
     assert names == ["with the kill of L1", "without the kill of L1"]
     assert all(name in wb.verdict([runs["killed"], runs["spared"]]).headline for name in names)
-    comparison.held["tokens"]["equal"] = False
-    comparison.figures[1]["val_loss_last"] = comparison.figures[0]["val_loss_last"] - 0.25
-    assert " 0.25 " in cards.verdict(comparison, names)
+    assert comparison.differences["tokens_processed"][1] > 0.02 * comparison.figures[1]["tokens_processed"]
+    assert f" {two_digits(abs(comparison.differences['val_loss_last'][1]))} " in cards.verdict(comparison, names)
 
 
 def test_a_run_without_a_loss_after_the_fork_is_not_compared(runs):

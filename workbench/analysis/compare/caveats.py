@@ -59,17 +59,12 @@ def in_order(*caveats: Caveat) -> tuple[Caveat, ...]:
     return tuple(sorted(caveats, key=lambda caveat: CODES.index(caveat.code)))
 
 
-def caveats_of(
-    sweep: xr.Dataset, variable: str, key: str, between: tuple[Any, Any], names: tuple[str, str] | None = None
-) -> tuple[Caveat, ...]:
-    """Return the caveats of a comparison of two values of the setting ``key``, except that of seed noise.
-
-    Their texts call the values by ``names``, if there are any.
-    """
+def caveats_of(sweep: xr.Dataset, variable: str, key: str, values: Mapping[str, Any]) -> tuple[Caveat, ...]:
+    """Return the caveats of how a sweep varies the setting ``key``, for two of its ``values`` by name."""
     if stored_keys := renamed_settings(sweep):
         sweep, key = sweep.rename(stored_keys), stored_keys.get(key, key)
-    sides = {name: sweep.sel({key: value}) for name, value in zip(names or between, between, strict=True)}
-    caveats = [*no_effect(sides, variable, key), *_confounded(sides, key), *caveats_between(sides, variable)]
+    sides = {name: sweep.sel({key: value}) for name, value in values.items()}
+    caveats = [*no_effect(sides, variable, key), *_confounded(sides, key)]
     if variable in OF_LOSS and key in LEARNING_RATES:
         caveats += _best_at_edge(sweep, key, "")
     elif variable in OF_LOSS and key not in (WITHOUT, ADDED, "clock"):  # nobody tunes for one fault
@@ -86,7 +81,7 @@ def caveats_between(sides: Sides, variable: str) -> Iterator[Caveat]:
     if variable not in ("tokens", *AT_EQUAL_PLACES):
         yield from _unequal_tokens(sides)
     if variable in OF_LOSS:
-        yield from _other_inputs(sides)
+        yield from _other_inputs(sides, variable)
         yield from _too_short(sides)
 
 
@@ -206,16 +201,23 @@ def _emulated(sides: Sides) -> Iterator[Caveat]:
             yield Caveat("emulated", f"{value} is emulated: {'; '.join(labels)}")
 
 
-def _unequal_tokens(sides: Sides) -> Iterator[Caveat]:
-    if not all("tokens" in side for side in sides.values()):
-        return
-    first, second = (side["tokens"].values for side in sides.values())
-    known = [np.isfinite(first), np.isfinite(second)]
-    if first.shape == second.shape:  # the pairs
+def _where_known(sides: Sides, name: str, variable: str) -> list[Any]:
+    """Return for each side the entries of ``name`` of the runs that have ``variable``; of pairs, if there are any."""
+    if not all(name in side for side in sides.values()):
+        return [(), ()]
+    known = [np.isfinite(side[variable].values) for side in sides.values()]
+    if known[0].shape == known[1].shape and (known[0] & known[1]).any():
         known = [known[0] & known[1]] * 2
-    if not (known[0].any() and known[1].any()):
+    return [
+        side[name].broadcast_like(side[variable]).values[mask] for side, mask in zip(sides.values(), known, strict=True)
+    ]
+
+
+def _unequal_tokens(sides: Sides) -> Iterator[Caveat]:
+    first, second = _where_known(sides, "tokens", "tokens")
+    if not (len(first) and len(second)):
         return
-    tokens = [first[known[0]].mean(), second[known[1]].mean()]
+    tokens = [first.mean(), second.mean()]
     if min(tokens) < (1 - WITHIN) * max(tokens):
         counts = " against ".join(f"{count:,.0f} for {value}" for value, count in zip(sides, tokens, strict=True))
         advice = "until.tokens in place of rounds makes them equal"
@@ -226,8 +228,8 @@ def _unequal_tokens(sides: Sides) -> Iterator[Caveat]:
         yield Caveat("unequal_tokens", f"tokens differ, {counts}; {advice}")
 
 
-def _other_inputs(sides: Sides) -> Iterator[Caveat]:
-    first, second = (_texts(side, "validation_set") for side in sides.values())
+def _other_inputs(sides: Sides, variable: str) -> Iterator[Caveat]:
+    first, second = map(set, _where_known(sides, "validation_set", variable))
     inputs = [_texts(side, "incomparable") for side in sides.values()]
     # Where both sides differ from the other runs in the same way, they still compare with each other.
     named = [f"{value}: {text}" for value, own in zip(sides, inputs, strict=True) for text in sorted(own)]

@@ -14,13 +14,13 @@ import xarray as xr
 
 from workbench import display
 from workbench.analysis.compare.caveats import in_order
-from workbench.analysis.compare.contest import Contest, contest_caveats, contest_of
+from workbench.analysis.compare.contest import Contest, judge_of, sides_of
 from workbench.analysis.compare.divergence import Divergence, first_divergence, incomparable
 from workbench.analysis.compare.forks import fork_place
-from workbench.analysis.compare.gaps import TokenCurve
 from workbench.analysis.compare.injected_faults import (
     with_injected_faults,
 )
+from workbench.analysis.compare.judge import Ruling
 from workbench.analysis.compare.settings import (
     NOT_DATA_PARALLEL,
     SEEDS,
@@ -36,8 +36,8 @@ from workbench.analysis.compare.settings import (
     methods_of,
     observations,
     settings_of,
-    validates_by_seed,
 )
+from workbench.analysis.compare.sides import Side
 from workbench.analysis.interpolation import evaluations_around, loss_at
 from workbench.analysis.metrics.validation import (
     MEANINGS,
@@ -62,7 +62,7 @@ from workbench.analysis.tables import (
 )
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind, label_of
-from workbench.utils.caveat import Caveat
+from workbench.utils.caveat import NOT_COMPARABLE, Caveat
 
 RUNS_MIN, RUNS_MAX = 2, 26
 """Fewest and most runs of a comparison; each is named by a letter."""
@@ -130,14 +130,12 @@ class Comparison:
     failed: dict[int, str] = field(default_factory=dict)
     contest: Contest | None = None
     caveats: tuple[Caveat, ...] = ()
-    # For the finding: each run's whole curve, and the processed tokens up to which it is one with the first run.
-    token_curves: Sequence[TokenCurve] = ()
-    fork_tokens: Sequence[float] = ()
+    sides: Sequence[Side] = field(default=(), compare=False)  # of the finding: the groups, or the runs of the only one
 
     @property
     def unfairness(self) -> list[str]:
         """The texts of the caveats, without those of the runs in ``failed``, which a headline names."""
-        return [caveat.text for caveat in self.caveats[len(self.failed) :]]
+        return [caveat.text for caveat in self.caveats if not self.failed or caveat.code != "failed_seeds"]
 
     @property
     def first_divergence(self) -> Divergence | None:
@@ -228,7 +226,13 @@ def compare(
     whys = ["", *(incomparable(tapes[0], tape) for tape in tapes[1:])]
     failed = failures(tapes)
     groups = group_rows(figures, sorted([*counted, *alone]), seeds)
-    contest = None if failed else contest_of(groups, [run["val_loss_last"] for run in figures], seeds)
+    members = [row["runs"] for row in groups] if len(groups) > 1 else [[run] for run in range(len(tapes))]
+    sides = sides_of(tapes, {"+".join(chr(ord("A") + run) for run in runs): runs for runs in members})
+    judge = judge_of(sides, axis)
+    best, *others = judge.ranked()
+    rulings = [judge.rule(best, other) for other in others]
+    gap = rulings[0].gap
+    contest = Contest(best, others[0], gap.difference, gap.level) if gap.seeds and len(groups) > 1 else None
     comparison = Comparison(
         labels=labels,
         runs=[
@@ -258,33 +262,24 @@ def compare(
         unit=units.pop() if len(units) == 1 else "nats",
         failed=failed,
         contest=contest,
-        token_curves=[TokenCurve.of(columns) for columns in efficiencies_of(tapes)],
-        fork_tokens=[-math.inf, *(fork_place(tapes[0], tape, "tokens_processed") for tape in tapes[1:])],
+        sides=sides,
     )
-    return replace(comparison, caveats=in_order(*_caveats(comparison, tapes, settings)))
+    return replace(comparison, caveats=in_order(*dict.fromkeys(_caveats(comparison, tapes, rulings))))
 
 
-def _caveats(
-    comparison: Comparison, tapes: Sequence[xr.DataTree], settings: Sequence[dict[str, Any] | None]
-) -> Iterator[Caveat]:
-    for caution in comparison.cautions[: len(comparison.failed)]:
-        yield Caveat("failed_seeds", caution)
+def _caveats(comparison: Comparison, tapes: Sequence[xr.DataTree], rulings: Sequence[Ruling]) -> Iterator[Caveat]:
+    """Yield the caveats of the best two groups, and those of any run that no reader should miss."""
     for label, tape in zip(comparison.labels, tapes, strict=True):
         for mark in approximation_mark(tape).values():
             yield Caveat("approximate", f"the losses of {label} that were measured after the run are {mark}")
     if NOT_DATA_PARALLEL in comparison.cautions:
         yield Caveat("not_data_parallel", NOT_DATA_PARALLEL)
-    of_contest = contest_caveats(comparison.contest, comparison.groups, tapes, settings) if comparison.contest else []
-    yield from of_contest
-    if not any(caveat.code == "emulated" for caveat in of_contest):  # but a run outside the contest may be
-        yield from (Caveat("emulated", caution) for caution in comparison.cautions if caution.startswith("emulated in"))
-    seeds = {frozenset((settings[run] or {}).get("seed") for run in group["runs"]) for group in comparison.groups}
-    if len(seeds) > 1 and validates_by_seed(tapes):
-        yield Caveat(
-            "validation_by_seed",
-            "the configurations have different seeds, and the validation batches of data.custom depend on the seed; "
-            "give them the same seeds, or let the function ignore the seed where learner is -1",
-        )
+    grave = {"failed_seeds", "emulated", *NOT_COMPARABLE}
+    if len(comparison.groups) > 1:
+        yield from rulings[0].caveats
+    else:
+        grave.remove("validation_by_seed")  # it is a part of the seed noise
+    yield from (caveat for ruling in rulings for caveat in ruling.caveats if caveat.code in grave)
     if len(comparison.groups) == 1 and comparison.groups[0]["n"] > 1:
         yield Caveat("within_seed_noise", "the runs differ only in their seeds, so their differences are seed noise")
 

@@ -2,111 +2,113 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
 
+from workbench.analysis.compare.caveats import in_order
 from workbench.analysis.compare.gaps import Contender, Gap, TokenSaving
+from workbench.analysis.compare.judge import LAST_LOSS, Judge
+from workbench.analysis.compare.point import TOKENS
 from workbench.analysis.statistics import PAIRED, ConfidenceInterval
+from workbench.protocol.divergence import FAILED
 from workbench.utils.caveat import Caveat
 from workbench.utils.finding import Finding
 from workbench.utils.formatting import listed, plus_minus, two_digits
 
 PROVISOS = {
-    "validation_sets": "on different validation sets",
-    "validation_by_seed": "on different validation batches",
     "part_failed": "a part failed at times",
     "confounded": "other settings differ too",
     "too_short": "in runs too short to decide",
 }
 """Caveats that qualify the claim itself, by code."""
-NOT_COMPARABLE = {
-    "validation_sets": "Not comparable: their losses were measured on different validation sets.",
-    "before_fork": "Not comparable: up to their fork the two are one run.",
-}
-"""Claims in place of a difference that would mean nothing, by the code of the caveat."""
 ONE_SEED = "With only one seed, a small difference may be seed noise."
+CUT_SHORT = "The shortest run ends at that point; the learning rate of the others may have decayed less by then."
 DETAILS_MAX = 4
 """Most pairs whose numbers a finding gives."""
 NOTICEABLE = 0.05
 """Smallest difference in the share of merged tokens, and relative one in training time, that a finding mentions."""
 
-GapLookup = Callable[[Contender, Contender], Gap]
-
 
 class Wording(NamedTuple):
     """The words of a comparison.
 
-    figure, unit, better: what is compared, and whether ``lower`` or ``higher`` is better
+    figure, unit: what is compared
     setting: stands before the first name, as in "Grace window 0.1 s"
-    level, pairs: coverage with which the intervals of so many pairs hold together
     remark: a sentence to follow the basis
     """
 
     figure: str = "validation loss"
     unit: str = ""
-    better: str = "lower"
     setting: str = ""
-    level: float = 0.95
-    pairs: int = 1
     remark: str = ""
 
 
-def ranking(sides: Sequence[Contender], gap_of: GapLookup, wording: Wording, caveats: Sequence[Caveat]) -> Finding:
-    """Return the finding about two sides or more, of which the first is the best."""
-    best, *others = sides
-    gaps = [gap_of(best, other) for other in others]
-    won = [gap for gap in gaps if gap.is_won(wording.better)]
-    undecided = [gap for gap in gaps if not (gap.is_won(wording.better) or best.failed or gap.second.failed)]
-    tied, single = [gap for gap in undecided if gap.seeds > 1], [gap for gap in undecided if gap.seeds == 1]
+def ranking(judge: Judge, wording: Wording, labels: Sequence[Any] = ()) -> Finding:
+    """Return the finding about two sides or more, by default about all."""
+    best, *others = sides = [judge.contenders[label] for label in judge.ranked(labels)]
+    rulings = [judge.rule(best.label, other.label) for other in others]
+    caveats = in_order(*(caveat for ruling in rulings for caveat in ruling.caveats))
+    gaps = [ruling.gap for ruling in rulings]
+    better = judge.criterion.better
+    won = [gap for gap in gaps if gap.is_won(better)]
+    undecided = [gap for gap in gaps if not (gap.is_won(better) or best.failed or gap.second.failed)]
+    tied = [gap for gap in undecided if gap.seeds > 1]
     if won or tied:
         # To tie with the best is not yet to be ahead of what the best is ahead of.
-        all_lead = all(gap_of(tie.second, win.second).is_won(wording.better) for tie in tied for win in won)
-        standing, leads = _standing(best, won, tied, all_lead), won
+        all_lead = all(judge.rule(tie.second.label, win.second.label).gap.is_won(better) for tie in tied for win in won)
+        leads = won
+        standing = _standing(judge, best, won, tied, all_lead)
     else:
-        leads = [gap for gap in single if gap.difference.middle]
-        standing = _standing_in_one_seed(best, leads, [gap for gap in single if not gap.difference.middle])
-    failed = [side.name for side in sides if side.failed]
+        leads = [gap for gap in undecided if gap.seeds and gap.difference.middle]
+        equal = [gap for gap in undecided if gap.seeds and not gap.difference.middle]
+        standing = _standing(judge, best, leads, equal, True) + " in one seed" * bool(leads) if leads or equal else ""
+    failed = [_failure(judge, side) for side in sides if side.failed]
+    code = next((caveat.code for caveat in caveats if standing and caveat.code in PROVISOS), "")
     if standing:
-        proviso = next((f" ({PROVISOS[caveat.code]})" for caveat in caveats if caveat.code in PROVISOS), "")
+        proviso = f" ({PROVISOS[code]})" if code else ""
         margin = f": {_margin(leads[0], wording, len(sides) > 2)}" if leads else ""
         claim = f"{wording.setting} {standing}{proviso}{margin}.".lstrip()
+    elif refusal := next(filter(None, (ruling.refusal for ruling in rulings)), None):
+        claim = f"Not comparable: {refusal.text}."
+        return Finding(claim, caveats=unstated(caveats, refusal.code), not_comparable=refusal.code)
     elif failed:
-        claim = f"No winner: runs of {listed(failed)} failed."
-    elif "before_fork" in dict(caveats):
-        claim = NOT_COMPARABLE["before_fork"]
+        claim = f"No winner. {' '.join(failed)}"
     else:
-        claim = f"No result: {listed([side.name for side in sides])} have no {wording.figure} for the same seed."
-    measured = [*won, *(gap for gap in gaps if gap.seeds and not gap.is_won(wording.better))]
+        claim = (
+            f"No result: there is no {wording.figure} of {listed([side.name for side in sides if not side.values])}."
+        )
+    measured = [*won, *(gap for gap in gaps if gap.seeds and not gap.is_won(better))]
     details = [_detail(gap, wording) for gap in measured[:DETAILS_MAX]]
     if len(sides) == 2 and leads and not failed:  # the claim has named both, and may have given the difference
         clauses = [clause for clause in _clauses(leads[0], wording) if clause not in claim]
         details = [f"It {listed(clauses)}."] if clauses else []
+    if refused := [ruling.gap for ruling in rulings if ruling.refusal]:
+        details.append(f"Not comparable with {best.name}: {_names(refused)}.")
     return Finding(
         _sentence_case(claim),
         tuple(details),
-        f"{_basis(measured, wording)} {wording.remark}".strip(),
+        " ".join(filter(None, (_basis(measured, judge), CUT_SHORT if judge.point else "", wording.remark))),
         unstated(caveats),
         (best.label, *(gap.second.label for gap in tied)) if won or tied else (),
         tuple(gap.second.label for gap in won),
+        proviso=code,
     )
 
 
-def change_finding(gap: Gap, unit: str, caveats: Sequence[Caveat]) -> Finding:
-    """Return the finding about a what-if, the first side, and its parent.
+def change_finding(judge: Judge, conditions: tuple[str, str], unit: str) -> Finding:
+    """Return the finding about a parent, the side 0, and its what-if, the side 1.
 
-    Their names are conditions, such as "without the kill of L3" and "with it".
+    conditions: of the what-if and of the parent, such as "without the kill of L3" and "with it"
     """
-    for code, claim in NOT_COMPARABLE.items():
-        if code in dict(caveats):
-            return Finding(claim, caveats=unstated(caveats))
-    change, condition = gap.difference.middle, gap.first.name[:1].upper() + gap.first.name[1:]
-    if not math.isfinite(change):
-        return Finding("Not comparable: a run has no validation loss.", caveats=unstated(caveats))
+    gap, caveats, _ = judge.rule(1, 0)
+    if not gap.seeds:
+        return ranking(judge, Wording(unit=unit))
+    change = gap.difference.middle
+    changed, unchanged = conditions
     direction = "higher" if change > 0 else "lower"
     size = f"{two_digits(abs(change))} {unit} {direction} than" if change else "the same as"
     clauses = list(_side_effects(gap))
-    if "unequal_tokens" in dict(caveats) and gap.second.tokens:
+    if "unequal_tokens" in dict(caveats) and gap.second.tokens and not judge.point:
         share = gap.first.tokens / gap.second.tokens - 1
         clauses.insert(
             0, f"trains on {two_digits(100 * abs(share))} % {'more' if share > 0 else 'fewer'} tokens in all"
@@ -114,9 +116,10 @@ def change_finding(gap: Gap, unit: str, caveats: Sequence[Caveat]) -> Finding:
     if gap.saving is not None:
         clauses.insert(0, _saving_text(gap.saving))
     details = [f"That run {listed(clauses)}."] if clauses else []
-    claim = f"{condition}, the validation loss ends {size} {gap.second.name}."
+    verb = f"{_where(judge)} is" if judge.point else " ends"
+    claim = f"{changed[0].upper()}{changed[1:]}, the validation loss{verb} {size} {unchanged}."
     if [caveat.code for caveat in caveats].count("unfinished") == 2:  # as for any what-if of a stopped run
-        caveats = [*unstated(caveats, "unfinished"), Caveat("unfinished", "neither run has reached a planned end")]
+        caveats = (*unstated(caveats, "unfinished"), Caveat("unfinished", "neither run has reached a planned end"))
     return Finding(claim, tuple(details), ONE_SEED if change else "", unstated(caveats, "unequal_tokens"))
 
 
@@ -147,18 +150,29 @@ def _names(gaps: Sequence[Gap], *first: Contender) -> str:
     return listed([side.name for side in (*first, *(gap.second for gap in gaps))])
 
 
-def _standing(best: Contender, won: Sequence[Gap], tied: Sequence[Gap], all_lead: bool) -> str:
+def _failure(judge: Judge, side: Contender) -> str:
+    first, *others = judge.sides[side.label].runs
+    if others or first.record.outcome not in FAILED:
+        return f"Runs of {side.name} failed."
+    return _sentence_case(f"{side.name} {first.record.outcome}.")
+
+
+def _where(judge: Judge) -> str:
+    if judge.point is None:
+        return " at the end" if judge.criterion.variable == LAST_LOSS else ""
+    axis, place = judge.point
+    return f" at {place:,.0f} tokens" if axis == TOKENS else f" at {axis} = {place:g}"
+
+
+def _standing(judge: Judge, best: Contender, won: Sequence[Gap], tied: Sequence[Gap], all_lead: bool) -> str:
+    where = _where(judge)
     if not won:
-        return f"{_names(tied, best)} tie" + " within seed noise" * any(gap.difference.high for gap in tied)
+        return f"{_names(tied, best)} tie{where}" + ", within seed noise" * any(gap.difference.high > 0 for gap in tied)
     if not tied:
-        return f"{best.name} is ahead of {_names(won)}"
+        return f"{best.name} is ahead of {_names(won)}{where if judge.point else ''}"
     if all_lead:
-        return f"{_names(tied, best)} tie, and are ahead of {_names(won)}"
-    return f"{best.name} ties with {_names(tied)}, and is ahead of {_names(won)}"
-
-
-def _standing_in_one_seed(best: Contender, leads: Sequence[Gap], equal: Sequence[Gap]) -> str:
-    return f"{_standing(best, leads, equal, True)} in one seed" if leads else f"{_names(equal, best)} tie" * bool(equal)
+        return f"{_names(tied, best)} tie{where}, and are ahead of {_names(won)}"
+    return f"{best.name} ties with {_names(tied)}{where}, and is ahead of {_names(won)}"
 
 
 def _margin(gap: Gap, wording: Wording, needs_names: bool) -> str:
@@ -220,7 +234,7 @@ def _detail(gap: Gap, wording: Wording) -> str:
     return f"{pair}: it {listed([*_clauses(gap, wording)])}.{more}"
 
 
-def _basis(gaps: Sequence[Gap], wording: Wording) -> str:
+def _basis(gaps: Sequence[Gap], judge: Judge) -> str:
     if not gaps:
         return ""
     fewest, most = min(gap.seeds for gap in gaps), max(gap.seeds for gap in gaps)
@@ -229,5 +243,5 @@ def _basis(gaps: Sequence[Gap], wording: Wording) -> str:
     count = f"{most}" if fewest == most else f"{fewest} to {most}"
     are_paired = all(gap.difference.method == PAIRED for gap in gaps if gap.seeds > 1)
     seeds = f"{count} paired seeds" if are_paired else f"at least {fewest} seeds of each configuration"
-    together = f", for all {wording.pairs} comparisons at once" if wording.pairs > 1 else ""
-    return f"± gives the {100 * wording.level:.4g} % interval over {seeds}{together}."
+    together = f", for all {judge.criterion.pairs} comparisons at once" if judge.criterion.pairs > 1 else ""
+    return f"± gives the {100 * judge.criterion.level:.4g} % interval over {seeds}{together}."

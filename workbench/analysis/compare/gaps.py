@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from workbench.analysis.interpolation import loss_at
 from workbench.analysis.metrics.validation import first_reach
 from workbench.analysis.statistics import PAIRED, UNKNOWN, ConfidenceInterval, mean_difference, t_quantile
 from workbench.analysis.tables import Array
@@ -131,9 +132,10 @@ def _saving(
 
 def _difference_at_equal_tokens(curves: Sequence[Sequence[Sequence[TokenCurve]]]) -> float:
     """Return the first side's mean loss minus the second's, after the most tokens that every run has processed."""
-    tokens = min(curve.tokens[-1] for side in curves for seed in side for curve in seed)
+    tokens = min(curve.tokens[-1:] for side in curves for seed in side for curve in seed)
     mine, theirs = (
-        fmean(fmean(np.interp(tokens, curve.tokens, curve.loss) for curve in seed) for seed in side) for side in curves
+        fmean(fmean(loss_at(tokens, curve.tokens, curve.loss, smooth=True)[0] for curve in seed) for seed in side)
+        for side in curves
     )
     return mine - theirs
 
@@ -158,16 +160,3 @@ def _tokens_to(target: float, curve: TokenCurve, fork_tokens: float) -> float:
     reach = first_reach(curve.loss, curve.tokens, target)
     is_measured = reach.by > curve.tokens[0] and reach.by - reach.after <= BRACKET_SHARE_MAX * reach.by
     return float(reach) if is_measured and reach > fork_tokens else math.nan
-
-
-def contender_of(
-    name: str, seeds: Sequence[Any], summaries: Sequence[Mapping[str, Any]], curves: Sequence[TokenCurve]
-) -> Contender:
-    """Return a side that is compared by its last validation loss, from the seed, summary and curve of each run."""
-    loss, merged_share, time_s, tokens = (
-        np.array([summary.get(key) for summary in summaries], float).tolist()
-        for key in ("val_loss_last", "merged_share", "time_s", "tokens_processed")
-    )
-    values = {seed: value for seed, value in zip(seeds, loss, strict=True) if math.isfinite(value)}
-    by_seed = {seed: [curve] for seed, curve in zip(seeds, curves, strict=True)}
-    return Contender(name, name, values, by_seed, 0, fmean(merged_share), fmean(time_s), fmean(tokens))

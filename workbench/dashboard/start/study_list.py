@@ -7,7 +7,6 @@ from typing import Any
 
 import panel as pn
 
-from workbench.analysis.compare.findings import PROVISOS
 from workbench.dashboard.components import style
 from workbench.dashboard.session import Session
 from workbench.dashboard.start.run_table import EVERY_MS
@@ -33,7 +32,7 @@ def _summary(study: Study) -> tuple[str, str, str]:
     if not results.answers:
         return results.question, "no result yet", results.progress
     first = results.answers[0]
-    texts = {code: text for code, text in first.caveats if code not in PROVISOS or PROVISOS[code] not in first.claim}
+    texts = {code: text for code, text in first.caveats if code != first.proviso}
     words = (html('<span title="{}">{}</span>', text, code.replace("_", " ")) for code, text in texts.items())
     caveats = html('<br><span class="quiet">Caveats: {}</span>', join(words, ", ")) if texts else ""
     evidence = " ".join(first.sentences[1:])

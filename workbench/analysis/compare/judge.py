@@ -1,0 +1,169 @@
+"""The judge of every comparison: what is comparable, at which point, which side wins, and with which caveats."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from statistics import fmean
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from workbench.analysis.compare.caveats import OF_LOSS, caveats_between, failed_seeds, in_order, seed_noise
+from workbench.analysis.compare.forks import BEFORE_FORK, fork_caveats, fork_place
+from workbench.analysis.compare.gaps import Contender, Gap, TokenCurve, gap_between
+from workbench.analysis.compare.point import TOKENS, common_point, cut_at, interpolation_error
+from workbench.analysis.compare.run_pairs import NEGLIGIBLE, related_tapes, run_pairs, start_caveats
+from workbench.analysis.compare.settings import LEVEL
+from workbench.analysis.compare.sides import Side
+from workbench.analysis.run_sets.curves import COSTS, CURVES
+from workbench.analysis.statistics import UNKNOWN, mean_difference, widened_level
+from workbench.utils.caveat import NOT_COMPARABLE, Caveat
+
+LAST_LOSS = "val_loss"
+AXIS_OF = {variable: axis for variables in (CURVES, COSTS) for axis, variable in variables.items()}
+
+
+class Criterion(NamedTuple):
+    """What sides are judged by.
+
+    variable, better: a variable of their tables, and whether ``lower`` or ``higher`` is better
+    level, pairs: coverage with which the intervals of so many pairs hold together
+    axis: along which runs of different lengths are cut
+    setting_caveats: those of the way in which the settings of two sides were chosen, such as an untuned rate
+    """
+
+    variable: str = LAST_LOSS
+    better: str = "lower"
+    level: float = LEVEL
+    pairs: int = 1
+    axis: str = TOKENS
+    setting_caveats: Callable[[Side, Side], Iterable[Caveat]] = lambda first, second: ()
+
+
+class Ruling(NamedTuple):
+    """The judgement of two sides. With a ``refusal``, one of the caveats, the gap has no seeds and no difference."""
+
+    gap: Gap
+    caveats: tuple[Caveat, ...]
+    refusal: Caveat | None = None
+
+
+class Judge:
+    """Sides by label, all taken at one ``point``, which is None for their ends.
+
+    Comparisons, verdicts, what-ifs and effects get a difference only from `rule`, so none can skip a check.
+    """
+
+    def __init__(self, sides: Sequence[Side], criterion: Criterion) -> None:
+        self.sides = {side.label: side for side in sides}
+        self.criterion = criterion
+        self.point = common_point(sides, criterion.axis) if criterion.variable == LAST_LOSS else None
+        self.contenders = {side.label: self._contender(side) for side in sides}
+        self._rulings: dict[tuple[Any, Any], Ruling] = {}
+
+    def ranked(self, labels: Sequence[Any] = ()) -> list[Any]:
+        """Return some labels, by default all, with the best first: by failed seeds, then by their means."""
+        sign = 1 if self.criterion.better == "lower" else -1
+        sides = [side for label, side in self.contenders.items() if not labels or label in labels]
+        sides.sort(key=lambda side: (side.failed, sign * fmean(side.values.values()) if side.values else math.inf))
+
+        # While seeds are missing, the best mean may be that of the easiest seeds, so the pairs choose the best side.
+        def is_outdone(side: Contender) -> bool:
+            rivals = (other for other in sides if other is not side and not other.failed)
+            return any(sign * self.rule(side.label, other.label).gap.difference.middle > 0 for other in rivals)
+
+        best = next((side for side in sides if side.values and not is_outdone(side)), sides[0])
+        return [best.label, *(side.label for side in sides if side is not best)]
+
+    def rule(self, first: Any, second: Any) -> Ruling:
+        """Return the judgement of two sides, given their labels."""
+        if (first, second) not in self._rulings:
+            self._rulings[first, second] = self._rule(self.sides[first], self.sides[second])
+        return self._rulings[first, second]
+
+    def _rule(self, first: Side, second: Side) -> Ruling:
+        variable = self.criterion.variable
+        gap = self._gap(first, second)
+        caveats = [*caveats_between({side.name: side.table for side in (first, second)}, variable)]
+        caveats += self.criterion.setting_caveats(first, second)
+        if variable in OF_LOSS:
+            caveats += dict.fromkeys(self._run_caveats(first, second))
+        if self.point and gap.seeds:
+            error = sum(fmean(interpolation_error(self.point, run) for run in side.counted) for side in (first, second))
+            middle, low, high, _ = gap.difference
+            gap = gap._replace(difference=gap.difference._replace(low=low - error, high=high + error))
+            if not self.point.place or error > np.fmax(abs(middle), high - middle):
+                text = "the runs differ in length, and no evaluation lies close enough to the end of the shortest"
+                caveats.append(Caveat("distant_evaluations", f"{text}; set until.tokens, or a lower eval_every"))
+        if refusal := next((caveat for caveat in in_order(*caveats) if caveat.code in NOT_COMPARABLE), None):
+            return Ruling(Gap(gap.first, gap.second, level=gap.level), in_order(*caveats), refusal)
+        if not (gap.first.failed or gap.second.failed):
+            caveats += seed_noise(variable, gap.difference, gap.seeds)
+        return Ruling(gap, in_order(*caveats))
+
+    def _contender(self, side: Side) -> Contender:
+        """Return the numbers of a side at the point."""
+        failed = failed_seeds(side.table, self.criterion.variable)
+        if self.point:
+            side = side._replace(runs=[cut_at(self.point, run) for run in side.counted])
+        values = {seed: fmean(run.value for run in runs) for seed, runs in side.by_seed.items()}
+        if self.criterion.variable != LAST_LOSS:
+            return Contender(side.label, side.name, values, failed=failed)
+        curves = {seed: [TokenCurve.of(run.record.curve) for run in runs] for seed, runs in side.by_seed.items()}
+        figures: list[Any] = [side.table.get(name, ()) for name in ("merged_share", "time", "tokens")]
+        if self.point:  # the merged share is known only of whole runs
+            figures = [(), *([run.record.curve[axis][-1] for run in side.runs] for axis in ("time_s", TOKENS))]
+        return Contender(side.label, side.name, values, curves, failed, *map(_mean, figures))
+
+    def _gap(self, first: Side, second: Side) -> Gap:
+        mine, theirs = (self.contenders[side.label] for side in (first, second))
+        level = widened_level(self.criterion.level, self.criterion.pairs)
+        common = mine.values.keys() & theirs.values.keys()
+        paired = _are_paired(mine, theirs)
+        tapes = [related_tapes(*runs) for runs in run_pairs(first, second)]
+        fork_tokens = max((fork_place(pair[0], pair[1], TOKENS) for pair in tapes if pair), default=-math.inf)
+        gap = gap_between(mine, theirs, paired=paired, level=level, fork_tokens=fork_tokens)
+        if self.criterion.variable not in OF_LOSS or not gap.seeds:
+            return gap
+        if paired and all(math.isclose(mine.values[seed], theirs.values[seed], rel_tol=NEGLIGIBLE) for seed in common):
+            zeros = [0.0] * gap.seeds
+            return Gap(mine, theirs, mean_difference(zeros, zeros, paired=True), gap.seeds, level)
+        if all(len(set(side.values.values())) == 1 for side in (mine, theirs)):  # the seed changes nothing
+            return gap._replace(difference=UNKNOWN._replace(middle=gap.difference.middle), seeds=1)
+        return gap
+
+    def _run_caveats(self, first: Side, second: Side) -> Iterator[Caveat]:
+        """Yield what only the runs themselves show about their losses."""
+        is_paired = _are_paired(self.contenders[first.label], self.contenders[second.label])
+        if not is_paired and any(run.header.get("validation_by_seed") for run in (*first.runs, *second.runs)):
+            yield Caveat(
+                "validation_by_seed",
+                "the configurations have different seeds, and the validation batches of data.custom depend on the "
+                "seed; give them the same seeds, or let the function ignore the seed where learner is -1",
+            )
+        variable = self.criterion.variable
+        for run, other in run_pairs(first, second):
+            yield from start_caveats(run, other)
+            if not (tapes := related_tapes(run, other)):
+                continue
+            if variable == LAST_LOSS and not self.point:
+                yield from fork_caveats({first.name: tapes[0], second.name: tapes[1]})
+                continue
+            axis, place = self.point or (AXIS_OF[variable], min(run.value, other.value))
+            if variable in CURVES.values():
+                place = float(first.table.coords.get(axis, math.nan))
+            if place <= (fork := fork_place(tapes[0], tapes[1], axis)):
+                advice = "the shorter one ends there" if self.point else "choose a later place, or a lower target_loss"
+                yield Caveat(BEFORE_FORK, f"up to {axis} = {fork:,.10g} the two are one run; {advice}")
+
+
+def _are_paired(first: Contender, second: Contender) -> bool:
+    """Return whether only common seeds count: unless they are too few for an interval that all seeds would give."""
+    common = first.values.keys() & second.values.keys()
+    return bool(first.failed or second.failed) or len(common) >= min(2, len(first.values), len(second.values))
+
+
+def _mean(values: Any) -> float:
+    values = np.asarray(values, float)
+    return float(np.nanmean(values)) if np.isfinite(values).any() else math.nan

@@ -1,0 +1,76 @@
+"""The point at which the last losses of several sides are compared: their ends, or the end of the shortest run."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from statistics import fmean
+from typing import NamedTuple
+
+import numpy as np
+
+from workbench.analysis.compare.gaps import BRACKET_SHARE_MAX
+from workbench.analysis.compare.settings import NAMES_ONLY, SEEDS, WITHIN, differing
+from workbench.analysis.compare.sides import Side, SideRun
+from workbench.analysis.interpolation import evaluations_around, loss_at
+from workbench.analysis.run_sets.sweep_files import FINISHED
+
+TOKENS = "tokens_processed"
+BUDGETS = ("until.tokens", "until.seconds", "until.epochs")
+LENGTHS = {"rounds", "until.loss", *BUDGETS}
+"""Settings that end a run."""
+
+
+class CommonPoint(NamedTuple):
+    """A place on an axis of the loss."""
+
+    axis: str
+    place: float
+
+
+def common_point(sides: Sequence[Side], axis: str) -> CommonPoint | None:
+    """Return the last point that all runs have reached; None if their ends compare, or if a curve is unknown."""
+    counted = [side.counted for side in sides if side.counted]
+    places = [run.record.curve.get(axis, ()) for runs in counted for run in runs]
+    if len(counted) < 2 or not all(len(own) and np.isfinite(own).all() for own in places) or _ends_compare(counted):
+        return None
+    return CommonPoint(axis, float(min(own[-1] for own in places)))
+
+
+def _ends_compare(sides: Sequence[Sequence[SideRun]]) -> bool:
+    """Return whether the sides were given the same: tokens, a budget, or as what-ifs the merges of their parent."""
+
+    def end_together(axis: str, tolerance: float = WITHIN) -> bool:
+        ends = [fmean(run.record.curve[axis][-1] for run in side) for side in sides]
+        return min(ends) >= (1 - tolerance) * max(ends)
+
+    runs = [run for side in sides for run in side]
+    varied = set(differing([side[0].record.settings for side in sides])) - {*SEEDS, *NAMES_ONLY}
+    if varied and varied <= LENGTHS:  # however little longer, the longer run would win in every seed
+        return end_together(TOKENS, 0.0)
+    if end_together(TOKENS) or (all(run.settings.get("until.seconds") for run in runs) and end_together("time_s")):
+        return True
+    are_what_ifs = sum(not side[0].header.get("parent") for side in sides) < 2
+    have_budget = all(run.record.outcome == FINISHED and any(map(run.settings.get, BUDGETS)) for run in runs)
+    return not varied & LENGTHS and (are_what_ifs or have_budget)
+
+
+def cut_at(point: CommonPoint, run: SideRun) -> SideRun:
+    """Return a run whose value and curve end at a point."""
+    columns = {name: np.asarray(values, float) for name, values in run.record.curve.items()}
+    places = columns[point.axis]
+    last = {name: np.interp(point.place, places, values) for name, values in columns.items() if name != "loss"}
+    last["loss"] = loss_at(np.array([point.place]), places, columns["loss"], smooth=True).item()
+    curve = {name: [*values[places < point.place], last[name]] for name, values in columns.items()}
+    return replace(run, value=float(last["loss"]), record=run.record._replace(curve=curve))
+
+
+def interpolation_error(point: CommonPoint, run: SideRun) -> float:
+    """Return by how much a run's loss at a point may be off: its distance from the nearer measured loss.
+
+    Between distant evaluations most of the fall may have come at once, so only the later one is a bound.
+    """
+    places, loss = (np.asarray(run.record.curve[name], float) for name in (point.axis, "loss"))
+    before, after = evaluations_around(np.array(point.place), places)
+    are_close = places[after] - places[before] <= BRACKET_SHARE_MAX * places[after]
+    return float(abs(loss[[before, after] if are_close else [after]] - cut_at(point, run).value).min())
