@@ -56,11 +56,12 @@ def changes(parts):
 @pytest.fixture(scope="module")
 def runs(parts, changes):
     """Folders by arm and seed."""
-    config = load(**SMALL, merge="mean", model=f"{parts}:linear", data=f"{parts}:batches")
-    config = config.set({"inner.schedule": "constant", "inner.rate": 0.01})
+    common = SMALL | {"merge": "mean", "model.custom": f"{parts}:linear", "data": f"{parts}:batches"}
+    common |= {"inner.schedule": "constant", "inner.rate": 0.01}
+    configs = {arm: load(**common | values) for arm, values in changes.items()}
     return {
-        arm: [wb.train_virtual(config.set(values, seed=seed), parts.parent / f"{arm}-{seed}").path for seed in SEEDS]
-        for arm, values in changes.items()
+        arm: [wb.train_virtual(config.set(seed=seed), parts.parent / f"{arm}-{seed}").path for seed in SEEDS]
+        for arm, config in configs.items()
     }
 
 

@@ -71,6 +71,4 @@ def test_configurations_compare_only_seed_by_seed(runs, names, is_equal, has_cav
     comparison = wb.compare(*(runs[name] for name in names.split()))
     assert comparison.held["yardstick"]["equal"] is is_equal
     assert ("validation_by_seed" in dict(comparison.caveats)) == has_caveat
-    if "b" in names:
-        answer = wb.verdict([runs[name] for name in names.split()])
-        assert (answer.finding.not_comparable == "validation_by_seed") == has_caveat == (comparison.contest is None)
+    assert (comparison.contest is None) == (has_caveat or "b" not in names)

@@ -66,11 +66,16 @@ def cut_at(point: CommonPoint, run: SideRun) -> SideRun:
 
 
 def interpolation_error(point: CommonPoint, run: SideRun) -> float:
-    """Return by how much a run's loss at a point may be off: its distance from the nearer measured loss.
+    """Return by how much a run's loss at a point may be off: its mean slope, up to the nearer evaluation.
 
-    Between distant evaluations most of the fall may have come at once, so only the later one is a bound.
+    Between distant evaluations most of the fall may have come at once, so only the later one counts.
     """
     places, loss = (np.asarray(run.record.curve[name], float) for name in (point.axis, "loss"))
-    before, after = evaluations_around(np.array(point.place), places)
-    are_close = places[after] - places[before] <= BRACKET_SHARE_MAX * places[after]
-    return float(abs(loss[[before, after] if are_close else [after]] - cut_at(point, run).value).min())
+    around = evaluations_around(np.array(point.place), places)
+    before, after = places[around]
+    if before == after:
+        return 0.0
+    distance = after - point.place
+    if after - before <= BRACKET_SHARE_MAX * after:
+        distance = min(distance, point.place - before)
+    return float(np.ptp(loss[around]) * distance / (after - before))
