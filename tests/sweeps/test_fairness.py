@@ -30,6 +30,7 @@ def surface(config: RunConfig) -> dict[str, Any]:
         return {"outcome": "diverged", "lost": "diverged at merge 3"}
     inner, outer = OPTIMA[config.merge]
     loss = 2 + math.log(config.inner.rate / inner) ** 2 + math.log(config.outer_rate / outer) ** 2
+    loss += 1e-9 * config.seed  # seeds with equal losses would count as one
     tokens = planned_merges(config) * config.period / config.fragments * step_tokens(config)
     return {"val_loss": loss - 0.05 * (config.merge == "mean"), "tokens": tokens}
 

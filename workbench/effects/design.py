@@ -72,6 +72,11 @@ def design_of(plan: WhatIfPlan, horizon: int | None) -> Design:
     last_merge = tape_merges if horizon is None else min(tape_merges, fork_merge + horizon)
     ending = next((r.reason for r in reversed(records) if r.kind in (Kind.RUN_ENDED, Kind.SYNCER_STARTED)), "")
     to_the_end = ending in REACHED and last_merge == tape_merges
+    has_other_length = "rounds" in plan.question.values and "rounds" in plan.changes.values
+    if has_other_length and not (plan.question.calibrates or has_other_merges(plan)):
+        # Runs of different lengths are compared where the shorter one ends, as everywhere else.
+        last_merge = min(last_merge, max(plan.config.rounds, fork_merge + 1))
+        to_the_end = False
     span = last_merge - fork_merge
     eval_every = max(-(-span // EVALUATIONS_MAX), min(parent.config.eval_every or span, span // EVALUATIONS_MIN))
     if plan.turn is not None and span <= open_rounds:

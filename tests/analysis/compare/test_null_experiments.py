@@ -92,9 +92,8 @@ def test_no_winner_in_a_what_if_or_an_effect(runs, changes, arm, tmp_path):
 @pytest.mark.parametrize("arm", ["validation_size", "shifted"])
 @pytest.mark.parametrize("ask", [wb.what_if, wb.effect])
 def test_a_question_cannot_change_how_the_loss_is_measured(runs, changes, arm, ask):
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError, match=next(iter(changes[arm]))):
         ask(runs["base"][0], changes[arm], trust=True)
-    assert refused.value.key in ("eval_batches", "model.own")
 
 
 @pytest.mark.usefixtures("one_worker")
