@@ -16,7 +16,7 @@ _STORED = re.compile(r"(\w+) (?:of|to) (.+) at (-?\d+\.\d+) s(?: \((?:(?:fault |
 
 
 class IncidentName(NamedTuple):
-    """What happened to whom, and when."""
+    """Kind, target and time of an incident."""
 
     kind: str  # of a fault, or `END` or `CHANGE`
     target: str  # of a change: its settings with their new values

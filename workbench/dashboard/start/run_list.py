@@ -93,7 +93,7 @@ def summary(path: Path) -> RunSummary:
     return RunSummary(_state(path, seen, wanted), seen.merges, wanted, seen.losses, seen.tokens, changed, settings)
 
 
-def _changes(path: Path, changed_s: float, closed: bool) -> dict[str, str]:
+def _changes(path: Path, changed_s: float, closed: bool) -> Mapping[str, str]:
     """Return what a live change or a what-if made different from the configuration: ``rda, mean from round 57``."""
 
     def read() -> list[dict[str, Any]]:
