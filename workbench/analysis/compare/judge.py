@@ -25,7 +25,7 @@ AXIS_OF = {variable: axis for variables in (CURVES, COSTS) for axis, variable in
 
 
 class Criterion(NamedTuple):
-    """What sides are judged by.
+    """The standard by which sides are judged.
 
     variable, better: a variable of their tables, and whether ``lower`` or ``higher`` is better
     level, pairs: coverage with which the intervals of so many pairs hold together

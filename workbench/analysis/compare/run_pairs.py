@@ -1,4 +1,4 @@
-"""What two runs of one seed show about each other: their start, their loss function, and the past that they share."""
+"""Checks of two runs of one seed: their start, their loss function, and the past that they share."""
 
 from __future__ import annotations
 

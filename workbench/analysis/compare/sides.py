@@ -1,4 +1,4 @@
-"""What the judge is given: sides, and their runs."""
+"""The sides that the judge is given, and their runs."""
 
 from __future__ import annotations
 
