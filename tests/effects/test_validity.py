@@ -8,7 +8,7 @@ import pytest
 
 from tests.stored_inputs import HITS, changes  # noqa: F401
 from workbench.dashboard.folders import DEMO
-from workbench.effects import workers
+from workbench.effects import calibration, workers
 from workbench.effects.comparison import comparison_of, planner_of
 from workbench.effects.findings import read_findings
 from workbench.effects.store import ARMS, read_pairs
@@ -60,6 +60,20 @@ def test_each_input_of_pairs_and_of_their_answer_in_turn(ask, changes, name, tmp
     (answer,) = read_findings(tmp_path, 0)
     assert not answer.is_outdated and answer.pairs == len(ask().pairs) == (3 if name in HITS else 1)
     assert len(list(tmp_path.glob("effects/outdated-*/pair-*"))) == (0 if name in HITS else 2)
+
+
+@pytest.mark.parametrize("name", [*NAMES, "devices"])
+def test_a_calibration_serves_only_pairs_with_its_inputs(ask, changes, name, tmp_path, monkeypatch):  # noqa: F811
+    shorter = ask()
+    train(shorter, [0])
+    getattr(changes, name)()
+    row = ask()
+    train(row, row.missing(1))
+    (tmp_path / "effects" / calibration.CALIBRATION_PREFIX).mkdir()
+    monkeypatch.setattr(calibration, "comparison_of", lambda *_: shorter)
+    monkeypatch.setattr(calibration, "_question", lambda parent: shorter.plan.question)
+    (answered,) = calibration.calibrated(mock.Mock(path=str(tmp_path)), [row], 0, mock.Mock())
+    assert (answered is not row) == (name in HITS)
 
 
 def test_an_edit_between_two_pairs_is_refused(ask, changes):  # noqa: F811

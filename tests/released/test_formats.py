@@ -8,7 +8,8 @@ import msgspec
 import pytest
 
 import workbench as wb
-from workbench.config import from_toml
+from workbench.analysis.run_sets.sweep_files import INPUTS, read_inputs
+from workbench.config import from_toml, registry
 from workbench.effects.findings import read_findings
 from workbench.effects.store import read_pairs
 from workbench.protocol.records import adopts_autosave
@@ -19,6 +20,7 @@ from workbench.training.checkpoint_files import read_manifest, read_part, stored
 from workbench.training.script.side_state import stored_counters
 from workbench.training.script.start import description_path, load_description, save_description
 from workbench.training.states import state_digest
+from workbench.training.validity import ARITHMETIC, CONFIG, DATA, DEVICES, changed_inputs
 from workbench.virtual.train import resume_virtual
 from workbench_loop.plan import FIRST_REVISION, CopyPlan, LoopShape
 
@@ -78,6 +80,27 @@ def test_a_stored_finding_keeps_its_values(tmp_path):
     shutil.copy(SAMPLES / "effect-finding-1.json", tmp_path / "effects" / "key" / "finding.json")
     (finding,) = read_findings(tmp_path, 0)
     assert (finding.pairs, finding.horizon, round(finding.band.mean[-1], 4)) == (5, 31, 0.0074)
+    assert not finding.is_outdated
+    (tmp_path / registry.FOLDER).mkdir()  # format 1 does not say what a custom part read
+    assert read_findings(tmp_path, 0)[0].is_outdated
+
+
+def test_an_effect_in_format_2_keeps_its_values_and_its_inputs(tmp_path):
+    (tmp_path / "effects" / "key").mkdir(parents=True)
+    shutil.copy(SAMPLES / "effect-pair-2.json", tmp_path / "effects" / "key" / "pair-0.json")
+    shutil.copy(SAMPLES / "effect-finding-2.json", tmp_path / "effects" / "key" / "finding.json")
+    arm = read_pairs(tmp_path, "key")[0]["changed"]
+    (finding,) = read_findings(tmp_path, 0)
+    assert (arm.points[-1].loss, round(finding.band.mean[-1], 3)) == (2.8420366048812866, 0.016)
+    assert finding.is_outdated and finding.inputs == arm.inputs
+    assert {ARITHMETIC, DEVICES, "/project/helper.py"} <= set(changed_inputs(arm.inputs, {DEVICES: "Tesla T4"}))
+
+
+def test_the_inputs_of_a_sweeps_run_open_with_and_without_a_format(tmp_path):
+    shutil.copy(SAMPLES / "sweep-inputs-1.json", tmp_path / INPUTS)
+    assert {CONFIG, DATA, DEVICES, ARITHMETIC, "/project/d/x.npy"} <= read_inputs(tmp_path).keys()
+    (tmp_path / INPUTS).write_text('{"/project/helper.py": "697c9e892de3d77b"}')
+    assert changed_inputs(read_inputs(tmp_path)) == ["/project/helper.py"]
 
 
 def test_a_scripts_description_in_format_2_and_its_counters_keep_their_values(tmp_path):

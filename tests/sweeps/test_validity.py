@@ -12,11 +12,12 @@ import pytest
 from tests.stored_inputs import HITS, changes  # noqa: F401
 from tests.training.test_process_setup import host  # noqa: F401
 from workbench.analysis.run_sets.finding import runs_in
-from workbench.analysis.run_sets.sweep_files import INPUTS, is_outdated
+from workbench.analysis.run_sets.sweep_files import INPUTS, is_outdated, read_inputs, write_versioned
 from workbench.config import load
 from workbench.errors import ConfigError
 from workbench.sweeps import inputs, recording, training
 from workbench.sweeps.on_ray import train_on_node
+from workbench.sweeps.outdated import forget_outputs
 from workbench.sweeps.recording import ReadTracker, UserFiles
 from workbench.sweeps.sweep import orders_of, planned, uncached
 from workbench.training.validity import ARITHMETIC, UNKNOWN, changed_inputs, without_remarks
@@ -143,6 +144,17 @@ def test_a_scripts_modules_and_data_are_inputs_and_its_outputs_are_not(tmp_path)
     for name in (*texts, "shards/1", "best.bin", "log.txt", "unused.txt"):
         (tmp_path / name).write_text("changed")
     assert {os.path.relpath(path, tmp_path) for path in changed_inputs(recorded)} == {*texts, "shards"}
+
+
+def test_a_file_that_only_finished_runs_write_is_no_input_of_a_failed_one(tmp_path):
+    data = {str(tmp_path / "data.h5"): "earlier"}
+    results = {}
+    for outcome, recorded in (("finished", data), ("diverged", data | {str(tmp_path / "model.pt"): "earlier"})):
+        (tmp_path / outcome).mkdir()
+        write_versioned(tmp_path / outcome / INPUTS, recorded)
+        results[training.RunSpec(str(tmp_path / outcome), "", ())] = {"outcome": outcome}
+    forget_outputs(results)
+    assert read_inputs(tmp_path / "diverged") == data
 
 
 def test_a_process_does_not_vouch_for_code_that_was_edited_since_its_start(tmp_path, monkeypatch):

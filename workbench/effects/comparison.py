@@ -137,6 +137,7 @@ class PairedComparison(NamedTuple):
             horizon=design.last_merge - design.fork_merge,
             is_whole=parent.is_closed and design.last_merge == max(design.times_s),
             inputs=self.inputs,
+            is_outdated="outdated" in dict(effect.caveats),
             band=self.band({}),
         )
 

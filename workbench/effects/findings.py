@@ -12,7 +12,7 @@ import msgspec
 
 from workbench.analysis.run_sets.sweep_files import is_outdated
 from workbench.config import registry
-from workbench.effects.store import UNRECORDED
+from workbench.effects.store import OUTDATED_MARK, UNRECORDED
 from workbench.protocol.records import SYNCER
 from workbench.tape.run_folder import RunFolder
 from workbench.training.validity import REVISION, changed_inputs, outdated_text
@@ -61,7 +61,7 @@ class EffectFinding(msgspec.Struct, kw_only=True):
     horizon: int  # merges after the fork
     is_whole: bool  # the run has ended, and the arms reach its last merge
     inputs: dict[str, str] = {}  # of its pairs
-    is_outdated: bool = False  # decided when it is read
+    is_outdated: bool = False  # its sentence and caveats then say so
     band: CostBand
 
 
@@ -106,10 +106,12 @@ def _marked(finding: EffectFinding, run: Path) -> EffectFinding:
         is_incident = finding.incident.rpartition(":")[2].isdecimal()  # any other question may name a custom part
         has_code = (run / registry.FOLDER).exists() or (run / "script").exists()
         inputs = {} if is_incident and not has_code else UNRECORDED
-    if not (changed := changed_inputs(inputs)):
+    if finding.is_outdated or not (changed := changed_inputs(inputs)):
         return finding
-    caveats = list(dict.fromkeys([outdated_text(changed), *finding.caveats]))
-    return msgspec.structs.replace(finding, is_outdated=True, sentence=f"Outdated: {finding.sentence}", caveats=caveats)
+    caveats = [outdated_text(changed), *finding.caveats]
+    return msgspec.structs.replace(
+        finding, is_outdated=True, sentence=OUTDATED_MARK + finding.sentence, caveats=caveats
+    )
 
 
 def write_finding(run: Path, key: str, finding: EffectFinding) -> None:

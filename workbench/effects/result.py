@@ -13,7 +13,7 @@ from workbench import display
 from workbench.analysis.compare.judge import LAST_LOSS, Criterion, Judge
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.statistics import mean_interval
-from workbench.effects.store import ARMS, CHANGED, FINISHED, UNCHANGED
+from workbench.effects.store import ARMS, CHANGED, FINISHED, OUTDATED_MARK, UNCHANGED
 from workbench.protocol.divergence import FAILED
 from workbench.utils.caveat import Caveat
 from workbench.utils.formatting import plural
@@ -92,7 +92,8 @@ class Effect(xr.Dataset):
     @property
     def sentence(self) -> str:
         """The finding with its interval and its horizon; a line for each ``change``."""
-        return "\n".join(_line(row._trained) for row in self.rows)
+        mark = OUTDATED_MARK if f"{CAVEAT}outdated" in self.attrs else ""
+        return "\n".join(mark + _line(row._trained) for row in self.rows)
 
     @property
     def caveats(self) -> tuple[Caveat, ...]:

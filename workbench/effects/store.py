@@ -19,6 +19,7 @@ logger = logging.getLogger(__name__)
 
 FORMAT = 2
 """Format 2 adds the inputs of each arm."""
+OUTDATED_MARK = "Outdated: "
 UNRECORDED = {"custom code": UNKNOWN}
 """Inputs of a result in format 1 that may rest on the user's code."""
 CHANGED, UNCHANGED = ARMS = ("changed", "unchanged")

@@ -6,15 +6,35 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
-from workbench.analysis.run_sets.sweep_files import CRASHED, INPUTS, OUTDATED_NOTE, RESULT, outcome_of, read_inputs
+from workbench.analysis.run_sets.sweep_files import (
+    CRASHED,
+    FINISHED,
+    INPUTS,
+    OUTDATED_NOTE,
+    RESULT,
+    outcome_of,
+    read_inputs,
+    write_versioned,
+)
 from workbench.sweeps.results import TrainedCells
-from workbench.sweeps.training import RunSpec, SweepCell, file_name, result_of, stored_result
+from workbench.sweeps.training import RunSpec, SweepCell, changed_inputs_of, file_name, result_of, stored_result
 from workbench.training.validity import ARITHMETIC, CONFIG, DEVICES, UNKNOWN, changed_inputs, mixed_inputs
 from workbench.utils.files import write_private
 
 OUTDATED_BY = "outdated_by"
 """Attribute of the Dataset that a page shows: the inputs that have changed since its runs were trained."""
+
+
+def forget_outputs(results: Mapping[RunSpec, Mapping[str, Any]]) -> None:
+    """Take a script's outputs from the inputs of its failed runs, which named them, but ended before writing them."""
+    finished = [Path(order.folder) for order, result in results.items() if outcome_of(result) == FINISHED]
+    read = {name for folder in finished for name in read_inputs(folder)}
+    for folder in {Path(order.folder) for order in results}.difference(finished) if finished else ():
+        if outputs := {path for path in changed_inputs_of(folder) if path not in read and not path.endswith(".py")}:
+            inputs = {name: value for name, value in read_inputs(folder).items() if name not in outputs}
+            write_versioned(folder / INPUTS, inputs)
 
 
 def mark_outdated(out: Path, orders: Iterable[RunSpec]) -> None:

@@ -39,7 +39,7 @@ from workbench.sweeps.arms import ArmsSpec, chosen_arms, split_conditions
 from workbench.sweeps.dispatch import train_runs
 from workbench.sweeps.duration import workload_text
 from workbench.sweeps.inputs import identities_of
-from workbench.sweeps.outdated import OUTDATED_BY, mark_outdated, outdated_by, stored_runs
+from workbench.sweeps.outdated import OUTDATED_BY, forget_outputs, mark_outdated, outdated_by, stored_runs
 from workbench.sweeps.paper.catalog import adapted, is_study, study_spec
 from workbench.sweeps.paper.corpus import DICTIONARY, corpus_folder, write_corpus
 from workbench.sweeps.parity import checked_margin
@@ -419,6 +419,7 @@ def train_all(
             store(order, result)
     left = {order: cell for order, cell in cell_of.items() if order not in results}
     interrupted = bool(left) and train_runs(left, store, progress, on_ray=bool(on), needs_loss=needs_loss)
+    forget_outputs({order: result for order, result in results.items() if cell_of[order].config.script.command})
     mark_outdated(local_path(out, "out"), results)
     recorded = {order: read_inputs(Path(order.folder)) for order in results}
     refuse_mixed(filter(None, recorded.values()))

@@ -23,7 +23,7 @@ Inputs = Mapping[str, str]
 CONFIG = "settings"
 DATA = "data"
 DEVICES = "devices"
-ARITHMETIC = "the workbench's code"
+ARITHMETIC = "workbench"
 LIBRARIES = ("jax", "jaxlib", "flax", "optax", "numpy", "numba")
 REVISION = 1
 """Rises when a correction changes values. It stands for our code in results that were published or record no inputs."""
