@@ -6,6 +6,7 @@ import workbench as wb
 from tests.replay.runs import config_of
 from tests.replay.what_if.conftest import train_parent
 from workbench.algorithms.part_state import keeps_state
+from workbench.analysis.compare.standings import comparison_finding
 from workbench.config import RunConfig, flatten
 from workbench.config.outer_step import LONGER, SHORTER, UNKNOWN, step_length_change
 from workbench.replay.what_if.plan import Planner, WhatIfQuestion
@@ -69,11 +70,22 @@ def test_only_a_part_that_has_a_state_by_then_is_reset(corpus_path, tmp_path):
 
 @pytest.mark.usefixtures("one_worker")
 def test_findings_name_the_side_effects(corpus_path, tmp_path):
-    run = wb.train_virtual(config_of(corpus_path, rounds=12), out=tmp_path / "run")
+    run = wb.train_virtual(config_of(corpus_path, rounds=12, eval_every=6), out=tmp_path / "run")
     effect = wb.effect(run.path, outer="sgd", from_round=8, pairs=1)
     answer = wb.what_if(run.path, outer="sgd", from_round=8, out=tmp_path / "answer")
     words = effect["side_effects"].item()
     assert words and words in effect.sentence and words in answer.finding.claim
+    assert words in comparison_finding(wb.compare(run.path, answer), ["a", "b"]).claim
+    assert words in wb.verdict([run.path, answer]).finding.claim
     for caveats in (effect.caveats, answer.caveats):
         codes = [caveat.code for caveat in caveats]
         assert codes.count("state_reset") == codes.count("untuned") == 1
+
+
+def test_a_verdict_on_untuned_runs_names_the_length_of_the_step(corpus_path, tmp_path):
+    config = config_of(corpus_path, rounds=12, eval_every=6)
+    runs = [wb.train_virtual(config, out=tmp_path / rule, merge=rule).path for rule in ("rda", "mean")]
+    losses = [wb.open_tape(run).wb.summary()["val_loss_last"] for run in runs]
+    direction = LONGER if losses[0] < losses[1] else SHORTER
+    assert direction in wb.verdict(runs).headline
+    assert direction in comparison_finding(wb.compare(*runs), ["rda", "mean"]).claim

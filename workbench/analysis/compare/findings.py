@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from workbench.analysis.compare.caveats import in_order
 from workbench.analysis.compare.gaps import Contender, Gap, TokenSaving
 from workbench.analysis.compare.judge import LAST_LOSS, Judge
+from workbench.analysis.compare.other_causes import other_cause, recorded_side_effects
 from workbench.analysis.compare.point import TOKENS
 from workbench.analysis.statistics import PAIRED, ConfidenceInterval
 from workbench.protocol.divergence import FAILED
@@ -68,6 +69,8 @@ def ranking(judge: Judge, wording: Wording, labels: Sequence[Any] = ()) -> Findi
         proviso = f" ({PROVISOS[code]})" if code else ""
         margin = f": {_margin(leads[0], wording, len(sides) > 2)}" if leads else ""
         claim = f"{wording.setting} {standing}{proviso}{margin}.".lstrip()
+        if leads:
+            claim = f"{claim} {_sentence_case(other_cause(judge, best.label, leads[0].second.label))}".rstrip()
     elif refusal := next(filter(None, (ruling.refusal for ruling in rulings)), None):
         claim = f"Not comparable: {refusal.text}."
         return Finding(claim, caveats=unstated(caveats, refusal.code), not_comparable=refusal.code)
@@ -118,6 +121,8 @@ def change_finding(judge: Judge, conditions: tuple[str, str], unit: str) -> Find
     details = [f"That run {listed(clauses)}."] if clauses else []
     verb = f"{_where(judge)} is" if judge.point else " ends"
     claim = f"{changed[0].upper()}{changed[1:]}, the validation loss{verb} {size} {unchanged}."
+    if change:
+        claim = f"{claim} {recorded_side_effects(judge.sides[1]).sentence}".rstrip()
     if [caveat.code for caveat in caveats].count("unfinished") == 2:  # as for any what-if of a stopped run
         caveats = (*unstated(caveats, "unfinished"), Caveat("unfinished", "neither run has reached a planned end"))
     return Finding(claim, tuple(details), ONE_SEED if change else "", unstated(caveats, "unequal_tokens"))

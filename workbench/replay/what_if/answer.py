@@ -51,6 +51,7 @@ class _Children:
         self.fork = reach_fork(plan, program, progress)
         self.plan, self.parent = self.fork.plan, plan.parent
         self.kind = plan.kind if self.plan.route == RECOMPUTE else SCHEDULE
+        self.side_effects = side_effects_of(self.plan)
         self.used: Counter[str] = Counter()  # durations by kind
         self.drawn: Counter[str] = Counter()
 
@@ -81,6 +82,8 @@ class _Children:
         """Return the writer of a new run that has everything up to the fork."""
         config, checkpoint = self.plan.config, self.plan.checkpoint
         header = header_of(self.parent, config, self.program, clock, self._lineage(seed))
+        if any(self.side_effects):  # a comparison executes no part, so it could not find them out
+            header["parent"]["side_effects"] = self.side_effects._asdict()
         writer = RunWriter(path, config, header, self.parent)
         if source := folder_of(self.parent.tape):
             inherit_data_files(source, path)
@@ -131,12 +134,11 @@ class _Children:
             caveats.append(_other_device(device_differences(parent.tape), recomputed_parent))
         elif fork.approximation:
             caveats.append(Caveat("other_device", f"the run's past is {fork.approximation}"))
-        side_effects = side_effects_of(plan)
         if plan.is_changed:
             time_s = max(child["time_s"] or 0.0 for child in children)
             caveats += assumptions(fork.measured, parent.config, plan.changes, plan.faults, time_s)
             caveats += baseline.wb.what_if_caveats(tapes)
-            caveats += [caveat for caveat in side_effects.caveats() if caveat.code not in dict(caveats)]
+            caveats += [caveat for caveat in self.side_effects.caveats() if caveat.code not in dict(caveats)]
         tape_events = parent.omitted + len(parent.records)
         shared_events = tape_events if event is None else event
         words = ""
@@ -175,9 +177,7 @@ class _Children:
         )
         if not plan.is_changed:
             return answer
-        finding = baseline.wb.what_if_finding(tapes, answer)
-        claim = f"{finding.claim} {side_effects.sentence}".rstrip()
-        return dataclasses.replace(answer, finding=finding._replace(claim=claim))
+        return dataclasses.replace(answer, finding=baseline.wb.what_if_finding(tapes, answer))
 
 
 def _other_device(differences: list[str], recomputed_parent: Path) -> Caveat:

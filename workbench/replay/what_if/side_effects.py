@@ -1,4 +1,4 @@
-"""Side effects of a change of settings, with which an answer must not credit the change itself."""
+"""The side effects of a plan: states that its changes reset, and outer steps of another length."""
 
 from __future__ import annotations
 
@@ -16,48 +16,7 @@ from workbench.protocol.settings import MERGE_KEYS, is_another_part, live_value
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
 from workbench.replay.what_if.renumbering import changes_up_to, in_force
-from workbench.utils.caveat import Caveat
-from workbench.utils.formatting import listed
-
-PARTS = {"outer": "the outer optimiser", "merge": "the merge rule", "correct": "the correction", "codec": "the codec"}
-"""Parts that can have a state, and can change during a run, by key."""
-
-
-class SideEffects(NamedTuple):
-    """Side effects of a question's changes, and of the live changes that it leaves out.
-
-    reset: keys of the `PARTS` whose state is discarded
-    step_length: as `step_length_change` returns it
-    """
-
-    reset: tuple[str, ...] = ()
-    step_length: str = ""
-
-    @property
-    def sentence(self) -> str:
-        """The sentence that follows a finding; empty without a side effect."""
-        predicates = [f"also resets the state of {self._parts}"] if self.reset else []
-        predicates += [self.step_length] if self.step_length else []
-        return f"The change {', and '.join(predicates)}." if predicates else ""
-
-    def caveats(self) -> Iterator[Caveat]:
-        """Yield for each side effect how to ask without it."""
-        if self.reset:
-            yield Caveat(
-                "state_reset",
-                f"only the side with the change loses the state of {self._parts}; to compare the parts alone, change "
-                "them from the start of the run",
-            )
-        if self.step_length:
-            yield Caveat(
-                "untuned",
-                "the outer learning rate was not tuned for each side, and a step of another length can lead at first "
-                "and trail later; a sweep with tune=True (--tune) tunes it",
-            )
-
-    @property
-    def _parts(self) -> str:
-        return listed([PARTS[key] for key in self.reset])
+from workbench.utils.side_effects import PARTS, SideEffects
 
 
 class _Switch(NamedTuple):
