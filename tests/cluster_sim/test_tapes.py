@@ -16,7 +16,8 @@ from workbench.analysis.tables import config_of, tables_of
 from workbench.cli.main import main
 from workbench.cluster_sim.protocol_rounds import outages_of
 from workbench.cluster_sim.runs import simulate_run
-from workbench.config import ConfigError, registry
+from workbench.config import ConfigError
+from workbench.config.custom_code.loading import discard_instances
 from workbench.faults.kinds import Fault
 from workbench.replay.machines import rerun_machines
 from workbench.run_plan import plan_run
@@ -217,8 +218,8 @@ def test_a_baseline_trusts_stored_parts_and_notes_other_outages(
 ) -> None:
     run = train_under(simulated, tmp_path / "run", data=ramps, rounds=6, **TINY).path
     other = wb.simulate_tape(HARD, tmp_path / "other", rounds=STEPS, seed=2)
-    monkeypatch.setattr(registry, "_sources", {})  # as in a new process
-    registry._execute.cache_clear()
+    monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})  # as in a new process
+    discard_instances()
 
     def baseline(cluster: Path, *flags: str) -> tuple[int, bool]:
         """Return the exit code, and whether the run's outages are named."""

@@ -9,11 +9,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from workbench.config.capture import source_of
 
 import workbench as wb
 from workbench import Model, merge_rule
 from workbench._compat.released_paths import MOVED_MODULES, RENAMED_NAMES
-from workbench.config.capture import source_of
 
 ROOT = Path(__file__).parents[2]
 

@@ -19,7 +19,7 @@ COMMAND = ["python", "my train.py", "--debug", "--data", "a@0123456789abcdef", "
 
 @pytest.fixture(autouse=True)
 def nothing_trusted(monkeypatch, tmp_path):
-    monkeypatch.setattr(registry, "_sources", {})
+    monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})
     monkeypatch.chdir(tmp_path)
 
 

@@ -91,7 +91,7 @@ def counts(v: Any, w: Any, state: Any) -> Any:
         (uses_lock, r"LOCK, .*lock,"),
         (uses_much, r"BIG, .*array.* 100,000 "),
         (counts, r"counts changes .*COUNT"),
-        (lambda v, w, state: v[0], "a lambda"),
+        (lambda v, w, state: LOG.read(), r"a lambda uses LOG"),
         (len, "allowed: a function"),
     ],
 )

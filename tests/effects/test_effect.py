@@ -15,7 +15,6 @@ import workbench as wb
 from tests.replay.runs import SECOND, config_of, live, tape_of
 from workbench.algorithms.rng import sub_seed
 from workbench.cli.main import main
-from workbench.config import registry
 from workbench.datasets.sampling import FreshData
 from workbench.effects import arms, workers
 from workbench.effects.calibration import shorter_settings
@@ -210,7 +209,7 @@ def one_token(seed, learner, n):
 @pytest.mark.parametrize(("batches", "code"), [(ramps, "same_data"), (one_token, "unlike_recording")])
 def test_custom_batches_that_misuse_the_seed_are_noticed_and_need_trust(config, tmp_path, monkeypatch, batches, code):
     run = wb.train_virtual(config.set(rounds=16, checkpoint_every=0), tmp_path / "run", data=batches).path
-    monkeypatch.setattr(registry, "_sources", {})
+    monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})
     with pytest.raises(wb.ConfigError, match="trust"):
         wb.effect(run, merge="mean")
     assert code in dict(wb.effect(run, outer_learning_rate=0.1, pairs=2, trust=True).caveats)

@@ -11,6 +11,7 @@ import pytest
 from tests.messages import assert_mentions
 from tests.replay.runs import Changes, Live, config_of, live, replayed, tape_of
 from workbench.config import ConfigError, registry
+from workbench.config.custom_code.loading import discard_instances
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
@@ -135,10 +136,10 @@ def test_custom_rule_replays_bit_for_bit_with_its_memory(run: Live, folder: Path
 
 
 def test_opening_executes_nothing_and_a_replay_needs_trust(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry, "_sources", {})
-    registry._execute.cache_clear()
+    monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})
+    discard_instances()
     tape = open_tape(folder)
-    assert len(tape.attrs["parts"]) == 8 and not registry._sources
+    assert len(tape.attrs["parts"]) == 8 and not registry.trusted()
     with pytest.raises(ConfigError, match=r"^trimmed .*trust=True \(--trust\).*trust=trimmed;"):
         replay(folder)
     with pytest.raises(ConfigError, match=r"^broken .*trust=broken;"):
@@ -148,7 +149,7 @@ def test_opening_executes_nothing_and_a_replay_needs_trust(folder: Path, monkeyp
 
 
 def test_a_source_that_was_changed_in_the_folder_is_refused(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry, "_sources", {})
+    monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})
     (path,) = (folder / "parts").glob("broken-*.py")
     text = path.read_text()
     path.write_text(text.replace("len(v)", "0"))

@@ -15,7 +15,7 @@ from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.analysis import leave_one_out
 from workbench.analysis.statistics import ratio_interval
 from workbench.analysis.tables import has_kept_weights, tables_of
-from workbench.config import load, registry, to_toml
+from workbench.config import load, to_toml
 from workbench.faults.kinds import Fault
 from workbench.replay import environment
 from workbench.replay.program import ProgramStep
@@ -275,11 +275,11 @@ def smoothed(v, w, state):
 def test_a_custom_rule_needs_trust_and_keeps_its_state(corpus_path, tmp_path, monkeypatch):
     config = config_of(corpus_path, rounds=8).set(merge=smoothed)
     folder = wb.train_virtual(config, out=tmp_path / "run").path
-    monkeypatch.setattr(registry, "_sources", {})
+    monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})
     with pytest.raises(wb.ConfigError, match="trust"):
         worth_of(folder)
     worth = worth_of(folder, trust=True)  # a state that a left-out merge had changed would make the replay differ
-    monkeypatch.setattr(registry, "_sources", {})
+    monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})
     xr.testing.assert_identical(worth_of(folder), worth)
 
 

@@ -10,7 +10,6 @@ import workbench as wb
 from tests.engine.multihost_helpers import Command
 from tests.engine.real_runs import GUARD_S, Journal, of_kind, records_of, until
 from tests.scripts.runs import DILOCO, SMALL, assert_ended_once_on_final_weights, command, copies, is_gone, steps_of
-from workbench.config import registry
 from workbench.dashboard.auth import new_access
 from workbench.dashboard.folders import RunDirectories
 from workbench.dashboard.site import Site
@@ -101,7 +100,7 @@ def test_a_standby_and_a_resume_refuse_a_command_that_is_not_trusted(tmp_path, m
     with wb.launch(out=tmp_path / "run", script=command("--blind"), mirror=mirror, **ENDLESS | {"learners": 1}) as run:
         run.wait(rounds=1, timeout_s=GUARD_S)
         run.checkpoint()
-        monkeypatch.setattr(registry, "_sources", {})
+        monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})
         assert_refused(standby, mirror, new_listening("tcp://127.0.0.1:0", None), elsewhere)
     assert_refused(wb.resume, mirror, out=elsewhere)
     assert_refused(wb.resume, run.path)

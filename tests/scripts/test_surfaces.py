@@ -13,7 +13,7 @@ from safetensors.numpy import load_file
 import workbench as wb
 from tests.scripts.runs import SCRIPT, SMALL, command, copies
 from workbench.cli.main import main
-from workbench.config import ConfigError, from_toml, load, registry
+from workbench.config import ConfigError, from_toml, load
 from workbench.config.budgets import NO_LIMIT
 from workbench.dashboard.auth import new_access
 from workbench.dashboard.folders import RunDirectories
@@ -52,7 +52,7 @@ def trained(tmp_path_factory):
 @pytest.fixture
 def foreign(trained, tmp_path, monkeypatch):
     """A copy of the run, in a process that has never seen its command. The test must not start the script."""
-    monkeypatch.setattr(registry, "_sources", {})
+    monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})
     monkeypatch.chdir(tmp_path)
     starts = (trained.parent / "starts").read_text()
     yield shutil.copytree(trained, tmp_path / "run", symlinks=True)
@@ -112,7 +112,7 @@ def test_a_command_that_is_only_in_config_toml_is_not_resumed(foreign, capsys):
 
 
 def test_trust_replays_it(trained, monkeypatch):
-    monkeypatch.setattr(registry, "_sources", {})
+    monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})
     assert wb.replay(trained, trust=True).report.bit_exact
 
 

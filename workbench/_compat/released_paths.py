@@ -41,6 +41,7 @@ MOVED_MODULES: dict[str, str] = {
     "config.accelerators": "host.accelerators",
     "config.architectures": "config.hf.architectures",
     "config.as_typed": "config.aliases",
+    "config.capture": "config.custom_code.as_written",
     "config.cgroups": "host.cgroups",
     "config.completing": "config.derived",
     "dashboard.new.sweep_results": "dashboard.study.results",
@@ -343,8 +344,17 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     "cluster_sim.sweeps": {"Task": "SimulationTask"},
     "config.aliases": {"about": "utils.formatting.about"},
     "config.combinations": {"Needs": "Requirements"},
+    "config.custom_code.as_written": {
+        "ARRAY_MAX": "config.custom_code.values.ARRAY_MAX",
+        "signature_of": "config.custom_code.inspection.signature_of",
+    },
     "config.methods": {"Same": "SameAs"},
-    "config.registry": {"Part": "PartSpec", "own_part": "custom_part"},
+    "config.registry": {
+        "Part": "PartSpec",
+        "own_part": "custom_part",
+        "ERROR_MAX": "config.custom_code.loading.ERROR_MAX",
+        "SOURCE_BYTES_MAX": "config.custom_code.sources.SOURCE_BYTES_MAX",
+    },
     "config.sizes": {
         "HOST_BYTES_PER_PARAMETER": "_compat.released_sizes.HOST_BYTES_PER_PARAMETER",
         "LEARNER_BYTES": "config.footprint.LEARNER_BYTES",

@@ -133,10 +133,16 @@ def bytes_max(size: int) -> int:
     return 8 * size + (1 << 16)
 
 
-@functools.lru_cache(maxsize=64)
 def _functions_of(value: str) -> _CodecFunctions:
     part = read_part(value)
-    functions = function_of(FOLDER, part)(**part.options)
+    return _made_functions(value, function_of(FOLDER, part) if part.digest else None)
+
+
+@functools.lru_cache(maxsize=64)
+def _made_functions(value: str, instance: Callable[..., Any] | None) -> _CodecFunctions:
+    """Call a codec's factory, once for each ``instance`` of a custom one."""
+    part = read_part(value)
+    functions = (instance or function_of(FOLDER, part))(**part.options)
     if type(functions) is not tuple or len(functions) not in (2, 3) or not all(map(callable, functions)):
         raise TypeError("it returned something else than the functions encode, decode and, if wanted, max_bytes")
     encode, decode, *bound = functions

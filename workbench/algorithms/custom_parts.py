@@ -32,7 +32,7 @@ from threadpoolctl import ThreadpoolController
 from workbench.algorithms.context import MergeContext
 from workbench.algorithms.time_limit import TimeLimitExceeded, limited
 from workbench.algorithms.weights import WEIGHTS, WeightRule
-from workbench.config.capture import plain, signature_of
+from workbench.config.custom_code.inspection import plain, signature_of
 from workbench.config.registry import (
     PartSpec,
     function_of,

@@ -8,7 +8,7 @@ from typing import Any
 
 from workbench.config import registry
 from workbench.config.aliases import documented_key, nearest, word_of
-from workbench.config.capture import signature_of
+from workbench.config.custom_code.inspection import signature_of
 from workbench.errors import ConfigError
 
 OPTIMIZER, SCHEDULE = "inner.optimizer", "inner.schedule"

@@ -3,37 +3,42 @@
 The value of the setting is text: ``rda``, ``trimmed(trim=0.25)``, and for an own part also the digest of its source,
 ``trimmed(trim=0.25)@3f2a90bc12345678``. The source is in the run's folder as ``parts/trimmed-3f2a90bc12345678.py``.
 Reading configurations and tapes never executes it. Only `function_of` does, for sources from this process and from
-trusted folders.
+trusted folders. The code itself is the job of `workbench.config.custom_code`, for which this module is the entry.
 """
 
 from __future__ import annotations
 
 import ast
 import functools
-import hashlib
 import importlib.util
-import inspect
-import linecache
 import re
-import sys
-import textwrap
-import tokenize
 import traceback
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from types import ModuleType
 from typing import Any, NamedTuple
 
-from workbench.config import capture
 from workbench.config.aliases import documented_key, unquoted_numbers, word_of
+from workbench.config.custom_code.capture import capture_function, capture_functions, capture_optax, part_name
+from workbench.config.custom_code.inspection import innermost, signature_of
+from workbench.config.custom_code.loading import from_file as from_file
+from workbench.config.custom_code.loading import instance_of
+from workbench.config.custom_code.loading import line_about as line_about
+from workbench.config.custom_code.loading import place_of as place_of
+from workbench.config.custom_code.sources import FOLDER as FOLDER
+from workbench.config.custom_code.sources import changed_files as changed_files
+from workbench.config.custom_code.sources import digest_of as digest_of
+from workbench.config.custom_code.sources import keep_source as keep_source
+from workbench.config.custom_code.sources import known as known
+from workbench.config.custom_code.sources import line_of as line_of
+from workbench.config.custom_code.sources import own_names as own_names
+from workbench.config.custom_code.sources import refuse_untrusted
+from workbench.config.custom_code.sources import sources_in as sources_in
+from workbench.config.custom_code.sources import store as store
+from workbench.config.custom_code.sources import stored as stored
+from workbench.config.custom_code.sources import trust as trust
+from workbench.config.custom_code.sources import trusted as trusted
 from workbench.errors import ConfigError
-from workbench.utils.files import write_private
-from workbench.utils.paths import local_path
 
-FOLDER = "parts"
-"""Folder in a run's folder with the sources of its custom parts."""
-SOURCE_BYTES_MAX = 4 << 20
-ERROR_MAX = 300
 PACKAGE = "workbench.algorithms"
 ARGUMENTS = {
     "aggregators": ("v", "w", "state"),
@@ -45,9 +50,6 @@ ARGUMENTS = {
     "work": ("ctx",),
 }
 """Positional arguments of the functions of each slot; options are keywords."""
-
-_DIGEST = re.compile(r"@([0-9a-f]{16})\b")
-_sources: dict[str, str] = {}
 
 
 def _literal(value: Any) -> str:
@@ -188,27 +190,27 @@ def refuse_file_name(key: str, value: Any) -> None:
 
 def _check_arguments(folder: str, function: Any) -> None:
     """Refuse a function that its slot cannot call; one without arguments may return an optimiser."""
-    signature, names = capture.signature_of(function), ARGUMENTS.get(folder)
+    signature, names = signature_of(function), ARGUMENTS.get(folder)
     if names is None or (folder == "outer" and returns_another(function)):
         return
     try:
         is_optional = folder in ("aggregators", "outer", "corrections")
         signature.bind(*names, **({"ctx": None} if is_optional and takes_context(function) else {}))
     except TypeError as error:
-        name = inspect.unwrap(function).__name__
+        name = part_name(function)
         arguments = ", ".join([*names, "*, option=0.5"])
         raise ConfigError(f"{name} takes other arguments than its slot gives; write def {name}({arguments})") from error
 
 
 def takes_context(function: Any) -> bool:
     """Return whether a function declares ``ctx``; with a default other than None that is one of its options."""
-    parameter = capture.signature_of(function).parameters.get("ctx")
+    parameter = signature_of(function).parameters.get("ctx")
     return parameter is not None and (parameter.default is parameter.empty or parameter.default is None)
 
 
 def returns_another(function: Any) -> bool:
     """Return whether a function is a factory: it takes only options, and its result does the work."""
-    return all(p.kind is p.KEYWORD_ONLY for p in capture.signature_of(function).parameters.values())
+    return all(p.kind is p.KEYWORD_ONLY for p in signature_of(function).parameters.values())
 
 
 def custom_part(function: Any) -> PartSpec:
@@ -220,131 +222,24 @@ def custom_part(function: Any) -> PartSpec:
     if hasattr(function, "update"):
         return rebuilt_part(function, "optimizer")
     if isinstance(function, tuple):
-        names = ", ".join(getattr(member, "__name__", "?") for member in function)
-        return PartSpec("own", {}, keep_source(f"{capture.source_of(*function)}\n\ndef own():\n    return {names}\n"))
-    source = capture.source_of(function)
-    plain = inspect.unwrap(function)
+        return PartSpec("own", {}, keep_source(capture_functions(function, "own")))
+    source = capture_function(function)
+    is_wrapper = innermost(function) is not function  # it may have bound an argument to any value
     options = {}
-    for name, parameter in capture.signature_of(plain).parameters.items():
-        if parameter.kind is parameter.KEYWORD_ONLY and not (name == "ctx" and takes_context(plain)):
-            if type(parameter.default) not in (bool, int, float, str):
+    for name, parameter in signature_of(function).parameters.items():
+        if parameter.kind is parameter.KEYWORD_ONLY and not (name == "ctx" and takes_context(function)):
+            if type(parameter.default) in (bool, int, float, str):
+                options[name] = parameter.default
+            elif parameter.default is parameter.empty or not is_wrapper:
                 raise ConfigError(
-                    f"{plain.__name__}: the option {name} needs a default that is a number, text, True or False"
+                    f"{part_name(function)}: the option {name} needs a default that is a number, text, True or False"
                 )
-            options[name] = parameter.default
-    return PartSpec(plain.__name__, options, keep_source(source))
+    return PartSpec(part_name(function), options, keep_source(source))
 
 
 def rebuilt_part(value: Any, name: str) -> PartSpec:
     """Return the part of a function ``name`` that rebuilds an optimiser or a schedule of optax."""
-    return PartSpec(name, {}, keep_source(capture.source_of_optimizer(value, name)))
-
-
-def digest_of(source: str) -> str:
-    """Return the digest of a source, which does not depend on the place of its functions."""
-    text = "\n".join(line for line in source.splitlines() if not line.startswith(capture.ORIGIN))
-    return hashlib.sha256(text.encode()).hexdigest()[:16]
-
-
-def keep_source(source: str) -> str:
-    """Allow this process to execute a source; return its digest."""
-    digest = digest_of(source)
-    _sources[digest] = source
-    return digest
-
-
-def from_file(value: Any) -> Any:
-    """Return the function for a text ``FILE.py:NAME``, and any other value unchanged.
-
-    This executes the file. Call it only with values typed by the user, never with values from a file or a message.
-    """
-    if not isinstance(value, str) or not re.search(r"\.py:\w+$", value):
-        return value
-    path, _, name = value.rpartition(":")
-    file = local_path(path)
-    if not file.is_file():
-        raise ConfigError(f"{path} is not a file; allowed: FILE.py:NAME, the file and the name of a function in it")
-    spec = importlib.util.spec_from_file_location(file.stem, file.resolve())
-    assert spec is not None and spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    _reach_beside(file.resolve())
-    linecache.checkcache(str(file.resolve()))
-    sys.modules.setdefault(spec.name, module)  # a dataclass, such as a Linen module, looks for its module there
-    try:
-        spec.loader.exec_module(module)
-    except (Exception, SystemExit) as error:
-        raise ConfigError(f"{path} cannot be run: {line_about(error)}") from error
-    finally:
-        if sys.modules.get(spec.name) is module:  # its classes are stored as text, not imported
-            del sys.modules[spec.name]
-    function = getattr(module, name, None)
-    if not callable(function):
-        raise ConfigError(f"{path} has no function {name!r}")
-    return function
-
-
-def _reach_beside(file: Path) -> None:
-    """Let modules in the folder of a file be imported, as if Python had been started with the file."""
-    if file.is_file() and str(file.parent) not in sys.path:
-        sys.path.append(str(file.parent))
-
-
-def store(run: Path, texts: Iterable[str]) -> None:
-    """Write the sources of custom parts in some texts, such as configurations, to the folder of a run."""
-    for text in texts:
-        for digest in _DIGEST.findall(text):
-            source = _sources.get(digest)
-            folder = run / FOLDER
-            if source is None or any(folder.glob(f"*-{digest}.py")):
-                continue
-            folder.mkdir(mode=0o700, exist_ok=True)
-            name = _name(text, digest)
-            write_private(folder / f"{name}-{digest}.py", source.encode())
-
-
-def own_names(text: str) -> list[str]:
-    """Return the names of the custom parts in a text, each once.
-
-    >>> own_names("merge = 'trimmed(trim=0.25)@3f2a90bc12345678', outer = 'sgd'")
-    ['trimmed']
-    """
-    return list(dict.fromkeys(_name(text, digest) for digest in _DIGEST.findall(text)))
-
-
-def _name(text: str, digest: str) -> str:
-    match = re.search(rf"(\w+)(\([^@\n]*\))?@{digest}", text)
-    return match[1] if match else "part"
-
-
-def stored(run: Path) -> dict[str, str]:
-    """Return the sources of a run's custom parts by digest, without executing them."""
-    return {
-        path.stem.rpartition("-")[2]: path.read_text(encoding="utf-8")
-        for path in sorted((run / FOLDER).glob("*.py"))
-        if path.stat().st_size <= SOURCE_BYTES_MAX
-    }
-
-
-def trust(sources: Mapping[str, str]) -> None:
-    """Allow this process to execute custom parts; refuse a source that does not match its digest."""
-    for digest, source in sources.items():
-        if keep_source(source) != digest:
-            raise ConfigError(f"the source {digest} in {FOLDER}/ was changed since the run; put the old text back")
-
-
-def trusted() -> dict[str, str]:
-    """Return the sources that this process may execute, by digest, for a process that it starts."""
-    return dict(_sources)
-
-
-def sources_in(text: str) -> list[str]:
-    """Return the sources of the trusted custom parts in a text, such as a configuration."""
-    return [_sources[digest] for digest in dict.fromkeys(_DIGEST.findall(text)) if digest in _sources]
-
-
-def known(value: str) -> bool:
-    """Return whether this process has the sources of all custom parts in a setting's value."""
-    return all(digest in _sources for digest in _DIGEST.findall(value))
+    return PartSpec(name, {}, keep_source(capture_optax(value, name)))
 
 
 def admit(trusted: Any, sources: Mapping[str, str], texts: Iterable[str]) -> None:
@@ -359,63 +254,15 @@ def admit(trusted: Any, sources: Mapping[str, str], texts: Iterable[str]) -> Non
         several = isinstance(trusted, list | tuple) and not hasattr(trusted, "update")
         for function in trusted if several else [trusted]:
             custom_part(function)
-    for text in texts:
-        for digest in _DIGEST.findall(text):
-            if digest in _sources:
-                continue
-            name = _name(text, digest)
-            raise ConfigError(
-                f"{name} is Python code stored in the run, and is executed only if you trust it: give trust=True "
-                f"(--trust), or the same function as trust={name}; read it in {FOLDER}/{name}-{digest}.py of the run"
-            )
+    refuse_untrusted(texts)
 
 
 def function_of(folder: str, part: PartSpec) -> Callable[..., Any]:
-    """Return the function of a part; the source of a custom part is executed once in a process, if that has it."""
+    """Return the function of a part; the source of a custom one is executed once for each run, arm and replay."""
     if not part.digest:
         own = f".{part.name}" if _place(folder).is_dir() else ""
         return getattr(importlib.import_module(f"{PACKAGE}.{folder}{own}"), part.name)  # type: ignore[no-any-return]
-    return _execute(part.name, part.digest)
-
-
-@functools.cache
-def _execute(name: str, digest: str) -> Callable[..., Any]:
-    source = _sources.get(digest)
-    if source is None:
-        raise ConfigError(
-            f"{name}@{digest} is code stored in the run; it is executed only if you trust it (trust=True, --trust)"
-        )
-    place = place_of(name, digest)
-    for origin in re.findall(rf"^{capture.ORIGIN}(.*), line \d+$", source, re.MULTILINE):
-        _reach_beside(Path(origin))
-    linecache.cache[place] = (len(source), None, source.splitlines(keepends=True), place)
-    module = ModuleType(f"workbench_part_{digest}")
-    sys.modules[module.__name__] = module  # a dataclass looks for its module there
-    space = vars(module)
-    try:
-        exec(compile(source, place, "exec"), space)
-    except (Exception, SystemExit) as error:
-        raise ConfigError(f"{name} cannot be loaded again: {line_about(error)}") from error
-    function: Callable[..., Any] = space[name]
-    return function
-
-
-def line_about(error: BaseException) -> str:
-    r"""Return the type and message of an error in a user's code as one line of at most `ERROR_MAX` characters.
-
-    >>> line_about(ValueError("two\nlines"))
-    'ValueError: two lines'
-    """
-    try:
-        text = f"{type(error).__name__}: {error}".removesuffix(": ")
-    except Exception:  # the message is the user's code, too
-        text = type(error).__name__
-    line = " ".join(text.split())
-    return line if len(line) <= ERROR_MAX else f"{line[: ERROR_MAX - 1]}…"
-
-
-def place_of(name: str, digest: str) -> str:
-    return f"<{name}@{digest}>"
+    return instance_of(part.name, part.digest)
 
 
 def where(folder: str, part: PartSpec, error: BaseException | None = None) -> str:
@@ -428,8 +275,9 @@ def where(folder: str, part: PartSpec, error: BaseException | None = None) -> st
         return f"{part.name}, line {line_of(part.digest, frames_in_part[-1].lineno or 0)}"
     if error is not None:
         return part.name
-    function = inspect.unwrap(function_of(folder, part))
-    return f"{part.name}, line {line_of(part.digest, function.__code__.co_firstlineno)}"  # type: ignore[attr-defined]
+    code = innermost(function_of(folder, part)).__code__
+    is_stored = code.co_filename == place_of(part.name, part.digest)
+    return f"{part.name}, line {line_of(part.digest, code.co_firstlineno) if is_stored else code.co_firstlineno}"
 
 
 def without_options(value: str) -> str:
@@ -439,39 +287,3 @@ def without_options(value: str) -> str:
     'trimmed@3f2a90bc12345678'
     """
     return str(read_part(value)._replace(options={}))
-
-
-def line_of(digest: str, number: int) -> int:
-    """Return the line in the original file or notebook cell for a line of a stored source."""
-    lines = _sources[digest].splitlines()
-    for back in range(min(number, len(lines)) - 1, -1, -1):
-        if lines[back].startswith(capture.ORIGIN):
-            return int(lines[back].rpartition(" ")[2]) + number - back - 2
-    return number
-
-
-def changed_files(texts: Iterable[str]) -> list[str]:
-    """Return a line for each custom function whose file has changed since the run, or is gone."""
-    notes = []
-    for digest in sorted({digest for text in texts for digest in _DIGEST.findall(text)}):
-        blocks = re.split(rf"^{capture.ORIGIN}", _sources.get(digest, ""), flags=re.MULTILINE)[1:]
-        for block in blocks:
-            origin, _, text = block.partition("\n")
-            path = Path(origin.rpartition(", line ")[0])
-            if str(path) != capture.CELL and not _holds(path, text.rstrip()):
-                name = next(iter(re.findall(r"^(?:(?:async )?def|class) (\w+)", text, re.MULTILINE)), "a function")
-                now = f"was changed since the run: {name} is another now" if path.is_file() else f"is gone, with {name}"
-                notes.append(f"{path} {now}; the run's own text is used")
-    return notes
-
-
-def _holds(path: Path, text: str) -> bool:
-    """Return whether a file has a function's text, at any indentation."""
-    try:
-        with tokenize.open(path) as file:
-            lines = file.read().splitlines()
-    except (OSError, SyntaxError, UnicodeDecodeError):
-        return False
-    wanted = text.splitlines()
-    starts = (n for n, line in enumerate(lines) if line.strip() == wanted[0].strip())
-    return any(textwrap.dedent("\n".join(lines[n : n + len(wanted)])) == "\n".join(wanted) for n in starts)

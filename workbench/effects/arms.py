@@ -15,6 +15,7 @@ from workbench.algorithms.flat_tensors import tensors_by_name
 from workbench.algorithms.rng import sub_seed
 from workbench.analysis.run_sets.records import LOSS_GROWTH_MAX
 from workbench.config import RunConfig, registry
+from workbench.config.custom_code.loading import changed_variables, discard_instances
 from workbench.datasets.sampling import FreshData
 from workbench.effects.design import Design
 from workbench.effects.drafts import DraftWriter
@@ -71,6 +72,7 @@ class ArmTrainer:
         draft = DraftWriter(self.job.drafts, pair, arm)
         try:
             if self._fork is not None:
+                discard_instances()
                 with suppress(UnusableCheckpoint):  # this arm needs something that the others did not
                     return self._train(self._fork, pair, arm, draft)
             return self._planner.follow(
@@ -98,7 +100,8 @@ class ArmTrainer:
         draft.restart_clock()
         # A script has state that cannot be copied, and may load what the arm before has saved.
         # So each of its arms goes the whole way, and is compared with the tape.
-        self._fork = None if plan.config.script.command else fork
+        # The same holds for a part that keeps something outside its state.
+        self._fork = None if plan.config.script.command or changed_variables() else fork
         return fork
 
     def _train(self, fork: Fork, pair: int, arm: str, draft: DraftWriter) -> ArmCurve:

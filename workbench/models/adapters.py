@@ -12,7 +12,7 @@ import jax.numpy as jnp
 from flax import linen, nnx, traverse_util
 
 from workbench.algorithms.fragments import STATISTIC
-from workbench.config.capture import signature_of
+from workbench.config.custom_code.inspection import signature_of
 from workbench.errors import ConfigError
 from workbench.models.losses import mean_loss
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import numpy as np
 
 from workbench.config import RunConfig
+from workbench.config.custom_code.loading import discard_instances
 from workbench.protocol.records import SYNCER, Kind
 from workbench.replay.learners import ReplayedLearner
 from workbench.replay.program import Programs, ProgramStep
@@ -82,6 +83,7 @@ class Execution:
         findings: DifferenceLog | None = None,
     ) -> None:
         self._run = run
+        discard_instances()
         self.programs, self.merges = programs, programs.merges
         self.start = programs.starting_point
         self.fragmentation, self.initial = fragmentation_of(config, run), initial_weights(config, run)

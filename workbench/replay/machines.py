@@ -16,6 +16,7 @@ import msgspec
 import xarray as xr
 
 from workbench.config import RunConfig, from_toml
+from workbench.config.custom_code.loading import discard_instances
 from workbench.protocol.actions import Action, Append, Send
 from workbench.protocol.details import CheckpointCut
 from workbench.protocol.events import Received
@@ -80,6 +81,7 @@ def rerun_machines(run: str | Path | xr.DataTree) -> MachinesReport:
     records, inputs = tape.wb.records(), tape.wb.inputs()
     if records and not inputs:
         raise TapeError(f"{tape.name} holds no inputs of machines; expected those of its syncer")
+    discard_instances()
     rerun = Rerun(from_toml(tape.attrs["config"]), records, bool(tape.attrs["closed"]))
     return rerun.run(inputs)
 

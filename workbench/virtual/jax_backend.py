@@ -18,6 +18,7 @@ from workbench.algorithms.recent_differences import RecentDifferences
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, DecodedContribution, SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
+from workbench.config.custom_code.loading import discard_instances
 from workbench.config.requirements import ALL_GATHER
 from workbench.faults.active import WEIGHTS
 from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteCheckpoint
@@ -92,6 +93,7 @@ class JaxBackend(PayloadStore):
         slots: Path | None = None,
     ) -> None:
         super().__init__()
+        discard_instances()
         self.config = config
         self.program = program
         self.fragmentation = program.fragmentation

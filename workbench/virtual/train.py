@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import RunConfig, flatten, registry
+from workbench.config.custom_code.loading import changed_variables, discard_instances
 from workbench.config.footprint import Work
 from workbench.config.sizes import recorded_sizes
 from workbench.datasets import corpus_of
@@ -329,6 +330,7 @@ def checked_program(config: RunConfig) -> Program:
     """Return the program of a new run; raise `ConfigError` for parts, data or a model that cannot be trained."""
     refuse_oversized(Demand(config, Work.VIRTUAL))
     prepare_process(config, VIRTUAL)
+    discard_instances()
     load_parts(flatten(config))
     config = resolve_pretrained(config)
     corpus = corpus_of(config)
@@ -428,6 +430,8 @@ def finish(
     writer.close()
     merges = world.syncer.machine.state.merges
     run = TrainedRun(writer.folder.path, merges, time.monotonic() - began, world.now / 1e9, digest())
+    if isinstance(world.arithmetic, JaxBackend):
+        log_notes(logger, changed_variables(), logging.WARNING)
     if writer.has_lost_checkpoint:
         log_notes(logger, [last_checkpoint_failure(run.tape)], logging.WARNING)
     if world.finished == INTERRUPTED:

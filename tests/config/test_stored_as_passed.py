@@ -1,0 +1,153 @@
+"""However a function was defined, its stored part computes what a direct call does, and starts afresh in each run."""
+
+import importlib
+import itertools
+import linecache
+import sys
+
+import numpy as np
+import optax
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import workbench as wb
+from tests.engine.real_runs import tiny
+from workbench.config import registry
+from workbench.config.custom_code.as_written import source_of, source_of_optimizer
+from workbench.config.custom_code.loading import changed_variables, discard_instances
+
+V = np.array([[1.0, 2.0], [3.0, 5.0]], np.float32)
+W = np.array([0.25, 0.75], np.float32)
+IMPORTS = "import argparse, collections, dataclasses, enum, functools, types, typing, jax, numpy as np\n"
+FACTORS = {
+    "constant": ("FACTOR = {x}", "FACTOR"),
+    "changed_entry": ("TABLE = dict(a=[1.0])\nTABLE['a'][0] = {x}", "TABLE['a'][0]"),
+    "class_attribute": ("class Options:\n    scale = 1.0\nOptions.scale = {x}", "Options.scale"),
+    "private_attribute": ("class Options:\n    pass\nOptions._scale = {x}", "Options._scale"),
+    "inherited": ("class Base:\n    scale = [1.0]\nclass Sub(Base):\n    pass\nBase.scale[0] = {x}", "Sub.scale[0]"),
+    "rebound_in_class": ("K = {x}\nclass Options:\n    scale = K\nK = 7.0", "Options.scale"),
+    "replaced_method": ("class A:\n    def get(self):\n        return 1.0\nA.get = lambda self: {x}", "A().get()"),
+    "instance": ("class A:\n    def get(self):\n        return A and self.x\na = A()\na.x = {x}\nget = a.get", "get()"),
+    "dataclass": ("@dataclasses.dataclass\nclass A:\n    x: float = 1.0\na = A()\na.x = {x}", "a.x"),
+    "named_tuple": ("class A(typing.NamedTuple):\n    x: float\na = A({x})", "a.x"),
+    "enum": ("class A(enum.Enum):\n    X = {x}\na = A.X", "a.value"),
+    "namespace": ("args = argparse.Namespace(inner=types.SimpleNamespace(x={x}))", "args.inner.x"),
+    "defaultdict": ("table = collections.defaultdict(lambda: {x})", "table[3]"),
+    "rebound_default": ("K = {x}\ndef get(x=K):\n    return x\nK = 7.0", "get()"),
+    "function_attribute": ("def get():\n    return get.x\nget.x = {x}", "get()"),
+    "two_closures": (
+        "def make(x):\n    def get():\n        return x\n    return get\na = make({x})\nb = make(1)",
+        "a() * b()",
+    ),
+    "recursion": ("def get(n):\n    return get(n - 1) if n else {x}", "get(2)"),
+    "alias": ("A = [1.0]\nB = A\ndef get():\n    A[0] = {x}\n    return B[0]", "get()"),
+    "cache": ("@functools.cache\ndef get():\n    return {x}", "get()"),
+    "jit": ("@functools.partial(jax.jit, static_argnums=0)\ndef get(name):\n    return {x}", "float(get('a'))"),
+    "long_string": ("if True:\n    def get():\n        return {x} * len('''\n       ''') / 8", "get()"),
+    "top_string": ("def get():\n    return {x} * len('''\n ''') / 2", "get()"),
+    "array": ("TABLE = np.ones(3)\nTABLE[1] = {x}", "TABLE[1]"),
+}
+RULES = (
+    "def rule(v, w, state):\n    return {factor} * (w @ v)",
+    "rule = lambda v, w, state: {factor} * (w @ v)",
+    "def mean(v, w, state, *, by=1.0):\n    return by * (w @ v)\nrule = functools.partial(mean, by={factor})",
+    "def mean(by, v, w, state):\n    return by() * (w @ v)\nrule = functools.partial(mean, lambda: {factor})",
+)
+HALVING = (
+    "rule = halved(rule)",
+    "rule = functools.wraps(rule)(halved(rule))",
+    "rule = functools.partial(lambda f, v, w, state: f(v, w, state) / 2, rule)",
+    "rule = (lambda f: functools.wraps(f)(lambda *args, **kwargs: f(*args, **kwargs) / 2))(rule)",
+    "@halved\ndef rule(v, w, state, earlier=rule):\n    return earlier(v, w, state)",
+)
+HALVED = "def halved(f):\n    def wrapper(v, w, state):\n        return f(v, w, state) / 2\n    return wrapper"
+COUNTING = """
+COUNTS = {}
+def rule(theta, delta, state, ctx):
+    COUNTS[ctx.fragment] = count = COUNTS.get(ctx.fragment, 0) + 1
+    return theta - delta / count
+"""
+_cells = itertools.count()
+
+
+def rule_of(*cells):
+    """Execute cells as a notebook does, and return their ``rule``."""
+    namespace = {"__name__": "__main__"}
+    for cell in (IMPORTS, *cells):
+        name = f"<ipython-input-{next(_cells)}-rule>"
+        linecache.cache[name] = (len(cell), None, f"{cell}\n".splitlines(keepends=True), name)
+        exec(compile(cell, name, "exec"), namespace)
+    return namespace["rule"]
+
+
+def stored_call(rule):
+    part = registry.read_part(wb.RunConfig().set(merge=rule).merge)
+    return registry.function_of("aggregators", part)(V, W, None, **part.options)
+
+
+@pytest.mark.parametrize("kind", FACTORS)
+@settings(max_examples=8, deadline=None)
+@given(form=st.sampled_from(RULES), wrappers=st.lists(st.sampled_from(HALVING), max_size=3), x=st.integers(2, 6))
+def test_the_stored_part_equals_a_direct_call(kind, form, wrappers, x):
+    setup, factor = FACTORS[kind]
+    rule = rule_of(setup.format(x=float(x)), form.format(factor=factor), HALVED, *wrappers)
+    expected = (x * (W @ V) / 2 ** len(wrappers)).tolist()
+    assert stored_call(rule).tolist() == rule(V, W, None).tolist() == expected
+
+
+@pytest.mark.parametrize("kind", ["constant", "dataclass", "recursion", "cache", "jit", "array"])
+def test_a_function_that_its_source_gives_keeps_its_digest(kind):
+    setup, factor = FACTORS[kind]
+    rule = rule_of(setup.format(x=2.0), RULES[0].format(factor=factor))
+    assert registry.custom_part(rule).digest == registry.digest_of(source_of(rule))
+
+
+def test_an_optimiser_of_optax_keeps_its_digest():
+    optimizer = optax.chain(optax.clip_by_global_norm(1.0), optax.contrib.muon(optax.cosine_decay_schedule(0.1, 10)))
+    assert registry.custom_part(optimizer).digest == registry.digest_of(source_of_optimizer(optimizer, "optimizer"))
+
+
+def test_an_error_below_a_wrapper_has_the_line_of_its_cell():
+    rule = rule_of("\n\ndef rule(v, w, state):\n    return v[9]", HALVED, HALVING[1])
+    with pytest.raises(IndexError) as error:
+        stored_call(rule)
+    assert registry.where("aggregators", registry.custom_part(rule), error.value) == "rule, line 4"
+
+
+def test_a_changed_attribute_that_cannot_be_stored_is_named():
+    setup = "class Noise:\n    rng = np.random.default_rng(0)\nNoise.rng.random()"
+    with pytest.raises(wb.ConfigError, match=r"Noise\.rng"):
+        stored_call(rule_of(setup, RULES[0].format(factor="Noise.rng.random()")))
+
+
+def test_a_function_whose_file_was_edited_since_its_import_is_refused(tmp_path, monkeypatch):
+    file = tmp_path / "edited_rules.py"
+    file.write_text("\n".join([RULES[1].format(factor=2), HALVED, HALVING[0], ""]))
+    monkeypatch.syspath_prepend(tmp_path)
+    rule = importlib.import_module(file.stem).rule
+    del sys.modules[file.stem]
+    part = str(registry.custom_part(rule))
+    assert registry.changed_files([part]) == []
+    file.write_text(file.read_text().replace("2 *", "20 *"))
+    assert len(registry.changed_files([part])) == 1
+    with pytest.raises(wb.ConfigError, match=file.name):
+        stored_call(rule)
+
+
+def test_a_counter_in_a_closure_is_reported_and_starts_afresh():
+    rule = rule_of(
+        "def make(n):\n  def f(v, w, s):\n    nonlocal n\n    n += 1\n    return n\n  return f\nrule = make(0)"
+    )
+    discard_instances()
+    assert [stored_call(rule), stored_call(rule), len(changed_variables())] == [1, 2, 1]
+    discard_instances()
+    assert stored_call(rule) == 1
+
+
+def test_no_run_or_replay_sees_the_variables_of_another(tmp_path, caplog):
+    config = tiny(2, rounds=8).set(outer=rule_of(COUNTING))
+    first, second = (wb.train_virtual(config, tmp_path / name) for name in ("first", "second"))
+    assert first.digest == second.digest
+    assert wb.replay(first.path).verify().bit_exact
+    assert sum("COUNTS" in message for message in caplog.messages) == 2

@@ -1,0 +1,77 @@
+"""The text that a run stores for a custom part. It is executed once, and held against the live object."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from types import FunctionType
+from typing import Any
+
+from workbench.config.custom_code.as_written import source_of, source_of_optimizer
+from workbench.config.custom_code.by_value import source_by_value
+from workbench.config.custom_code.equivalence import ClassAttribute, Mismatch, first_difference
+from workbench.config.custom_code.inspection import innermost
+from workbench.config.custom_code.loading import execute, line_about
+from workbench.config.custom_code.values import kind_of, name_of
+from workbench.errors import ConfigError
+
+ANONYMOUS = "anonymous"
+"""Name of a part that is a lambda."""
+
+
+def part_name(function: Any) -> str:
+    """Return the name of a function in a setting: that of the one below its wrappers."""
+    name = _python_function(function).__name__
+    return name if name.isidentifier() else ANONYMOUS
+
+
+def capture_function(function: Any) -> str:
+    """Return the text of a module that has a function under its `part_name`."""
+    return _captured(function, part_name(function), function, lambda: source_of(function), is_factory=False)
+
+
+def capture_functions(functions: tuple[Any, ...], name: str) -> str:
+    """Return the text of a module whose function ``name`` returns several functions, such as ``(init, loss)``."""
+    factory = f"\n\ndef {name}():\n    return {', '.join(map(part_name, functions))}\n"
+    return _captured(tuple(functions), name, functions[0], lambda: source_of(*functions) + factory, is_factory=True)
+
+
+def capture_optax(value: Any, name: str) -> str:
+    """Return the text of a module whose function ``name`` returns an optimiser or a schedule of optax."""
+    source = source_of_optimizer(value, name)
+    return _captured(value, name, getattr(value, "update", value), lambda: source, is_factory=True)
+
+
+def _python_function(function: Any) -> FunctionType:
+    inner = innermost(function)
+    if not isinstance(inner, FunctionType):
+        raise ConfigError(f"{name_of(function)} is {kind_of(function)}; allowed: a function, written with def")
+    return inner
+
+
+def _captured(value: Any, name: str, root: Any, as_written: Callable[[], str], is_factory: bool) -> str:
+    """Return the plainest text that rebuilds a value; `ConfigError` names the variable that none rebuilds."""
+
+    def difference_of(source: str) -> Mismatch | None:
+        function = execute(name, source)
+        try:
+            rebuilt = function() if is_factory else function
+        except Exception as error:
+            raise ConfigError(f"{name} cannot be loaded again: {line_about(error)}") from error
+        return first_difference(value, rebuilt, name, is_pure=hasattr(value, "update"))
+
+    with suppress(ConfigError, SyntaxError):  # the other text may do, and names the cause if it does not
+        source = as_written()
+        if difference_of(source) is None:
+            return source
+    assigned: set[ClassAttribute] = set()
+    while True:
+        source = source_by_value(value, name, _python_function(root), assigned, is_factory)
+        if (difference := difference_of(source)) is None:
+            return source
+        if difference.attribute is None or difference.attribute in assigned:
+            raise ConfigError(
+                f"{name} uses {difference.variable}, which is not what its source gives, so it cannot be stored with "
+                f"the run; define it again, or make it inside {name}"
+            )
+        assigned.add(difference.attribute)

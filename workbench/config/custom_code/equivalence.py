@@ -1,0 +1,144 @@
+"""Whether a rebuilt function is the live one: the same code, and equal values in everything that it can read."""
+
+from __future__ import annotations
+
+import ast
+import copy
+import dataclasses
+from collections import deque
+from enum import Enum
+from functools import partial
+from types import FunctionType, MethodType, SimpleNamespace
+from typing import Any, NamedTuple
+
+from workbench.config.custom_code.inspection import closure_of, definition_of, only_speeds_up, read_globals
+from workbench.config.custom_code.values import home_of
+
+ClassAttribute = tuple[type, str]
+SCALARS = (type(None), bool, int, float, complex, str, bytes, range, slice)
+MISSING = object()
+
+
+class Mismatch(NamedTuple):
+    """The ``variable`` that differs, and the attribute of a live class through which it was reached, if any."""
+
+    variable: str
+    attribute: ClassAttribute | None = None
+
+
+def first_difference(live: Any, rebuilt: Any, name: str, is_pure: bool = False) -> Mismatch | None:
+    """Return where two objects differ; None if nowhere. Opaque objects of libraries are compared by their type.
+
+    Two copies in the place of one list or dict are a difference, unless the code ``is_pure`` and so changes neither.
+    """
+    pending = deque([(live, rebuilt, Mismatch(name))])
+    compared = {}  # it keeps the objects alive, so that no id is used twice
+    counterparts: dict[int, int] = {}
+    while pending:
+        ours, theirs, place = pending.popleft()
+        if ours is theirs or (id(ours), id(theirs)) in compared:
+            continue
+        compared[id(ours), id(theirs)] = ours, theirs
+        if only_speeds_up(ours) and not only_speeds_up(theirs):
+            pending.append((ours.__wrapped__, theirs, place))
+            continue
+        was_duplicated = not is_pure and counterparts.setdefault(id(ours), id(theirs)) != id(theirs)
+        if (was_duplicated and isinstance(ours, dict | list | set)) or not _look_alike(ours, theirs):
+            return place
+        # The same library code has the same globals, and one object needs no comparison with itself.
+        with_globals = isinstance(ours, FunctionType) and ours.__globals__ is not theirs.__globals__
+        their_members = _members(theirs, with_globals)
+        for key, member in _members(ours, with_globals).items():
+            pending.append((member, their_members.get(key, MISSING), _place_of(place, ours, key)))
+    return None
+
+
+def _place_of(place: Mismatch, owner: Any, key: str | int) -> Mismatch:
+    if isinstance(key, int):
+        return place
+    if isinstance(owner, type):
+        return Mismatch(f"{owner.__name__}.{key}", (owner, key))
+    return place._replace(variable=key if isinstance(owner, FunctionType) else f"{place.variable}.{key}")
+
+
+def _look_alike(ours: Any, theirs: Any) -> bool:
+    """Compare two objects without their `_members`."""
+    if theirs is MISSING or type(ours).__name__ != type(theirs).__name__:
+        return False
+    if isinstance(ours, FunctionType):
+        return ours.__code__ is theirs.__code__ or _statements(ours) == _statements(theirs)
+    if isinstance(ours, (*SCALARS, Enum)):
+        return repr(ours) == repr(theirs)
+    if isinstance(ours, set | frozenset):
+        return sorted(map(_label, ours)) == sorted(map(_label, theirs))
+    if isinstance(ours, dict | list | tuple | deque):
+        return len(ours) == len(theirs)
+    if isinstance(ours, type):
+        return bool(ours.__name__ == theirs.__name__)
+    if hasattr(type(ours), "tobytes") and hasattr(ours, "dtype"):
+        has_form = (ours.dtype, ours.shape) == (theirs.dtype, theirs.shape)
+        return has_form and (str(ours.dtype) == "object" or ours.tobytes() == theirs.tobytes())
+    return _is_record(ours) or _label(ours) == _label(theirs)
+
+
+def _label(value: Any) -> str:
+    """Return what tells apart two constants, or two named objects such as modules and ufuncs."""
+    return repr(value) if isinstance(value, SCALARS) else str(getattr(value, "__name__", ""))
+
+
+def _statements(function: FunctionType) -> list[str]:
+    """Return a function's body without docstrings, whose indentation may differ; nothing if it has no source."""
+    node = copy.deepcopy(definition_of(function))
+    if node is None:
+        return []
+    for inner in ast.walk(node):
+        if isinstance(inner, ast.Expr) and isinstance(inner.value, ast.Constant):
+            inner.value = ast.Constant(None)
+    return [ast.dump(ast.Return(node.body))] if isinstance(node, ast.Lambda) else list(map(ast.dump, node.body))
+
+
+def _members(value: Any, with_globals: bool) -> dict[Any, Any]:
+    """Return what an object holds, by name, or by number where a name would not help its author."""
+    if isinstance(value, FunctionType):
+        members: dict[Any, Any] = {0: value.__defaults__, **(value.__kwdefaults__ or {}), **closure_of(value)}
+        if with_globals and definition_of(value):
+            members |= read_globals(value.__code__, value.__globals__, value.__name__) | _attributes(value)
+        return {key: member for key, member in members.items() if key != "__name__"}
+    if isinstance(value, type):
+        return {0: value.__bases__, **_attributes(value)}
+    if isinstance(value, partial):
+        return {0: value.func, 1: value.args, **value.keywords}
+    if isinstance(value, MethodType):
+        return {0: value.__func__, 1: value.__self__}
+    if isinstance(value, property):
+        return {0: value.fget}
+    if isinstance(value, dict | list | tuple | deque):
+        return dict(enumerate([type(value), *(value.items() if isinstance(value, dict) else value)]))
+    if _is_record(value):
+        return {0: type(value), **_attributes(value)}
+    if type(value).__module__.startswith("numpy.random") and hasattr(value, "bit_generator"):
+        return {0: value.bit_generator.state}
+    return {0: getattr(value, "__wrapped__", None)} if callable(value) or isinstance(value, classmethod) else {}
+
+
+def _is_record(value: Any) -> bool:
+    """Return whether an object's attributes are its content, and no bookkeeping of a library."""
+    kind = type(value)
+    is_own = kind.__module__.startswith(("__main__", "workbench_part_")) or not _is_of_library(kind)
+    return is_own or isinstance(value, SimpleNamespace) or dataclasses.is_dataclass(kind)
+
+
+def _is_of_library(kind: type) -> bool:
+    return home_of(kind) is not None or not any(isinstance(member, FunctionType) for member in vars(kind).values())
+
+
+def _attributes(value: Any) -> dict[str, Any]:
+    """Return an object's own attributes. Of a class of a framework, the private ones are the framework's."""
+    kind = value if isinstance(value, type) else type(value)
+    is_managed = any(base is not object and not base.__module__.startswith(kind.__module__) for base in kind.__mro__)
+    hidden = "_" if is_managed else "__"
+    return {
+        name: member
+        for name, member in getattr(value, "__dict__", {}).items()
+        if not name.startswith(hidden) or (isinstance(value, type) and name in ("__init__", "__call__"))
+    }

@@ -1,0 +1,184 @@
+"""The source and signature of a live function or class, and the variables that it reads."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import dis
+import inspect
+import linecache
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache, partial
+from importlib.machinery import SourceFileLoader
+from pathlib import Path
+from types import CodeType, FunctionType
+from typing import Any
+
+from workbench.config.custom_code.values import kind_of, name_of
+from workbench.errors import ConfigError
+
+ORIGIN = "# from "
+"""Start of the comment before each stored function, with its file and line."""
+CELL = "a notebook cell"
+
+
+def plain(function: Any) -> FunctionType:
+    """Return the Python function below decorators such as ``jax.jit``."""
+    unwrapped = inspect.unwrap(function) if callable(function) else function
+    if not isinstance(unwrapped, FunctionType) or unwrapped.__name__ == "<lambda>":
+        raise ConfigError(f"{name_of(function)} is {kind_of(function)}; allowed: a function, written with def")
+    return unwrapped
+
+
+def signature_of(function: Any) -> inspect.Signature:
+    """Return a function's signature; a wrapper that takes any arguments has that of the function that it wraps."""
+    if inspect.isfunction(function) or isinstance(function, partial):
+        function = inspect.unwrap(function, stop=_names_its_arguments)
+        if isinstance(function, partial):  # without the ``__wrapped__`` that `functools.update_wrapper` adds
+            function = partial(function.func, *function.args, **function.keywords)
+    follows = not inspect.isfunction(function)
+    if sys.version_info >= (3, 14):  # annotations may name what only a type checker imports
+        from annotationlib import Format
+
+        return inspect.signature(function, follow_wrapped=follows, annotation_format=Format.FORWARDREF)
+    else:
+        return inspect.signature(function, follow_wrapped=follows)
+
+
+def _names_its_arguments(function: Any) -> bool:
+    if inspect.isfunction(function):
+        takes_any = function.__code__.co_flags & (inspect.CO_VARARGS | inspect.CO_VARKEYWORDS)
+        return not takes_any or hasattr(function, "__signature__")
+    return isinstance(function, partial)
+
+
+def innermost(function: Any) -> Any:
+    """Return the function below all wrappers and partials."""
+    function = inspect.unwrap(function) if callable(function) else function
+    return innermost(function.func) if isinstance(function, partial) else function
+
+
+def lambda_node(function: FunctionType) -> ast.Lambda:
+    """Return the innermost lambda whose body holds all instructions of a function; a line may have several."""
+    code = function.__code__
+    starts = [(line, column) for line, _, column, end in code.co_positions() if line and column is not None and end]
+    tree = ast.parse("".join(inspect.findsource(code)[0]))
+    nodes = [node for node in ast.walk(tree) if isinstance(node, ast.Lambda) and node.lineno == code.co_firstlineno]
+    for node in reversed(nodes):
+        first, last = (node.body.lineno, node.body.col_offset), (node.end_lineno or 0, node.end_col_offset or 0)
+        if len(nodes) == 1 or (starts and all(first <= start < last for start in starts)):
+            return node
+    raise ConfigError(f"the source of the lambda in line {code.co_firstlineno} cannot be read; write it with def")
+
+
+def class_text(value: type, beside: FunctionType) -> tuple[str, int, str]:
+    """Return file, line and text of a class; `inspect` finds none that was defined in a notebook cell."""
+    members = (inspect.unwrap(member) for member in vars(value).values() if isinstance(member, FunctionType))
+    files = [member.__code__.co_filename for member in (*members, beside) if member.__globals__ is beside.__globals__]
+    cells = [name for name in reversed(linecache.cache) if "ipykernel_" in name or name.startswith("<ipython")]
+    for filename in dict.fromkeys([*files, *cells]):
+        lines = linecache.getlines(filename)
+        with suppress(SyntaxError):
+            for node in reversed(ast.parse("".join(lines)).body):
+                if isinstance(node, ast.ClassDef) and node.name == value.__name__:
+                    first = min([node.lineno, *(decorator.lineno for decorator in node.decorator_list)])
+                    return filename, first, "".join(lines[first - 1 : node.end_lineno]).rstrip()
+    raise ConfigError(f"the source of {value.__name__} cannot be read; write it at the top level of a file or a cell")
+
+
+def global_names(code: CodeType, user: str) -> Iterator[str]:
+    for step in dis.get_instructions(code):
+        if step.opname in ("STORE_GLOBAL", "DELETE_GLOBAL"):
+            raise ConfigError(f"{user} changes the variable {step.argval} outside of it; keep it in its state")
+        if step.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
+            yield step.argval
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from global_names(constant, user)
+
+
+def origin_line(filename: str, line: int) -> str:
+    """Return the comment that says where a stored text comes from."""
+    path = Path(filename)
+    origin = str(path.resolve()) if path.exists() and "ipykernel" not in str(path) else CELL
+    return f"{ORIGIN}{origin}, line {line}"
+
+
+def is_builtin(name: str, value: Any) -> bool:
+    """Return whether a variable only stands in for the builtin of its name, as IPython's ``open`` does."""
+    is_ipythons = isinstance(value, FunctionType) and value.__globals__.get("__name__", "").startswith("IPython.")
+    return is_ipythons and inspect.unwrap(value) is getattr(builtins, name, None)
+
+
+def only_speeds_up(value: Any) -> bool:
+    """Return whether a value is a function under ``jax.jit``, numba or a cache, which keep its meaning."""
+    return type(value).__name__ in ("PjitFunction", "CPUDispatcher", "_lru_cache_wrapper")
+
+
+def read_globals(code: CodeType, namespace: dict[str, Any], user: str) -> dict[str, Any]:
+    """Return the global variables that some code reads, with their values."""
+    names = (name for name in global_names(code, user) if name in namespace and name.isidentifier())
+    return {name: namespace[name] for name in names if not is_builtin(name, namespace[name])}
+
+
+def closure_of(function: FunctionType) -> dict[str, Any]:
+    """Return the variables that a function has from the functions around it, with their values."""
+    variables = {}
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # a variable that is set only in another branch
+            variables[name] = cell.cell_contents
+    return variables
+
+
+def file_text(function: FunctionType) -> str:
+    """Return the whole file or notebook cell of a function; "" if it has none."""
+    filename = function.__code__.co_filename
+    linecache.checkcache(filename)
+    return "".join(linecache.getlines(filename, function.__globals__))
+
+
+def definition_of(function: FunctionType) -> ast.FunctionDef | ast.Lambda | None:
+    """Return the syntax tree of a function itself, not of one that it wraps; None if its source cannot be read."""
+    code = function.__code__
+    with suppress(OSError, SyntaxError, ConfigError):
+        if code.co_name == "<lambda>":
+            return lambda_node(function)
+        return _definitions(file_text(function)).get((code.co_name, code.co_firstlineno))
+    return None
+
+
+def refuse_edited(function: FunctionType) -> None:
+    """Refuse a function whose file was edited after its import, so that its source there is another one's."""
+    import psutil
+
+    code = function.__code__
+    path = Path(code.co_filename)
+    loader = function.__globals__.get("__loader__")
+    if type(loader) is not SourceFileLoader or loader.path != code.co_filename:  # other loaders may rewrite code
+        return
+    if not path.is_file() or path.stat().st_mtime < psutil.Process().create_time() - 1:
+        return
+    with suppress(SyntaxError):
+        if code in _nested_code(compile(path.read_bytes(), path, "exec", dont_inherit=True)):
+            return
+    raise ConfigError(f"{path} was edited after {code.co_name} was imported from it; reload it, or start Python again")
+
+
+def _nested_code(code: CodeType) -> Iterator[CodeType]:
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield constant
+            yield from _nested_code(constant)
+
+
+def first_line(node: ast.FunctionDef | ast.Lambda) -> int:
+    """Return the line at which a definition begins, with its decorators."""
+    return min(start.lineno for start in (node, *getattr(node, "decorator_list", ())))
+
+
+@lru_cache(maxsize=32)
+def _definitions(text: str) -> dict[tuple[str, int], ast.FunctionDef]:
+    nodes = (node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.FunctionDef))
+    return {(node.name, first_line(node)): node for node in nodes}

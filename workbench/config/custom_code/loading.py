@@ -1,0 +1,130 @@
+"""Executing custom code: a user's file, and the instances of stored texts that a run calls."""
+
+from __future__ import annotations
+
+import importlib.util
+import linecache
+import re
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+from workbench.config.custom_code.equivalence import first_difference
+from workbench.config.custom_code.inspection import ORIGIN
+from workbench.config.custom_code.sources import digest_of, trusted
+from workbench.errors import ConfigError
+from workbench.utils.paths import local_path
+
+ERROR_MAX = 300
+
+_instances: dict[tuple[str, str], Callable[..., Any]] = {}
+
+
+def instance_of(name: str, digest: str) -> Callable[..., Any]:
+    """Return the function of a trusted source; it is the same one until `discard_instances`."""
+    if (function := _instances.get((name, digest))) is None:
+        function = _instances[name, digest] = new_instance(name, digest)
+    return function
+
+
+def discard_instances() -> None:
+    """Let the run, arm or replay that begins now see no variable that an earlier one has changed."""
+    _instances.clear()
+
+
+def changed_variables() -> list[str]:
+    """Return a warning for each instance that has changed a variable outside its ``state``."""
+    warnings = []
+    for (name, digest), function in list(_instances.items()):
+        with suppress(ConfigError):  # a module that it imports may be gone by now
+            if difference := first_difference(function, new_instance(name, digest), name):
+                warnings.append(
+                    f"{name} has changed {difference.variable}, a variable outside its state; checkpoints and "
+                    "restarts lose that, so keep it in the state unless it is only a cache"
+                )
+    return warnings
+
+
+def new_instance(name: str, digest: str) -> Callable[..., Any]:
+    """Return the function of a trusted source, with variables of its own."""
+    source = trusted().get(digest)
+    if source is None:
+        raise ConfigError(
+            f"{name}@{digest} is code stored in the run; it is executed only if you trust it (trust=True, --trust)"
+        )
+    return execute(name, source)
+
+
+def execute(name: str, source: str) -> Callable[..., Any]:
+    """Execute the text of a module, and return its function ``name``."""
+    digest = digest_of(source)
+    place = place_of(name, digest)
+    for origin in re.findall(rf"^{ORIGIN}(.*), line \d+$", source, re.MULTILINE):
+        _reach_beside(Path(origin))
+    linecache.cache[place] = (len(source), None, source.splitlines(keepends=True), place)
+    module = ModuleType(f"workbench_part_{digest}")
+    sys.modules[module.__name__] = module  # a dataclass looks for its module there
+    try:
+        exec(compile(source, place, "exec"), vars(module))
+        function: Callable[..., Any] = getattr(module, name)
+    except (Exception, SystemExit) as error:
+        raise ConfigError(f"{name} cannot be loaded again: {line_about(error)}") from error
+    return function
+
+
+def from_file(value: Any) -> Any:
+    """Return the function for a text ``FILE.py:NAME``, and any other value unchanged.
+
+    This executes the file. Call it only with values typed by the user, never with values from a file or a message.
+    """
+    if not isinstance(value, str) or not re.search(r"\.py:\w+$", value):
+        return value
+    path, _, name = value.rpartition(":")
+    file = local_path(path)
+    if not file.is_file():
+        raise ConfigError(f"{path} is not a file; allowed: FILE.py:NAME, the file and the name of a function in it")
+    spec = importlib.util.spec_from_file_location(file.stem, file.resolve())
+    assert spec is not None and spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    _reach_beside(file.resolve())
+    linecache.checkcache(str(file.resolve()))
+    sys.modules.setdefault(spec.name, module)  # a dataclass, such as a Linen module, looks for its module there
+    try:
+        # Not through the loader, whose cached bytecode misses an edit of the same size within a second.
+        exec(compile(file.read_bytes(), str(file.resolve()), "exec", dont_inherit=True), vars(module))
+    except (Exception, SystemExit) as error:
+        raise ConfigError(f"{path} cannot be run: {line_about(error)}") from error
+    finally:
+        if sys.modules.get(spec.name) is module:  # its classes are stored as text, not imported
+            del sys.modules[spec.name]
+    function = getattr(module, name, None)
+    if not callable(function):
+        raise ConfigError(f"{path} has no function {name!r}")
+    return function
+
+
+def _reach_beside(file: Path) -> None:
+    """Let modules in the folder of a file be imported, as if Python had been started with the file."""
+    if file.is_file() and str(file.parent) not in sys.path:
+        sys.path.append(str(file.parent))
+
+
+def line_about(error: BaseException) -> str:
+    r"""Return the type and message of an error in a user's code as one line of at most `ERROR_MAX` characters.
+
+    >>> line_about(ValueError("two\nlines"))
+    'ValueError: two lines'
+    """
+    try:
+        text = f"{type(error).__name__}: {error}".removesuffix(": ")
+    except Exception:  # the message is the user's code, too
+        text = type(error).__name__
+    line = " ".join(text.split())
+    return line if len(line) <= ERROR_MAX else f"{line[: ERROR_MAX - 1]}…"
+
+
+def place_of(name: str, digest: str) -> str:
+    return f"<{name}@{digest}>"

@@ -1,0 +1,143 @@
+"""Stored texts of custom parts by digest: those in a run's folder, and those that this process may execute."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import textwrap
+import tokenize
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+from workbench.config.custom_code.inspection import CELL, ORIGIN
+from workbench.errors import ConfigError
+from workbench.utils.files import write_private
+
+FOLDER = "parts"
+"""Folder in a run's folder with the sources of its custom parts."""
+SOURCE_BYTES_MAX = 4 << 20
+_DIGEST = re.compile(r"@([0-9a-f]{16})\b")
+_sources: dict[str, str] = {}
+
+
+def digest_of(source: str) -> str:
+    """Return the digest of a source, which does not depend on the place of its functions."""
+    text = "\n".join(line for line in source.splitlines() if not line.startswith(ORIGIN))
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def keep_source(source: str) -> str:
+    """Allow this process to execute a source; return its digest."""
+    digest = digest_of(source)
+    _sources[digest] = source
+    return digest
+
+
+def store(run: Path, texts: Iterable[str]) -> None:
+    """Write the sources of custom parts in some texts, such as configurations, to the folder of a run."""
+    for text in texts:
+        for digest in _DIGEST.findall(text):
+            source = _sources.get(digest)
+            folder = run / FOLDER
+            if source is None or any(folder.glob(f"*-{digest}.py")):
+                continue
+            folder.mkdir(mode=0o700, exist_ok=True)
+            name = _name(text, digest)
+            write_private(folder / f"{name}-{digest}.py", source.encode())
+
+
+def own_names(text: str) -> list[str]:
+    """Return the names of the custom parts in a text, each once.
+
+    >>> own_names("merge = 'trimmed(trim=0.25)@3f2a90bc12345678', outer = 'sgd'")
+    ['trimmed']
+    """
+    return list(dict.fromkeys(_name(text, digest) for digest in _DIGEST.findall(text)))
+
+
+def _name(text: str, digest: str) -> str:
+    match = re.search(rf"(\w+)(\([^@\n]*\))?@{digest}", text)
+    return match[1] if match else "part"
+
+
+def stored(run: Path) -> dict[str, str]:
+    """Return the sources of a run's custom parts by digest, without executing them."""
+    return {
+        path.stem.rpartition("-")[2]: path.read_text(encoding="utf-8")
+        for path in sorted((run / FOLDER).glob("*.py"))
+        if path.stat().st_size <= SOURCE_BYTES_MAX
+    }
+
+
+def trust(sources: Mapping[str, str]) -> None:
+    """Allow this process to execute custom parts; refuse a source that does not match its digest."""
+    for digest, source in sources.items():
+        if keep_source(source) != digest:
+            raise ConfigError(f"the source {digest} in {FOLDER}/ was changed since the run; put the old text back")
+
+
+def trusted() -> dict[str, str]:
+    """Return the sources that this process may execute, by digest, for a process that it starts."""
+    return dict(_sources)
+
+
+def sources_in(text: str) -> list[str]:
+    """Return the sources of the trusted custom parts in a text, such as a configuration."""
+    return [_sources[digest] for digest in dict.fromkeys(_DIGEST.findall(text)) if digest in _sources]
+
+
+def known(value: str) -> bool:
+    """Return whether this process has the sources of all custom parts in a setting's value."""
+    return all(digest in _sources for digest in _DIGEST.findall(value))
+
+
+def line_of(digest: str, number: int) -> int:
+    """Return the line in the original file or notebook cell for a line of a stored source."""
+    lines = _sources[digest].splitlines()
+    for back in range(min(number, len(lines)) - 1, -1, -1):
+        if lines[back].startswith(ORIGIN):
+            return int(lines[back].rpartition(" ")[2]) + number - back - 2
+    return number
+
+
+def changed_files(texts: Iterable[str]) -> list[str]:
+    """Return a line for each custom function whose file has changed since the run, or is gone."""
+    notes = []
+    for digest in sorted({digest for text in texts for digest in _DIGEST.findall(text)}):
+        blocks = re.split(rf"^{ORIGIN}", _sources.get(digest, ""), flags=re.MULTILINE)[1:]
+        for block in blocks:
+            origin, _, text = block.partition("\n")
+            text = textwrap.dedent(text)
+            path = Path(origin.rpartition(", line ")[0])
+            if str(path) != CELL and not _holds(path, text.rstrip()):
+                name = next(iter(re.findall(r"^(?:(?:async )?def|class) (\w+)", text, re.MULTILINE)), "a function")
+                now = f"was changed since the run: {name} is another now" if path.is_file() else f"is gone, with {name}"
+                notes.append(f"{path} {now}; the run's own text is used")
+    return notes
+
+
+def _holds(path: Path, text: str) -> bool:
+    """Return whether a file has a function's text, at any indentation."""
+    try:
+        with tokenize.open(path) as file:
+            lines = file.read().splitlines()
+    except (OSError, SyntaxError, UnicodeDecodeError):
+        return False
+    if text.startswith("(lambda"):  # it may begin anywhere in a line
+        return " ".join(text[1:-1].split()) in " ".join(" ".join(lines).split())
+    wanted = text.splitlines()
+    starts = (n for n, line in enumerate(lines) if line.strip() == wanted[0].strip())
+    return any(textwrap.dedent("\n".join(lines[n : n + len(wanted)])) == "\n".join(wanted) for n in starts)
+
+
+def refuse_untrusted(texts: Iterable[str]) -> None:
+    """Refuse, by name, a custom part in some texts that this process may not execute."""
+    for text in texts:
+        for digest in _DIGEST.findall(text):
+            if digest in _sources:
+                continue
+            name = _name(text, digest)
+            raise ConfigError(
+                f"{name} is Python code stored in the run, and is executed only if you trust it: give trust=True "
+                f"(--trust), or the same function as trust={name}; read it in {FOLDER}/{name}-{digest}.py of the run"
+            )

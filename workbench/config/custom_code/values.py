@@ -1,0 +1,121 @@
+"""Expressions for constants and importable objects, and words for values that cannot be stored."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import io
+import math
+import sys
+from collections.abc import Callable
+from functools import partial
+from types import FunctionType
+from typing import Any
+
+from workbench.errors import ConfigError
+
+ARRAY_MAX = 10_000
+"""Largest number of elements of an array that is stored as text."""
+
+
+def call_of(value: Any, expression: Callable[[Any], str]) -> str | None:
+    """Return the call that rebuilds a partial, an initializer of JAX or a plain dataclass; None for anything else."""
+    maker: Any = type(value)
+    if type(value) is partial:
+        positional, keywords = [value.func, *value.args], dict(value.keywords)
+    elif isinstance(value, FunctionType) and value.__module__ == "jax._src.nn.initializers":
+        maker = value.__globals__[value.__qualname__.partition(".")[0]]
+        held = {name: parameter.default for name, parameter in inspect.signature(value).parameters.items()}
+        held |= inspect.getclosurevars(value).nonlocals
+        names = inspect.signature(maker).parameters
+        if names.keys() - held.keys():
+            return None
+        positional, keywords = [], {name: held[name] for name in names}
+    elif dataclasses.is_dataclass(type(value)) and not hasattr(value, "__post_init__"):  # that would act twice
+        fields = {field.name: field for field in dataclasses.fields(value)}
+        if not all(field.init for field in fields.values()) or getattr(value, "__dict__", {}).keys() - fields.keys():
+            return None
+        changed = (name for name, field in fields.items() if getattr(value, name) is not field.default)
+        positional, keywords = [], {name: getattr(value, name) for name in changed}
+    else:
+        return None
+    arguments = [*map(expression, positional), *(f"{name}={expression(item)}" for name, item in keywords.items())]
+    return f"{expression(maker)}({', '.join(arguments)})"
+
+
+def home_of(value: Any) -> tuple[str, str] | None:
+    """Return the module and name by which another process can import a value."""
+    module, name = getattr(value, "__module__", None), getattr(value, "__name__", None)
+    if not isinstance(module, str) or not isinstance(name, str) or module == "__main__" or not name.isidentifier():
+        return None
+    if getattr(sys.modules.get(module), name, None) is not value:
+        return None
+    return _public_module(module, name), name
+
+
+def _public_module(module: str, name: str) -> str:
+    """Return the outermost package of the workbench that exports a name of ``module``, else ``module`` itself.
+
+    Stored code is executed by later releases, in which the defining module may have moved.
+    """
+    words = module.split(".")
+    if words[0] != "workbench":
+        return module
+    for depth in range(1, len(words)):
+        package = sys.modules[".".join(words[:depth])]
+        if name in getattr(package, "__all__", ()) and getattr(package, name) is getattr(sys.modules[module], name):
+            return package.__name__
+    return module
+
+
+def literal_of(value: Any) -> str | None:
+    """Return the literal of a constant, None for anything else."""
+    if value is None or isinstance(value, bool | int | str | bytes):
+        return repr(value) if type(value).__module__ == "builtins" else None
+    if type(value) is float:
+        return repr(value) if math.isfinite(value) else f'float("{value}")'
+    if type(value) in (tuple, list, set, frozenset):
+        items = [literal_of(item) for item in value]
+        if any(item is None for item in items):
+            return None
+        return f"{type(value).__name__}([{', '.join(map(str, items))}])"
+    if type(value) is dict:
+        pairs = [(literal_of(key), literal_of(item)) for key, item in value.items()]
+        return None if any(None in pair for pair in pairs) else f"{{{', '.join(f'{k}: {v}' for k, v in pairs)}}}"
+    if type(type(value)).__module__ == "numpy" and getattr(value, "isbuiltin", False):
+        return f'numpy.dtype("{value.name}")'
+    if type(value).__module__ == "numpy" and hasattr(value, "dtype"):
+        if value.size > ARRAY_MAX or value.dtype.kind not in "biuf":
+            return None
+        elements = literal_of(value.tolist())
+        return f'numpy.array({elements}, "{value.dtype}")' + ("" if value.ndim else "[()]")
+    return None
+
+
+def name_of(value: Any) -> str:
+    return str(getattr(value, "__name__", None) or repr(value)[:60])
+
+
+def kind_of(value: Any) -> str:
+    kind = type(value)
+    if isinstance(value, io.IOBase):
+        return "an open file"
+    if hasattr(value, "acquire") and hasattr(value, "release"):
+        return "a lock"
+    if kind.__module__.startswith("jax"):
+        return "an array on a device" if hasattr(value, "shape") else f"a {kind.__name__} of jax"
+    if kind.__module__ == "numpy" and hasattr(value, "size"):
+        return f"an array of {value.size:,} elements"
+    if name_of(value) == "<lambda>":
+        return "a lambda"
+    if isinstance(value, type):
+        return "a class"
+    return f"a value of type {kind.__name__}"
+
+
+def unstorable(value: Any, name: str, user: str) -> ConfigError:
+    """Return the refusal of a value that the function ``user`` reads as ``name``."""
+    return ConfigError(
+        f"{user} uses {name}, {kind_of(value)}, which cannot be stored with the run; allowed: functions, "
+        f"classes, modules, numbers, text and small arrays. Make it inside {user}, or keep it in its state"
+    )
