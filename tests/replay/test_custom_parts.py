@@ -165,11 +165,10 @@ def test_a_what_if_compares_it_with_rda(run: Live, folder: Path, tmp_path: Path)
 
 
 def forgetful(v: Any, w: Any, state: Any) -> Any:
-    forgetful.calls = getattr(forgetful, "calls", 0) + 1  # type: ignore[attr-defined]
-    return (w @ v) * forgetful.calls  # type: ignore[attr-defined]
+    return (w @ v) * np.random.default_rng().random()
 
 
-def test_a_rule_that_keeps_values_elsewhere_is_named(corpus_path: Path) -> None:
+def test_a_rule_that_draws_without_a_seed_is_named(corpus_path: Path) -> None:
     report = replayed(live(config_of(corpus_path, rounds=4, merge=forgetful)))
     assert report.functions == ("forgetful",)
     assert_mentions(report.verdict, "forgetful", "random")

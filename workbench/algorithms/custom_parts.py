@@ -30,6 +30,7 @@ import numpy as np
 from threadpoolctl import ThreadpoolController
 
 from workbench.algorithms.context import MergeContext
+from workbench.algorithms.part_errors import note_error
 from workbench.algorithms.time_limit import TimeLimitExceeded, limited
 from workbench.algorithms.weights import WEIGHTS, WeightRule
 from workbench.config.custom_code.inspection import plain, signature_of
@@ -159,6 +160,7 @@ def running(folder: str, part: PartSpec) -> Iterator[Callable[..., Any]]:
     except TimeLimitExceeded as error:
         raise RuleFailed(f"{where(folder, part, error)}: it ran for longer than machine.call_limit_s allows") from error
     except (Exception, SystemExit) as error:
+        note_error(error)
         raise RuleFailed(f"{where(folder, part, error)}: {line_about(error)}") from error
 
 

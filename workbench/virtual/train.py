@@ -8,7 +8,7 @@ import shutil
 import socket
 import time
 import weakref
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from workbench.algorithms.buffer_size import check_buffer_fits
+from workbench.algorithms.part_errors import keeping_last_error
 from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import RunConfig, flatten, registry
 from workbench.config.custom_code.loading import changed_variables, discard_instances
@@ -78,6 +79,7 @@ from workbench.training.script.run_warnings import final_warnings
 from workbench.training.state_files import MakeRoom
 from workbench.training.trainer import Program
 from workbench.training.workload import Workload
+from workbench.utils.formatting import plural
 from workbench.utils.interrupts import first_interrupt
 from workbench.utils.logs import log_notes
 from workbench.virtual import autosave_files
@@ -111,7 +113,7 @@ class TrainingProgress(NamedTuple):
 
 
 class TrainedRun(NamedTuple):
-    """Result of a run.
+    """Result of a run, which stands for its folder wherever a path is taken.
 
     Attributes
     ----------
@@ -130,6 +132,9 @@ class TrainedRun(NamedTuple):
     wall_s: float
     virtual_s: float
     digest: int
+
+    def __fspath__(self) -> str:
+        return os.fspath(self.path)
 
     @property
     def tape(self) -> DataTree:
@@ -170,6 +175,8 @@ class TapeWriter:
         self.failures: list[str] = []
         """Errors of the user's functions since the last merge."""
         self.make_room: MakeRoom = bool
+        self.first_failure = ""
+        self.failure_count = 0
         self.autosaves = True
         self.has_lost_checkpoint = False
 
@@ -192,7 +199,10 @@ class TapeWriter:
             self.same_data.observe(records)
         log_notes(logger, map(notice_of, records), logging.WARNING)
         log_notes(logger, map(self._opt_state_notice, records), logging.WARNING)
-        self.failures += filter(None, map(failure_of, records))
+        for failure in filter(None, map(failure_of, records)):
+            self.first_failure = self.first_failure or failure
+            self.failure_count += 1
+            self.failures.append(failure)
         if any(record.kind == Kind.MERGED for record in records):
             self.failures.clear()
 
@@ -419,8 +429,8 @@ def finish(
     try:
         world = build_world()
         writer.make_room = partial(_make_room, writer.folder, weakref.proxy(world))  # the world refers to its writer
-        with first_interrupt() as interrupted:
-            cause = _go(world, writer, progress, interrupted)
+        with first_interrupt() as interrupted, keeping_last_error() as part_errors:
+            cause = _go(world, writer, progress, interrupted, part_errors)
     except (KeyboardInterrupt, ScriptError):
         writer.close()
         raise
@@ -432,6 +442,8 @@ def finish(
     run = TrainedRun(writer.folder.path, merges, time.monotonic() - began, world.now / 1e9, digest())
     if isinstance(world.arithmetic, JaxBackend):
         log_notes(logger, changed_variables(), logging.WARNING)
+    if writer.failure_count:
+        logger.warning("%s of a part failed, first %s", plural(writer.failure_count, "call"), writer.first_failure)
     if writer.has_lost_checkpoint:
         log_notes(logger, [last_checkpoint_failure(run.tape)], logging.WARNING)
     if world.finished == INTERRUPTED:
@@ -455,6 +467,7 @@ def _go(
     writer: TapeWriter,
     progress: Callable[[TrainingProgress], None] | None,
     interrupted: Callable[[], bool],
+    part_errors: Sequence[BaseException],
 ) -> str:
     """Run the world to its end, with regular updates of tape and progress; return why it failed, if it did."""
     numbers = world.arithmetic
@@ -485,7 +498,8 @@ def _go(
                 cause = _what_is_missing(world) or "rounds no longer end in a merge; workbench inspect shows why"
                 world.give(world.syncer, StopRequested(STALLED))
         if len(writer.failures) > FAILURES_MAX + 10 * world.syncer.machine.state.merges:
-            raise RunLost(f"no merge succeeds any more: {writer.failures[-1]}")
+            frames = part_errors[0].__traceback__ if part_errors else None  # a debugger then opens the part's own
+            raise RunLost(f"no merge succeeds any more: {writer.failures[-1]}").with_traceback(frames)
         if count % EVENTS_PER_CHECK == 0:
             writer.follow()
             if progress is not None:

@@ -289,7 +289,7 @@ def _each(run: Any) -> list[Any]:
     if isinstance(run, xr.DataTree | str):
         return [run]
     children = getattr(run, "runs", run)
-    return list(children) if isinstance(children, list | tuple) else [run]
+    return list(children) if isinstance(children, list | tuple) and not isinstance(children, PathLike) else [run]
 
 
 def _labels(given: Sequence[Any], tapes: Sequence[xr.DataTree]) -> list[str]:
