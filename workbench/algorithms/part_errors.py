@@ -7,24 +7,24 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-_keepers: dict[int, deque[BaseException]] = {}
+_queues: dict[int, deque[BaseException]] = {}
 
 
 def note_error(error: BaseException) -> None:
     """Pass an error to whoever is `keeping_last_error`; nobody else should hold on to the arrays in its frames."""
-    for keeper in list(_keepers.values()):
-        keeper.append(error)
+    for queue in list(_queues.values()):
+        queue.append(error)
 
 
 @contextmanager
 def keeping_last_error() -> Iterator[deque[BaseException]]:
     """Yield a queue for the last error of a part in any thread. ``%debug`` and ``pdb.pm()`` open it afterwards."""
-    keeper: deque[BaseException] = deque(maxlen=1)
-    _keepers[id(keeper)] = keeper
+    queue: deque[BaseException] = deque(maxlen=1)
+    _queues[id(queue)] = queue
     try:
-        yield keeper
+        yield queue
     finally:
-        del _keepers[id(keeper)]
-    if keeper and hasattr(sys, "ps1"):  # an interactive session
-        error = keeper[0]
+        del _queues[id(queue)]
+    if queue and hasattr(sys, "ps1"):  # an interactive session
+        error = queue[0]
         vars(sys).update(last_exc=error, last_type=type(error), last_value=error, last_traceback=error.__traceback__)

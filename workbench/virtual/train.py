@@ -443,7 +443,9 @@ def finish(
     if isinstance(world.arithmetic, JaxBackend):
         log_notes(logger, changed_variables(), logging.WARNING)
     if writer.failure_count:
-        logger.warning("%s of a part failed, first %s", plural(writer.failure_count, "call"), writer.first_failure)
+        logger.warning(
+            "%s of a part failed; the first was in %s", plural(writer.failure_count, "call"), writer.first_failure
+        )
     if writer.has_lost_checkpoint:
         log_notes(logger, [last_checkpoint_failure(run.tape)], logging.WARNING)
     if world.finished == INTERRUPTED:
