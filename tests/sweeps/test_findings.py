@@ -13,7 +13,7 @@ from workbench.analysis.compare.gaps import Contender, TokenCurve, gap_between
 from workbench.analysis.compare.standings import comparison_finding
 from workbench.sweeps.verdicts import findings, verdicts
 from workbench.views.figure_style import FigureStyle
-from workbench.views.run_sets import differences_of_runs
+from workbench.views.run_sets import differences_of_runs, paired_differences
 
 SEEDS = np.array([2.5, 1.7, 2.1, 1.6, 2.2])
 NOISE = np.array([1, -1, 2, -2, 0]) / 1000
@@ -66,6 +66,14 @@ def test_the_figure_has_the_intervals_of_the_text():
     expected = sorted((answer.between[1], -answer.difference, answer.high - answer.difference) for answer in answers)
     np.testing.assert_allclose(bars.array()[[0, 2]], expected)
     assert len(findings(runs)) == 2
+
+
+def test_the_figure_has_no_difference_where_the_text_has_none():
+    runs = windows(SEEDS + 0.1, SEEDS, SEEDS + 0.2)
+    runs["validation_set"] = runs["grace_s"].astype(str).broadcast_like(runs["val_loss"])
+    differences, _ = paired_differences(runs, "val_loss", "grace_s")
+    assert differences["val_loss"].count("seed").values.tolist() == [0, 5, 0]
+    hv.render(differences_of_runs(runs, "val_loss", "grace_s", FigureStyle.of(None, None, "light")))
 
 
 def halving(every, evaluations=11):

@@ -55,6 +55,15 @@ def test_tokens_that_a_budget_or_a_what_if_gains_count(given):
     assert (judge.point, judge.ranked()) == (None, ["fast", "slow"])
 
 
+@pytest.mark.parametrize(("merges", "is_cut"), [(10, False), (20, True)])
+def test_a_parent_that_trained_on_is_cut_where_its_what_if_ends(merges, is_cut):
+    sides = side("what-if", header={"parent": {"run_id": "a"}}), side("parent", 2000)
+    for each, count in zip(sides, (10, merges), strict=True):
+        for run in each.runs:
+            run.record = run.record._replace(outcome="stopped", figures={"merges": count})
+    assert bool(judged(*sides).point) == is_cut
+
+
 @pytest.mark.parametrize(
     ("header", "settings", "refusal"),
     [

@@ -51,8 +51,10 @@ def _ends_compare(sides: Sequence[Sequence[SideRun]]) -> bool:
     if end_together(TOKENS) or (all(run.settings.get("until.seconds") for run in runs) and end_together("time_s")):
         return True
     are_what_ifs = sum(not side[0].header.get("parent") for side in sides) < 2
-    have_budget = all(run.record.outcome == FINISHED and any(map(run.settings.get, BUDGETS)) for run in runs)
-    return not varied & LENGTHS and (are_what_ifs or have_budget)
+    if all(run.record.outcome == FINISHED for run in runs):
+        return not varied & LENGTHS and (are_what_ifs or all(any(map(run.settings.get, BUDGETS)) for run in runs))
+    # A parent may have trained on since its what-if was made.
+    return are_what_ifs and (end_together("time_s") or len({run.record.figures.get("merges") for run in runs}) == 1)
 
 
 def cut_at(point: CommonPoint, run: SideRun) -> SideRun:
