@@ -62,6 +62,14 @@ def test_verdicts_and_the_horizon_in_every_sentence(slopes, verdict):
         assert ("so far" in effect.sentence) == (bool(slopes) and not to_the_end)
 
 
+def test_twice_the_progress_saves_half_of_the_tokens():
+    effect = effect_of(arm(0.0199), arm(0.02), arm(0.0201), design=DESIGN._replace(eval_every=1))
+    (saved,) = effect.to_json()["effects"][0]["tokens_saved"]
+    assert saved["tokens"] == pytest.approx([5000 * (3 - loss) for loss in saved["target_loss"]], rel=1e-3)
+    assert saved["ratio_low"] < 0.5 < saved["ratio_high"] < 0.51
+    assert len(wb.views.tokens_saved(effect).traverse(specs=[hv.Area])) == 1
+
+
 def test_one_diverged_arm_is_not_averaged_away():
     effect = effect_of(arm(0.02), arm(0.021), arm(0.02, outcome="diverged"))
     assert effect.verdict == "diverged" and np.isnan(effect.interval).all()

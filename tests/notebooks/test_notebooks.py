@@ -26,7 +26,7 @@ ANSWERS = {
     "00_quickstart": ("stopped, ", "✕ down", "L1 missed merge ", "it was killed at "),
     "01_reading_a_tape": ("it was killed at 15.0 s", "✓ bit-exact", "The kill of L1"),
     "02_grace_window": ("0.1 s ties with 0.3 s", "is ahead of 0 s"),
-    "03_merge_rules": ("kills: rda is ahead of mean", "corruption: rda, median and mean tie"),
+    "03_merge_rules": ("kills: rda is ahead of mean", "corruption: rda, median and mean tie", "on the way, median"),
     "04_stale_work": ("Setting max_staleness = 0 would", "stale_gain"),
     "05_custom_parts": ("✓ bit-exact", "rda: training loss "),
     "06_methods": ("Finding: slow links: muloco* ends lowest",),

@@ -39,7 +39,7 @@ def test_a_difference_within_its_interval_tells_nothing() -> None:
     result = verdict(sweep(HARD * 0 + 2, 2.05 + HARD), between=("rda", "mean"))
     assert result.better is None and result.low < 0 < result.high
     assert (result.finding.leading, result.finding.behind) == (("rda", "mean"), ())
-    assert "110 seeds" in str(result)  # (t x deviation / difference)² = (1.982 x 0.370 / 0.07)²
+    assert "220 seeds" in str(result)  # ((1.96 + 0.84) x deviation / difference)² = (2.80 x 0.370 / 0.07)²
     assert [caveat.code for caveat in result.caveats] == ["within_seed_noise"]
 
 

@@ -141,7 +141,7 @@ def test_a_sweep_has_its_verdict_with_every_caveat(config, tmp_path):
     assert all(sentence in text for sentence in verdict.finding.sentences)
     assert re.findall(r'<li data-code="(\w+)"', text) == [caveat.code for caveat in verdict.finding.caveats] != []
     assert texts_in(path, 'role="tab"') == ["merge = mean", "merge = rda"]
-    assert text.count("<figure>") == 2 and tmp_path.name not in text
+    assert text.count("<figure>") == 3 and tmp_path.name not in text
     with pytest.raises(ConfigError, match="for one run"):
         wb.views.share(folder, tmp_path / "part.html", merges=(1, 2))
 

@@ -181,6 +181,16 @@ def t_quantile(degrees: float, level: float) -> float:
     return float(stdtrit(degrees, 0.5 + level / 2))
 
 
+def t_power(effect_size: float, pairs: int, level: float) -> float:
+    """Return the chance that the t-interval over so many pairs lies above 0.
+
+    ``effect_size`` is the true mean of their differences, in standard deviations.
+    """
+    from scipy.special import nctdtr
+
+    return 1.0 - float(nctdtr(pairs - 1, effect_size * math.sqrt(pairs), t_quantile(pairs - 1, level)))
+
+
 def _error(values: Array) -> float:
     """Return the standard error of the mean; 0 if all values are equal, however their mean was rounded."""
     return 0.0 if (values == values[0]).all() else float(values.std(ddof=1) / math.sqrt(len(values)))

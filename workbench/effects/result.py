@@ -10,12 +10,14 @@ import numpy as np
 import xarray as xr
 
 from workbench import display
+from workbench.analysis.compare.gaps import Contender, TokenCurve, gap_between
 from workbench.analysis.compare.judge import LAST_LOSS, Criterion, Judge
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.statistics import mean_interval
 from workbench.effects.store import ARMS, CHANGED, FINISHED, OUTDATED_MARK, UNCHANGED
 from workbench.protocol.divergence import FAILED
 from workbench.utils.caveat import Caveat
+from workbench.utils.finding import SavingCurve
 from workbench.utils.formatting import plural
 
 WORSE, BETTER, UNDECIDED, NO_DIFFERENCE, PENDING = "worse", "better", "undecided", "no_difference", "pending"
@@ -90,6 +92,18 @@ class Effect(xr.Dataset):
         return UNDECIDED if gap.difference.middle or gap.difference.high > 0 else NO_DIFFERENCE
 
     @property
+    def tokens_saved(self) -> tuple[SavingCurve, ...]:
+        """For each change, the tokens that the changed arm saves in reaching each of several losses, with intervals."""
+        if "tokens_processed" not in self or "merge" not in self.dims:  # a selection without curves
+            return ()
+        gaps = {
+            position: gap_between(*_contenders(row._trained), paired=True, level=self.level)
+            for position, row in enumerate(self.rows)
+            if row.verdict in (WORSE, BETTER, UNDECIDED)
+        }
+        return tuple(gap.tokens_saved._replace(position=position) for position, gap in gaps.items() if gap.tokens_saved)
+
+    @property
     def sentence(self) -> str:
         """The finding with its interval and its horizon; a line for each ``change``."""
         mark = OUTDATED_MARK if f"{CAVEAT}outdated" in self.attrs else ""
@@ -105,6 +119,7 @@ class Effect(xr.Dataset):
         """Return the findings and all variables as plain data."""
         effects = [
             {"sentence": row.sentence, "verdict": row.verdict, "interval": list(row.interval), "level": row.level}
+            | {"tokens_saved": [curve.to_json() for curve in row.tokens_saved]}
             | {str(name): column.values.tolist() for name, column in row.variables.items()}
             for row in self.rows
         ]
@@ -148,6 +163,20 @@ def _sides(effect: Effect) -> Iterator[Side]:
     for arm, losses in ((CHANGED, unchanged + differences), (UNCHANGED, unchanged)):
         runs = [SideRun(pair, loss) for pair, loss in enumerate(losses)]
         yield Side(arm, arm, xr.Dataset({LAST_LOSS: ("seed", losses)}), runs)
+
+
+def _contenders(effect: Effect) -> Iterator[Contender]:
+    """Yield both arms with their curves, whose tokens count from the fork; a budget may have ended one early."""
+    subject = effect["change"].item()
+    names = f"without {subject}" if effect["happened"] else subject, "the run as it was"
+    for arm, name in zip(ARMS, names, strict=True):
+        losses, tokens = (effect[column].sel(arm=arm).values for column in ("loss", "tokens_processed"))
+        curves = {
+            pair: [TokenCurve(losses[pair, is_known], tokens[pair, is_known])]
+            for pair, is_known in enumerate(np.isfinite(losses + tokens))
+            if is_known.any()
+        }
+        yield Contender(arm, name, {pair: curve.loss[-1] for pair, (curve,) in curves.items()}, curves)
 
 
 def _sentence(effect: Effect) -> str:

@@ -2,9 +2,57 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any, NamedTuple
 
 from workbench.utils.caveat import Caveat
+
+
+class SavingCurve(NamedTuple):
+    """The processed tokens that the side ``name`` needs less than the side ``against`` to first reach each target loss.
+
+    target_loss: (target,), falling
+    tokens, low, high: the mean over seeds and its interval, (target,); the interval is NaN with one seed
+    ratio, ratio_low, ratio_high: the geometric mean over all targets of the tokens of ``name`` over those of
+        ``against``, and its interval. Only this one interval is tested, since one of many would exclude 0 by chance.
+    level: coverage of each interval
+    position: of the side among all sides, so that it has one colour in all figures
+    """
+
+    name: str
+    against: str
+    target_loss: tuple[float, ...]
+    tokens: tuple[float, ...]
+    low: tuple[float, ...]
+    high: tuple[float, ...]
+    ratio: float
+    ratio_low: float
+    ratio_high: float
+    level: float
+    position: int = 0
+
+    def swapped(self) -> SavingCurve:
+        """Return the saving of the other side."""
+        return self._replace(
+            name=self.against,
+            against=self.name,
+            tokens=tuple(-tokens for tokens in self.tokens),
+            low=tuple(-tokens for tokens in self.high),
+            high=tuple(-tokens for tokens in self.low),
+            ratio=1 / self.ratio,
+            ratio_low=1 / self.ratio_high,
+            ratio_high=1 / self.ratio_low,
+        )
+
+    def to_json(self) -> dict[str, Any]:
+        """Return everything as plain data, with None for NaN."""
+
+        def plain(value: Any) -> Any:
+            if isinstance(value, tuple):
+                return list(map(plain, value))
+            return None if isinstance(value, float) and math.isnan(value) else value
+
+        return {name: plain(value) for name, value in self._asdict().items()}
 
 
 class Finding(NamedTuple):
@@ -18,6 +66,7 @@ class Finding(NamedTuple):
     behind: the sides that the best one is ahead of, beyond seed noise
     not_comparable: code of the caveat for which there is no winner; "" if the sides compare
     proviso: code of the caveat that qualifies the claim itself, if any
+    tokens_saved: by each other side against the best, or by a what-if against its parent; none for sides with failures
     """
 
     claim: str
@@ -28,6 +77,7 @@ class Finding(NamedTuple):
     behind: tuple[Any, ...] = ()
     not_comparable: str = ""
     proviso: str = ""
+    tokens_saved: tuple[SavingCurve, ...] = ()
 
     @property
     def sentences(self) -> list[str]:
@@ -38,7 +88,10 @@ class Finding(NamedTuple):
 
     def to_json(self) -> dict[str, Any]:
         """Return everything as plain data."""
-        return self._asdict() | {"caveats": [caveat._asdict() for caveat in self.caveats]}
+        return self._asdict() | {
+            "caveats": [caveat._asdict() for caveat in self.caveats],
+            "tokens_saved": [curve.to_json() for curve in self.tokens_saved],
+        }
 
 
 def without_repeats(findings: list[Finding]) -> list[Finding]:

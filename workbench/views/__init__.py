@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from workbench.views.jupyter import extension
     from workbench.views.lanes import swimlanes
     from workbench.views.run_sets import effect
+    from workbench.views.savings import tokens_saved
     from workbench.views.sharing.api import share
     from workbench.views.stacks import goodput, tokens, traffic
     from workbench.views.training import training_curves
@@ -62,6 +63,7 @@ __all__ = [
     "swimlanes",
     "to_html",
     "tokens",
+    "tokens_saved",
     "traffic",
     "training_curves",
     "usefulness",
@@ -78,6 +80,7 @@ _HOMES = FIGURES | {
     "ages": "by_age",
     "usefulness": "by_age",
     "effect": "run_sets",
+    "tokens_saved": "savings",
     "loss_gain": "by_age",
     "extension": "jupyter",
     "training_curves": "training",

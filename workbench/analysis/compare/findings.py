@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from workbench.analysis.compare.caveats import in_order
-from workbench.analysis.compare.gaps import Contender, Gap, TokenSaving
+from workbench.analysis.compare.gaps import POWER, Contender, Gap, TokenSaving
 from workbench.analysis.compare.judge import LAST_LOSS, Judge
 from workbench.analysis.compare.other_causes import other_cause, recorded_side_effects
 from workbench.analysis.compare.point import TOKENS
@@ -24,10 +24,11 @@ PROVISOS = {
 """Caveats that qualify the claim itself, by code."""
 ONE_SEED = "With only one seed, a small difference may be seed noise."
 CUT_SHORT = "The shortest run ends at that point; the learning rate of the others may have decayed less by then."
+FROM_CURVES = "Tokens to reach a loss are read from the curves, which the learning rate schedule shapes."
 DETAILS_MAX = 4
 """Most pairs whose numbers a finding gives."""
 NOTICEABLE = 0.05
-"""Smallest difference in the share of merged tokens, and relative one in training time, that a finding mentions."""
+"""Smallest difference in the share of merged tokens, and relative one in time or tokens, that a finding mentions."""
 
 
 class Wording(NamedTuple):
@@ -68,7 +69,7 @@ def ranking(judge: Judge, wording: Wording, labels: Sequence[Any] = ()) -> Findi
     if standing:
         proviso = f" ({PROVISOS[code]})" if code else ""
         margin = f": {_margin(leads[0], wording, len(sides) > 2)}" if leads else ""
-        claim = f"{wording.setting} {standing}{proviso}{margin}.".lstrip()
+        claim = f"{wording.setting} {standing}{proviso}{margin}{_lead_on_the_way(won, tied)}.".lstrip()
         if leads:
             claim = f"{claim} {_sentence_case(other_cause(judge, best.label, leads[0].second.label))}".rstrip()
     elif refusal := next(filter(None, (ruling.refusal for ruling in rulings)), None):
@@ -85,16 +86,29 @@ def ranking(judge: Judge, wording: Wording, labels: Sequence[Any] = ()) -> Findi
     if len(sides) == 2 and leads and not failed:  # the claim has named both, and may have given the difference
         clauses = [clause for clause in _clauses(leads[0], wording) if clause not in claim]
         details = [f"It {listed(clauses)}."] if clauses else []
+    details += _on_the_way(measured[:DETAILS_MAX])
     if refused := [ruling.gap for ruling in rulings if ruling.refusal]:
         details.append(f"Not comparable with {best.name}: {_names(refused)}.")
+    has_tokens = any(gap.saving or gap.tokens_saved for gap in measured)
+    remarks = (
+        _basis(measured, judge),
+        FROM_CURVES if has_tokens else "",
+        CUT_SHORT if judge.point else "",
+        wording.remark,
+    )
     return Finding(
         _sentence_case(claim),
         tuple(details),
-        " ".join(filter(None, (_basis(measured, judge), CUT_SHORT if judge.point else "", wording.remark))),
+        " ".join(filter(None, remarks)),
         unstated(caveats),
         (best.label, *(gap.second.label for gap in tied)) if won or tied else (),
         tuple(gap.second.label for gap in won),
         proviso=code,
+        tokens_saved=tuple(
+            gap.tokens_saved.swapped()._replace(position=list(judge.sides).index(gap.second.label))
+            for gap in gaps
+            if gap.tokens_saved
+        ),
     )
 
 
@@ -125,7 +139,9 @@ def change_finding(judge: Judge, conditions: tuple[str, str], unit: str) -> Find
         claim = f"{claim} {recorded_side_effects(judge.sides[1]).sentence}".rstrip()
     if [caveat.code for caveat in caveats].count("unfinished") == 2:  # as for any what-if of a stopped run
         caveats = (*unstated(caveats, "unfinished"), Caveat("unfinished", "neither run has reached a planned end"))
-    return Finding(claim, tuple(details), ONE_SEED if change else "", unstated(caveats, "unequal_tokens"))
+    basis = " ".join(filter(None, (ONE_SEED if change else "", FROM_CURVES if gap.saving else "")))
+    tokens_saved = (gap.tokens_saved,) if gap.tokens_saved else ()
+    return Finding(claim, tuple(details), basis, unstated(caveats, "unequal_tokens"), tokens_saved=tokens_saved)
 
 
 def unstated(caveats: Iterable[Caveat], *stated: str) -> tuple[Caveat, ...]:
@@ -205,6 +221,26 @@ def _saving_text(saving: TokenSaving) -> str:
     return f"needs {_size(saving.tokens)} {direction} tokens to reach a loss of {saving.loss:g}"
 
 
+def _lead_on_the_way(won: Sequence[Gap], tied: Sequence[Gap]) -> str:
+    """Return a clause on the largest clear saving of a side that is not ahead at the end; "" if there is none."""
+    curves = [gap.tokens_saved.swapped() for gap in (*won, *tied) if gap.tokens_saved]
+    curves += [gap.tokens_saved for gap in tied if gap.tokens_saved]
+    leads = [curve for curve in curves if curve.ratio_high < 1 and curve.ratio <= 1 - NOTICEABLE]
+    if not leads:
+        return ""
+    lead = min(leads, key=lambda curve: curve.ratio)
+    return f"; on the way, {lead.name} needs {two_digits(100 * (1 - lead.ratio))} % fewer tokens than {lead.against}"
+
+
+def _on_the_way(gaps: Sequence[Gap]) -> Iterator[str]:
+    """Yield a sentence on the sample efficiency of each second side, where the seeds give it an interval."""
+    for curve in (gap.tokens_saved.swapped() for gap in gaps if gap.tokens_saved and gap.seeds > 1):
+        yield (
+            f"For losses from {curve.target_loss[0]:g} to {curve.target_loss[-1]:g}, {curve.name} needs on average "
+            f"{curve.ratio:.2f} times the tokens of {curve.against} ({curve.ratio_low:.2f} to {curve.ratio_high:.2f})."
+        )
+
+
 def _side_effects(gap: Gap) -> Iterator[str]:
     """Yield what else the first side does differently, which may be the cause or the price of its loss."""
     first, second = gap.first, gap.second
@@ -235,7 +271,10 @@ def _detail(gap: Gap, wording: Wording) -> str:
     survivors = " in the seeds that did not fail" * has_failures
     pair = _sentence_case(f"{gap.first.name} against {gap.second.name}{survivors}")
     needed = gap.seeds_needed() if _is_tie(gap) and not has_failures else None
-    more = f" About {float(f'{needed:.2g}'):,.0f} seeds would resolve a difference of that size." if needed else ""
+    more = ""
+    if needed:
+        seeds = f"{float(f'{needed:.2g}'):,.0f} seeds"
+        more = f" About {seeds} would resolve a difference of that size, with {100 * POWER:.0f} % power."
     return f"{pair}: it {listed([*_clauses(gap, wording)])}.{more}"
 
 

@@ -1,4 +1,4 @@
-"""The three figures of a study: the effect of a setting, its paired differences, and the curves."""
+"""The figures of a study: the effect of a setting, its paired differences, the curves, and the tokens saved."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from workbench.dashboard.study.results import SETTING_NAMES, readable
 from workbench.views.curves import X_LABELS
 from workbench.views.figure_style import FigureStyle, rendered
 from workbench.views.run_sets import differences_of_runs, effect, loss_of_runs
+from workbench.views.savings import savings_of_runs
 
 HEIGHT = 330
 SKIPPED_SHARE = 0.25
@@ -35,7 +36,7 @@ class FigureChoice(NamedTuple):
 
 
 def study_figures(runs: xr.Dataset, choice: FigureChoice) -> dict[str, Any]:
-    """Return Bokeh figures by name: ``effect``, ``differences`` and ``curves``; only the last if no setting differs."""
+    """Return Bokeh figures by name: ``curves``, and if a setting differs ``effect``, ``differences``, ``savings``."""
     texts = [dim for dim in runs["val_loss"].dims if runs[dim].dtype.kind in "UO"]
     runs = runs.assign_coords({dim: [readable(str(label)) for label in runs[dim].values] for dim in texts})
     style = FigureStyle.of(None, HEIGHT, choice.theme)
@@ -45,6 +46,7 @@ def study_figures(runs: xr.Dataset, choice: FigureChoice) -> dict[str, Any]:
         reference = RECORDED if choice.over == WHAT_IF else None
         figures["effect"] = effect(runs, choice.variable, **options)
         figures["differences"] = differences_of_runs(runs, choice.variable, choice.over, style, reference)
+        figures["savings"] = savings_of_runs(runs, choice.over, style)
     drawn = {name: _compact(rendered(figure), choice.over) for name, figure in figures.items()}
     drawn["curves"].title.text = "Loss by setting"
     if "effect" in drawn:
@@ -54,7 +56,7 @@ def study_figures(runs: xr.Dataset, choice: FigureChoice) -> dict[str, Any]:
 
 
 def _compact(figure: Any, over: str) -> Any:
-    """Fit a figure into a third of the page: its legend goes inside, and the setting gets its plain name."""
+    """Fit a figure into half of the page: its legend goes inside, and the setting gets its plain name."""
     figure.min_border_right = 12
     for legend in list(figure.legend):
         if legend in figure.right:

@@ -52,6 +52,7 @@ CAPTIONS = {
     "differences": "95 % intervals as in the text. Across zero is a tie.",
     "effect": "Each value alone: seeds, mean, 95 % interval.",
     "curves": "Mean and range of the seeds, after the first fall.",
+    "savings": "Above zero: reaches that loss earlier. The learning rate schedule shapes it.",
 }
 ADD_SEEDS, TUNE = "add seeds", "tune"
 RUNS, TRAINING_CURVES = "runs", "training curves"
@@ -93,7 +94,7 @@ class StudyView:
             select("curves over", AXES, self._choice.x, 150, partial(self._choose, "x")),
         ]
         panels = [style.column(figure.plot, figure.pane, least=400) for figure in self._figures.values()]
-        card = style.card(style.beside(*selects), style.beside(*panels))
+        card = style.card(style.beside(*selects), style.beside(*panels[:2]), style.beside(*panels[2:]))
         card.visible = False
         return card
 

@@ -120,6 +120,7 @@ def _figures(runs: xr.Dataset) -> Iterator[Markup]:
     # These load HoloViews.
     from workbench.views.figure_style import FigureStyle
     from workbench.views.run_sets import differences_of_runs
+    from workbench.views.savings import savings_of_runs
 
     if not np.isfinite(runs["val_loss"]).any():
         return
@@ -129,6 +130,8 @@ def _figures(runs: xr.Dataset) -> Iterator[Markup]:
             text = "Last validation loss minus that of the best value, seed by seed, with the verdict's intervals."
             style = FigureStyle.of(size["width"], size["height"], "light")
             yield document.figure_html(differences_of_runs(runs, "val_loss", key, style), text)
+            text = "Above zero, a value reaches that loss before the best one. The learning rate schedule shapes this."
+            yield document.figure_html(savings_of_runs(runs, key, style), text)
     yield document.figure_html(
         views.loss(runs, **size), "Validation loss of each setting: mean and range of its seeds."
     )
