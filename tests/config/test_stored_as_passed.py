@@ -121,6 +121,52 @@ def test_a_changed_attribute_that_cannot_be_stored_is_named():
         stored_call(rule_of(setup, RULES[0].format(factor="Noise.rng.random()")))
 
 
+@pytest.mark.parametrize(
+    ("setup", "factor"),
+    [
+        ("@dataclasses.dataclass\nclass A:\n  k: typing.ClassVar[int] = 1\n  x: int = 1", "A(3).x"),
+        ("from dataclasses import KW_ONLY, dataclass\n@dataclass\nclass A:\n  _: KW_ONLY\n  x: int", "A(x=3).x"),
+        ("class A(dict):\n  _k = 1\nA._k = 3", "A._k"),
+        ("K = 3\nclass A(dict):\n  def _get(self, k=K):\n    return k\nK = 1", "A()._get()"),
+        ("class A:\n  def __len__(self):\n    return 1\nA.__len__ = lambda self: 3", "len(A())"),
+        (
+            "@jax.custom_vjp\ndef f(x):\n  return x\nf.defvjp(lambda x: (f(x), None), lambda _, g: (3 * g,))",
+            "float(jax.grad(f)(1.0))",
+        ),
+        (
+            "@jax.custom_jvp\ndef f(x):\n  return x\n@f.defjvp\ndef jvp(x, dx):\n  return f(*x), 3 * dx[0]",
+            "float(jax.grad(f)(1.0))",
+        ),
+    ],
+)
+def test_field_markers_private_members_and_custom_derivatives_are_stored(setup, factor):
+    assert stored_call(rule_of(setup, RULES[0].format(factor=factor))).tolist() == (3 * (W @ V)).tolist()
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "pathlib.Path('a' * K)",
+        "re.compile('a' * K)",
+        "types.MappingProxyType(dict(a=K))",
+        "random.Random(K)",
+        "np.random.RandomState(K)",
+        "jax.random.key(K)",
+    ],
+)
+def test_an_object_of_a_library_is_refused_only_if_its_source_gives_another(value):
+    cells = f"import pathlib, random, re\nK = 1\nclass Options:\n  x = {value}", RULES[0].format(factor="bool(Options)")
+    assert stored_call(rule_of(*cells)).tolist() == (W @ V).tolist()
+    with pytest.raises(wb.ConfigError, match=r"Options\.x"):
+        stored_call(rule_of(*cells, "K = 2"))
+
+
+@pytest.mark.parametrize("head", ["@dataclasses.dataclass\nclass Options", "class Options(typing.NamedTuple)"])
+def test_a_class_whose_default_has_been_rebound_is_named(head):
+    with pytest.raises(wb.ConfigError, match="Options"):
+        stored_call(rule_of(f"K = 1\n{head}:\n  x: int = K\nK = 2", RULES[0].format(factor="Options().x")))
+
+
 def test_a_function_whose_file_was_edited_since_its_import_is_refused(tmp_path, monkeypatch):
     file = tmp_path / "edited_rules.py"
     file.write_text("\n".join([RULES[1].format(factor=2), HALVED, HALVING[0], ""]))

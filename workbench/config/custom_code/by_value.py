@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import dataclasses
 import inspect
+import re
 import textwrap
 from collections.abc import Collection, Iterable
 from enum import Enum
@@ -23,6 +24,7 @@ from workbench.config.custom_code.inspection import (
     class_text,
     closure_of,
     definition_of,
+    derivative_rules,
     file_text,
     first_line,
     only_speeds_up,
@@ -46,6 +48,8 @@ def function_(source, variables, cells):
 """
 PLAIN_MODULES = ("argparse", "collections", "types")
 """Modules whose objects are only containers, and can be made by the protocol of `pickle` in any release of Python."""
+FIELD_MARKERS = {"ClassVar": "typing", "InitVar": "dataclasses", "KW_ONLY": "dataclasses"}
+"""Annotations that decide the fields of a dataclass, with their modules."""
 
 
 def source_by_value(
@@ -215,12 +219,19 @@ class _ModuleWriter:
         if code.co_freevars or not getattr(definition_of(function), "decorator_list", None):
             return None
         origin = origin_line(code.co_filename, code.co_firstlineno)
-        return self._executed(value, code.co_name, origin, _text_of(function), function.__globals__)
+        variable = self._executed(value, code.co_name, origin, _text_of(function), function.__globals__)
+        for attribute, rule in derivative_rules(value).items():
+            self._assign(f"{variable}.{attribute}", rule, attribute, code.co_name)
+        return variable
 
     def _class(self, kind: type, name: str, user: str) -> str:
         if kind.__qualname__ != kind.__name__:
             raise unstorable(kind, name, user)
         filename, line, text = class_text(kind, self._root)
+        # Annotations stay text, and a dataclass looks these up at the top level of its module.
+        for alias, marker in re.findall(rf"(?:([A-Za-z_]\w*)\.)?\b({'|'.join(FIELD_MARKERS)})\b", text):
+            module = FIELD_MARKERS[marker]
+            self._lines.append(f"import {module} as {alias}" if alias else f"from {module} import {marker}")
         variable = self._executed(kind, kind.__name__, origin_line(filename, line), text, self._root.__globals__)
         for attribute, value in vars(kind).items():
             if (kind, attribute) in self._assigned:

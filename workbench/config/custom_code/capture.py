@@ -10,7 +10,7 @@ from typing import Any
 from workbench.config.custom_code.as_written import source_of, source_of_optimizer
 from workbench.config.custom_code.by_value import source_by_value
 from workbench.config.custom_code.equivalence import ClassAttribute, Mismatch, first_difference
-from workbench.config.custom_code.inspection import innermost
+from workbench.config.custom_code.inspection import definition_of, innermost
 from workbench.config.custom_code.loading import execute, line_about
 from workbench.config.custom_code.values import kind_of, name_of
 from workbench.errors import ConfigError
@@ -74,4 +74,17 @@ def _captured(value: Any, name: str, root: Any, as_written: Callable[[], str], i
                 f"{name} uses {difference.variable}, which is not what its source gives, so it cannot be stored with "
                 f"the run; define it again, or make it inside {name}"
             )
+        _refuse_generated(*difference.attribute)
         assigned.add(difference.attribute)
+
+
+def _refuse_generated(kind: type, attribute: str) -> None:
+    """Refuse a class whose constructor differs and has no source, as that of a dataclass or a named tuple."""
+    if attribute not in ("__new__", "__init__"):
+        return
+    constructor = innermost(vars(kind)[attribute])
+    if isinstance(constructor, FunctionType) and definition_of(constructor) is None:
+        raise ConfigError(
+            f"the defaults of {kind.__name__} are not what its source gives now, so it cannot be stored with the run; "
+            "if you have changed a variable that they use, define the class again"
+        )

@@ -5,13 +5,24 @@ from __future__ import annotations
 import ast
 import copy
 import dataclasses
+import random
+import re
 from collections import deque
+from collections.abc import Mapping
 from enum import Enum
 from functools import partial
+from pathlib import PurePath
 from types import FunctionType, MethodType, SimpleNamespace
 from typing import Any, NamedTuple
 
-from workbench.config.custom_code.inspection import closure_of, definition_of, only_speeds_up, read_globals
+from workbench.config.custom_code.inspection import (
+    closure_of,
+    definition_of,
+    derivative_rules,
+    innermost,
+    only_speeds_up,
+    read_globals,
+)
 from workbench.config.custom_code.values import home_of
 
 ClassAttribute = tuple[type, str]
@@ -69,6 +80,8 @@ def _look_alike(ours: Any, theirs: Any) -> bool:
         return ours.__code__ is theirs.__code__ or _statements(ours) == _statements(theirs)
     if isinstance(ours, (*SCALARS, Enum)):
         return repr(ours) == repr(theirs)
+    if isinstance(ours, PurePath | re.Pattern):
+        return bool(ours == theirs)
     if isinstance(ours, set | frozenset):
         return sorted(map(_label, ours)) == sorted(map(_label, theirs))
     if isinstance(ours, dict | list | tuple | deque):
@@ -87,10 +100,11 @@ def _label(value: Any) -> str:
 
 
 def _statements(function: FunctionType) -> list[str]:
-    """Return a function's body without docstrings, whose indentation may differ; nothing if it has no source."""
+    """Return a function's body without docstrings, whose indentation may differ; its arguments if it has no source."""
     node = copy.deepcopy(definition_of(function))
     if node is None:
-        return []
+        code = function.__code__
+        return list(code.co_varnames[: code.co_argcount])
     for inner in ast.walk(node):
         if isinstance(inner, ast.Expr) and isinstance(inner.value, ast.Constant):
             inner.value = ast.Constant(None)
@@ -116,9 +130,27 @@ def _members(value: Any, with_globals: bool) -> dict[Any, Any]:
         return dict(enumerate([type(value), *(value.items() if isinstance(value, dict) else value)]))
     if _is_record(value):
         return {0: type(value), **_attributes(value)}
-    if type(value).__module__.startswith("numpy.random") and hasattr(value, "bit_generator"):
-        return {0: value.bit_generator.state}
-    return {0: getattr(value, "__wrapped__", None)} if callable(value) or isinstance(value, classmethod) else {}
+    if isinstance(value, Mapping):
+        return {0: tuple(value.items())}
+    if callable(value) or isinstance(value, classmethod):
+        return {0: getattr(value, "__wrapped__", None), **derivative_rules(value)}
+    return {0: _random_state(value)}
+
+
+def _random_state(value: Any) -> Any:
+    """Return the state of a random generator of Python or NumPy, or of a key of JAX; None for anything else."""
+    kind = type(value)
+    if kind is random.Random:
+        return value.getstate()
+    if kind.__module__.startswith("numpy.random") and hasattr(value, "bit_generator"):
+        return value.bit_generator.state
+    if kind.__module__.startswith("numpy.random") and hasattr(value, "get_state"):
+        return value.get_state(legacy=False)
+    if kind.__name__ == "PRNGKeyArray":
+        import jax
+
+        return jax.random.key_data(value)
+    return None
 
 
 def _is_record(value: Any) -> bool:
@@ -133,12 +165,23 @@ def _is_of_library(kind: type) -> bool:
 
 
 def _attributes(value: Any) -> dict[str, Any]:
-    """Return an object's own attributes. Of a class of a framework, the private ones are the framework's."""
+    """Return an object's own attributes. Of a class of a framework, most private ones are the framework's."""
     kind = value if isinstance(value, type) else type(value)
     is_managed = any(base is not object and not base.__module__.startswith(kind.__module__) for base in kind.__mro__)
     hidden = "_" if is_managed else "__"
     return {
         name: member
         for name, member in getattr(value, "__dict__", {}).items()
-        if not name.startswith(hidden) or (isinstance(value, type) and name in ("__init__", "__call__"))
+        if not name.startswith(hidden) or (isinstance(value, type) and _may_be_authors(value, name, member))
     }
+
+
+def _may_be_authors(kind: type, name: str, member: Any) -> bool:
+    """Return whether a private attribute of a class is a constant, a constructor or a method of the same module."""
+    if isinstance(member, SCALARS):
+        return not name.startswith("__")
+    if name in ("__new__", "__init__", "__call__"):
+        return True
+    function = innermost(member.__func__ if isinstance(member, classmethod) else member)
+    is_local = isinstance(function, FunctionType) and function.__globals__.get("__name__") == kind.__module__
+    return is_local and definition_of(function) is not None

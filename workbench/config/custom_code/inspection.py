@@ -117,6 +117,14 @@ def only_speeds_up(value: Any) -> bool:
     return type(value).__name__ in ("PjitFunction", "CPUDispatcher", "_lru_cache_wrapper")
 
 
+def derivative_rules(value: Any) -> dict[str, Any]:
+    """Return the attributes that ``defvjp`` or ``defjvp`` of JAX set after a function's definition."""
+    if type(value).__name__ not in ("custom_vjp", "custom_jvp"):
+        return {}
+    names = ("fwd", "bwd", "jvp", "symbolic_zeros", "optimize_remat")
+    return {name: getattr(value, name) for name in names if hasattr(value, name)}
+
+
 def read_globals(code: CodeType, namespace: dict[str, Any], user: str) -> dict[str, Any]:
     """Return the global variables that some code reads, with their values."""
     names = (name for name in global_names(code, user) if name in namespace and name.isidentifier())
