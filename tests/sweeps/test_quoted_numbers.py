@@ -35,10 +35,16 @@ def test_quotes_around_numbers_change_nothing(text, tmp_path):
     assert quoted._replace(spec=quoted.spec.margin) == plain._replace(spec=plain.spec.margin)
 
 
-@pytest.mark.parametrize("seeds", ["two", "2.5", "0", "1,2", ""])
+@pytest.mark.parametrize("seeds", ["two", "2.5", "0", "1,2", "0,100", ""])
 def test_a_text_that_is_no_number_of_seeds_is_refused(seeds):
     with pytest.raises(ConfigError):
         planned({"merge": ["rda"]}, seeds=seeds)
+
+
+@pytest.mark.parametrize("text", ['tune = { lr = ["0,001", "0.01"] }', 'virtual.slow = ["1", "1", "1", "1,050"]'])
+def test_a_comma_that_may_be_a_decimal_point_is_refused(text, tmp_path):
+    with pytest.raises(ConfigError):
+        plan_of(text + RULES, tmp_path)
 
 
 def test_a_page_adds_seeds_to_a_quoted_number(tmp_path):

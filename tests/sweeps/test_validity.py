@@ -97,9 +97,19 @@ def test_an_edit_during_a_sweep_never_gives_mixed_results(change, name):
     assert refusal.value.code == "conflict" and 1 not in losses(plan_of())
 
 
-def test_a_damaged_record_is_a_miss(change):
+def test_runs_of_an_earlier_release_are_kept_and_marked_once_they_are_replaced(change):
     losses(plan_of())
-    next(OUT.glob(f"*/{INPUTS}")).write_text("{")
+    for folder in list(OUT.iterdir()):
+        (folder / INPUTS).unlink()
+        folder.rename(f"{folder}0")  # another release has another digest
+    assert losses(plan_of(seeds=1)) == [3]
+    assert sorted(map(is_outdated, OUT.iterdir())) == [False, True, True]
+
+
+@pytest.mark.parametrize("text", ["{", '{"format": 1, "other": []}'])
+def test_a_damaged_record_is_a_miss(change, text):
+    losses(plan_of())
+    next(OUT.glob(f"*/{INPUTS}")).write_text(text)
     assert len(uncached(plan_of().cells, OUT)) == 1
 
 

@@ -207,6 +207,8 @@ def unquoted_numbers(value: Any) -> Any:
         return {key: unquoted_numbers(item) for key, item in value.items()}
     if type(value) in (list, tuple):
         return type(value)(map(unquoted_numbers, value))
+    if isinstance(value, str) and value.count(",") == 1 and _THOUSANDS.fullmatch(value.strip()):
+        return value  # "1,500" may mean 1.5 or 1500
     if isinstance(value, str) and re.search(r"\d", value):  # "nan" is a kind of fault
         for kind in (int, float):
             with suppress(ValueError, OverflowError):

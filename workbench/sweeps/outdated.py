@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,7 @@ from workbench.analysis.run_sets.sweep_files import (
     RESULT,
     outcome_of,
     read_inputs,
+    read_json,
     write_versioned,
 )
 from workbench.sweeps.results import TrainedCells
@@ -37,7 +38,7 @@ def forget_outputs(results: Mapping[RunSpec, Mapping[str, Any]]) -> None:
             write_versioned(folder / INPUTS, inputs)
 
 
-def mark_outdated(out: Path, orders: Iterable[RunSpec]) -> None:
+def mark_outdated(out: Path, orders: Collection[RunSpec]) -> None:
     """Mark the runs in a folder that have the settings of these, with any seed, but other inputs."""
     asked = {order.inputs[CONFIG]: order.inputs for order in orders}
     for folder in (path.parent for path in out.glob(f"*/{INPUTS}")):
@@ -49,6 +50,18 @@ def mark_outdated(out: Path, orders: Iterable[RunSpec]) -> None:
                 write_private(folder / OUTDATED_NOTE, "\n".join(changed).encode(errors="replace"))
             else:
                 (folder / OUTDATED_NOTE).unlink(missing_ok=True)
+    _mark_unrecorded(out, {Path(order.folder).name for order in orders})
+
+
+def _mark_unrecorded(out: Path, folder_names: set[str]) -> None:
+    """Mark the runs of earlier releases that these replace. They record no settings, so their names must tell."""
+    combinations = {name.rpartition("seed-")[0] for name in folder_names}
+    for path in out.glob(f"*seed-*/{RESULT}"):
+        folder = path.parent
+        is_replaced = folder.name not in folder_names and folder.name.rpartition("seed-")[0] in combinations
+        if is_replaced and CONFIG not in read_inputs(folder) and outcome_of(read_json(path)) != CRASHED:
+            with suppress(OSError):
+                write_private(folder / OUTDATED_NOTE, ARITHMETIC.encode())
 
 
 def stored_runs(orders: Mapping[SweepCell, RunSpec]) -> TrainedCells:

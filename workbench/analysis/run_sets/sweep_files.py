@@ -79,7 +79,9 @@ def read_inputs(folder: Path) -> dict[str, str]:
     """Return the inputs of a sweep's run. Earlier releases stored only files, and no format."""
     path = folder / INPUTS
     inputs = read_versioned(path) or read_json(path)
-    return {INPUTS: UNKNOWN} if inputs is None and path.exists() else inputs or {}
+    if inputs is not None and all(isinstance(value, str) for value in inputs.values()):
+        return inputs
+    return {INPUTS: UNKNOWN} if path.exists() else {}
 
 
 def is_outdated(folder: Path) -> bool:
