@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -95,6 +96,17 @@ def test_an_edit_during_a_sweep_never_gives_mixed_results(change, name):
     with pytest.raises(ConfigError) as refusal:
         losses(plan_of())
     assert refusal.value.code == "conflict" and 1 not in losses(plan_of())
+
+
+def test_a_copy_of_the_project_has_hits_until_its_own_file_is_edited(change, tmp_path, tmp_path_factory, monkeypatch):
+    def plan(seeds):
+        return planned({"merge": [scaled]}, seeds=seeds, **{"data.path": str(tmp_path / "text.txt")})
+
+    assert losses(plan(1)) == [1]
+    monkeypatch.chdir(shutil.copytree(tmp_path, tmp_path_factory.mktemp("copy") / "project"))
+    assert losses(plan(2)) == [1, 2]
+    Path("helper.txt").write_text("0.125")
+    assert losses(plan(2)) == [3, 4]
 
 
 def test_runs_of_an_earlier_release_are_kept_and_marked_once_they_are_replaced(change):

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import psutil
 
 import workbench
-from workbench.training.validity import ARITHMETIC, UNKNOWN, changed_inputs, content_digest, software, source_files
+from workbench.training.validity import ARITHMETIC, CWD, UNKNOWN, changed_inputs, content_digest, software, source_files
 from workbench_loop.reads import LOG_VARIABLE, changed_ns, is_tracked, watch_files
 
 _CUSTOM_PART = re.compile(r"<\w+@[0-9a-f]{16}>")
@@ -47,8 +47,8 @@ def recording(files: UserFiles) -> Iterator[dict[str, str]]:
         finally:
             os.environ.pop(LOG_VARIABLE, None)
         inputs |= _logged_inputs(list(map(json.loads, log)), files, began_ns)
-    if files.sources:
-        inputs |= read_tracker().digests()
+    if files.sources and (digests := read_tracker().digests()):
+        inputs |= digests | {CWD: os.getcwd()}
 
 
 def begin_tracking(sources: Sequence[str]) -> None:

@@ -24,6 +24,8 @@ CONFIG = "settings"
 DATA = "data"
 DEVICES = "devices"
 ARITHMETIC = "workbench"
+CWD = "cwd"
+"""The working folder in which custom parts found their files. It is no input itself."""
 LIBRARIES = ("jax", "jaxlib", "flax", "optax", "numpy", "numba")
 REVISION = 1
 """Rises when a correction changes values. It stands for our code in results that were published or record no inputs."""
@@ -53,8 +55,16 @@ def changed_inputs(digests: Mapping[str, str], asked: Mapping[str, str] = {}) ->
         Today's values of further inputs, such as settings and devices. Any other input is not compared.
     """
     present = {**(software() if ARITHMETIC in digests.keys() - asked.keys() else {}), **asked}
-    present |= {path: content_digest(path) for path in digests if os.path.isabs(path)}
+    present |= {path: _present_digest(path, digests) for path in digests if os.path.isabs(path)}
     return [name for name, value in digests.items() if value == UNKNOWN or value != present.get(name, value)]
+
+
+def _present_digest(path: str, digests: Inputs) -> str:
+    """Return the digest of a recorded path, or of its edited twin if the working folder is a copy of the project."""
+    digest = content_digest(path)
+    if digest == digests[path] and CWD in digests and Path(digests[CWD]) in Path(path).parents:
+        return content_digest(os.path.relpath(path, digests[CWD])) or digest
+    return digest
 
 
 def mixed_inputs(results: Iterable[Inputs]) -> list[str]:
@@ -64,7 +74,7 @@ def mixed_inputs(results: Iterable[Inputs]) -> list[str]:
         for name, value in {ARITHMETIC: UNKNOWN, **inputs}.items():
             scope = inputs.get(CONFIG) if name in (CONFIG, DATA, DEVICES) else None
             values[name, scope].add(value)
-    return list(dict.fromkeys(name for (name, _), distinct in values.items() if len(distinct) > 1))
+    return list(dict.fromkeys(name for (name, _), distinct in values.items() if len(distinct) > 1 and name != CWD))
 
 
 def refuse_mixed(results: Iterable[Inputs]) -> None:
