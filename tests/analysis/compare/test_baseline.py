@@ -62,6 +62,10 @@ def test_a_baseline_has_the_joint_batch_the_tokens_and_the_validation_set_of_its
     assert wb.open_tape(runs[1]).attrs["clock"] == "virtual"
 
 
+def test_the_joint_batch_of_a_baseline_does_not_confound_a_verdict(runs: tuple[Path, Path]) -> None:
+    assert "inner.batch_size" not in dict(wb.verdict(runs).caveats).get("confounded", "")
+
+
 def test_a_baseline_steps_on_the_batches_of_all_learners(runs: tuple[Path, Path]) -> None:
     config, own = recorded(wb.open_tape(runs[0])), recorded(wb.open_tape(runs[1]))
     corpus = open_text(config.data)

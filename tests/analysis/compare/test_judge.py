@@ -55,9 +55,29 @@ def test_tokens_that_a_budget_or_a_what_if_gains_count(given):
     assert (judge.point, judge.ranked()) == (None, ["fast", "slow"])
 
 
+@pytest.mark.parametrize("header", [{"run_id": "b"}, {"parent": {"run_id": "b"}}])
+def test_a_longer_run_does_not_win_against_the_what_if_of_another(header):
+    judge = judged(side("what-if", header={"parent": {"run_id": "a"}}), side("other", 2000, header=header))
+    assert judge.point.place == 1000
+
+
+def test_a_budget_that_the_rounds_did_not_reach_does_not_count():
+    sides = [side(str(tokens), tokens, settings={"until.tokens": 9000, "rounds": 10}) for tokens in (1000, 2000)]
+    for each in sides:
+        for run in each.runs:
+            run.record = run.record._replace(figures={"merges": 10})
+    assert judged(*sides).point.place == 1000
+
+
+def test_a_point_just_after_an_evaluation_is_close_enough():
+    judge = judged(side("short", 1010, shift=-0.1), side("long", 2000, evaluations=3))
+    difference = judge.rule("short", "long").gap.difference
+    assert difference.low < -0.1 < difference.high < 0
+
+
 @pytest.mark.parametrize(("merges", "is_cut"), [(10, False), (20, True)])
 def test_a_parent_that_trained_on_is_cut_where_its_what_if_ends(merges, is_cut):
-    sides = side("what-if", header={"parent": {"run_id": "a"}}), side("parent", 2000)
+    sides = side("what-if", header={"parent": {"run_id": "a"}}), side("parent", 2000, header={"run_id": "a"})
     for each, count in zip(sides, (10, merges), strict=True):
         for run in each.runs:
             run.record = run.record._replace(outcome="stopped", figures={"merges": count})
@@ -83,6 +103,10 @@ def test_one_model_and_seed_must_start_from_equal_weights(header, settings, refu
 def test_a_side_that_is_not_comparable_is_neither_ahead_nor_behind():
     finding = ranking(judged(side("a"), side("b", shift=1), side("c", shift=2, validation_set="other")), Wording())
     assert (finding.leading, finding.behind, list(dict(finding.caveats))) == (("a",), ("b",), ["validation_sets"])
+
+
+def test_the_runner_up_is_comparable_with_the_best():
+    assert judged(side("a"), side("b", shift=1, validation_set="other"), side("c", shift=2)).ranked() == ["a", "c", "b"]
 
 
 def test_a_difference_of_rounding_is_a_tie_at_the_end():

@@ -175,7 +175,7 @@ def _confounded(sides: Sides, key: str) -> Iterator[Caveat]:
     if key == METHOD:
         expected |= {name for method in sides if method in METHODS for name in METHODS[method].values}
         if "data_parallel" in sides:  # its one process has the batches of all learners
-            expected |= {"data.streams", "inner.batch_size"}
+            expected |= {"data.streams", "inner.batch"}
     has_pair = (first.get("outcome", "") != MISSING) & (second.get("outcome", "") != MISSING)
     differing = [
         name

@@ -74,7 +74,9 @@ class Judge:
             return any(sign * self.rule(side.label, other.label).gap.difference.middle > 0 for other in rivals)
 
         best = next((side for side in sides if side.values and not is_outdone(side)), sides[0])
-        return [best.label, *(side.label for side in sides if side is not best)]
+        others = [side.label for side in sides if side is not best]
+        # The runner-up gives an answer its numbers, so it should be comparable with the best.
+        return [best.label, *sorted(others, key=lambda other: bool(self.rule(best.label, other).refusal))]
 
     def rule(self, first: Any, second: Any) -> Ruling:
         """Return the judgement of two sides, given their labels."""

@@ -50,11 +50,26 @@ def _ends_compare(sides: Sequence[Sequence[SideRun]]) -> bool:
         return end_together(TOKENS, 0.0)
     if end_together(TOKENS) or (all(run.settings.get("until.seconds") for run in runs) and end_together("time_s")):
         return True
-    are_what_ifs = sum(not side[0].header.get("parent") for side in sides) < 2
+    are_what_ifs = _are_of_one_parent(sides)
     if all(run.record.outcome == FINISHED for run in runs):
-        return not varied & LENGTHS and (are_what_ifs or all(any(map(run.settings.get, BUDGETS)) for run in runs))
+        return not varied & LENGTHS and (are_what_ifs or all(map(_has_spent_budget, runs)))
     # A parent may have trained on since its what-if was made.
     return are_what_ifs and (end_together("time_s") or len({run.record.figures.get("merges") for run in runs}) == 1)
+
+
+def _are_of_one_parent(sides: Sequence[Sequence[SideRun]]) -> bool:
+    """Return whether all sides are a run or its what-ifs. The what-if of a what-if does not record that run."""
+    if sum(not side[0].header.get("parent") for side in sides) > 1:
+        return False
+    origins = [[run.header.get("parent") or run.header for run in side] for side in sides]
+    run_ids = [{origin.get("run_id") for origin in side} for side in origins if side[0].get("generation", 1) <= 1]
+    return not run_ids or bool(set.intersection(*run_ids))
+
+
+def _has_spent_budget(run: SideRun) -> bool:
+    """Return whether a finished run has a budget, and did not run out of ``rounds`` before its end."""
+    merges = run.record.figures.get("merges") or 0
+    return any(map(run.settings.get, BUDGETS)) and merges != run.settings.get("rounds")
 
 
 def cut_at(point: CommonPoint, run: SideRun) -> SideRun:
@@ -70,14 +85,18 @@ def cut_at(point: CommonPoint, run: SideRun) -> SideRun:
 def interpolation_error(point: CommonPoint, run: SideRun) -> float:
     """Return by how much a run's loss at a point may be off: its mean slope, up to the nearer evaluation.
 
-    Between distant evaluations most of the fall may have come at once, so only the later one counts.
+    Between distant evaluations most of the fall may have come at once, so the earlier one counts only with the
+    slope that led up to it, if that is steeper.
     """
     places, loss = (np.asarray(run.record.curve[name], float) for name in (point.axis, "loss"))
     around = evaluations_around(np.array(point.place), places)
     before, after = places[around]
     if before == after:
         return 0.0
-    distance = after - point.place
-    if after - before <= BRACKET_SHARE_MAX * after:
-        distance = min(distance, point.place - before)
-    return float(np.ptp(loss[around]) * distance / (after - before))
+    slope = np.ptp(loss[around]) / (after - before)
+    early_slope = slope
+    if after - before > BRACKET_SHARE_MAX * after:
+        earlier = places < before
+        slopes = abs(loss[earlier] - loss[around[0]]) / (before - places[earlier])
+        early_slope = max(slope, slopes[-1]) if len(slopes) else np.inf
+    return float(min(early_slope * (point.place - before), slope * (after - point.place)))
