@@ -12,7 +12,7 @@ Examples
 from __future__ import annotations
 
 import importlib
-from time import time_ns as _time_ns
+import time
 from typing import TYPE_CHECKING, Any
 
 from workbench import _compat
@@ -55,7 +55,7 @@ _compat.install()
 _install_log_handler()
 
 __version__ = "0.8.0"
-_IMPORTED_NS = _time_ns()
+_IMPORTED_NS = time.time_ns()
 """A source file that is newer may differ from the module that this process runs [Unix time, ns]."""
 
 __all__ = [

@@ -40,6 +40,7 @@ WALL = {
     "time.CLOCK_REALTIME",
 }
 READERS = {
+    "__init__.py": "whether a source file was edited after the import, which outdates stored results",
     "engine/remote/standalone_learner.py": "a process number that rises, above what the syncer knows anyhow",
     "engine/runtime_folder.py": "whether a folder without an owner's name was left long ago",
     "dashboard/alerts.py": "whether a run was written to since the server started",

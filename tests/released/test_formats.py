@@ -9,7 +9,7 @@ import pytest
 
 import workbench as wb
 from workbench.analysis.run_sets.sweep_files import INPUTS, read_inputs
-from workbench.config import from_toml, registry
+from workbench.config import from_toml
 from workbench.effects.findings import read_findings
 from workbench.effects.store import read_pairs
 from workbench.protocol.records import adopts_autosave
@@ -80,9 +80,7 @@ def test_a_stored_finding_keeps_its_values(tmp_path):
     shutil.copy(SAMPLES / "effect-finding-1.json", tmp_path / "effects" / "key" / "finding.json")
     (finding,) = read_findings(tmp_path, 0)
     assert (finding.pairs, finding.horizon, round(finding.band.mean[-1], 4)) == (5, 31, 0.0074)
-    assert not finding.is_outdated
-    (tmp_path / registry.FOLDER).mkdir()  # format 1 does not say what a custom part read
-    assert read_findings(tmp_path, 0)[0].is_outdated
+    assert finding.is_outdated  # format 1 has no inputs, and its equivalents are read from the curve
 
 
 def test_an_effect_in_format_2_keeps_its_values_and_its_inputs(tmp_path):

@@ -8,7 +8,7 @@ import numpy as np
 
 from workbench.config.combinations import ALWAYS
 from workbench.effects.design import has_other_merges
-from workbench.effects.store import FINISHED, UNCHANGED, ArmCurve, Pair
+from workbench.effects.store import ARMS, FINISHED, UNCHANGED, ArmCurve, Pair
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.records import Kind
 from workbench.replay.what_if.assumptions import assumptions
@@ -18,6 +18,8 @@ from workbench.replay.what_if.plan import SIMULATE, WhatIfPlan
 from workbench.replay.what_if.side_effects import side_effects_of
 from workbench.utils.caveat import Caveat
 
+TOKENS_GAP_MAX = 0.1
+"""Share by which the arms' tokens may differ without a caveat; short arms differ by single steps."""
 LOSS_GAP_MAX = 0.1
 """Share of the recorded loss by which all unchanged arms may miss it, beyond their own spread."""
 
@@ -53,6 +55,8 @@ def caveats_of(plan: WhatIfPlan, measured: MeasuredRun, pairs: Mapping[int, Pair
             "the two runs of a pair take different numbers of steps per merge; compare their curves at equal "
             "tokens or equal time",
         )
+    elif plan.changes.values:
+        yield from _unequal_tokens(pairs)
     if len(controls) > 1 and len({arm.points[-1].loss for arm in controls}) == 1:
         yield Caveat(
             "same_data",
@@ -65,6 +69,17 @@ def caveats_of(plan: WhatIfPlan, measured: MeasuredRun, pairs: Mapping[int, Pair
         yield from _course_of_the_run(plan, parent.began_ns + int(time_s * 1e9) + downtime_ns)
     if controls:
         yield from _against_the_recording(plan, controls)
+
+
+def _unequal_tokens(pairs: Mapping[int, Pair]) -> Iterator[Caveat]:
+    finished = [pair for pair in pairs.values() if all(arm.outcome == FINISHED for arm in pair.values())]
+    changed, unchanged = (sum(pair[arm].points[-1].tokens for pair in finished) for arm in ARMS)
+    if unchanged and abs(changed / unchanged - 1) > TOKENS_GAP_MAX:
+        yield Caveat(
+            "unequal_tokens",
+            f"with the change, training takes {changed / unchanged:.2f} times the tokens after the fork; "
+            "loss_difference_at_equal_tokens leaves that out",
+        )
 
 
 def _other_devices(arms: list[ArmCurve]) -> Iterator[Caveat]:

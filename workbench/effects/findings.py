@@ -11,7 +11,6 @@ from pathlib import Path
 import msgspec
 
 from workbench.analysis.run_sets.sweep_files import is_outdated
-from workbench.config import registry
 from workbench.effects.store import OUTDATED_MARK, UNRECORDED
 from workbench.protocol.records import SYNCER
 from workbench.tape.run_folder import RunFolder
@@ -92,7 +91,7 @@ def read_findings(run: Path, epoch: int, run_id: str | None = None) -> list[Effe
         if finding.format > FORMAT:
             logger.warning("%s is left out: it has format %d; update the workbench", path, finding.format)
         elif (finding.revision, finding.epoch) == (REVISION, epoch) and run_id in (None, finding.run_id):
-            findings.append(_marked(finding, run))
+            findings.append(_marked(finding))
     findings.sort(
         key=lambda finding: (not finding.is_outdated, min(finding.pairs, PAIRS), finding.horizon, finding.is_whole)
     )
@@ -100,12 +99,8 @@ def read_findings(run: Path, epoch: int, run_id: str | None = None) -> list[Effe
     return sorted(best.values(), key=lambda finding: finding.band.t[0])
 
 
-def _marked(finding: EffectFinding, run: Path) -> EffectFinding:
-    inputs = finding.inputs
-    if finding.format == 1:
-        is_incident = finding.incident.rpartition(":")[2].isdecimal()  # any other question may name a custom part
-        has_code = (run / registry.FOLDER).exists() or (run / "script").exists()
-        inputs = {} if is_incident and not has_code else UNRECORDED
+def _marked(finding: EffectFinding) -> EffectFinding:
+    inputs = UNRECORDED if finding.format == 1 else finding.inputs  # its equivalents were not calibrated either
     if finding.is_outdated or not (changed := changed_inputs(inputs)):
         return finding
     caveats = [outdated_text(changed), *finding.caveats]

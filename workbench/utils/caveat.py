@@ -12,6 +12,8 @@ NOT_COMPARABLE = {
     "unequal_start": "Runs of one model and seed started from different weights. This is checked between runs with "
     "the same fragments, on the same kind of machine.",
     "before_fork": "The last loss of a run, or the chosen place or target loss, lies in the past that two runs share.",
+    "other_lengths": "The configurations differ only in their length, so a lead at one point is that of the learning "
+    "rate schedule.",
     "distant_evaluations": "The loss at the [point of comparison](sweep-details.md#the-point-of-comparison) is "
     "interpolated, and may be off by more than the difference and its seed noise.",
 }
@@ -26,12 +28,15 @@ OF_COMPARISONS = {
     "incomparable": "The configurations were trained on different corpora.",
     "confounded": "The runs of a `verdict` differ in further settings, apart from learning rates and what a sweep, "
     "method or budget sets.",
+    "schedule_stages": "Finished runs were cut at one point, where their learning rates may have decayed unequally.",
+    "uncut": "The runs have unequal tokens, and cannot be cut at one point because their folders are not found.",
     "no_effect": "Another setting switches this one off, or all results are identical.",
     "too_short": "The warmup took over half of a run's steps, or each fragment was merged under 10 times. Or the "
     "loss still fell by over 10 % in the last quarter of the tokens.",
     "within_seed_noise": "The interval includes 0, or a configuration has only one seed. The seeds of a what-if "
     "count as one: they draw only durations.",
-    "unequal_tokens": "The configurations' token counts differ by more than 2 %.",
+    "unequal_tokens": "The configurations' token counts differ by more than 2 %, or those of an effect's arms "
+    "by more than 10 % after a change of settings.",
     "not_data_parallel": "`compare` met a run with one learner, which is no "
     "[baseline](../train/runs.md#a-fair-baseline).",
     "untuned": "A learning rate was not tuned separately for each configuration.",

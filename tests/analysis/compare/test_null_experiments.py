@@ -113,3 +113,29 @@ def test_all_entries_agree_and_swapping_the_arms_flips_the_sign(runs, first, sec
     effect = wb.effect(paths[0], outer_rate=rates[second], pairs=2, trust=True)
     assert effect.verdict == ("worse" if sign > 0 else "better")
     assert effect.interval[0] == pytest.approx(answer.difference, rel=0.1)
+
+
+def test_a_decaying_learning_rate_wins_nothing_for_a_length_and_is_named_at_any_other_cut(parts, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    config = load(**SMALL | {"model.custom": f"{parts}:linear", "data": f"{parts}:batches", "eval_every": 1})
+    config = config.set({"inner.schedule": "cosine", "inner.warmup": 1, "inner.rate": 0.05})
+    for name, values in {"base": {}, "longer": {"rounds": 12}, "rarer": {"period": 6}}.items():
+        wb.train_virtual(config.set(values), name)
+    assert wb.verdict(["base", "longer"]).finding.not_comparable == "other_lengths"
+    assert wb.compare("base", "longer").contest is None
+    dataset = wb.open_runs(["base", "rarer"])
+    assert wb.verdict(dataset).finding.proviso == "schedule_stages"
+    monkeypatch.chdir(parts.parent)
+    assert wb.verdict(dataset).finding.proviso == "uncut"
+
+
+@pytest.mark.parametrize("arm", ["validation_size", "shifted"])
+def test_losses_of_different_measures_have_no_difference_in_the_tables(runs, arm):
+    comparison = wb.compare(*runs["base"], *runs[arm])
+    assert comparison.differences["val_loss_last"][2:] == [None, None]
+    assert comparison.groups[1]["figures"]["val_loss_last"]["difference"] is None
+
+
+@pytest.mark.usefixtures("one_worker")
+def test_an_effect_names_the_tokens_that_a_setting_adds(runs):
+    assert "unequal_tokens" in dict(wb.effect(runs["base"][0], learners=2, quorum=2, pairs=1, trust=True).caveats)

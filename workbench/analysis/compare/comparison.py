@@ -20,7 +20,7 @@ from workbench.analysis.compare.forks import fork_place
 from workbench.analysis.compare.injected_faults import (
     with_injected_faults,
 )
-from workbench.analysis.compare.judge import Ruling
+from workbench.analysis.compare.judge import Judge, Ruling
 from workbench.analysis.compare.settings import (
     NOT_DATA_PARALLEL,
     SEEDS,
@@ -264,7 +264,21 @@ def compare(
         contest=contest,
         sides=sides,
     )
+    _withhold_loss_differences(comparison, judge, members)
     return replace(comparison, caveats=in_order(*dict.fromkeys(_caveats(comparison, tapes, rulings))))
+
+
+def _withhold_loss_differences(comparison: Comparison, judge: Judge, members: Sequence[Sequence[int]]) -> None:
+    """Remove the differences of losses that are measured otherwise than the first side's; ``members`` has the runs."""
+    losses = [name for name in comparison.differences if name.startswith("val_loss")]
+    for side, runs in enumerate(members[1:], 1):
+        if not {"validation_sets", "loss_functions"} & dict(judge.rule(0, side).caveats).keys():
+            continue
+        for name in losses:
+            for run in runs:
+                comparison.differences[name][run] = None
+            if len(comparison.groups) > 1:
+                comparison.groups[side]["figures"][name]["difference"] = None
 
 
 def _caveats(comparison: Comparison, tapes: Sequence[xr.DataTree], rulings: Sequence[Ruling]) -> Iterator[Caveat]:

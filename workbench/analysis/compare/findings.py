@@ -19,6 +19,8 @@ from workbench.utils.formatting import listed, plus_minus, two_digits
 PROVISOS = {
     "part_failed": "a part failed at times",
     "confounded": "other settings differ too",
+    "schedule_stages": "at different stages of the learning rate schedule",
+    "uncut": "at unequal tokens",
     "too_short": "in runs too short to decide",
 }
 """Caveats that qualify the claim itself, by code."""

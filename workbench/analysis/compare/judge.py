@@ -12,11 +12,12 @@ import numpy as np
 from workbench.analysis.compare.caveats import OF_LOSS, caveats_between, failed_seeds, in_order, seed_noise
 from workbench.analysis.compare.forks import BEFORE_FORK, fork_caveats, fork_place
 from workbench.analysis.compare.gaps import Contender, Gap, TokenCurve, gap_between
-from workbench.analysis.compare.point import TOKENS, common_point, cut_at, interpolation_error
+from workbench.analysis.compare.point import TOKENS, common_point, cut_at, interpolation_error, schedule_caveats
 from workbench.analysis.compare.run_pairs import NEGLIGIBLE, related_tapes, run_pairs, start_caveats
 from workbench.analysis.compare.settings import LEVEL
 from workbench.analysis.compare.sides import Side
 from workbench.analysis.run_sets.curves import COSTS, CURVES
+from workbench.analysis.run_sets.grid import RUN
 from workbench.analysis.statistics import UNKNOWN, mean_difference, widened_level
 from workbench.utils.caveat import NOT_COMPARABLE, Caveat
 
@@ -91,13 +92,17 @@ class Judge:
         caveats += self.criterion.setting_caveats(first, second)
         if variable in OF_LOSS:
             caveats += dict.fromkeys(self._run_caveats(first, second))
+        if variable == LAST_LOSS and "unequal_tokens" in dict(caveats) and any(map(_lacks_folders, (first, second))):
+            text = "the runs' folders are not found from here, so they are compared at their ends, with unequal tokens"
+            caveats.append(Caveat("uncut", text))
         if self.point and gap.seeds:
+            caveats += schedule_caveats(first, second)
             error = sum(fmean(interpolation_error(self.point, run) for run in side.counted) for side in (first, second))
             middle, low, high, _ = gap.difference
             gap = gap._replace(difference=gap.difference._replace(low=low - error, high=high + error))
             if not self.point.place or error > np.fmax(abs(middle), high - middle):
                 text = "the runs differ in length, and no evaluation lies close enough to the end of the shortest"
-                caveats.append(Caveat("distant_evaluations", f"{text}; set until.tokens, or a lower eval_every"))
+                caveats.append(Caveat("distant_evaluations", f"{text}; set until.tokens, or run workbench evaluate"))
         if refusal := next((caveat for caveat in in_order(*caveats) if caveat.code in NOT_COMPARABLE), None):
             return Ruling(Gap(gap.first, gap.second, level=gap.level), in_order(*caveats), refusal)
         if not (gap.first.failed or gap.second.failed):
@@ -158,6 +163,12 @@ class Judge:
             if place <= (fork := fork_place(tapes[0], tapes[1], axis)):
                 advice = "the shorter one ends there" if self.point else "choose a later place, or a lower target_loss"
                 yield Caveat(BEFORE_FORK, f"up to {axis} = {fork:,.10g} the two are one run; {advice}")
+
+
+def _lacks_folders(side: Side) -> bool:
+    """Return whether a side names runs that could not be read, and has no budget that makes its end the point."""
+    is_unread = RUN in side.table and any(run.source is None for run in side.counted)
+    return is_unread and not side.table.attrs.get("budget") and "ended_by" not in side.table["tokens"].attrs
 
 
 def _are_paired(first: Contender, second: Contender) -> bool:

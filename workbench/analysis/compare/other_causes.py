@@ -29,7 +29,8 @@ def other_cause(judge: Judge, leading: Any, behind: Any) -> str:
     for child, parent in ((first, second), (second, first)):
         side_effects = recorded_side_effects(child)
         if any(side_effects) and _lineage(child)["run_id"] == parent.counted[0].header.get("run_id"):
-            return (side_effects if is_untuned else side_effects._replace(step_length="")).sentence
+            sentence = (side_effects if is_untuned else side_effects._replace(step_length="")).sentence
+            return sentence and f"For {child.name}: {sentence}"
     settings = [side.counted[0].settings for side in (second, first)]
     predicate = step_length_change(*settings) if is_untuned and all(settings) else ""
     return predicate and f"{first.name} {predicate}."

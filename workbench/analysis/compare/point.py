@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from statistics import fmean
 from typing import NamedTuple
@@ -14,6 +14,7 @@ from workbench.analysis.compare.settings import NAMES_ONLY, SEEDS, WITHIN, diffe
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.interpolation import evaluations_around, loss_at
 from workbench.analysis.run_sets.sweep_files import FINISHED
+from workbench.utils.caveat import Caveat
 
 TOKENS = "tokens_processed"
 BUDGETS = ("until.tokens", "until.seconds", "until.epochs")
@@ -70,6 +71,21 @@ def _has_spent_budget(run: SideRun) -> bool:
     """Return whether a finished run has a budget, and did not run out of ``rounds`` before its end."""
     merges = run.record.figures.get("merges") or 0
     return any(map(run.settings.get, BUDGETS)) and merges != run.settings.get("rounds")
+
+
+def schedule_caveats(first: Side, second: Side) -> Iterator[Caveat]:
+    """Yield a caveat if the learning rate schedule alone may put one of two sides ahead where they are cut."""
+    sides = [first.counted, second.counted]
+    runs = [run for side in sides for run in side]
+    decays = any(run.settings.get("inner.schedule", "constant") != "constant" for run in runs)
+    if not decays or any(run.record.outcome != FINISHED for run in runs) or _ends_compare(sides):
+        return
+    varied = set(differing([side[0].record.settings for side in sides])) - {*SEEDS, *NAMES_ONLY}
+    if varied and varied <= {*LENGTHS, "inner.horizon"}:
+        yield Caveat("other_lengths", "the runs differ only in their length, and so in their learning rate schedules")
+    else:
+        text = "the runs are cut at different stages of their learning rate schedules, which can decide the order"
+        yield Caveat("schedule_stages", f"{text}; give them the same until.tokens")
 
 
 def cut_at(point: CommonPoint, run: SideRun) -> SideRun:
