@@ -34,6 +34,11 @@ FLAGS = [
     "--LabApp.check_for_updates_class=jupyterlab.NeverCheckForUpdate",
 ]
 KERNEL = "window.jupyterapp?.shell.currentWidget?.sessionContext?.session?.kernel"
+RUN_CELL = """async cell => {
+    jupyterapp.shell.currentWidget.content.activeCellIndex = cell;
+    await jupyterapp.commands.execute("notebook:run-cell");
+}"""
+"""In one turn of the page: between two, an output that takes the focus would make its own cell the active one."""
 
 
 class Notebook:
@@ -53,8 +58,7 @@ class Notebook:
 
     def run(self, cell: int) -> Any:
         """Run a cell to its end, and return its output."""
-        self.page.evaluate("cell => { jupyterapp.shell.currentWidget.content.activeCellIndex = cell; }", cell)
-        self.command("notebook:run-cell")
+        self.page.evaluate(RUN_CELL, cell)
         assert "Traceback" not in self.output(cell).inner_text(), self.output(cell).inner_text()
         return self.output(cell)
 
