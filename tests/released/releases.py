@@ -20,6 +20,7 @@ RUNS = [(commit, run) for commit in IN_ORDER for run in FROZEN[commit]["replay"]
 IN_NEW_FORMAT = (
     ("5bbe941", "faults"),  # checkpoints with a history
     ("b72f9224", "script"),  # version 2 of the description
+    ("b31f7801", "faults"),  # checkpoints as safetensors
 )
 """Runs whose files are new to a replay or a resume, although their weights may not be."""
 
