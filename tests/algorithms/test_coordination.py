@@ -75,7 +75,7 @@ def test_noloco_reaches_consensus_just_within_its_limit(momentum, count, of_limi
 
 def estimated(estimator, drifts, last_update):
     summarize, _ = variance(estimator=estimator)
-    ctx = DriftContext(("x",), (drifts.shape[1:],), ("vector",), 0, 7, last_update)
+    ctx = DriftContext(("x",), (drifts.shape[1:],), ("vector",), 0, 7, last_update=last_update)
     return estimate([summarize(drift, ctx) for drift in drifts], 5 if estimator == "sketch" else 0)
 
 

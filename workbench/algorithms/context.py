@@ -32,11 +32,15 @@ class TensorContext:
 
 
 @dataclass(frozen=True)
-class SeededContext(TensorContext):
-    """Context of a call that may draw random numbers."""
+class PartContext(TensorContext):
+    """Read-only facts that every kind of part gets. A kind that knows more has a subclass."""
 
     fragment: int
     seed: int  # follows from the run's seed and the call, so a replay has the same
+    learner: int = -1  # whom the call is about; -1 if it is about no single one
+    step: int = 0  # global step
+    version: int = 0  # of the fragment, which the call's round makes
+    elapsed: float | None = None  # share of the run's rounds or budget that is used, 0 to 1; None where it is unknown
 
     @property
     def key(self) -> np.ndarray:
@@ -45,15 +49,12 @@ class SeededContext(TensorContext):
 
 
 @dataclass(frozen=True)
-class EncodeContext(SeededContext):
-    """Read-only facts about one contribution, for a codec's ``encode``."""
-
-    learner: int  # -1 for an update of the syncer
-    step: int  # local step after which it was captured; of an update, its version
+class EncodeContext(PartContext):
+    """Context of a codec's ``encode``, whose ``step`` is the learner's local one, or the version of an update."""
 
 
-@dataclass(frozen=True)
-class MergeContext(SeededContext):
+@dataclass(frozen=True, kw_only=True)
+class MergeContext(PartContext):
     """Read-only facts about one merge, for a merge rule, a correction or an outer optimiser."""
 
     learners: np.ndarray  # (learner,): ids, ascending; the order of the next four, and of the rows of v
@@ -64,7 +65,6 @@ class MergeContext(SeededContext):
     params: np.ndarray  # (n,): the syncer's fragment before the outer step
     momentum: np.ndarray | None  # (n,): decayed sum of outer gradients before the step; None without ``outer_momentum``
     momentum_decay: float  # ``outer_momentum``
-    version: int  # that this merge makes
     round: int
     index: int = -1  # in a correction: the place of its contribution along the learner axis
     layers: tuple[int, ...] = ()  # block of each tensor, from 0; -1 outside the blocks

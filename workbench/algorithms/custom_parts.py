@@ -33,6 +33,7 @@ from workbench.algorithms.context import MergeContext
 from workbench.algorithms.part_errors import note_error
 from workbench.algorithms.time_limit import TimeLimitExceeded, limited
 from workbench.algorithms.weights import WEIGHTS, WeightRule
+from workbench.config.calling import ARGUMENTS, call
 from workbench.config.custom_code.inspection import plain, signature_of
 from workbench.config.registry import (
     PartSpec,
@@ -47,6 +48,8 @@ from workbench.config.registry import (
 from workbench.errors import ConfigError
 
 _PLAIN = (type(None), bool, int, float, str)
+RECORDED_BYTES_MAX = 1 << 14
+"""Largest packed state of a part that the syncer's machine calls."""
 _BOTH = b"\xc1"
 """Start of two joined memories; no packed state starts with it."""
 WITH_CORRECTION = b"\xc0"
@@ -164,6 +167,28 @@ def running(folder: str, part: PartSpec) -> Iterator[Callable[..., Any]]:
         raise RuleFailed(f"{where(folder, part, error)}: {line_about(error)}") from error
 
 
+def call_part(folder: str, part: PartSpec, inputs: Sequence[Any], ctx: Any, memory: bytes = b"") -> tuple[Any, bytes]:
+    """Call the function in a slot as `workbench.config.calling` describes; return its result and its packed state.
+
+    ``memory`` is the packed state of the call before; that of another function is ignored. Without a state it is empty.
+    `RuleFailed` if the function raises, or returns a state that cannot be kept.
+    """
+    state = memory_of(part, memory)
+    with running(folder, part) as function:
+        result, state = call(function, ARGUMENTS[folder], inputs, ctx, state, part.options)
+    return result, b"" if state is None else packed(folder, part, state)
+
+
+def for_journal(folder: str, part: PartSpec, memory: bytes) -> bytes:
+    """Return a packed state that goes into a record at every change; `RuleFailed` if it is too large for that."""
+    if len(memory) > RECORDED_BYTES_MAX:
+        raise RuleFailed(
+            f"{where(folder, part)}: its state has {len(memory):,} bytes; allowed: {RECORDED_BYTES_MAX:,}, "
+            "since the tape holds every change of it"
+        )
+    return memory
+
+
 @functools.cache
 def _blas() -> ThreadpoolController:
     return ThreadpoolController()
@@ -262,11 +287,7 @@ def apply_rule(
     ``memory`` is its state after the last merge of the fragment; that of another rule is ignored. It raises
     `RuleFailed` if the rule does, or returns another shape, values that are not finite, or a state that cannot be kept.
     """
-    state = memory_of(part, memory)
-    with running(FOLDER, part) as function:
-        returned = function(v, w, state, **_keywords(function, part, ctx))
-    delta, state = returned if type(returned) is tuple and len(returned) == 2 else (returned, None)
-    kept = b"" if state is None else packed(FOLDER, part, state)
+    delta, kept = call_part(FOLDER, part, (v, w), ctx, memory)
     return vector_of(FOLDER, part, delta, v.shape[1]), kept
 
 

@@ -44,7 +44,7 @@ def _try_topology(settings: Mapping[str, Any]) -> None:
 def _try_trigger(settings: Mapping[str, Any]) -> None:
     tensors, drift = trial_context(DRIFT_SIZE), np.linspace(-1, 1, DRIFT_SIZE, dtype=np.float32)
     for last_update in (None, drift):
-        ctx = DriftContext(tensors.names, tensors.shapes, tensors.kinds, 0, 0, last_update)
+        ctx = DriftContext(tensors.names, tensors.shapes, tensors.kinds, 0, 0, last_update=last_update)
         is_triggered(settings["trigger"], [summary_of(settings["trigger"], drift, ctx)] * 2)
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from workbench.algorithms.context import SeededContext
+from workbench.algorithms.context import PartContext
 from workbench.algorithms.custom_parts import RuleFailed, running
 from workbench.config.registry import read_part, where
 
@@ -26,8 +26,8 @@ NUMBERS_MAX = 4096
 NUMBER_BYTES = 4
 
 
-@dataclass(frozen=True)
-class DriftContext(SeededContext):
+@dataclass(frozen=True, kw_only=True)
+class DriftContext(PartContext):
     """Read-only facts for ``summarize``; ``seed`` is the same for all learners and steps of a fragment."""
 
     last_update: np.ndarray | None  # (n,): the base minus the version before it; None if the learner never had that

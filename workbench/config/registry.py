@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.config.aliases import documented_key, unquoted_numbers, word_of
+from workbench.config.calling import ARGUMENTS, Arguments, can_call, is_state_or_context
 from workbench.config.custom_code.capture import capture_function, capture_functions, capture_optax, part_name
 from workbench.config.custom_code.inspection import innermost, signature_of
 from workbench.config.custom_code.loading import from_file as from_file
@@ -40,16 +41,6 @@ from workbench.config.custom_code.sources import trusted as trusted
 from workbench.errors import ConfigError
 
 PACKAGE = "workbench.algorithms"
-ARGUMENTS = {
-    "aggregators": ("v", "w", "state"),
-    "outer": ("theta", "delta", "state"),
-    "corrections": ("v", "state"),
-    "weights": ("steps", "tokens", "age"),
-    "topologies": ("ctx",),
-    "triggers": (),
-    "work": ("ctx",),
-}
-"""Positional arguments of the functions of each slot; options are keywords."""
 
 
 def _literal(value: Any) -> str:
@@ -190,22 +181,18 @@ def refuse_file_name(key: str, value: Any) -> None:
 
 def _check_arguments(folder: str, function: Any) -> None:
     """Refuse a function that its slot cannot call; one without arguments may return an optimiser."""
-    signature, names = signature_of(function), ARGUMENTS.get(folder)
-    if names is None or (folder == "outer" and returns_another(function)):
+    arguments = Arguments(()) if folder == "triggers" else ARGUMENTS.get(folder)
+    if arguments is None or (folder == "outer" and returns_another(function)) or can_call(function, arguments):
         return
-    try:
-        is_optional = folder in ("aggregators", "outer", "corrections")
-        signature.bind(*names, **({"ctx": None} if is_optional and takes_context(function) else {}))
-    except TypeError as error:
-        name = part_name(function)
-        arguments = ", ".join([*names, "*, option=0.5"])
-        raise ConfigError(f"{name} takes other arguments than its slot gives; write def {name}({arguments})") from error
+    name = part_name(function)
+    parameters = ", ".join(filter(None, [*arguments.inputs, arguments.following, "*, option=0.5"]))
+    raise ConfigError(f"{name} takes other arguments than its slot gives; write def {name}({parameters})")
 
 
 def takes_context(function: Any) -> bool:
     """Return whether a function declares ``ctx``; with a default other than None that is one of its options."""
     parameter = signature_of(function).parameters.get("ctx")
-    return parameter is not None and (parameter.default is parameter.empty or parameter.default is None)
+    return parameter is not None and is_state_or_context(parameter)
 
 
 def returns_another(function: Any) -> bool:
@@ -227,7 +214,7 @@ def custom_part(function: Any) -> PartSpec:
     is_wrapper = innermost(function) is not function  # it may have bound an argument to any value
     options = {}
     for name, parameter in signature_of(function).parameters.items():
-        if parameter.kind is parameter.KEYWORD_ONLY and not (name == "ctx" and takes_context(function)):
+        if parameter.kind is parameter.KEYWORD_ONLY and not is_state_or_context(parameter):
             if type(parameter.default) in (bool, int, float, str):
                 options[name] = parameter.default
             elif parameter.default is parameter.empty or not is_wrapper:

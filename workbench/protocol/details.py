@@ -272,7 +272,14 @@ class EvaluationDetail(ScoresDetail, total=False):
     seconds: float  # that it took
 
 
+class PartStatesDetail(TypedDict, total=False):
+    """Detail of any record of the syncer with which the state of a part changes."""
+
+    part_states: dict[str, str]  # packed, in base64, by the part's setting and perhaps fragment and learner
+
+
 class Detail(
+    PartStatesDetail,
     StepDetail,
     FoldDetail,
     FragmentDetail,

@@ -296,7 +296,7 @@ class LearnerArithmetic:
         if base is None:
             return {}
         seed = sub_seed(self.config.seed, "trigger", p)
-        ctx = DriftContext(layout.names, layout.shapes, layout.kinds, p, seed, self._last_updates.get(p))
+        ctx = DriftContext(layout.names, layout.shapes, layout.kinds, p, seed, last_update=self._last_updates.get(p))
         drift = self._read(p) - base
         about: dict[str, Any] = {SUMMARY_OF: [p, self.base_versions[p]]}
         try:

@@ -20,7 +20,7 @@ from workbench.protocol.records import (
 )
 from workbench.protocol.rules import FIRST, rules_of
 from workbench.protocol.settings import FixedSettings, VersionedSettings
-from workbench.protocol.syncer import budget, checkpoints, guards, token_schedule, unrecorded_steps, work
+from workbench.protocol.syncer import budget, checkpoints, guards, part_states, token_schedule, unrecorded_steps, work
 from workbench.protocol.syncer.arrivals import folded_anew, note_step
 from workbench.protocol.syncer.machine import new_state
 from workbench.protocol.syncer.state import Contribution, Reservation, SyncerState, counted, new_member
@@ -59,6 +59,7 @@ RESTORED = (
     "global_step",
     "declined",
     "assignments",
+    "part_states",
 )
 RESTORED_OF_MEMBERS = ("last_merged", "last_merged_step", "anew", "quarantined", "kept_since")
 """Parts of the state that a return to a checkpoint restores; process numbers and the journal remain as they are."""
@@ -121,6 +122,7 @@ def advance(restoring: RecoveryState, records: Iterable[Record]) -> None:
             state.seq = record.seq
             state.incarnation = record.incarnation
             state.epoch = record.epoch
+            part_states.keep(state, record.detail)
         elif record.process >= FIRST_LEARNER:
             _learner_record(state, record)
         else:

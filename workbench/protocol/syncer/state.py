@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from typing import Any, Unpack
 
 import msgspec
 
 from workbench.algorithms.assignments import Assignment
+from workbench.algorithms.fragments import FragmentLayout
 from workbench.protocol.actions import Action, Append, Send
 from workbench.protocol.details import Detail
 from workbench.protocol.messages import BULK, CONTROL, End, Message
@@ -344,6 +345,7 @@ class SyncerState(msgspec.Struct):
     gathered_bytes: dict[int, tuple[int, dict[int, int]]] | msgspec.UnsetType = msgspec.UNSET
     # Learners whose autosave is newer than their checkpoint, each with its last local step before the resume.
     autosaved: dict[int, int] | msgspec.UnsetType = msgspec.UNSET
+    part_states: dict[str, str] | msgspec.UnsetType = msgspec.UNSET  # see `workbench.protocol.syncer.part_states`
 
     @property
     def flags(self) -> RuleFlags:
@@ -499,13 +501,18 @@ LATE_WAKE_NS = 500_000_000
 class SyncerCore:
     """State with its indexes, time, and the actions for the current input."""
 
-    __slots__ = ("now", "out", "roster", "state")
+    __slots__ = ("layouts", "now", "out", "roster", "state")
 
-    def __init__(self, state: SyncerState) -> None:
+    def __init__(self, state: SyncerState, layouts: Sequence[FragmentLayout] = ()) -> None:
         self.state = state
+        self.layouts = layouts  # by fragment; empty in a simulation without a model
         self.roster = Roster(state)
         self.now = 0
         self.out: list[Action] = []
+
+    def tensors_of(self, p: int) -> FragmentLayout:
+        """Return the tensors of a fragment, for the context of a part."""
+        return self.layouts[p] if self.layouts else FragmentLayout((), (), (), (0,), 0)
 
     def record(self, kind: Kind, cause: tuple[int, int] | None = None, **columns: Unpack[RecordColumns]) -> int:
         """Make the syncer's next record, written before any later action; return its seq."""

@@ -1,0 +1,44 @@
+"""What the syncer's machine tells the parts that it calls."""
+
+from __future__ import annotations
+
+from workbench.algorithms.context import PartContext
+from workbench.algorithms.rng import sub_seed
+from workbench.protocol.records import UNSET
+from workbench.protocol.syncer.state import Round, SyncerCore
+
+
+def elapsed(core: SyncerCore, rounds_done: int) -> float:
+    """Return the share of the run's rounds or budget that is used after so many rounds, 0 to 1."""
+    state = core.state
+    fixed = state.fixed
+    spent = [rounds_done / fixed.rounds]
+    if fixed.until_tokens:
+        spent.append(state.tokens_made / fixed.until_tokens)
+    if fixed.until_ns and state.began_at != UNSET:
+        spent.append((core.now - state.began_at) / fixed.until_ns)
+    return min(max(spent), 1.0)
+
+
+def of_round(core: SyncerCore, round_: Round, slot: str, learner: int = -1) -> PartContext:
+    """Return the context of the part in a slot, in a round that is not committed yet, perhaps about one learner."""
+    state = core.state
+    version = state.versions[round_.p] + 1
+    tensors = core.tensors_of(round_.p)
+    return PartContext(
+        tensors.names,
+        tensors.shapes,
+        tensors.kinds,
+        fragment=round_.p,
+        seed=sub_seed(state.fixed.seed, slot, round_.p, version, *([learner] if learner >= 0 else [])),
+        learner=learner,
+        step=global_step(core, round_.t),
+        version=version,
+        elapsed=elapsed(core, state.rounds_done),
+    )
+
+
+def global_step(core: SyncerCore, t: int) -> int:
+    """Return the global step of round ``t``."""
+    state = core.state
+    return state.global_step if isinstance(state.global_step, int) else state.fixed.global_step(t)
