@@ -108,7 +108,7 @@ class CarriedState:
             self._state.set_opt_state(None, [])
             self._restore_own(*self._fresh)
         elif "carried" in description:
-            self._state.set_opt_state(description["optimizer"], leaves[: description["leaves"]])
+            self._state.set_opt_state(*optimizer_part(description, leaves))
             self._restore_own(description["carried"], leaves)
             self._rates.restore(description["rates"])
             self._progress.state_epoch = description["epoch"]
@@ -157,6 +157,13 @@ def _check(carried: Any) -> None:
 def _is_loader(carried: Any) -> bool:
     is_iterable = isinstance(carried, Iterable) or hasattr(carried, "__next__")
     return is_iterable and not isinstance(carried, dict) and not hasattr(carried, "forward")
+
+
+def optimizer_part(description: Any, leaves: list[Any]) -> tuple[Any, list[Any]]:
+    """Return the result of `ScriptState.opt_state` within one of `CarriedState.describe`."""
+    if "carried" not in description:
+        return description, leaves
+    return description["optimizer"], leaves[: description["leaves"]]
 
 
 def counters_in(description: Any, leaves: list[np.ndarray]) -> dict[str, np.ndarray]:

@@ -12,7 +12,9 @@ PLAN_VARIABLE = "WORKBENCH_LOOP_PLAN"
 """Environment variable with the path of the plan, which exists until the copy has joined."""
 FIRST_REVISION = 1
 """Behaviour of the client that observed nothing. A run keeps the revision that it began with, so that it replays."""
-REVISION = 2
+SECOND_REVISION = 2
+"""Behaviour of the client whose copies each had their own start, and whose ranks all got the state of rank 0."""
+REVISION = 3
 NEVER_STEPPED = -1
 """Cadence of a scheduler that the script leaves to the client, which steps it once for each update."""
 
@@ -72,12 +74,23 @@ class CopyPlan:
     def observes(self) -> bool:
         return self.revision > FIRST_REVISION
 
+    @property
+    def owns_start(self) -> bool:
+        return self.revision > SECOND_REVISION
+
+    @property
+    def keeps_rank_states(self) -> bool:
+        return self.revision > SECOND_REVISION
+
     def cadence(self, index: int) -> int | None:
         """Return that of a scheduler, or None if it has yet to be observed."""
         return self.cadences[index] if index < len(self.cadences) else None
 
     def to_json(self) -> str:
-        return json.dumps(asdict(self))
+        """Return the plan without its defaults: an older client beside a script fails on a field that it lacks."""
+        defaults = asdict(DEFAULT_PLAN)
+        values = {name: value for name, value in asdict(self).items() if value != defaults[name]}
+        return json.dumps({**values, "revision": self.revision, "shape": asdict(self.shape)})
 
 
 DEFAULT_PLAN = CopyPlan()

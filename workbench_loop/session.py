@@ -26,6 +26,7 @@ from workbench_loop.lost_state import LostState
 from workbench_loop.notices import warn
 from workbench_loop.plan import REVISION, given_plan
 from workbench_loop.progress import LoopProgress
+from workbench_loop.rank_states import gather_states, require_rank_count, state_of_rank, warn_of_unequal_params
 from workbench_loop.rate_variables import RateVariables
 from workbench_loop.rehearsal import Rehearsal
 from workbench_loop.reloads import watch_reloads
@@ -122,7 +123,7 @@ class RunSession:
             {
                 "kind": "joined",
                 "wire": wire.VERSION,
-                "revision": REVISION,
+                "revision": min(REVISION, self.plan.revision),
                 "dtypes": {name: dtype for name, dtype in state.dtypes.items() if dtype != "float32"},
                 "carries": bool(carry),
                 "splits": provenance.split_digests() if self.plan.is_trial or self.plan.has_splits else [],
@@ -314,13 +315,15 @@ class RunSession:
         elif kind == "read_local":
             self._reply(done, {name: read_local(self.state, name) for name in self.state.listing.local})
         elif kind == "get_opt_state":
-            self._reply(done, opt_state=pack_opt_state(*self._carried.describe()))
+            self._reply(done, opt_state=self._packed_state())
         elif kind == "set_opt_state":
-            self._carried.restore(*unpack_opt_state(order.opt_state))
+            self._restore_state(order.opt_state)
             self._reply(done)
         elif kind == "evaluate":
             self._reply({"kind": "evaluated", **self._scores(order.head["seed"])})
         elif kind == "report":
+            if self._ranks is not None:
+                warn_of_unequal_params(self._ranks, self.state)
             done["device"], done["deterministic"] = self.state.device()
             done["shape"], done["cadences"] = asdict(self.progress.shape), self.state.cadences()
             done["sets_rates"] = bool(self._rates) or provenance.mentions(self._sources, provenance.SETS_GROUP_RATE)
@@ -335,6 +338,18 @@ class RunSession:
             self._reply(done)
         else:
             raise LoopRefusal("other_version", f"this copy of workbench_loop is too old for the order {kind!r}")
+
+    def _packed_state(self) -> list[np.ndarray]:
+        """Return on rank 0 the opt_state and the carried state of all ranks."""
+        description, leaves = self._carried.describe()
+        if self._ranks is not None and self.plan.keeps_rank_states:
+            description, leaves = gather_states(self._ranks, description, leaves)
+        return pack_opt_state(description, leaves)
+
+    def _restore_state(self, arrays: Sequence[np.ndarray]) -> None:
+        description, leaves = unpack_opt_state(arrays)
+        require_rank_count(description, self._rank_count)
+        self._carried.restore(*state_of_rank(description, leaves, self._rank))
 
     def _follows_run(self) -> bool:
         """Return False for a loop that is known to end only by itself, such as one over a plain range."""

@@ -9,7 +9,7 @@ import numpy as np
 import torch
 
 from workbench_loop.state import LoopRefusal, refuse_opt_state
-from workbench_loop.torch_tensors import dtype_name, from_host, is_instance_of, is_sharded, sharded_like, to_host
+from workbench_loop.torch_tensors import dtype_name, from_host, is_sharded, sharded_like, to_host
 
 SCHEDULED = ("lr", "momentum", "betas")
 """Keys of a param group that a scheduler sets; they are copied from a peer only if there is none."""
@@ -75,6 +75,34 @@ class TorchOptimizers:
         if self._scaler and description["scaler"]:
             self._scaler.load_state_dict(description["scaler"])
 
+    def require_visible_state(self) -> None:
+        """Refuse an optimiser that has made an inner one since ``join``: a new process could not take its state."""
+        for inner in with_inner_optimizers(self._optimizers)[len(self._optimizers) :]:
+            if inner.state:
+                raise LoopRefusal(
+                    "optimizer_type",
+                    f"the optimiser keeps its state in a {type(inner).__name__} that it has made after join, so a "
+                    "restart would lose it; make that before join, as ZeRO does without overlap_with_ddp",
+                )
+
+
+def with_inner_optimizers(optimizers: list[Any]) -> list[Any]:
+    """Return the optimisers, and then those in their attributes that have a state of their own, as ZeRO's has."""
+    holders = list(optimizers)
+    for holder in holders:  # it grows
+        for attribute in getattr(holder, "__dict__", {}).values():
+            members = list(attribute.values()) if isinstance(attribute, dict) else attribute
+            for inner in members if isinstance(members, (list, tuple)) else [members]:
+                if _is_optimizer(inner) and all(inner.state is not getattr(each, "state", None) for each in holders):
+                    holders.append(inner)
+    return holders
+
+
+def _is_optimizer(value: Any) -> bool:
+    # The functional optimisers of torch.distributed have one `param_group`, and no base class.
+    has_params = hasattr(value, "param_groups") or hasattr(value, "param_group")
+    return has_params and isinstance(getattr(value, "state", None), dict)
+
 
 def group_rates(optimizer: Any) -> list[dict[str, Any]]:
     """Return the `SCHEDULED` values of each param group, for JSON."""
@@ -102,8 +130,6 @@ def _check(optimizer: Any, names: dict[int, str]) -> None:
     kind = type(optimizer).__name__
     if not hasattr(optimizer, "param_groups"):
         raise LoopRefusal("optimizer_type", f"join needs the model's optimiser, or a list of them, and got a {kind}")
-    if is_instance_of(optimizer, "ZeroRedundancyOptimizer"):
-        raise LoopRefusal("optimizer_type", f"{kind} hides its state in its ranks; shard with FSDP2")
     for group in optimizer.param_groups:
         for parameter in group["params"]:
             if id(parameter) not in names:

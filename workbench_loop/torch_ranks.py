@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import zlib
 from datetime import timedelta
 from typing import Any
 
@@ -23,16 +22,14 @@ class TorchRanks:
     """A gloo group of all ranks, beside the script's own groups."""
 
     def __init__(self) -> None:
+        self.rank = dist.get_rank()
         self.count = dist.get_world_size()
         if int(os.environ.get("LOCAL_WORLD_SIZE", self.count)) != self.count:
             raise LoopRefusal("several_hosts", "the ranks of this script span several machines; a learner has one")
         self._group = dist.new_group(backend="gloo", timeout=WAIT_LIMIT)
 
     def require_same_tensors(self, shapes: dict[str, list[int]]) -> None:
-        checksum = zlib.crc32(json.dumps(shapes, sort_keys=True).encode())
-        extremes = torch.tensor([checksum, -checksum], device="cpu")
-        dist.all_reduce(extremes, dist.ReduceOp.MAX, self._group)
-        if extremes[0] != -extremes[1]:
+        if any(other != shapes for other in self.exchange(shapes)):
             message = "the ranks hold different tensors, as pipeline stages do; a learner's ranks may use DDP or FSDP2"
             raise LoopRefusal("pipeline_stages", message)
 
@@ -59,6 +56,31 @@ class TorchRanks:
         dist.all_reduce(totals, group=self._group)
         return totals.tolist()
 
-    def _broadcast(self, values: np.ndarray) -> Any:
-        dist.broadcast(torch.from_numpy(values), 0, self._group)
+    def exchange(self, value: Any) -> list[Any]:
+        """Return the values of all ranks, which JSON must be able to hold."""
+        return [self._value_of(rank, value) for rank in range(self.count)]
+
+    def collect(self, source: int, arrays: list[np.ndarray]) -> list[np.ndarray]:
+        """Return on rank 0 the arrays of the rank ``source``; all ranks must call this."""
+        if source == 0:
+            return arrays
+        types = self._value_of(source, [[values.shape, values.dtype.str] for values in arrays])
+        if self.rank == 0:
+            arrays = [np.empty(shape, dtype) for shape, dtype in types]
+        for values in (values for values in arrays if values.size):
+            data = torch.from_numpy(np.ascontiguousarray(values).reshape(-1).view(np.uint8))
+            if self.rank == 0:
+                dist.recv(data, source, self._group)
+            else:
+                dist.send(data, 0, self._group)
+        return arrays
+
+    def _value_of(self, source: int, value: Any) -> Any:
+        text = json.dumps(value).encode() if source == self.rank else b""
+        (nbytes,) = self._broadcast(np.array([len(text)], np.int64), source)
+        data = np.frombuffer(bytearray(text.ljust(nbytes)), np.uint8)
+        return json.loads(self._broadcast(data, source).tobytes())
+
+    def _broadcast(self, values: np.ndarray, source: int = 0) -> Any:
+        dist.broadcast(torch.from_numpy(values), source, self._group)
         return values

@@ -18,7 +18,7 @@ from workbench_loop.plan import DEFAULT_PLAN, CopyPlan
 from workbench_loop.progress import LoopProgress
 from workbench_loop.state import LoopRefusal, TensorListing, require_dtype
 from workbench_loop.torch_cadence import ObservedSchedule
-from workbench_loop.torch_optimizers import TorchOptimizers, group_rates, set_group_rates
+from workbench_loop.torch_optimizers import TorchOptimizers, group_rates, set_group_rates, with_inner_optimizers
 from workbench_loop.torch_schedule import GlobalStepSchedule, require_schedules
 from workbench_loop.torch_side_state import RecurrenceDetector, UnsavedBuffers
 from workbench_loop.torch_tensors import (
@@ -68,7 +68,8 @@ class TorchState:
         if plan.observes:
             _require_all_optimizers(optimizers, names)
             scaler = scaler or next((getattr(each, "scaler", None) for each in _as_list(optimizer)), None)
-        self._optimizers = TorchOptimizers(optimizers, scaler, names)
+        holders = with_inner_optimizers(optimizers) if plan.keeps_rank_states else optimizers
+        self._optimizers = TorchOptimizers(holders, scaler, names)
         self._unobserved = [] if plan.observes else [GlobalStepSchedule(each) for each in schedulers]
         self.schedules = [
             ObservedSchedule(schedulers[index], plan.cadence(index), _steps_in_a_call(each))
@@ -76,13 +77,13 @@ class TorchState:
         ]
         self._require_schedules = partial(require_schedules, optimizers, schedulers)
         self._require_schedules()
-        self._weight_copies = WeightCopyDetector(optimizers if plan.is_trial else [])
+        self._weight_copies = WeightCopyDetector(holders if plan.is_trial else [])
         scheduled = [id(each.optimizer.param_groups) for each in schedulers]
         unscheduled = [each for each in optimizers if id(each.param_groups) not in scheduled]
         self._set_by_hand = unscheduled if plan.observes else []
         self._unsaved_buffers = UnsavedBuffers(model)
         self._recurrence = RecurrenceDetector(model) if plan.is_trial else None
-        self._joined_optimizers, self._steps_without_update, self._idle_limit = optimizers, 0, 2
+        self._joined_optimizers, self._steps_without_update, self._idle_limit = holders, 0, 2
         self._scaler = scaler
         self._loss_scales = deque([scaler.get_scale() if scaler else 1.0], 3)
         self._learning_rate: Any = None
@@ -174,6 +175,8 @@ class TorchState:
             self._recurrence.end_step()
         if is_check_due(progress.steps_made + 1):
             self._unsaved_buffers.check()
+            if self._plan.keeps_rank_states:
+                self._optimizers.require_visible_state()
         self._require_schedules()  # one may have been made after `join`
         if self._scaler and self.schedules:
             self._loss_scales.append(self._scaler.get_scale())

@@ -30,7 +30,7 @@ def test_torch_state(tracebacks, check):
     assert tracebacks[check] is None, tracebacks[check]
 
 
-@pytest.mark.parametrize("flags", ["--amp --compile aot_eager", "--wrap ddp", "--wrap fsdp2"])
+@pytest.mark.parametrize("flags", ["--amp --compile aot_eager", "--wrap ddp", "--wrap zero", "--wrap fsdp2"])
 def test_a_wrapped_model_is_read_written_and_joined(flags, forked_python):
     plan = replace(PLAN, counters=["layers.1.num_batches_tracked"])
     with (

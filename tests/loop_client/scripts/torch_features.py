@@ -13,7 +13,7 @@ from torch import nn
 import workbench_loop as wl
 
 parser = argparse.ArgumentParser()
-parser.add_argument("--wrap", choices=["ddp", "fsdp2", "stages"])
+parser.add_argument("--wrap", choices=["ddp", "zero", "fsdp2", "stages"])
 parser.add_argument("--compile", metavar="BACKEND")
 parser.add_argument("--amp", action="store_true", help="autocast to float16, with a GradScaler that skips some steps")
 args = parser.parse_args()
@@ -38,7 +38,7 @@ def after_a_delay(record):
 
 
 def wrapped(model):
-    if args.wrap == "ddp":
+    if args.wrap in ("ddp", "zero"):
         model = nn.parallel.DistributedDataParallel(model)
     elif args.wrap == "fsdp2":
         from torch.distributed.fsdp import fully_shard
@@ -52,11 +52,19 @@ def wrapped(model):
     return torch.compile(model, backend=args.compile) if args.compile else model
 
 
+def new_optimizer(model):
+    if args.wrap != "zero":
+        return torch.optim.AdamW(model.parameters(), lr=0.03)
+    from torch.distributed.optim import ZeroRedundancyOptimizer
+
+    return ZeroRedundancyOptimizer(model.parameters(), torch.optim.AdamW, lr=0.03)
+
+
 def train():
     torch.set_num_threads(1)
     torch.manual_seed(0)
     model = wrapped(Model())
-    optimizer = torch.optim.AdamW(model.parameters(), lr=0.03)
+    optimizer = new_optimizer(model)
     scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 100)
     scaler = torch.amp.GradScaler("cpu", 2.0**14, growth_factor=4, growth_interval=2, enabled=args.amp)
     learner = wl.join(model, optimizer, lambda model: model(torch.arange(31)), scheduler=scheduler, scaler=scaler)

@@ -12,6 +12,7 @@ from workbench.errors import ConfigError
 from workbench.training.checkpoint_files import SYNCER, CheckpointDamaged, list_checkpoints, read_manifest, read_part
 from workbench.utils.files import private
 from workbench_loop.carried import counters_in
+from workbench_loop.rank_states import state_of_rank
 from workbench_loop.state import unpack_opt_state
 
 
@@ -39,7 +40,7 @@ def has_weights(run: Path, checkpoint: int, weights: list[np.ndarray]) -> bool:
 def save_counters(run: Path, weights_digest: str, opt_state: list[np.ndarray]) -> None:
     """Store the integer buffers of the copy that leaves its loop with the weights of this digest."""
     with open(_counters_path(run, weights_digest), "wb", opener=private) as file:
-        np.savez(file, **counters_in(*unpack_opt_state(opt_state)))  # type: ignore[arg-type]
+        np.savez(file, **_counters_of(opt_state))  # type: ignore[arg-type]
 
 
 def stored_counters(run: Path, weights_digest: str, checkpoint: int | None = None) -> dict[str, np.ndarray]:
@@ -52,7 +53,11 @@ def stored_counters(run: Path, weights_digest: str, checkpoint: int | None = Non
         except (OSError, ValueError, EOFError, zipfile.BadZipFile) as error:
             raise ConfigError(f"the script's integer buffers, {path}, cannot be read: {error}") from error
     opt_state, _ = checkpointed_opt_state(run, checkpoint)
-    return counters_in(*unpack_opt_state(opt_state)) if opt_state else {}
+    return _counters_of(opt_state) if opt_state else {}
+
+
+def _counters_of(opt_state: list[np.ndarray]) -> dict[str, np.ndarray]:
+    return counters_in(*state_of_rank(*unpack_opt_state(opt_state)))
 
 
 def _counters_path(run: Path, weights_digest: str) -> Path:
