@@ -16,6 +16,7 @@ from tests.engine.real_runs import tiny
 from workbench.config import registry
 from workbench.config.custom_code.as_written import source_of, source_of_optimizer
 from workbench.config.custom_code.loading import changed_variables, discard_instances
+from workbench.models.custom import custom_values
 
 V = np.array([[1.0, 2.0], [3.0, 5.0]], np.float32)
 W = np.array([0.25, 0.75], np.float32)
@@ -53,6 +54,8 @@ RULES = (
     "rule = lambda v, w, state: {factor} * (w @ v)",
     "def mean(v, w, state, *, by=1.0):\n    return by * (w @ v)\nrule = functools.partial(mean, by={factor})",
     "def mean(by, v, w, state):\n    return by() * (w @ v)\nrule = functools.partial(mean, lambda: {factor})",
+    "class Rule:\n  def __call__(self, v, w, state):\n    return self.by * (w @ v)\nrule = Rule()\nrule.by = {factor}",
+    "class Rule:\n  def merge(self, v, w, state):\n    return {factor} * (w @ v)\nrule = Rule().merge",
 )
 HALVING = (
     "rule = halved(rule)",
@@ -179,6 +182,43 @@ def test_a_function_whose_file_was_edited_since_its_import_is_refused(tmp_path, 
     assert len(registry.changed_files([part])) == 1
     with pytest.raises(wb.ConfigError, match=file.name):
         stored_call(rule)
+
+
+OWN_MODULE = """
+import dataclasses
+SCALE = 1.0
+UNUSED = 1.0
+COMPUTED = 0.5
+COMPUTED *= 2
+TABLE = {"scale": 1.0}
+@dataclasses.dataclass
+class Options:
+    scale: float = 1.0
+options = Options()
+def factor():
+    return SCALE * COMPUTED * TABLE["scale"] * Options.scale * options.scale
+"""
+
+
+@pytest.mark.parametrize("target", ["SCALE", "TABLE['scale']", "Options.scale", "options.scale"])
+def test_an_assignment_to_an_imported_module_is_refused_by_name(tmp_path, monkeypatch, request, target):
+    (tmp_path / "own_factors.py").write_text(OWN_MODULE)
+    monkeypatch.syspath_prepend(tmp_path)
+    request.addfinalizer(lambda: sys.modules.pop("own_factors"))
+    discard_instances()
+    cells = "import own_factors\nown_factors.UNUSED = 2.0", RULES[0].format(factor="own_factors.factor()")
+    assert stored_call(rule_of(*cells)).tolist() == (W @ V).tolist()
+    with pytest.raises(wb.ConfigError, match=f"own_factors.{target[:5]}"):
+        stored_call(rule_of(*cells, f"own_factors.{target} = 0.1"))
+
+
+def test_a_model_that_draws_from_its_own_generator_has_the_same_start_in_every_run():
+    model = rule_of(
+        "def rule():\n  rng = np.random.default_rng(0)\n"
+        "  return lambda key: dict(w=rng.random(3, np.float32)), lambda params, batch: params['w'].sum()"
+    )
+    config = wb.RunConfig().set(model=model).model
+    assert custom_values(config, 0)["w"].tolist() == custom_values(config, 0)["w"].tolist()
 
 
 def test_a_counter_in_a_closure_is_reported_and_starts_afresh():

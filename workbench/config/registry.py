@@ -206,7 +206,7 @@ def custom_part(function: Any) -> PartSpec:
     For several functions, such as ``(init, loss)``, and for an optax optimiser, it is a function that returns them.
     Options have defaults that are numbers, text or truth values.
     """
-    if hasattr(function, "update"):
+    if hasattr(function, "update") and not callable(function):
         return rebuilt_part(function, "optimizer")
     if isinstance(function, tuple):
         return PartSpec("own", {}, keep_source(capture_functions(function, "own")))

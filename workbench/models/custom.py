@@ -16,6 +16,7 @@ from flax import linen, nnx
 
 from workbench.algorithms.fragments import STATISTIC, TensorSpec
 from workbench.config import ModelConfig
+from workbench.config.custom_code.loading import new_instance
 from workbench.config.registry import function_of, line_about, read_part
 from workbench.errors import ConfigError
 from workbench.models.adapters import LossFn, ModelAdapter, Tensors, from_functions, from_linen, from_nnx, with_mode
@@ -72,8 +73,13 @@ class CustomModel(NamedTuple):
 @lru_cache(maxsize=16)
 def custom_model(config: ModelConfig) -> CustomModel:
     """Load the model of ``model.custom``; `ConfigError` if its function does not return one."""
+    return _loaded(config)
+
+
+def _loaded(config: ModelConfig) -> CustomModel:
     part = read_part(config.own)
-    factory = partial(function_of("models", part), **part.options)
+    function = new_instance(part.name, part.digest) if part.digest else function_of("models", part)
+    factory = partial(function, **part.options)
     try:
         model, adapter = _adapted(factory, config)
         tensors = _manifest(model, adapter, recognise=numerics_of(config).recognises_tensor_kinds)
@@ -166,7 +172,7 @@ def _manifest(model: Model, adapter: ModelAdapter, recognise: bool) -> tuple[Ten
 
 def custom_values(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
     """Return the initial weights, sorted by name: a pure function of the model and the seed."""
-    adapter = custom_model(config).adapter
+    adapter = _loaded(config).adapter  # a fresh one, since its ``init`` may draw from a generator of its own
     with jax.default_device("cpu"):  # the same bits on hosts with and without accelerators
         values = {name: np.asarray(value) for name, value in sorted(adapter.init(jax.random.key(seed % 2**32)).items())}
     for name, about in adapter.metadata.items():

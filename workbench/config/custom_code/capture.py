@@ -10,6 +10,7 @@ from typing import Any
 from workbench.config.custom_code.as_written import source_of, source_of_optimizer
 from workbench.config.custom_code.by_value import source_by_value
 from workbench.config.custom_code.equivalence import ClassAttribute, Mismatch, first_difference
+from workbench.config.custom_code.imported import refuse_changed_modules
 from workbench.config.custom_code.inspection import definition_of, innermost
 from workbench.config.custom_code.loading import execute, line_about
 from workbench.config.custom_code.values import kind_of, name_of
@@ -20,8 +21,9 @@ ANONYMOUS = "anonymous"
 
 
 def part_name(function: Any) -> str:
-    """Return the name of a function in a setting: that of the one below its wrappers."""
-    name = _python_function(function).__name__
+    """Return the name of a function in a setting: that of the one below its wrappers, or of an object's class."""
+    inner = _python_function(function)
+    name = inner.__qualname__.split(".")[-2] if inner.__qualname__.endswith(".__call__") else inner.__name__
     return name if name.isidentifier() else ANONYMOUS
 
 
@@ -51,7 +53,12 @@ def _python_function(function: Any) -> FunctionType:
 
 def _captured(value: Any, name: str, root: Any, as_written: Callable[[], str], is_factory: bool) -> str:
     """Return the plainest text that rebuilds a value; `ConfigError` names the variable that none rebuilds."""
+    source = _equivalent_source(value, name, root, as_written, is_factory)
+    refuse_changed_modules(name, source)
+    return source
 
+
+def _equivalent_source(value: Any, name: str, root: Any, as_written: Callable[[], str], is_factory: bool) -> str:
     def difference_of(source: str) -> Mismatch | None:
         function = execute(name, source)
         try:

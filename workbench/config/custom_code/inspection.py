@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, MethodType
 from typing import Any
 
 from workbench.config.custom_code.values import kind_of, name_of
@@ -55,9 +55,17 @@ def _names_its_arguments(function: Any) -> bool:
 
 
 def innermost(function: Any) -> Any:
-    """Return the function below all wrappers and partials."""
-    function = inspect.unwrap(function) if callable(function) else function
-    return innermost(function.func) if isinstance(function, partial) else function
+    """Return the function below all wrappers, partials, bound methods and callable objects."""
+    if not callable(function) or isinstance(function, type):
+        return function
+    function = inspect.unwrap(function)
+    if isinstance(function, partial):
+        return innermost(function.func)
+    if isinstance(function, MethodType):
+        return innermost(function.__func__)
+    is_flax_module = any(base.__module__.startswith("flax.") for base in type(function).__mro__)  # a model, no part
+    call = type(function).__call__
+    return innermost(call) if isinstance(call, FunctionType) and not is_flax_module else function
 
 
 def lambda_node(function: FunctionType) -> ast.Lambda:
