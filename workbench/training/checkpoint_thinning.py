@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import logging
-import os
 import shutil
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 
 from workbench.config.footprint import JOURNAL_RESERVE_BYTES
@@ -14,6 +12,7 @@ from workbench.protocol.syncer.checkpoints import last_sound, next_to_complete
 from workbench.protocol.syncer.state import SyncerState
 from workbench.training.checkpoint_files import list_checkpoints, remove_checkpoint
 from workbench.training.disk_arrays import has_room
+from workbench.utils.paths import stored_bytes
 
 logger = logging.getLogger(__name__)
 
@@ -54,8 +53,10 @@ def thin_out(folder: Path, newest_kept: int, budget_gb: float) -> None:
     numbers = list_checkpoints(folder)
     if not 0 < newest_kept < len(numbers):
         return
-    older_bytes = {number: _size_of(folder / str(number)) for number in numbers[:-newest_kept]}
-    room_bytes = shutil.disk_usage(folder).free + sum(older_bytes.values()) - 2 * _size_of(folder / str(numbers[-1]))
+    older_bytes = {number: stored_bytes(folder / str(number)) for number in numbers[:-newest_kept]}
+    room_bytes = (
+        shutil.disk_usage(folder).free + sum(older_bytes.values()) - 2 * stored_bytes(folder / str(numbers[-1]))
+    )
     budget_bytes = max(0.0, min(budget_gb * 1e9, room_bytes / 2))
     kept = thinned(older_bytes, numbers[-newest_kept], budget_bytes)
     for number in older_bytes.keys() - kept:
@@ -85,7 +86,7 @@ def remove_oldest(folder: Path, writing: int, previous: int) -> bool:
 
 def make_room_for_next(folder: Path, writing: int, previous: int) -> None:
     """Call `remove_oldest` until a checkpoint like the ``previous`` one fits."""
-    needed_bytes = GROWTH * _size_of(folder / str(previous))
+    needed_bytes = GROWTH * stored_bytes(folder / str(previous))
     while needed_bytes and not has_room(folder, needed_bytes):
         if not remove_oldest(folder, writing, previous):
             return
@@ -96,12 +97,3 @@ def make_room_for_journal(folder: Path, state: SyncerState) -> bool:
     if not folder.is_dir() or has_room(folder, JOURNAL_RESERVE_BYTES):
         return False
     return remove_oldest(folder, next_to_complete(state), last_sound(state))
-
-
-def _size_of(checkpoint: Path) -> int:
-    size = 0
-    for root, _, names in os.walk(checkpoint):
-        for name in names:
-            with suppress(FileNotFoundError):
-                size += Path(root, name).stat().st_size
-    return size
