@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from workbench.config import ConfigError, RunConfig, preset, presets
     from workbench.effects.api import effect
     from workbench.engine.launch import attach, launch
-    from workbench.engine.resume import resume
     from workbench.engine.run import Run, RunEnded
     from workbench.exporters.api import export
     from workbench.importers.api import import_logs
@@ -44,6 +43,7 @@ if TYPE_CHECKING:
     from workbench.replay.audit import audit
     from workbench.replay.exact import replay
     from workbench.replay.what_if.api import what_if
+    from workbench.resuming import resume
     from workbench.sweeps.paper.inputs import study_inputs
     from workbench.sweeps.sweep import sweep
     from workbench.sweeps.verdicts import verdict
@@ -129,7 +129,7 @@ _HOMES = {
     "presets": "workbench.config",
     "read_failures": "workbench.cluster_sim.failure_logs",
     "replay": "workbench.replay.exact",
-    "resume": "workbench.engine.resume",
+    "resume": "workbench.resuming",
     "sample": "workbench.inference.sampling",
     "simulate": "workbench.cluster_sim.sweeps",
     "simulate_tape": "workbench.cluster_sim.protocol_rounds",

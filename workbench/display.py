@@ -30,6 +30,14 @@ def html(obj: object) -> str:
         return str(card_of(obj))
 
 
+def incident_notes(tape: Any) -> list[str]:
+    """Return a line for each incident of a run that its user would not expect."""
+    from workbench.analysis.reports import overview
+    from workbench.views.incident_text import surprises
+
+    return [f"{label}: {line}" for label, line in surprises(overview(tape))]
+
+
 @_pointing_to_doctor()
 def timeline(tape: Any, start_s: float | None = None, end_s: float | None = None, **options: Any) -> Any:
     """Return the timeline of a tape as an output that needs no kernel."""

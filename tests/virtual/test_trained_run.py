@@ -44,3 +44,20 @@ def test_a_run_that_survives_reports_the_failures_and_leaves_the_last_frame(tmp_
     wb.train_virtual(tiny(2, rounds=8).set(merge=failing), tmp_path / "run")
     assert innermost_variables(sys.last_traceback)["culprit"] % 3 == 0
     assert sum("ArithmeticError" in message for message in caplog.messages) == 1
+
+
+def test_a_fault_that_came_too_late_is_reported(tmp_path, caplog):
+    late = [{"kind": "kill", "learner": 1, "at_s": 4321.0}]
+    run = wb.train_virtual(tiny(2, rounds=8), tmp_path / "run", late)
+    assert sum("4321" in message for message in caplog.messages) == 1
+    assert run._repr_html_() == run.tape.wb._repr_html_()
+
+
+def test_resume_takes_a_run_in_virtual_time(tmp_path):
+    run = wb.train_virtual(tiny(2, rounds=24, checkpoint_every=8), tmp_path / "run")
+    with pytest.raises(wb.ConfigError, match="detach"):
+        wb.resume(run, snapshot=1, detach=True)
+    resumed = wb.resume(run, snapshot=1, merge="mean")
+    assert resumed.merges == 24
+    assert resumed.digest != run.digest
+    assert wb.replay(resumed).verify().bit_exact

@@ -267,16 +267,14 @@ def _say_failed_checkpoint(tape: xr.DataTree) -> None:
 def _virtual(config: RunConfig, out: Path, faults: FaultPlan) -> tuple[int, dict[str, Any]]:
     from workbench.datasets import check_text
     from workbench.datasets.corpus import kept_corpus
-    from workbench.virtual.train import train_virtual
+    from workbench.virtual.train import train_config
 
     with nullcontext() if config.script.command else kept_corpus(config.data) as text:
         if text is not None and config.data.source == "path" and not config.data.own:
             check_text(text, config)
             print(f"workbench: {text.describe()}", file=sys.stderr)
-        if text is not None and config.data.source == "path" and (skipped := text.skipped_files(config.data.path)):
-            print(f"workbench: {skipped}", file=sys.stderr)
         rounds = planned_merges(config)
-        return virtual_outcome(out, rounds, lambda progress: train_virtual(config, out, faults, progress))
+        return virtual_outcome(out, rounds, lambda progress: train_config(config, out, faults, progress))
 
 
 def virtual_outcome(

@@ -96,40 +96,7 @@ def resume(
     listening: Listening | None = None,
     **settings: Any,
 ) -> Run:
-    """Resume a run of real processes that ended, or was lost, before its last merge.
-
-    Nothing that was merged is lost if the run's committed fragments are intact. Otherwise, or with ``snapshot``,
-    everything returns to a checkpoint. Journal and tape continue, and so does the plan of faults: its times are those
-    of the run's own clock, which stands still while nothing runs.
-
-    Parameters
-    ----------
-    run : path or str
-        Its folder, or the URL of its mirror (`docs/deploy/mirror.md`).
-    snapshot : int, optional
-        Number of a checkpoint to which the run returns.
-    detach : bool
-        As in `launch`.
-    faults : bool
-        Whether the plan of faults continues: pending faults, and those that still act.
-    trust : bool, function or list of functions
-        As for `workbench.replay`: allows the run's custom parts to be executed.
-    data : path, optional
-        Where the run's corpus is now, if it has moved.
-    out : path, optional
-        For a mirror: the run's folder on this host; by default a new one under ``runs``.
-    listening : Listening, optional
-        For a mirror: start no learners, as in `launch`.
-    **settings
-        Live settings that change before the first merge: ``merge="mean"`` replaces a rule that crashes the syncer.
-
-    Raises
-    ------
-    ConfigError
-        The run is still running, or it cannot be resumed; its folder is unchanged.
-    TapeError
-        There is no such run, or its journal cannot be read.
-    """
+    """Resume a run of real processes; the arguments are those of `workbench.resume`."""
     request = ResumeRequest(snapshot, faults)
     if not is_mirror(run):
         if out is not None or listening is not None:

@@ -142,6 +142,15 @@ def sentences(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[st
     yield from _some([("settings", _changed(row)) for row in incidents["settings_changed"]], rest)
 
 
+def surprises(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the incidents of an overview that are no routine, and that the run has not reported as they happened."""
+    if report["faults_unstruck"]:
+        yield "never injected", uninjected_text(report["faults_unstruck"])
+    incidents = report["incidents"]
+    yield from _some([(label, note.line) for label, note in lost_work_of(incidents)], "")
+    yield from guarded(incidents)
+
+
 def _own_end(row: Mapping[str, Any]) -> str:
     suffix = f": {row['line']}" if row["line"] else ""
     return f"{row['process']} {formatting.at(row['time_s'])}, {row['how']}{suffix}"

@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from workbench import display
 from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.part_errors import keeping_last_error
 from workbench.algorithms.syncer_arithmetic import load_parts
@@ -143,6 +144,9 @@ class TrainedRun(NamedTuple):
 
         return open_tape(self.path)
 
+    def _repr_html_(self) -> str:
+        return display.html(self.tape)
+
 
 class RunLost(RuntimeError):
     """The run cannot continue: an invalid state, or no events are left."""
@@ -251,7 +255,8 @@ def train_virtual(
 ) -> TrainedRun:
     """Train by Decoupled DiLoCo in virtual time, in this process; return when the run is over.
 
-    The load of the machine affects neither the run's schedule nor its weights.
+    The load of the machine affects neither the run's schedule nor its weights. Incidents such as lost work or a fault
+    that was never injected are logged at the end, and a notebook shows the result as a summary.
 
     Parameters
     ----------
@@ -284,8 +289,27 @@ def train_virtual(
     >>> run = wb.train_virtual(preset="tiny-4", rounds=60, faults=killed)  # doctest: +SKIP
     >>> run.tape.wb.summary()["tokens_lost"]  # doctest: +SKIP
     """
+    run = train_config(requested_config(config, settings, "virtual", trust=trust), out, faults, progress)
+    report_incidents(run)
+    return run
+
+
+def report_incidents(run: TrainedRun) -> None:
+    """Log the surprises among the incidents that the commands list in their summary."""
+    log_notes(logger, display.incident_notes(run.tape))
+
+
+def train_config(
+    config: RunConfig,
+    out: str | Path | None,
+    faults: FaultPlanLike,
+    progress: Callable[[TrainingProgress], None] | None,
+) -> TrainedRun:
+    """Train as `train_virtual` does, for a caller that reports the incidents itself."""
     began = time.monotonic()
-    program = checked_program(requested_config(config, settings, "virtual", trust=trust))
+    program = checked_program(config)
+    if config.data.source == "path" and not config.script.command:
+        log_notes(logger, [program.corpus.skipped_files(config.data.path)], logging.WARNING)
     log_notes(logger, data_warnings(program.config.data, program.corpus), logging.WARNING)
     faults = plan_of(faults, program.config)
     link_notes = narrow_link_notes(program.config, sum(program.fragmentation.sizes), faults.faults, "virtual")

@@ -1,0 +1,85 @@
+"""Resume of a run on either clock."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from workbench.engine import resume as real
+from workbench.errors import ConfigError
+from workbench.tape.checkpoints.resume_point import resumable, with_corpus_at
+from workbench.tape.mirror.bucket import is_mirror
+
+if TYPE_CHECKING:
+    from workbench.engine.remote.auth import Listening
+    from workbench.engine.run import Run
+    from workbench.virtual.train import TrainedRun
+
+logger = logging.getLogger(__name__)
+
+
+def resume(
+    run: str | Path,
+    snapshot: int | None = None,
+    detach: bool = False,
+    faults: bool = True,
+    trust: Any = False,
+    data: str | Path | None = None,
+    out: str | Path | None = None,
+    listening: Listening | None = None,
+    **settings: Any,
+) -> Run | TrainedRun:
+    """Resume a run that ended, or was lost, before its last merge.
+
+    Nothing that was merged is lost if the run's committed fragments are intact. Otherwise, or with ``snapshot``,
+    everything returns to a checkpoint. Journal and tape continue, and so does the plan of faults: its times are those
+    of the run's own clock, which stands still while nothing runs.
+
+    Parameters
+    ----------
+    run : path or str
+        Its folder, or the URL of its mirror (`docs/deploy/mirror.md`).
+    snapshot : int, optional
+        Number of a checkpoint to which the run returns.
+    detach : bool
+        As in `launch`.
+    faults : bool
+        Whether the plan of faults continues: pending faults, and those that still act.
+    trust : bool, function or list of functions
+        As for `workbench.replay`: allows the run's custom parts to be executed.
+    data : path, optional
+        Where the run's corpus is now, if it has moved.
+    out : path, optional
+        For a mirror: the run's folder on this host; by default a new one under ``runs``.
+    listening : Listening, optional
+        For a mirror: start no learners, as in `launch`.
+    **settings
+        Live settings that change before the first merge: ``merge="mean"`` replaces a rule that crashes the syncer.
+
+    Returns
+    -------
+    Run or TrainedRun
+        As `launch` for real processes. A run in virtual time trains to its end, as in `train_virtual`.
+
+    Raises
+    ------
+    ConfigError
+        The run is still running, or it cannot be resumed; its folder is unchanged.
+    TapeError
+        There is no such run, or its journal cannot be read.
+    """
+    if is_mirror(run) or out is not None or listening is not None:
+        return real.resume(run, snapshot, detach, faults, trust, data, out, listening, **settings)
+    stored = resumable(run, snapshot)
+    is_virtual = stored.header.get("clock") == "virtual"
+    if is_virtual and detach:
+        raise ConfigError("detach goes with real processes; a run in virtual time trains in this process")
+    stored = with_corpus_at(stored, data)
+    if not is_virtual:
+        return real.resume_stored(stored, real.ResumeRequest(snapshot, faults), detach, trust, settings)
+    from workbench.virtual.train import report_incidents, resume_virtual  # loads JAX
+
+    trained = resume_virtual(stored, snapshot, None, faults, logger.info, trust, settings)
+    report_incidents(trained)
+    return trained
