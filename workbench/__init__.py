@@ -21,6 +21,7 @@ from workbench.utils.logs import install_handler as _install_log_handler
 if TYPE_CHECKING:
     from workbench import views
     from workbench.algorithms.custom_parts import merge_rule
+    from workbench.algorithms.logged.collector import log
     from workbench.analysis.compare.comparison import compare
     from workbench.analysis.compare.settings import baseline
     from workbench.analysis.evaluation import evaluate, geometry
@@ -80,6 +81,7 @@ __all__ = [
     "import_logs",
     "launch",
     "load_weights",
+    "log",
     "merge_rule",
     "open_runs",
     "open_tape",
@@ -121,6 +123,7 @@ _HOMES = {
     "import_logs": "workbench.importers.api",
     "launch": "workbench.engine.launch",
     "load_weights": "workbench.inference.loading",
+    "log": "workbench.algorithms.logged.collector",
     "merge_rule": "workbench.algorithms.custom_parts",
     "open_runs": "workbench.analysis.run_sets.dataset",
     "open_tape": "workbench.tape",

@@ -30,6 +30,7 @@ import numpy as np
 from threadpoolctl import ThreadpoolController
 
 from workbench.algorithms.context import MergeContext
+from workbench.algorithms.logged.collector import about_learner
 from workbench.algorithms.part_errors import note_error
 from workbench.algorithms.time_limit import TimeLimitExceeded, limited
 from workbench.algorithms.weights import WEIGHTS, WeightRule
@@ -270,7 +271,7 @@ def apply_correction(
     states, corrected = memory_of(part, memory) or {}, []
     for difference, ctx in zip(v, contexts, strict=True):
         learner = int(ctx.learners[ctx.index])
-        with running(CORRECTIONS, part) as function:
+        with about_learner(learner), running(CORRECTIONS, part) as function:
             result = function(difference, states.pop(learner, None), **_keywords(function, part, ctx))
         if type(result) is tuple and len(result) == 2:
             result, states[learner] = result

@@ -47,6 +47,8 @@ from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.gathered_updates import ReceivedPayload, gather
 from workbench.algorithms.gossip import merge_rows, rows_in
 from workbench.algorithms.jit import aligned
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.algorithms.logged.entries import with_entries
 from workbench.algorithms.merging import (
     INNER,
     THREADED_FROM,
@@ -376,10 +378,13 @@ class SyncerArithmetic:
             self.reset_outer(p)
         payloads = {m: a.payload for m, a in zip(learners, arrived, strict=True) if order.gathers and a.payload}
         try:
-            info = self.merge(p, order.version, rows, settings, payloads)
+            with LogCollector() as collector:
+                info = self.merge(p, order.version, rows, settings, payloads)
         except RuleFailed as error:
             none = [0.0] * len(learners)
-            return MergeOutcome(False, 0, 0, 0.0, none, none, digests, None, str(error))
+            return MergeOutcome(
+                False, 0, 0, 0.0, none, none, digests, None, str(error), with_entries({}, collector.entries)
+            )
         norms = dict(zip(info.used, info.norms, strict=True))
         cosines = dict(zip(info.used, info.cosines, strict=True))
         return MergeOutcome(
@@ -391,7 +396,7 @@ class SyncerArithmetic:
             cosines=[cosines.get(m, 0.0) for m in learners],
             digests=digests,
             resultant=info.resultant,
-            measures=dict(info.measures),
+            measures=with_entries(dict(info.measures), collector.entries),
         )
 
     def merge(

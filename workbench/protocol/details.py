@@ -259,7 +259,13 @@ class PoisonDetail(TypedDict, total=False):
     seed: int
 
 
-class ScoresDetail(TypedDict, total=False):
+class LoggedDetail(TypedDict, total=False):
+    """Detail of any record for which a custom part ran; a step has this key in its ``measures``."""
+
+    logged: list[Any]  # see `workbench.algorithms.logged.entries.LogEntry`
+
+
+class ScoresDetail(LoggedDetail, total=False):
     """Results of an evaluation beside its loss."""
 
     accuracy: float  # of a model that tells classes [%]

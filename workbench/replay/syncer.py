@@ -13,6 +13,7 @@ from workbench.algorithms.custom_parts import weight_rule
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import slots_needed
 from workbench.algorithms.fragments import Fragmentation
+from workbench.algorithms.logged.entries import without_entries
 from workbench.algorithms.merging import MergeInfo, MergeRow
 from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmetic
 from workbench.config import RunConfig
@@ -117,8 +118,9 @@ def compare_merge(findings: DifferenceLog, step: ProgramStep, info: MergeInfo | 
     findings.numbers(step, "merge", "norm of the outer gradient", r.detail["norm"], info.norm)
     findings.digests(step, "merge", "hash of the merged fragment", r.digest, info.digest)
     findings.digests(step, "merge", "hash of the outer state", r.detail["outer_digest"], info.outer_digest)
-    recorded_metrics = {name: r.detail.get(name, []) for name in info.measures}
-    findings.measures(step, "merge", "", recorded_metrics, dict(info.measures))
+    metrics = without_entries(info.measures)
+    recorded_metrics = {name: r.detail.get(name, []) for name in metrics}
+    findings.measures(step, "merge", "", recorded_metrics, metrics)
 
 
 class ReplayedSyncer:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib.util
 import linecache
 import re
@@ -14,7 +15,7 @@ from typing import Any
 
 from workbench.config.custom_code.equivalence import first_difference
 from workbench.config.custom_code.inspection import ORIGIN
-from workbench.config.custom_code.sources import digest_of, trusted
+from workbench.config.custom_code.sources import digest_of, line_of, trusted
 from workbench.errors import ConfigError
 from workbench.utils.paths import local_path
 
@@ -128,3 +129,10 @@ def line_about(error: BaseException) -> str:
 
 def place_of(name: str, digest: str) -> str:
     return f"<{name}@{digest}>"
+
+
+@functools.lru_cache(maxsize=1024)
+def part_line_at(filename: str, number: int) -> str:
+    """Return the part and its original line for a line of a frame; empty unless the file is a `place_of` a part."""
+    place = re.fullmatch(r"<(.+)@([0-9a-f]{16})>", filename)
+    return f"{place[1]}, line {line_of(place[2], number)}" if place else ""

@@ -20,7 +20,16 @@ from workbench.protocol.records import (
 )
 from workbench.protocol.rules import FIRST, rules_of
 from workbench.protocol.settings import FixedSettings, VersionedSettings
-from workbench.protocol.syncer import budget, checkpoints, guards, part_states, token_schedule, unrecorded_steps, work
+from workbench.protocol.syncer import (
+    budget,
+    checkpoints,
+    guards,
+    logged_values,
+    part_states,
+    token_schedule,
+    unrecorded_steps,
+    work,
+)
 from workbench.protocol.syncer.arrivals import folded_anew, note_step
 from workbench.protocol.syncer.machine import new_state
 from workbench.protocol.syncer.state import Contribution, Reservation, SyncerState, counted, new_member
@@ -58,6 +67,7 @@ RESTORED = (
     "loop_end",
     "global_step",
     "declined",
+    "logged",
     "assignments",
     "part_states",
 )
@@ -118,6 +128,7 @@ def advance(restoring: RecoveryState, records: Iterable[Record]) -> None:
     for record in records:
         state.clock = merge_clocks(state.clock, record.clock)
         budget.count(state, (record,))
+        logged_values.note(state, (record,))
         if record.process == SYNCER:
             state.seq = record.seq
             state.incarnation = record.incarnation

@@ -10,6 +10,7 @@ import msgspec
 
 from workbench.algorithms.assignments import Assignment
 from workbench.algorithms.fragments import FragmentLayout
+from workbench.algorithms.logged.entries import LogEntry
 from workbench.protocol.actions import Action, Append, Send
 from workbench.protocol.details import Detail
 from workbench.protocol.messages import BULK, CONTROL, End, Message
@@ -27,6 +28,7 @@ from workbench.protocol.records import (
 )
 from workbench.protocol.rules import RuleFlags, flags_of
 from workbench.protocol.settings import FixedSettings, MergeSettings, VersionedSettings
+from workbench.protocol.syncer import logged_values
 from workbench.protocol.syncer.roster import Roster
 from workbench.utils.unvalidated import Unvalidated
 
@@ -345,6 +347,7 @@ class SyncerState(msgspec.Struct):
     gathered_bytes: dict[int, tuple[int, dict[int, int]]] | msgspec.UnsetType = msgspec.UNSET
     # Learners whose autosave is newer than their checkpoint, each with its last local step before the resume.
     autosaved: dict[int, int] | msgspec.UnsetType = msgspec.UNSET
+    logged: dict[str, LogEntry] | msgspec.UnsetType = msgspec.UNSET  # newest by name, under a work policy
     part_states: dict[str, str] | msgspec.UnsetType = msgspec.UNSET  # see `workbench.protocol.syncer.part_states`
 
     @property
@@ -527,6 +530,7 @@ class SyncerCore:
 
     def append(self, records: list[Record]) -> None:
         """Write ``records`` to the journal before everything that follows."""
+        logged_values.note(self.state, records)
         if self.out and type(self.out[-1]) is Append:
             self.out[-1].records.extend(records)
         else:

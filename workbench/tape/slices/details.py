@@ -55,6 +55,11 @@ class SlicedDetails:
         """Return the details of some events, ascending, by event; without those that have none."""
         return {event: detail for details, _ in self._parts(events) for event, detail in details.items()}
 
+    def mentioning(self, text: str) -> dict[int, Detail]:
+        """Return the details that may have a text as a key at any depth, by event; no other is decoded."""
+        parts = (self._in_slice(number).mentioning(text) for number in range(self._table.slices))
+        return {event: detail for details in parts for event, detail in details.items()}
+
     def long_reasons(self, events: Ints) -> dict[int, str]:
         """Return the reasons of some events, ascending, that are no word of the tape, such as an error's text."""
         return {event: text for _, reasons in self._parts(events) for event, text in reasons.items()}

@@ -129,6 +129,11 @@ class ByteSlices:
         places = zip(self._offsets[rows].tolist(), self._lengths[rows].tolist(), strict=True)
         return [self._data[offset : offset + length] for offset, length in places]
 
+    def rows_with(self, pattern: bytes) -> np.ndarray[Any, Any]:
+        """Return the rows whose slice contains some bytes."""
+        pieces = self.of(slice(None)) if pattern in self._data else []
+        return np.flatnonzero([pattern in piece for piece in pieces])
+
 
 ARRAY_32 = b"\xdd"
 """Beginning of a MessagePack array, before its length in four bytes."""
@@ -159,6 +164,10 @@ class LazyDetails:
     def of(self, events: np.ndarray[Any, Any]) -> dict[int, Detail]:
         """Return the details of some events, ascending, by event; without those that have none."""
         return {event: row[0] for event, row in self._rows_of(events)}
+
+    def mentioning(self, text: str) -> dict[int, Detail]:
+        """Return the details that may have a text as a key at any depth, by event; no other is decoded."""
+        return self.of(self.events[self._slices.rows_with(msgspec.msgpack.encode(text))])
 
     def long_reasons(self, events: np.ndarray[Any, Any]) -> dict[int, str]:
         """Return the reasons of some events, ascending, that are no word of the tape, such as an error's text."""

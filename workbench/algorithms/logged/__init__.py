@@ -1,0 +1,1 @@
+"""Values that custom parts record with ``wb.log`` (docs/extend/logging.md)."""

@@ -1,0 +1,189 @@
+"""``wb.log``, and the collector that takes its values while a run calls a part.
+
+A bad value becomes an entry that says why. It raises nothing, so that a probe never changes what a run trains.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from types import FrameType
+from typing import Any, Self
+
+import numpy as np
+
+from workbench.algorithms.logged.entries import NAME_LENGTH_MAX, NUMBERS_MAX, LogEntry, stored_numbers
+from workbench.config.custom_code.loading import part_line_at
+
+_collector: ContextVar[LogCollector | None] = ContextVar("collector", default=None)
+
+
+def log(**values: Any) -> None:
+    """Record values on the tape, from any custom part; ``tape.wb.logged()`` returns them.
+
+    They belong to the step, contribution, merge, fold or evaluation that is being computed. Outside a run this does
+    nothing. A value that cannot be recorded causes one warning with its part and line, and training goes on.
+
+    Parameters
+    ----------
+    **values : number, array or dict
+        Each is a real number, an array that keeps its shape, or a dict of these by text or integer, such as by tensor.
+        One event takes 4,096 numbers, and a run 1,024 names.
+
+    Examples
+    --------
+    >>> def probe(v, w, state):
+    ...     log(spread=v.std(0).mean())
+    ...     return w @ v
+    >>> probe(np.eye(2), np.array([0.5, 0.5]), None)
+    array([0.5, 0.5])
+    """
+    collector = _collector.get()
+    if collector is not None:
+        collector.add(values, _source(sys._getframe(1)))
+
+
+def _source(caller: FrameType) -> str:
+    """Return the part and its line from which a call came, perhaps through functions of other modules."""
+    frame: FrameType | None = caller
+    while frame is not None:
+        if line := part_line_at(frame.f_code.co_filename, frame.f_lineno):
+            return line
+        frame = frame.f_back
+    return f"{caller.f_code.co_name}, line {caller.f_lineno}"
+
+
+class _Unloggable(Exception):
+    """The reason why a value is refused."""
+
+
+class LogCollector:
+    """Context that takes what this thread logs, as ``entries``. The innermost one gets a value."""
+
+    def __init__(self) -> None:
+        self.entries: list[LogEntry] = []
+        self._labels: dict[str, set[str | int]] = {}  # by name; empty for a value that is no dict
+        self._refused_sources: set[str] = set()
+        self._count = 0
+
+    def __enter__(self) -> Self:
+        self._token = _collector.set(self)
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        _collector.reset(self._token)
+
+    def add(self, values: Mapping[Any, Any], source: str) -> None:
+        """Take values by name from a ``source``, which is a part and its line."""
+        for name, value in values.items():
+            try:
+                self._add(name, value, source)
+            except _Unloggable as error:
+                if source not in self._refused_sources:
+                    self._refused_sources.add(source)
+                    shown = name if _is_name(name) else f"{name!a:.40}"
+                    self.entries.append({"name": shown, "source": source, "refused": str(error)})
+
+    def _add(self, name: Any, value: Any, source: str) -> None:
+        if not _is_name(name):
+            raise _Unloggable(f"a name is printable text of 1 to {NAME_LENGTH_MAX} characters")
+        if self._is_in_transformation():
+            raise _Unloggable(
+                "wb.log is inside a JAX transformation of the part, such as jit, scan, vmap or remat; "
+                "return the value from that function, and log it outside"
+            )
+        is_dict = isinstance(value, Mapping)
+        labels = [_label(key) for key in value] if is_dict else []
+        arrays = [self._real_array(leaf) for leaf in (value.values() if is_dict else [value])]
+        if not arrays:
+            return
+        shape = arrays[0].shape
+        if any(array.shape != shape for array in arrays):
+            raise _Unloggable("the values of its dict differ in shape; reduce each to a number, such as its norm")
+        self._reserve(name, labels, len(arrays) * max(1, math.prod(shape)))
+        entry: LogEntry = {"name": str(name), "source": source}
+        if shape:
+            entry["shape"] = list(shape)
+        if labels:
+            entry["labels"] = labels
+        self._keep(entry, arrays)
+
+    def _reserve(self, name: str, labels: list[str | int], count: int) -> None:
+        """Count a value's numbers. A name may come again only with further keys of its dict."""
+        earlier = self._labels.get(name)
+        if earlier is not None and not (earlier and labels and earlier.isdisjoint(labels)):
+            raise _Unloggable(
+                "this event has a value of that name already; use another name, or a dict with a key each"
+            )
+        if self._count + count > NUMBERS_MAX:
+            raise _Unloggable(
+                f"it makes {self._count + count:,} numbers in one event; allowed: {NUMBERS_MAX:,}; "
+                "log a summary, such as a norm or a histogram"
+            )
+        self._count += count
+        self._labels.setdefault(name, set()).update(labels)
+
+    def _real_array(self, value: Any) -> Any:
+        expected = "expected a real number, an array, or a dict of these"
+        try:
+            array = self._as_array(value)
+        except (TypeError, ValueError, OverflowError, RuntimeError) as error:
+            raise _Unloggable(f"it holds a {type(value).__name__} that is no array; {expected}") from error
+        if not (isinstance(array.dtype, np.dtype) and np.can_cast(array.dtype, np.float64, "same_kind")):
+            raise _Unloggable(f"it holds the type {getattr(value, 'dtype', type(value).__name__)}; {expected}")
+        return array
+
+    def _is_in_transformation(self) -> bool:
+        """Return whether JAX traces the caller, whose Python code then does not run at every call."""
+        return "jax" in sys.modules and bool(current_trace() != _eager_trace())
+
+    def _as_array(self, value: Any) -> Any:
+        return np.asarray(value)
+
+    def _keep(self, entry: LogEntry, arrays: list[Any]) -> None:
+        entry["numbers"] = stored_numbers(arrays)
+        self.entries.append(entry)
+
+
+def current_trace() -> object:
+    """Return a token for the innermost JAX transformation that is tracing, to compare with another."""
+    import jax.extend.core
+
+    core: Any = jax.extend.core if hasattr(jax.extend.core, "get_opaque_trace_state") else jax.core  # it has moved
+    return core.get_opaque_trace_state()
+
+
+@functools.cache
+def _eager_trace() -> object:
+    import jax
+
+    with jax.core.eval_context():
+        return current_trace()
+
+
+def _is_name(name: Any) -> bool:
+    return isinstance(name, str) and 0 < len(name) <= NAME_LENGTH_MAX and name.isprintable()
+
+
+def _label(key: Any) -> str | int:
+    if isinstance(key, int | np.integer) and abs(int(key)) < 2**63:
+        return int(key)
+    if not _is_name(key):
+        raise _Unloggable(f"its dict has the key {key!a:.40}; expected integers, or up to {NAME_LENGTH_MAX} characters")
+    return str(key)
+
+
+@contextmanager
+def about_learner(learner: int) -> Iterator[None]:
+    """Mark what is logged in this context as being about one learner's contribution to a merge."""
+    outer = _collector.get()
+    with LogCollector() as collector:
+        try:
+            yield
+        finally:
+            if outer is not None:
+                outer.entries += [{**entry, "learner": learner} for entry in collector.entries]

@@ -1,0 +1,77 @@
+"""Values of ``wb.log`` in the syncer's machine: those that its own parts log, and the latest ones for a policy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.algorithms.logged.entries import (
+    NAMES_MAX,
+    NUMBERS_MAX,
+    LogEntry,
+    entries_in,
+    form_of,
+    stored_numbers,
+    value_of,
+    with_entries,
+)
+from workbench.config.combinations import FIXED
+from workbench.protocol.actions import Append
+from workbench.protocol.records import SYNCER, Record
+
+if TYPE_CHECKING:
+    from workbench.protocol.syncer.state import SyncerCore, SyncerState
+
+
+def latest(state: SyncerState) -> dict[str, Any]:
+    """Return the newest value of each name in the journal, of any process; a dict has the newest of each key."""
+    return {name: value_of(entry) for name, entry in (state.logged or {}).items()}
+
+
+def note(state: SyncerState, records: Iterable[Record]) -> None:
+    """Keep the values in new records, if the run has a policy that could read them."""
+    if state.fixed.work == FIXED:
+        return
+    for record in records:
+        for entry in entries_in(record.detail):
+            if "refused" not in entry:
+                _keep(state, entry)
+
+
+def _keep(state: SyncerState, entry: LogEntry) -> None:
+    if state.logged is msgspec.UNSET:
+        state.logged = {}
+    earlier = state.logged.get(entry["name"])
+    is_refused = form_of(earlier) != form_of(entry) if earlier else len(state.logged) >= NAMES_MAX
+    if is_refused:
+        return
+    if earlier and "labels" in entry and len(earlier["labels"]) <= NUMBERS_MAX:  # a merge has only some tensors
+        values = value_of(earlier) | value_of(entry)
+        entry = {**entry, "labels": list(values), "numbers": stored_numbers(list(values.values()))}
+    state.logged[entry["name"]] = entry
+
+
+@contextmanager
+def recording(core: SyncerCore) -> Iterator[None]:
+    """Add what is logged in this context to the syncer's last record, which must be one of the present input.
+
+    A record of their own would renumber all later ones, and a probe would no longer keep the schedule of a what-if.
+    """
+    with LogCollector() as collector:
+        try:
+            yield
+        finally:
+            if collector.entries:
+                _amend_last_record(core, collector.entries)
+
+
+def _amend_last_record(core: SyncerCore, entries: list[LogEntry]) -> None:
+    batches = [action.records for action in core.out if type(action) is Append]
+    places = [(batch, index) for batch in batches for index, record in enumerate(batch) if record.process == SYNCER]
+    batch, index = places[-1]
+    batch[index] = msgspec.structs.replace(batch[index], detail=with_entries(batch[index].detail, entries))
+    note(core.state, batch[index:])
