@@ -9,7 +9,7 @@ from scipy.special import gammaincc
 
 from workbench.algorithms.aggregators.layerwise import FORWARD, layer_weights, layerwise
 from workbench.algorithms.assignments import Assignment, LastMerge, WorkContext
-from workbench.algorithms.context import MergeContext
+from workbench.algorithms.context import MergeContext, trial_context
 from workbench.algorithms.topology import TopologyContext, exchange_of, group_average
 from workbench.algorithms.trigger import DriftContext
 from workbench.algorithms.triggers.variance import estimate, sketch, variance
@@ -120,7 +120,19 @@ def test_only_a_request_above_twice_the_largest_batch_is_accumulated(wanted, siz
 @pytest.mark.parametrize(("size", "batch_unit"), [((16, 2), 1), ((4, 32), 1), ((8, 2), 0)])
 def test_a_batch_never_shrinks(size, batch_unit):
     in_force = (Assignment(*size, instance=0),) * 2
-    ctx = WorkContext((0, 1), in_force, np.ones(2), size[0], batch_unit, 1, 0, False, 1, 0.0, None)
+    ctx = WorkContext(
+        **vars(trial_context(4)),
+        learners=(0, 1),
+        assignments=in_force,
+        step_s=np.ones(2),
+        batch=size[0],
+        batch_unit=batch_unit,
+        layers=1,
+        gradient_delay=0,
+        allows_deadlines=False,
+        merges=1,
+        last_merge=None,
+    )
     assert norm_test(ctx) == list(in_force)
 
 

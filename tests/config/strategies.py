@@ -20,7 +20,7 @@ TEXT = st.text(st.characters(codec="utf-8"), max_size=12)
 
 
 def _values(key: str, setting: Setting) -> st.SearchStrategy[Any]:
-    if setting.slot and key not in CHOICES:
+    if setting.slot and setting.kind is str and key not in CHOICES:
         return st.just("")
     if key in CHOICES:
         return st.sampled_from(CHOICES[key])

@@ -7,6 +7,7 @@ import numpy as np
 import optax
 import pytest
 
+import workbench as wb
 from tests.engine.real_runs import GUARD_S, Journal, kill_everything, of_kind, tiny, until
 from workbench.config.methods import METHODS
 from workbench.datasets import open_text
@@ -22,12 +23,25 @@ from workbench.virtual.train import train_virtual
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 
+
+def controller(ctx, state=0):
+    wb.log(calls=state)
+    momentum = optax.linear_schedule(0.5, 0.1, 1000)(state)
+    return {"quorum": len(ctx.learners), "outer_momentum": momentum}, state + 1
+
+
 QUICK = {
-    "gossip, trigger and work": {"method": "adloco", "work.eta": 10.0, "trigger": "variance(threshold=1e-6)"},
+    "gossip, trigger and work": {
+        "method": "adloco",
+        "work.eta": 10.0,
+        "trigger": "variance(threshold=1e-6)",
+        "outer_learning_rate": lambda count: 0.25 + 0.25 / (1 + count),
+    },
     "deadlines": {"method": "salf"},
 }
 """Runs that together use gradient payloads and all three slots."""
 VARIANTS = {
+    "steered": {"work": controller, "outer_learning_rate": optax.cosine_decay_schedule(0.7, 1000)},
     "optimal deadlines": {"method": "adel_fl", "work": "optimal_deadlines", "merge.correction": "all_learners"},
     "chosen layers": {"method": "factored_gossip", "topology": "factored_layers(layers='embedding 0')"},
     "stages, and a schedule by tokens": {

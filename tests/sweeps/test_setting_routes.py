@@ -62,7 +62,7 @@ def value_in(config: RunConfig, key: str) -> Any:
 def draw(key: str, present: Any, rng: random.Random, file: Path) -> Any:
     setting = SETTINGS.get(key)
     kind = setting.kind if setting else type(present)
-    if setting and setting.slot:
+    if setting and setting.slot and kind is str:
         names = list(registry.members(setting.slot)) or ["custom@0123456789abcdef"]
         return registry.complete(setting.slot, key, rng.choice(names))
     if setting and setting.choices:

@@ -1,25 +1,31 @@
-"""Slot ``work``: the batch, deadline and step time of each learner.
+"""Slot ``work``: a policy for the live settings, and for the batch, deadline and step time of each learner.
 
-``work(ctx, *, options)`` runs in the syncer when a learner joins and after every merge. It gets a `WorkContext`, and
-returns one `Assignment` for each of ``ctx.learners``. A learner follows its assignment from its next step on.
+``work(ctx, *, options)`` runs in the syncer when a learner joins and after every merge. It gets a `WorkContext`. It
+returns a dict of live settings, or one `Assignment` for each of ``ctx.learners``, or None. A dict may have assignments
+too, under `ASSIGNMENTS`. A learner follows its assignment from its next step on.
 """
 
 from __future__ import annotations
 
 import math
 import operator
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from statistics import median
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.algorithms.custom_parts import RuleFailed, running
+from workbench.algorithms.context import PartContext
+from workbench.algorithms.custom_parts import RuleFailed, call_part, for_journal
+from workbench.config.aliases import documented_key, known_key, with_known_keys
 from workbench.config.budgets import NO_LIMIT
+from workbench.config.keys import SETTINGS, live_value, require_live, resolve_options, slot_of, with_options
 from workbench.config.registry import read_part, where
+from workbench.errors import ConfigError
 
 FOLDER = "work"
+ASSIGNMENTS = "assignments"
 SIZE_MAX = 10**6
 FACTOR_MAX = 1e5
 
@@ -34,22 +40,61 @@ class Assignment(NamedTuple):
     instance: int = -1  # label that a topology sees
 
 
-class LastMerge(NamedTuple):
+def _no_values() -> np.ndarray:
+    return np.zeros(0)
+
+
+@dataclass(frozen=True)
+class LastMerge:
     """Outer gradients of the merge before a call; arrays are (contributor,)."""
 
     learners: np.ndarray
     weights: np.ndarray
     norms: np.ndarray
     merged_norms: np.ndarray  # of the average that each contributor got
+    ages: np.ndarray = field(default_factory=_no_values)  # staleness [versions]
+    steps: np.ndarray = field(default_factory=_no_values)  # local steps in each contribution
+    cosines: np.ndarray = field(default_factory=_no_values)  # as in the tape's table of contributions
 
     @classmethod
-    def of(cls, *columns: Sequence[float]) -> LastMerge:
-        return cls(*map(np.array, columns))
+    def of(cls, **columns: Sequence[float]) -> LastMerge:
+        return cls(**{name: np.array(column) for name, column in columns.items()})
+
+    def __getitem__(self, index: Any) -> Any:
+        """Stored policies may index or unpack the first four fields, as a tuple."""
+        return (self.learners, self.weights, self.norms, self.merged_norms)[index]
+
+    def __iter__(self) -> Iterator[np.ndarray]:
+        return iter(self[:])
 
 
-@dataclass(frozen=True)
-class WorkContext:
-    """Read-only facts about the connected learners; sequences are in the order of ``learners``."""
+class LiveSettings(Mapping[str, Any]):
+    """Settings under their documented names; every other spelling of a key finds its value too.
+
+    >>> settings = LiveSettings({"outer_rate": 0.5})
+    >>> settings, settings["outer_lr"]
+    ({'outer_learning_rate': 0.5}, 0.5)
+    """
+
+    def __init__(self, by_stored_key: Mapping[str, Any]) -> None:
+        self._values = by_stored_key
+
+    def __getitem__(self, name: str) -> Any:
+        return self._values[known_key(name, self._values)]
+
+    def __iter__(self) -> Iterator[str]:
+        return map(documented_key, self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def __repr__(self) -> str:
+        return repr(dict(self))
+
+
+@dataclass(frozen=True, kw_only=True)
+class WorkContext(PartContext):
+    """Read-only facts about the run and its connected learners; sequences are in the order of ``learners``."""
 
     learners: tuple[int, ...]  # ids, ascending
     assignments: tuple[Assignment, ...]  # in force
@@ -63,6 +108,11 @@ class WorkContext:
     elapsed: float  # share of the run's merges or budget that is used, 0 to 1
     last_merge: LastMerge | None  # None if the call follows no merge
     rounds: int = NO_LIMIT  # ``rounds``: the merges of the whole run, unless a budget ends it earlier
+    scripted: bool = False  # whether a training script makes the steps
+    settings: Mapping[str, Any] = field(default_factory=dict)  # the live ones in force, with the options of their parts
+    logged: Mapping[str, Any] = field(default_factory=dict)  # the latest value of each name so far
+    loss: float = math.nan  # mean over the learners' last steps
+    validation_loss: float = math.nan  # of the latest evaluation
 
     @property
     def median_step_s(self) -> float:
@@ -76,17 +126,74 @@ def steady(current: float, wanted: float, tolerance: float = 0.1) -> float:
     return current if math.isnan(wanted) or abs(wanted - current) <= tolerance * current else wanted
 
 
-def assignments_of(value: str, ctx: WorkContext) -> list[Assignment]:
-    """Call a work policy; `RuleFailed` for an error, or an assignment that no learner can follow."""
-    part = read_part(value)
-    with running(FOLDER, part) as function:
-        result = function(ctx, **part.options)
+class PolicyResult(NamedTuple):
+    """The checked result of a policy."""
+
+    assignments: list[Assignment]  # for each of ``ctx.learners``
+    settings: dict[str, Any]  # by stored key, in the types of their keys
+    memory: bytes  # its packed state
+
+
+class IllegalSetting(RuleFailed):
+    """A policy has returned a setting that the run cannot take; ``cause`` names key and reason, but no value."""
+
+    cause = ""
+
+    @classmethod
+    def of(cls, policy: str, refusal: ConfigError) -> IllegalSetting:
+        failure = cls(f"{where(FOLDER, read_part(policy))}: {refusal}")
+        failure.cause = f"{refusal.key} {refusal.code}"
+        return failure
+
+
+def call_policy(policy: str, ctx: WorkContext, memory: bytes = b"") -> PolicyResult:
+    """Call a work policy; `RuleFailed` for an error, or for a setting or an assignment that no run can follow."""
+    part = read_part(policy)
+    result, memory = call_part(FOLDER, part, (), ctx, memory)
+    wishes = dict(result) if isinstance(result, Mapping) else {ASSIGNMENTS: result}
     try:
-        if not isinstance(result, list | tuple) or len(result) != len(ctx.learners):
-            raise ValueError(f"expected a list with an assignment for each of {len(ctx.learners)} learners")
-        return [_checked(assignment, ctx) for assignment in result]
+        assignments = _assignments(wishes.pop(ASSIGNMENTS, None), ctx)
+        settings = _settings(wishes, ctx)
+        if assignments != list(ctx.assignments) and (settings.get("global_batch") or ctx.settings.get("global_batch")):
+            raise ValueError("its assignments and global_batch both set the learners' batches (try global_batch=0)")
+    except ConfigError as error:
+        raise IllegalSetting.of(policy, error) from error
     except (TypeError, ValueError) as error:
         raise RuleFailed(f"{where(FOLDER, part)}: {error}") from error
+    return PolicyResult(assignments, settings, for_journal(FOLDER, part, memory))
+
+
+def _settings(wishes: Mapping[Any, Any], ctx: WorkContext) -> dict[str, Any]:
+    """Return settings as ``run.set`` sends them. A part that comes with options of its own has them in its text."""
+    values = with_known_keys({str(name): value for name, value in wishes.items()}, SETTINGS)
+    values = {key: live_value(key, _scalar(key, value)) for key, value in values.items()}
+    values = resolve_options(values, ctx.settings.__getitem__)
+    if ctx.scripted and "inner.rate" in values:
+        line = "a policy cannot set inner.learning_rate of a training script; give the script a scheduler"
+        raise ConfigError(line, code="conflict", key="inner.rate")
+    lone_options = {key: values.pop(key) for key in list(values) if slot_of(key) and slot_of(key) not in values}
+    return with_options(values, ctx.settings.__getitem__) | lone_options
+
+
+def _scalar(key: str, value: Any) -> Any:
+    """Return a value that a record can hold; a scalar of numpy or JAX becomes Python's."""
+    require_live(key)
+    if getattr(value, "shape", None) == ():
+        value = value.item()
+    if not isinstance(value, int | float | str | None):
+        line = f"{documented_key(key)} is of type {type(value).__name__}; allowed from a policy: a number or a text"
+        raise ConfigError(line, code="wrong_type", key=key)
+    return value
+
+
+def _assignments(result: Any, ctx: WorkContext) -> list[Assignment]:
+    if result is None:
+        return list(ctx.assignments)
+    if isinstance(result, tuple) and result and isinstance(result[0], Mapping):
+        raise ValueError("it returned settings and a state, but has no parameter named state")
+    if not isinstance(result, list | tuple) or len(result) != len(ctx.learners):
+        raise ValueError(f"expected a list with an assignment for each of {len(ctx.learners)} learners")
+    return [_checked(assignment, ctx) for assignment in result]
 
 
 def _checked(values: Any, ctx: WorkContext) -> Assignment:
@@ -94,6 +201,8 @@ def _checked(values: Any, ctx: WorkContext) -> Assignment:
     batch, accumulation, instance = map(operator.index, (given.batch, given.accumulation, given.instance))
     if not (1 <= batch <= SIZE_MAX and 1 <= accumulation <= SIZE_MAX):
         raise ValueError(f"a batch of {batch} x {accumulation}; allowed: 1 to {SIZE_MAX} each")
+    if ctx.scripted and (given.deadline_s or (batch, accumulation) != ctx.assignments[0][:2]):
+        raise ValueError("a training script takes no batch, accumulation or deadline")
     if not ctx.batch_unit and batch != ctx.batch:
         raise ValueError("a batch of data.custom has the size that its function gives it; change the accumulation")
     if ctx.batch_unit and batch % ctx.batch_unit:

@@ -123,7 +123,8 @@ def settings(config: Report) -> str:
     }[config["grace"]]
     lead = "" if config["lead"] is None else f", lead {config['lead']}"
     acting = [config[key] for key in ("outer_rate", "outer_momentum") if not idle_beside(key, config, "")]
-    outer = " ".join([config["outer"], "/".join(f"{learning_rate:g}" for learning_rate in acting)]).rstrip()
+    texts = [value if isinstance(value, str) else f"{value:g}" for value in acting]
+    outer = " ".join([config["outer"], "/".join(texts)]).rstrip()
     outer = "gradients to one optimiser" if config.get("inner.payload") == "gradient" else f"outer {outer}"
     return (
         f"{plural(config['learners'], 'learner')}, K {config['quorum']}, {config['eligibility']}, {grace}{lead}; "

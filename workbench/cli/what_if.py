@@ -249,13 +249,14 @@ def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
 
 def _changed_again(answer: WhatIf) -> Iterator[str]:
     """Yield the live changes of the parent that replace what was asked for."""
+    from workbench.protocol.records import POLICY_AUTHOR
     from workbench.replay.what_if.recompute import WHO
 
     child_settings = answer.tape["settings"].dataset
     rows = list(zip(*(child_settings[name].values.tolist() for name in ("key", "value", "who")), strict=True))
     own = [at for at, (_, _, who) in enumerate(rows) if who == WHO]
-    for key, value, _ in rows[max(own, default=-1) + 1 :]:
-        if key in answer.changes:
+    for key, value, who in rows[max(own, default=-1) + 1 :]:
+        if key in answer.changes and who != POLICY_AUTHOR:  # a caveat tells of a policy
             yield f"{documented_key(key)} = {json.loads(value)}"
 
 

@@ -71,6 +71,8 @@ def documented_key(key: str) -> str:
     >>> [documented_key(key) for key in ("inner.rate", "snapshot_every", "quorum")]
     ['inner.learning_rate', 'checkpoint_every', 'quorum']
     """
+    if key.startswith("outer_rate."):  # an option of its schedule
+        return key.replace("outer_rate", documented_key("outer_rate"), 1)
     if key not in _DECLARATIONS or not _DECLARATIONS[key].name:
         return key
     group, dot, _ = key.rpartition(".")

@@ -31,6 +31,7 @@ ARGUMENTS = {
     "corrections": Arguments(("v",), STATE),
     "weights": Arguments(("steps", "tokens", "age")),
     "topologies": Arguments((), CTX),
+    "outer_schedules": Arguments(("count",)),
     "work": Arguments((), CTX),
 }
 """Arguments of the function in each slot."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from workbench.config.methods import METHODS
 from workbench.config.methods.noloco import pull_limit as pull_limit
 from workbench.config.methods.salf import allows_deadlines as allows_deadlines
+from workbench.config.registry import read_part
 from workbench.config.requirements import (
     ALL_GATHER,
     ALWAYS,
@@ -57,7 +58,7 @@ def check_combinations(values: Mapping[str, Any], learners: int) -> None:
         _check_topology(values)
     if values["trigger"] != ALWAYS:
         require(values, "trigger", _TRIGGERED)
-    if values["work"] != FIXED:
+    if values["work"] != FIXED and not read_part(values["work"]).digest:  # a custom one is judged by what it returns
         require(values, "work", _ASSIGNED)
     for method in METHODS.values():
         if method.check is not None:

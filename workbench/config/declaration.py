@@ -41,6 +41,11 @@ class Setting:
     optional: bool = False  # the value may be none
     several: bool = False  # the value is a list
 
+    @property
+    def stored_type(self) -> Any:
+        """Type of a single value; a number with a slot may be the text of a function instead."""
+        return self.kind | str if self.slot else self.kind
+
 
 def setting(default: Any, help: str, low: float = -math.inf, high: float = math.inf, **known: Any) -> Any:
     """Declare a setting as a field of a configuration class; ``known`` are further attributes of `Setting`."""

@@ -14,7 +14,7 @@ import types
 from collections.abc import Callable, Mapping
 from typing import Any, get_type_hints
 
-from workbench.config import inner_optimizers, registry
+from workbench.config import inner_optimizers, outer_schedule, registry
 from workbench.config.aliases import (
     ALIASES,
     documented_key,
@@ -88,18 +88,27 @@ def with_options(values: Mapping[str, Any], present: Callable[[str], str]) -> di
     merged = {key: value for key, value in values.items() if not slot_of(key)}
     for key in values.keys() - merged.keys():
         slot, _, option = key.rpartition(".")
+        if slot == outer_schedule.KEY and not outer_schedule.is_schedule(merged.get(slot, present(slot))):
+            line = f"{documented_key(slot)} is a number, so it has no option {option!r}; give it a schedule with one"
+            raise ConfigError(line, code="unknown_key", key=key)
         part = registry.read_part(merged.get(slot) or present(slot))
         merged[slot] = str(part.changed({option: values[key]}))
     return merged
 
 
-def options_of(slot: str, value: str) -> dict[str, Any]:
-    return {f"{slot}.{name}": option for name, option in registry.read_part(value).options.items()}
+def options_of(slot: str, value: str | float) -> dict[str, Any]:
+    """Return the options of a slot's part by dotted key; a number in place of a schedule has none."""
+    if slot == outer_schedule.KEY and not outer_schedule.is_schedule(value):
+        return {}
+    return {f"{slot}.{name}": option for name, option in registry.read_part(str(value)).options.items()}
 
 
 def live_keys(*classes: str) -> tuple[str, ...]:
     """Return the keys that may change during a run, of some classes (`Setting.live`) or of all."""
     return tuple(key for key, setting in SETTINGS.items() if setting.live and (not classes or setting.live in classes))
+
+
+_LIVE_KEYS = live_keys()
 
 
 def value_of(config: Any, key: str) -> Any:
@@ -204,7 +213,10 @@ def convert(key: str, value: Any) -> Any:
         value = join_paths(value)
     if key == "model.frozen" and isinstance(value, list | tuple) and all(isinstance(glob, str) for glob in value):
         value = ",".join(value)
-    if setting.slot and (callable(value) or isinstance(value, str | tuple)):
+    if key == outer_schedule.KEY:
+        if outer_schedule.is_schedule(value):
+            return outer_schedule.complete(value)
+    elif setting.slot and (callable(value) or isinstance(value, str | tuple)):
         if key in (inner_optimizers.OPTIMIZER, inner_optimizers.SCHEDULE):
             return inner_optimizers.complete(key, setting.choices, value)
         return registry.complete(setting.slot, key, value)
@@ -221,6 +233,22 @@ def convert(key: str, value: Any) -> Any:
             key=key,
         )
     return tuple(_checked(key, setting.kind, item) for item in unquoted_numbers(value))
+
+
+def require_live(key: str) -> None:
+    """Raise `ConfigError`, with the allowed keys, unless ``key`` may change during a run."""
+    if (slot_of(key) or key) in _LIVE_KEYS:
+        return
+    allowed = f"live settings: {documented_keys(_LIVE_KEYS)}"
+    if key not in SETTINGS:
+        raise ConfigError(f"unknown key {shown(key)}; {allowed}", code="unknown_key", key=key)
+    raise ConfigError(f"{documented_key(key)} cannot change while a run goes on; {allowed}", key=key)
+
+
+def live_value(key: str, value: Any) -> Any:
+    """Return ``value`` in the type of a live setting; raise `ConfigError` if no run could accept it."""
+    require_live(key)
+    return convert(key, value)
 
 
 def _command_of(value: Any) -> tuple[str, ...]:
@@ -266,7 +294,7 @@ def parse(key: str, text: str) -> Any:
     setting, text = setting_of(key), text.strip()
     if setting is None:
         return _literal(text)
-    if setting.slot:
+    if setting.slot and (key != outer_schedule.KEY or outer_schedule.is_schedule(text)):
         return word_of(text, CHOICES.get(key, ()))
     return convert(key, text if key in CHOICES else unquoted(text))
 

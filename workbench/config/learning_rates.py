@@ -9,8 +9,8 @@ from workbench.config.keys import SETTINGS, flatten, options_of
 from workbench.config.schema import RunConfig
 from workbench.config.validate import idle_beside
 
-OUTER_LEARNING_RATES = ("outer_rate", "outer.rate", "outer.learning_rate", "outer.lr")
-"""The setting of the built-in outer optimisers, and the usual names of the option of any other one."""
+OUTER_LEARNING_RATES = ("outer_rate", "outer.rate", "outer.learning_rate", "outer.lr", "outer_rate.peak")
+"""The setting of the built-in outer optimisers, and the usual names of the option of any other one or a schedule."""
 LEARNING_RATES = ("inner.rate", *OUTER_LEARNING_RATES)
 UNKNOWN_OUTER = "outer"
 """Stand-in for the key of an outer learning rate that is none of `OUTER_LEARNING_RATES`."""
@@ -38,7 +38,9 @@ def learning_rates(config: RunConfig) -> list[str]:
 
 def has_unknown_outer_learning_rate(config: RunConfig) -> bool:
     """Return whether a run has an outer optimiser whose learning rate is none of `OUTER_LEARNING_RATES`."""
-    if effective_values(config).get("outer", "sgd") == "sgd":  # it has ``outer_rate``, or no learning rate at all
+    values = effective_values(config)
+    is_scheduled = isinstance(values.get("outer_rate"), str)
+    if values.get("outer", "sgd") == "sgd" and not is_scheduled:  # it has ``outer_rate``, or no learning rate at all
         return False
     return not set(OUTER_LEARNING_RATES) & set(learning_rates(config))
 
@@ -54,5 +56,5 @@ def untuned_of(needed: Iterable[str], tuned: Collection[str]) -> str:
     >>> untuned_of(["inner.rate", "outer"], ["outer.step_size"])
     'inner.rate'
     """
-    done = {*tuned, *(UNKNOWN_OUTER for key in tuned if key.startswith("outer."))}
+    done = {*tuned, *(UNKNOWN_OUTER for key in tuned if key.startswith(("outer.", "outer_rate")))}
     return " ".join(key for key in needed if key not in done)

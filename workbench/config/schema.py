@@ -118,13 +118,14 @@ class RunConfig:
         **MERGE,
     )
     outer: str = setting("nesterov", "outer optimiser", slot="outer", **MERGE)
-    outer_rate: float = setting(
+    outer_rate: float | str = setting(
         0.5,
-        "learning rate of the outer optimiser",
+        "learning rate of the outer optimiser, or an optax schedule over the run's rounds",
         0,
         100,
         name="outer_learning_rate",
         aliases=("outer_lr",),
+        slot="outer_schedules",
         acts_with=("outer", *WITH_MOMENTUM, "sgd"),
         **MERGE,
     )
@@ -294,7 +295,12 @@ class RunConfig:
     trigger: str = setting(
         "always", "whether a round that is due merges; rounds counts the others too", slot="triggers", what_if="start"
     )
-    work: str = setting("fixed", "batch, deadline and step time of each learner", slot="work", what_if="start")
+    work: str = setting(
+        "fixed",
+        "policy for live settings, or for each learner's batch, deadline and step time",
+        slot="work",
+        what_if="start",
+    )
     # No setting: it changes no result, so configurations are equal without it. None: stored by an earlier release.
     chosen_method: ChosenMethod | None = field(default_factory=ChosenMethod, compare=False, repr=False)
     script: ScriptConfig = field(

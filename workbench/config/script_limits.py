@@ -64,7 +64,8 @@ def check_script(config: RunConfig) -> None:
     if config.model.attention == XLA:  # stored runs have this default of earlier releases
         del values["model.attention"]
     refuse_ignored(key for key, value in values.items() if value != SETTINGS[key].default)
-    if not _only_times_steps(config.work):
+    # A custom policy is judged by what it returns.
+    if not (read_part(config.work).digest or _only_times_steps(config.work)):
         raise _conflict(
             "work",
             f"work = {read_part(config.work).name} sets batches or deadlines, which a training script does not "

@@ -111,7 +111,8 @@ class ArmTrainer:
         data_seed = sub_seed(parent.config.seed, "pair", pair) % 2**31
         program = self._program(plan, FreshData(data_seed, design.fresh_steps))
         world = fork.world(plan, program, fork.durations(plan, pair), None, is_last=fork is not self._fork)
-        if not plan.config.until.loss:  # nothing else reads the run's own evaluations
+        # Nothing but a target loss and a custom policy reads the run's own evaluations.
+        if not (plan.config.until.loss or registry.read_part(plan.config.work).digest):
             world.config = replace(world.config, eval_every=0)
         _drop_final_stop(world, max((resume.again_ns for resume in parent.losses), default=-1))
         start_digest = _weights_digest(world)

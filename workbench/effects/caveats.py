@@ -33,6 +33,7 @@ def caveats_of(plan: WhatIfPlan, measured: MeasuredRun, pairs: Mapping[int, Pair
     time_s = fork_s + max((arm.points[-1].time_s for arm in arms if arm.points), default=0.0)
     if plan.is_changed:
         yield from assumptions(measured, parent.config, plan.changes, plan.faults, time_s)
+        yield from plan.policy_caveats()
         yield from side_effects_of(plan).caveats()
     # In the run's own environment an arm stops unless it has the tape's weights, so this needs another one.
     if unequal := sum(len({arm.start_digest for arm in pair.values()}) > 1 for pair in pairs.values()):

@@ -76,7 +76,7 @@ def merging(config: RunConfig) -> Microbenchmark:
     arithmetic = SyncerArithmetic(Fragmentation(tensors, (0,) * len(tensors), 1), [theta])
     noise = (np.float32(0.01) * generator.standard_normal(PARAMETERS, np.float32) for _ in range(count))
     rows = [MergeRow(learner, theta + more, 1.0, 0) for learner, more in enumerate(noise)]
-    settings = MergeSettings(config.merge, config.outer, config.outer_rate, config.outer_momentum)
+    settings = MergeSettings(config.merge, config.outer, outer_momentum=config.outer_momentum)
 
     def merge() -> None:
         arithmetic.merge(0, 1, rows, settings)

@@ -22,7 +22,7 @@ from workbench.analysis.metrics.faults import fault_spans
 from workbench.analysis.metrics.rounds import DURATIONS, MERGED, OUTCOMES, STATES, rounds_of
 from workbench.analysis.presence import FOREVER
 from workbench.analysis.tables import blocks, rows_of, tables_of
-from workbench.protocol.records import EVALUATOR, FIRST_LEARNER, SYNCER, Kind, process_of
+from workbench.protocol.records import EVALUATOR, FIRST_LEARNER, STEERED, SYNCER, Kind, process_of
 from workbench.tape.schema import FATES
 
 CLOCKS = "each process's own monotonic clock since the run began; between machines they need not agree"
@@ -305,6 +305,7 @@ INCIDENT_KINDS = (
 def incidents(tape: xr.DataTree) -> Iterator[TraceEvent]:
     tables, labels = tables_of(tape), tape.wb.labels
     at = tables.events_of(*INCIDENT_KINDS)
+    at = at[tables["events"]["reason"][at] != STEERED]
     columns = (tables["events"][name][at].tolist() for name in ("kind", "time_ns", "peer", "round", "reason", "value"))
     for kind, time, peer, round_, reason, value in zip(*columns, strict=True):
         who = labels[peer] if 0 <= peer < len(labels) else ""

@@ -227,6 +227,7 @@ class SettingDetail(TypedDict, total=False):
     shares: list[list[int]]  # learner and its micro-batches of a constant global batch
     in_turn: bool  # the learners take turns at that batch
     assignments: list[list[Any]]  # of the work policy: learner, then the fields of its `Assignment`
+    steers: list[str]  # keys that the work policy has returned for the first time, changed or not
     line: str  # error of the work policy
     schedule_offset: int  # steps by which a schedule by tokens is ahead of the global step from now on
 

@@ -251,6 +251,10 @@ LOOP_END = "loop_ended"
 """Measure of the step with which a script's loop ends. If that step has no tokens, the loop ended before its update."""
 DECLINED = "declined"
 """Reason of a skipped round: the trigger saw no need for a merge."""
+STEERED = "steered"
+"""Reason of a change of settings that a work policy made, and no person."""
+POLICY_AUTHOR = "work"
+"""The ``who`` of the changes and refusals that a work policy causes."""
 
 
 def failure_of(record: Record) -> str:

@@ -9,17 +9,15 @@ import msgspec
 
 from workbench.algorithms.fragments import due_fragment, next_due, offsets
 from workbench.config import RunConfig, flatten
-from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.combinations import ALWAYS, FIXED, STAR, WHOLE, batch_unit, check_combinations
 from workbench.config.keys import (
     SETTINGS,
-    convert,
     live_keys,
     options_of,
-    shown,
-    slot_of,
     with_options,
 )
+from workbench.config.keys import live_value as live_value
+from workbench.config.keys import require_live as require_live
 from workbench.config.methods import merges_per_period, step_tokens
 from workbench.config.registry import read_part, without_options
 from workbench.config.script_limits import refuse_ignored
@@ -50,7 +48,7 @@ else:
     """Settings with an immediate effect, also on waiting rounds."""
 
     MergeSettings = msgspec.defstruct(
-        "MergeSettings", [(key, SETTINGS[key].kind) for key in MERGE_KEYS], gc=False, frozen=True
+        "MergeSettings", [(key, SETTINGS[key].stored_type) for key in MERGE_KEYS], gc=False, frozen=True
     )
     """Settings with an effect on rounds opened later."""
 
@@ -250,9 +248,13 @@ class VersionedSettings(msgspec.Struct):
 
         ``renews_optax`` is the run's `workbench.protocol.rules.RuleFlags.renews_optax_state`.
         """
-        checked = self.check(values, fixed, learners)
+        self.apply_accepted(self.check(values, fixed, learners), renews_optax)
+
+    def apply_accepted(self, values: dict[str, Any], renews_optax: bool = True) -> None:
+        """Apply settings that have passed `check`, such as those of a recorded change, as the next revision."""
+        typed = {key: live_value(key, value) for key, value in values.items()}
         merge = {}
-        for key, value in checked.items():
+        for key, value in with_options(typed, lambda slot: str(self.in_force()[slot])).items():
             if key in POLICY_KEYS:
                 setattr(self.policy, key, value)
             elif key in MERGE_KEYS:
@@ -316,22 +318,6 @@ def refuse_inherited_state(outer: str, values: Mapping[str, Any], rules: int) ->
 def settings_book_of(config: RunConfig) -> VersionedSettings:
     policy, merge = Policy(**_values(config, POLICY_KEYS)), MergeSettings(**_values(config, MERGE_KEYS))
     return VersionedSettings(0, policy, merge, learner_settings_of(config), config.inner.rate)
-
-
-def require_live(key: str) -> None:
-    """Raise `ConfigError`, with the allowed keys, unless ``key`` may change during a run."""
-    if (slot_of(key) or key) in LIVE_KEYS:
-        return
-    allowed = f"live settings: {documented_keys(LIVE_KEYS)}"
-    if key not in SETTINGS:
-        raise ConfigError(f"unknown key {shown(key)}; {allowed}", code="unknown_key", key=key)
-    raise ConfigError(f"{documented_key(key)} cannot change while a run goes on; {allowed}", key=key)
-
-
-def live_value(key: str, value: Any) -> Any:
-    """Return ``value`` in the type of a live setting; raise `ConfigError` if no run could accept it."""
-    require_live(key)
-    return convert(key, value)
 
 
 def check_live(key: str, value: Any, fixed: FixedSettings, learners: int | None = None) -> Any:

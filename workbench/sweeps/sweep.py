@@ -196,7 +196,7 @@ class SweepPlan(NamedTuple):
             notes.append(
                 "an outer optimiser is not tuned, because it has no float option named learning_rate, lr or rate; "
                 'name its option, as in tune=["inner.learning_rate", "outer.step_size"], or replace an optax object '
-                "with a function that takes learning_rate and returns it"
+                "with a function that takes learning_rate and returns it; a schedule needs an option named peak"
             )
         return [*notes, *self.corpus_warnings()]
 

@@ -52,6 +52,8 @@ OF_WHAT_IFS = {
     "past](replay-details.md#the-past-is-checked) away from the tape.",
     "state_reset": "A change during the run also [discards the state](replay-details.md#side-effects-of-a-change) "
     "of the part that it replaces, such as the outer momentum.",
+    "steered": "The run's [work policy](steering.md#policies-and-people) sets a changed key too. It replaces a new "
+    "first value, and leaves the key alone after a change from a round on.",
     "kept_lr_schedule": "`rounds` changes, but the learning rate keeps the parent's schedule. Added merges run at "
     "the final learning rate.",
     "assumed_learner": "A learner that is added, or was never measured, gets the speed and link of the median learner.",

@@ -9,6 +9,7 @@ from workbench.config.budgets import has_total
 from workbench.protocol.divergence import FAILED
 from workbench.utils import formatting
 from workbench.utils.formatting import median_p95_max, percent, plural, seconds
+from workbench.views import tape_text
 from workbench.views.tape_text import label, word
 
 if TYPE_CHECKING:
@@ -322,6 +323,11 @@ def _exchanges(exchanges: Report) -> Iterator[SummaryRow]:
         yield SummaryRow("consensus_distance", f"{distance:.3g}", "at the end", ("the loss is the mean model's",))
     if exchanges["declined_rounds"] is not None:
         yield SummaryRow("trigger", f"declined {plural(exchanges['declined_rounds'], 'round')}")
+    if steered := exchanges.get("steered"):
+        changes = plural(sum(row["times"] for row in steered), "change")
+        last = {row["key"]: row["last"] for row in steered}
+        rounded = {key: f"{value:.4g}" if isinstance(value, float) else value for key, value in last.items()}
+        yield SummaryRow("policy", changes, "of settings", (f"the last to {tape_text.values(rounded)}",))
     if exchanges["sequences"] and len(set(exchanges["sequences"])) > 1:
         yield SummaryRow("batch", "{} to {}".format(*exchanges["sequences"]), "sequences a step")
     if exchanges["steps_cut_off"]:

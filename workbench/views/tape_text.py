@@ -138,6 +138,8 @@ def change(detail: Mapping[str, Any]) -> str:
     """
     if "schedule_offset" in detail:
         return f"the learning rate schedule to {detail['schedule_offset']:+,} steps from the global step"
+    if detail.get("values") and "assignments" in detail:
+        return f"{values(detail['values'])} by the work policy"
     if detail.get("who") == "work" or "assignments" in detail:
         return f"the work of {labels([row[0] for row in detail.get('assignments', ())]) or 'the learners'}"
     shares = dict(detail.get("shares", ()))

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from workbench import display
 from workbench.algorithms.buffer_size import check_buffer_fits
+from workbench.algorithms.dry_run import part_notes
 from workbench.algorithms.part_errors import keeping_last_error
 from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import RunConfig, flatten, registry
@@ -366,6 +367,7 @@ def checked_program(config: RunConfig) -> Program:
     prepare_process(config, VIRTUAL)
     discard_instances()
     load_parts(flatten(config))
+    log_notes(logger, part_notes(flatten(config), VIRTUAL))
     config = resolve_pretrained(config)
     corpus = corpus_of(config)
     config = resolve(config, corpus)

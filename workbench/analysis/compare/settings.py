@@ -32,7 +32,7 @@ from workbench.config.script_trust import command_text
 from workbench.config.validate import idle_beside
 from workbench.errors import ConfigError
 from workbench.protocol.divergence import FAILED
-from workbench.protocol.records import Kind
+from workbench.protocol.records import POLICY_AUTHOR, Kind
 from workbench.tape.causality.rollbacks import is_undone
 
 RunStatistics = dict[str, Any]
@@ -153,6 +153,8 @@ def _in_force(asked: dict[str, Any], tape: xr.DataTree) -> dict[str, Any]:
     if tape.attrs.get("rows", {}).get("settings") == 0:
         return asked
     rows, events = tape["settings"].dataset, tape["events"].dataset
+    if asked["work"] != FIXED:  # what a policy sets is a result, which differs between the seeds of one configuration
+        rows = rows.isel(setting=rows["who"].values != POLICY_AUTHOR)
     opened = np.flatnonzero(events["kind"].values == int(Kind.ROUND_OPENED))
     rollbacks = tables_of(tape).rollbacks
     opened = opened[~is_undone(opened, rollbacks)]

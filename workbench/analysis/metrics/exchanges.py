@@ -14,6 +14,7 @@ from workbench.config.combinations import ALWAYS, FIXED, STAR, has_rows
 from workbench.config.emulation import emulated
 from workbench.protocol.records import DECLINED, Kind
 from workbench.protocol.traffic import Traffic
+from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.errors import TapeError
 
 
@@ -125,6 +126,17 @@ def consensus(source: TableSource) -> xr.Dataset:
     return dataset("merge", columns, meanings)
 
 
+def steered_settings(tables: Tables) -> list[dict[str, Any]]:
+    """Return each ``key`` that the work policy has changed, how many ``times``, and its ``last`` value from it."""
+    rows: dict[str, dict[str, Any]] = {}
+    for event, detail in tables.details_of(Kind.SETTING_CHANGED).items():
+        if "assignments" in detail and not is_undone(event, tables.rollbacks):
+            for key, value in detail["values"].items():
+                row = rows.setdefault(key, {"key": key, "times": 0})
+                row.update(times=row["times"] + 1, last=value)
+    return list(rows.values())
+
+
 def report(source: TableSource) -> dict[str, Any]:
     """Report the parts beyond the star; None stands for a figure that the run's parts do not have.
 
@@ -144,6 +156,7 @@ def report(source: TableSource) -> dict[str, Any]:
         "consensus_distance": or_none(consensus(tables)["distance"].values[-1]) if has_consensus else None,
         "declined_rounds": len(declined_rounds(tables)) if config.trigger != ALWAYS else None,
         "sequences": [int(sequences.min()), int(sequences.max())] if is_assigned else None,
+        "steered": steered_settings(tables) if is_assigned else [],
         "steps_cut_off": len(progress) if is_assigned else None,
         "mean_progress": 1 - (len(progress) - sum(progress)) / len(sequences) if is_assigned else None,
     }

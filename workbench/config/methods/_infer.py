@@ -40,7 +40,7 @@ def spells_out_method(values: Mapping[str, Any]) -> bool:
     for name, method in METHODS.items():
         if name == DEFAULT_METHOD or (name == DATA_PARALLEL) != is_joint(values):
             continue
-        tuned = {key for key in method.usual if not SETTINGS[key].slot}
+        tuned = {key for key in method.usual if not SETTINGS[key].slot or SETTINGS[key].kind is float}
         for row in _defining(name, values):
             if all(same_part(values[key], value) for key, value in row.items() if key not in tuned):
                 return True

@@ -29,6 +29,8 @@ def check_stable(values: Mapping[str, Any], learners: int) -> None:
         return
     if values["outer"] not in ("heavy_ball", "sgd") or options["size"] != 2 or learners < 2:
         return
+    if isinstance(values["outer_rate"], str):  # the range is that of a constant learning rate
+        return
     momentum = values["outer_momentum"] if values["outer"] == "heavy_ball" else 0.0
     gamma, limit = options["pull"] * values["outer_rate"], pull_limit(momentum, learners)
     if not 0 < gamma < limit:

@@ -14,7 +14,7 @@ from workbench.analysis.merge_reasons import Why
 from workbench.analysis.tables import tables_of
 from workbench.analysis.timelines import TimeAxis, timeline
 from workbench.dashboard.components.event_text import NOTABLE
-from workbench.protocol.records import Kind, Record, process_of
+from workbench.protocol.records import STEERED, Kind, Record, process_of
 from workbench.tape import TapeError, open_tape
 from workbench.tape.causality.index import Arrow
 from workbench.tape.causality.queries import MEANINGS, RECORDED, index_of
@@ -244,6 +244,8 @@ class Recording:
         listed = events.of(*LISTED[show], start=start, stop=start + events.slice_rows)
         is_merge = events["kind"][listed] == Kind.MERGED
         is_kept = np.ones(len(listed), bool)
+        if show == "notable":  # a policy may change a setting at every merge
+            is_kept &= events["reason"][listed] != STEERED
         if show == "exclusions":
             rows = self.series("merge").count_before(start) + np.arange(is_merge.sum())
             is_kept[is_merge] = ~self._merges["included"][rows].astype(bool).all(1)

@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 from workbench.algorithms.buffer_size import check_buffer_fits
+from workbench.algorithms.dry_run import part_notes
 from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import flatten
 from workbench.config.footprint import Work
@@ -150,10 +151,11 @@ def prepare(folder: RunFolder) -> PreparedMessage:
     note = "; ".join(script_warnings(program)) or constants_note(config.model)
     note = note or ("" if elsewhere else kernel_note(config.model))
     link_notes = narrow_link_notes(config, sum(program.fragmentation.sizes), plan.faults, REAL)
+    notes = [room_note, note, *(link_note.line for link_note in link_notes), *part_notes(flatten(config), REAL)]
     return {
         "prepared": header["fingerprint"],
         "run_id": header["run_id"],
         "skipped_files": skipped,
         "evaluates": program.evaluates,
-        "model_note": "; ".join(filter(None, (room_note, note, *(link_note.line for link_note in link_notes)))),
+        "model_note": "; ".join(filter(None, notes)),
     }

@@ -55,6 +55,8 @@ from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.budget import is_evaluation_due
 from workbench.protocol.syncer.guards import expected_learners
 from workbench.protocol.syncer.membership import next_learner
+from workbench.protocol.syncer.policy import takeover_notes
+from workbench.protocol.syncer.revisions import refusal_of
 from workbench.protocol.syncer.state import SyncerState
 from workbench.protocol.syncer.state_transfers import own_checkpoint
 from workbench.protocol.syncer.status import StatusTracker
@@ -345,12 +347,13 @@ class SyncerProcess:
             if self.book.refused is None:
                 give(ev.SettingsRequested(message["settings"], message["who"]))
             notes = idle_notes(values_in_force(self.config, state.book), message["settings"], "real")
+            notes += takeover_notes(state, message["settings"])
             answer: SyncerAnswer = {
                 "revision": state.book.revision,
                 "round": state.next_t,
                 "why_not": self.book.refused,
             }
-            if self.book.refused is not None and (error := syncer.refusal_of(state, message["settings"])):
+            if self.book.refused is not None and (error := refusal_of(state, message["settings"])):
                 answer |= {"why_not": str(error), "code": error.code, "key": error.key}
             self.link.send({"answer": message["ticket"], **answer, "notes": notes})
         elif "release" in message:

@@ -20,8 +20,7 @@ from workbench.algorithms.logged.entries import (
     with_entries,
 )
 from workbench.config.combinations import FIXED
-from workbench.protocol.actions import Append
-from workbench.protocol.records import SYNCER, Record
+from workbench.protocol.records import Record
 
 if TYPE_CHECKING:
     from workbench.protocol.syncer.state import SyncerCore, SyncerState
@@ -66,12 +65,8 @@ def recording(core: SyncerCore) -> Iterator[None]:
             yield
         finally:
             if collector.entries:
-                _amend_last_record(core, collector.entries)
+                amend_last_record(core, collector.entries)
 
 
-def _amend_last_record(core: SyncerCore, entries: list[LogEntry]) -> None:
-    batches = [action.records for action in core.out if type(action) is Append]
-    places = [(batch, index) for batch in batches for index, record in enumerate(batch) if record.process == SYNCER]
-    batch, index = places[-1]
-    batch[index] = msgspec.structs.replace(batch[index], detail=with_entries(batch[index].detail, entries))
-    note(core.state, batch[index:])
+def amend_last_record(core: SyncerCore, entries: list[LogEntry]) -> None:
+    note(core.state, [core.amend(lambda detail: with_entries(detail, entries))])

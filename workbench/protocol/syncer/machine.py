@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from workbench.errors import ConfigError
 from workbench.protocol import events as ev
-from workbench.protocol.actions import Action
+from workbench.protocol.actions import Action, Commit
 from workbench.protocol.details import CheckpointCut
 from workbench.protocol.messages import Beat, FromMember
 from workbench.protocol.records import NEVER, UNSET, Kind, process_of
@@ -29,13 +28,15 @@ from workbench.protocol.syncer import (
     guards,
     late_contributions,
     link_flow,
+    live_settings,
     membership,
     merging,
     rounds,
     state_transfers,
+    token_schedule,
     updates,
+    work,
 )
-from workbench.protocol.syncer.learner_settings import send_settings
 from workbench.protocol.syncer.state import (
     LATE_WAKE_NS,
     Member,
@@ -114,7 +115,7 @@ class SyncerMachine:
             core.record(Kind.RESTORED, value=float(cut["snapshot"]), digest=cut["digest"])
             for t, p in aborted:
                 core.record(Kind.ROUND_ABORTED, round=t, fragment=p, reason="rolled_back")
-            _fit_quorum(core)
+            live_settings.fit_quorum(core)
         if reason != "new":
             # A merge counts once it is in the journal, even if the old process died before its commit.
             for t, p, version in uncommitted:
@@ -308,58 +309,12 @@ def _next_wake(core: SyncerCore) -> int:
     return max(wake, core.now + 1)  # a wake-up at the present time could keep virtual time from advancing
 
 
-def _settings_asked(core: SyncerCore, event: ev.SettingsRequested) -> None:
-    """Apply or refuse a change; update waiting rounds, and send learners their settings."""
-    state = core.state
-    try:
-        _check_rules(state, event.values)
-        learners = len(guards.expected_learners(state))
-        state.book.apply(event.values, state.fixed, learners, state.flags.renews_optax_state)
-    except ConfigError as error:
-        core.record(Kind.SETTING_REFUSED, reason=str(error), detail={"values": dict(event.values), "who": event.who})
-        return
-    state.changed_seq = core.record(
-        Kind.SETTING_CHANGED,
-        setting=state.book.revision,
-        round=state.next_t,
-        detail={"values": dict(event.values), "who": event.who},
-    )
-    if event.abort_rounds:  # otherwise an open round keeps the arithmetic of its opening
-        for round_ in list(state.rounds.values()):
-            if round_.state < RoundState.MERGING and round_.settings != state.book.merge:
-                merging.abort(core, round_, "replaced")
-    for round_ in state.rounds.values():
-        rounds.renew_limits(core, round_)
-    guards.judge_quorum(core)
-    membership.share_again(core)
-    for member in state.members.values():
-        if member.connected:
-            send_settings(core, member)
-
-
-def refusal_of(state: SyncerState, values: dict[str, Any]) -> ConfigError | None:
-    """Return the error with which a change of settings is refused, of which the tape has only the message."""
-    try:
-        _check_rules(state, values)
-        state.book.check(values, state.fixed, len(guards.expected_learners(state)))
-    except ConfigError as error:
-        return error
-    return None
-
-
-def _check_rules(state: SyncerState, values: dict[str, Any]) -> None:
-    """Refuse settings that would have no effect under the rules with which the run began."""
-    for key in ("max_staleness", "early_pull"):
-        if values.get(key) and not state.flags.merges_late_contributions:
-            line = f"{key} cannot change: this run began under rules without late merges; start a new run"
-            raise ConfigError(line, key=key)
-
-
-def _fit_quorum(core: SyncerCore) -> None:
-    """Lower a restored quorum to the number of learners that were not removed since."""
-    num_learners = len(guards.expected_learners(core.state))
-    if num_learners < core.state.book.policy.quorum:
-        _settings_asked(core, ev.SettingsRequested({"quorum": num_learners}, "resume"))
+def _merge_done(core: SyncerCore, done: ev.MergeDone) -> None:
+    """Journal a computed merge and the changes of settings that follow from it; then order its commit."""
+    if (round_ := merging.merge_done(core, done)) is not None:
+        work.on_merge(core, round_, done)
+        token_schedule.follow_tokens(core, round_)
+        core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p] + 1))
 
 
 _HANDLERS: dict[type, Any] = {
@@ -367,12 +322,12 @@ _HANDLERS: dict[type, Any] = {
     ev.BytesArrived: link_flow.on_upload,
     ev.Disconnected: lambda core, event: membership.on_disconnect(core, event.connection),
     ev.RecordsReceived: lambda core, event: arrivals.foreign_records(core, event.process, event.records),
-    ev.MergeDone: merging.merge_done,
+    ev.MergeDone: _merge_done,
     ev.CommitDone: merging.commit_done,
     ev.UpdateHandedOff: lambda core, event: updates.on_handed_off(
         core, event.connection, event.fragment, event.version
     ),
-    ev.SettingsRequested: _settings_asked,
+    ev.SettingsRequested: live_settings.on_request,
     ev.QuarantineRequested: guards.quarantine_asked,
     ev.AddRequested: membership.add_asked,
     ev.RemoveRequested: membership.remove_asked,

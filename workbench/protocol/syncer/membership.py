@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from workbench.protocol.actions import Fail
-from workbench.protocol.details import Detail
 from workbench.protocol.events import AddRequested, RemoveRequested
 from workbench.protocol.messages import Join, Metadata, Welcome
 from workbench.protocol.records import UNSET, Kind, label_of, process_of
@@ -18,7 +17,8 @@ from workbench.protocol.syncer import (
     updates,
     work,
 )
-from workbench.protocol.syncer.learner_settings import send_settings, takes_turns, values_for
+from workbench.protocol.syncer.learner_settings import send_settings, values_for
+from workbench.protocol.syncer.shares import share_again, share_with, share_without
 from workbench.protocol.syncer.state import Member, SyncerCore, SyncerState
 
 
@@ -133,7 +133,7 @@ def _admit(
     )
     # Share and assignment come before the WELCOME, which carries them.
     share_with(core, member)
-    work.assign(core, but=member)
+    work.on_join(core, member)
     _welcome(core, member, rejoin, member.joined_seq)
     guards.judge_quorum(core)
     state_transfers.begin(core, member)
@@ -236,6 +236,7 @@ def lose(core: SyncerCore, member: Member, reason: str, who: str = "") -> None:
     state_transfers.on_learner_lost(core, member.learner)
     checkpoints.on_learner_lost(core, member.learner)
     share_without(core, member.learner)
+    work.on_learner_lost(core)
     guards.judge_quorum(core)
     core.roster.touch(member)
 
@@ -338,57 +339,3 @@ def why_not_remove(state: SyncerState, learner: int) -> str:
 
 def _refused(core: SyncerCore, what: str, who: str, why: str) -> None:
     core.record(Kind.SETTING_REFUSED, reason=why, detail={"values": {what: True}, "who": who})
-
-
-SHARING = "global_batch"
-"""Author of the changes of settings that share out the global batch."""
-
-
-def shares_of(state: SyncerState, present: list[int]) -> dict[int, int]:
-    """Return each learner's micro-batches of a step, with the remainder at the first learners (`takes_turns`)."""
-    policy = state.book.policy
-    if not policy.global_batch or not present:
-        return {}
-    micro_batches = round(policy.global_batch / state.book.learner.batch)
-    each, remainder = divmod(micro_batches, len(present))
-    shares = {}
-    for place, learner in enumerate(present):
-        share = each + 1 if place < remainder else each
-        shares[learner] = max(1, min(share, policy.accumulation_max))
-    return shares
-
-
-def share_with(core: SyncerCore, member: Member) -> None:
-    """Give a new learner its share; before rounds begin, all expected learners have one."""
-    state = core.state
-    present = state.shares if state.began else guards.expected_learners(state)
-    _share_out(core, sorted({*present, member.learner}), but=member)
-
-
-def share_without(core: SyncerCore, learner: int) -> None:
-    """Give the share of a learner to the others."""
-    if not core.state.ending:
-        _share_out(core, [m for m in core.state.shares if m != learner])
-
-
-def share_again(core: SyncerCore) -> None:
-    """Distribute the batch again after a change of settings."""
-    _share_out(core, [m.learner for m in core.state.members.values() if m.connected])
-
-
-def _share_out(core: SyncerCore, present: list[int], but: Member | None = None) -> None:
-    state = core.state
-    shares = shares_of(state, present)
-    if shares == state.shares:
-        return
-    state.shares = shares
-    state.book.apply({}, state.fixed)  # only raises the revision: learners ignore a CHANGE with one that they know
-    detail: Detail = {"values": {}, "who": SHARING, "shares": [list(pair) for pair in shares.items()]}
-    if takes_turns(state):
-        detail["in_turn"] = True
-    state.changed_seq = core.record(
-        Kind.SETTING_CHANGED, setting=state.book.revision, round=state.next_t, detail=detail
-    )
-    for member in state.members.values():
-        if member.connected and member is not but:
-            send_settings(core, member)

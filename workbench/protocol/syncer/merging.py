@@ -9,11 +9,18 @@ from workbench.algorithms.rng import sub_seed
 from workbench.algorithms.topology import TopologyContext, exchange_of
 from workbench.config.combinations import STAR
 from workbench.config.schema import WITH_MOMENTUM
-from workbench.protocol.actions import Commit, Merge, Release
+from workbench.protocol.actions import Merge, Release
 from workbench.protocol.details import Detail, MergeDetail
 from workbench.protocol.events import CommitDone, MergeDone
 from workbench.protocol.records import CODEC, DECLINED, RULE, UNSET, Kind
-from workbench.protocol.syncer import admission, early_pulls, guards, late_contributions, token_schedule, updates, work
+from workbench.protocol.syncer import (
+    admission,
+    early_pulls,
+    guards,
+    late_contributions,
+    outer_rate,
+    updates,
+)
 from workbench.protocol.syncer.learner_settings import assignment_of
 from workbench.protocol.syncer.state import Contribution, Round, RoundState, SyncerCore
 
@@ -47,6 +54,7 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
         skip(core, round_, "weights_zero")
         return
     if round_.state != RoundState.MERGING:  # it is already if the cosine guard has the merge repeated
+        outer_rate.follow_schedule(core, round_)
         round_.state = RoundState.MERGING
         round_.merge_at = core.now
         round_.kept_bases = late_contributions.bases_to_keep(state, round_.p)
@@ -55,7 +63,7 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
     settings = {
         "merge": round_.settings.merge,
         "outer": round_.settings.outer,
-        "outer_rate": round_.settings.outer_rate,
+        "outer_rate": outer_rate.of(round_),
         "outer_momentum": round_.settings.outer_momentum,
         "anchor": state.fixed.anchor,
         "weights": weights,
@@ -120,21 +128,21 @@ def _exchange(core: SyncerCore, round_: Round, used: list[Contribution]) -> Deta
     return options
 
 
-def merge_done(core: SyncerCore, done: MergeDone) -> None:
-    """Handle a computed merge: journal it, then order its slot to become the current one."""
+def merge_done(core: SyncerCore, done: MergeDone) -> Round | None:
+    """Journal a computed merge, and return its round for the commit; None if it is skipped or repeated."""
     round_ = core.state.rounds.get(done.round)
     if round_ is None or round_.state != RoundState.MERGING:
-        return
+        return None
     if done.trouble:
         skip(core, round_, RULE, done.trouble)
-        return
+        return None
     # Cosines are measured by the merge itself, so this guard acts after it, and the rest is merged again.
     if guards.refuse_opposed(core, round_, done):
         _order(core, round_)
-        return
+        return None
     if not done.finite:
         skip(core, round_, "nonfinite")
-        return
+        return None
     round_.state = RoundState.COMMITTING
     version = core.state.versions[round_.p] + 1
     used = [round_.here[m] for m in round_.merging]
@@ -165,9 +173,8 @@ def merge_done(core: SyncerCore, done: MergeDone) -> None:
         detail=detail | metrics,
     )
     updates.note_difference(core.state, round_.p, version, metrics)
-    work.assign_after(core, round_, done)
-    token_schedule.follow_tokens(core, round_)
-    core.out.append(Commit(round_.t, round_.p, version))
+    outer_rate.log_scheduled(core, round_)
+    return round_
 
 
 def _detail(core: SyncerCore, round_: Round, used: list[Contribution], done: MergeDone) -> Detail:
@@ -192,7 +199,7 @@ def _detail(core: SyncerCore, round_: Round, used: list[Contribution], done: Mer
         "weights_rule": settings.weights,
         "fresh_outer": round_.fresh_outer,
         "outer": settings.outer,
-        "outer_rate": settings.outer_rate,
+        "outer_rate": outer_rate.of(round_),
         "outer_momentum": settings.outer_momentum,
         "first_ready_ns": round_.first_ready_at,
         "quorum_ns": round_.quorum_at,

@@ -69,6 +69,7 @@ RESTORED = (
     "declined",
     "logged",
     "assignments",
+    "policy_view",
     "part_states",
 )
 RESTORED_OF_MEMBERS = ("last_merged", "last_merged_step", "anew", "quarantined", "kept_since")
@@ -128,6 +129,7 @@ def advance(restoring: RecoveryState, records: Iterable[Record]) -> None:
     for record in records:
         state.clock = merge_clocks(state.clock, record.clock)
         budget.count(state, (record,))
+        state.show_policy((record,))
         logged_values.note(state, (record,))
         if record.process == SYNCER:
             state.seq = record.seq

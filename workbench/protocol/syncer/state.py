@@ -11,6 +11,7 @@ import msgspec
 from workbench.algorithms.assignments import Assignment
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.logged.entries import LogEntry
+from workbench.config.registry import read_part
 from workbench.protocol.actions import Action, Append, Send
 from workbench.protocol.details import Detail
 from workbench.protocol.messages import BULK, CONTROL, End, Message
@@ -29,6 +30,7 @@ from workbench.protocol.records import (
 from workbench.protocol.rules import RuleFlags, flags_of
 from workbench.protocol.settings import FixedSettings, MergeSettings, VersionedSettings
 from workbench.protocol.syncer import logged_values
+from workbench.protocol.syncer.policy_view import PolicyView
 from workbench.protocol.syncer.roster import Roster
 from workbench.utils.unvalidated import Unvalidated
 
@@ -129,6 +131,7 @@ class Round(msgspec.Struct):
     kept_bases: list[int] = []  # versions that its merge keeps for reservations
     options: Unvalidated[Detail] = {}  # settings of its merge that are recorded only where they act
     not_fresh: list[int] | msgspec.UnsetType = msgspec.UNSET  # pulled although they ended no step in the window
+    scheduled_rate: float | msgspec.UnsetType = msgspec.UNSET  # from MERGING on, if ``outer_rate`` is a schedule
 
 
 RECENT_STEPS = 50
@@ -349,6 +352,7 @@ class SyncerState(msgspec.Struct):
     autosaved: dict[int, int] | msgspec.UnsetType = msgspec.UNSET
     logged: dict[str, LogEntry] | msgspec.UnsetType = msgspec.UNSET  # newest by name, under a work policy
     part_states: dict[str, str] | msgspec.UnsetType = msgspec.UNSET  # see `workbench.protocol.syncer.part_states`
+    policy_view: PolicyView | msgspec.UnsetType = msgspec.UNSET  # only under a custom work policy
 
     @property
     def flags(self) -> RuleFlags:
@@ -366,6 +370,15 @@ class SyncerState(msgspec.Struct):
             self.members[learner] = new_member(learner, self.fixed.fragments)
             self.members = dict(sorted(self.members.items()))
         return self.members[learner]
+
+    def show_policy(self, records: Sequence[Record]) -> None:
+        """Let a custom work policy know of the journal's next records."""
+        if self.policy_view is msgspec.UNSET:
+            if not read_part(self.fixed.work).digest:
+                return
+            self.policy_view = PolicyView()
+        for record in records:
+            self.policy_view.note(record)
 
     def open_round(self, t: int, p: int, revision: int, now: int) -> None:
         """Add (t, p) to the table with the current arithmetic settings, which have this revision."""
@@ -530,11 +543,20 @@ class SyncerCore:
 
     def append(self, records: list[Record]) -> None:
         """Write ``records`` to the journal before everything that follows."""
+        self.state.show_policy(records)
         logged_values.note(self.state, records)
         if self.out and type(self.out[-1]) is Append:
             self.out[-1].records.extend(records)
         else:
             self.out.append(Append(list(records)))
+
+    def amend(self, amended: Callable[[Detail], Detail]) -> Record:
+        """Change the detail of the syncer's last record, which must be one of the present input; return the record."""
+        batches = [action.records for action in self.out if type(action) is Append]
+        places = [(batch, at) for batch in batches for at, record in enumerate(batch) if record.process == SYNCER]
+        batch, at = places[-1]
+        batch[at] = msgspec.structs.replace(batch[at], detail=amended(batch[at].detail))
+        return batch[at]
 
     def merge_clock(self, clock: tuple[int, ...]) -> None:
         """Update the clock at a receive: elementwise maximum."""

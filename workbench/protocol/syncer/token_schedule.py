@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from workbench.protocol.records import Kind, Record
-from workbench.protocol.syncer.learner_settings import send_settings
+from workbench.protocol.records import Record
+from workbench.protocol.syncer import revisions
 from workbench.protocol.syncer.state import Round, SyncerCore, SyncerState
 
 WHO = "schedule"
@@ -24,17 +24,9 @@ def follow_tokens(core: SyncerCore, round_: Round) -> None:
     if offset == state.book.learner.steps_ahead:
         return
     state.book.learner.schedule_offset = offset
-    state.book.apply({}, state.fixed)  # only raises the revision: learners ignore a CHANGE with one that they know
-    state.changed_seq = core.record(
-        Kind.SETTING_CHANGED,
-        setting=state.book.revision,
-        round=state.next_t,
-        # With `assignments`, lists of a run's events pass over it, as over the frequent changes of a work policy.
-        detail={"values": {}, "who": WHO, "assignments": [], "schedule_offset": offset},
-    )
-    for member in state.members.values():
-        if member.connected:
-            send_settings(core, member)
+    # With `assignments`, lists of a run's events pass over it, as over the frequent changes of a work policy.
+    revisions.revise(core, {"values": {}, "who": WHO, "assignments": [], "schedule_offset": offset})
+    revisions.tell_learners(core)
 
 
 def restore(state: SyncerState, record: Record) -> None:

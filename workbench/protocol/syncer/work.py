@@ -1,21 +1,17 @@
-"""Assignments of the ``work`` policy to the learners (docs/design/protocol.md, "Topology, trigger and work")."""
+"""Carrying out the decisions of the ``work`` policy (docs/design/protocol.md, "Topology, trigger and work")."""
 
 from __future__ import annotations
 
-import math
-from statistics import median
-
-from workbench.algorithms.assignments import Assignment, LastMerge, WorkContext, assignments_of
+from workbench.algorithms.assignments import Assignment, IllegalSetting
 from workbench.algorithms.custom_parts import RuleFailed
-from workbench.config.combinations import FIXED, allows_deadlines
+from workbench.config.combinations import FIXED
+from workbench.protocol.details import Detail
 from workbench.protocol.events import MergeDone
-from workbench.protocol.records import UNSET, Kind, Record
+from workbench.protocol.records import POLICY_AUTHOR, STEERED, Kind, Record
 from workbench.protocol.settings import SECOND
-from workbench.protocol.syncer.learner_settings import assignment_of, send_settings
+from workbench.protocol.syncer import live_settings, policy, revisions
 from workbench.protocol.syncer.state import Member, Round, SyncerCore, SyncerState
 
-WHO = "work"
-"""Author of the changes and refusals that the policy causes."""
 RECENT_STEPS = 9
 """Steps whose median is a learner's speed; the first step of each size holds a compilation."""
 
@@ -35,45 +31,51 @@ def note_step(state: SyncerState, member: Member, record: Record) -> None:
         member.recent = []  # else its longer steps would count as stalls
 
 
-def assign_after(core: SyncerCore, round_: Round, done: MergeDone) -> None:
-    """Ask the policy after a merge. Its CHANGEs leave before the UPDATEs, so that they hold for the next step."""
-    if core.state.fixed.work != FIXED:
-        merged_norms = done.measures.get("mixed_norms", [done.norm] * len(round_.merging))
-        assign(core, LastMerge.of(round_.merging, round_.weights, done.norms, merged_norms))
+def on_merge(core: SyncerCore, round_: Round, done: MergeDone) -> None:
+    """Follow the policy after a merge. Its CHANGEs leave before the UPDATEs, so that they hold for the next step."""
+    _carry_out(core, policy.ask_after_merge(core, round_, done))
 
 
-def assign(core: SyncerCore, last_merge: LastMerge | None = None, but: Member | None = None) -> None:
-    """Ask the policy; changed assignments are the next revision of the settings, which a joiner has in its WELCOME.
+def on_join(core: SyncerCore, member: Member) -> None:
+    """Follow the policy before a joiner gets its WELCOME."""
+    _carry_out(core, policy.ask_about_learners(core), but=member)
 
-    After an error of the policy the assignments stay. It is recorded once, until another one follows.
-    """
+
+def on_learner_lost(core: SyncerCore) -> None:
+    """Follow a policy that sets settings: with the quorum that it chose, there may be no next merge."""
+    if policy.steered_keys(core.state):
+        _carry_out(core, policy.ask_about_learners(core))
+
+
+def _carry_out(core: SyncerCore, decision: policy.PolicyDecision, but: Member | None = None) -> None:
+    """Make the changes of a decision the next revision of the settings; ``but`` is a joiner."""
     state = core.state
-    members = [member for member in state.members.values() if member.connected]
-    if state.fixed.work == FIXED or state.ending or not members:
+    if decision.failure is not None:
+        _record_failure(core, decision.failure)
         return
-    ctx = _context(core, members, last_merge)
-    try:
-        assignments = assignments_of(state.fixed.work, ctx)
-    except RuleFailed as error:
-        if str(error) != state.work_error:
-            state.work_error = str(error)
-            core.record(Kind.SETTING_REFUSED, reason=str(error), detail={"values": {}, "who": WHO, "line": str(error)})
+    if not (decision.values or decision.assignments or decision.new_keys):
         return
-    pairs = zip(ctx.learners, assignments, ctx.assignments, strict=True)
-    changes = {learner: _stored(state, new) for learner, new, old in pairs if new != old}
-    if not changes:
-        return
-    state.assignments |= changes
-    state.book.apply({}, state.fixed)  # only raises the revision: learners ignore a CHANGE with one that they know
-    state.changed_seq = core.record(
-        Kind.SETTING_CHANGED,
-        setting=state.book.revision,
-        round=state.next_t,
-        detail={"values": {}, "who": WHO, "assignments": [[m, *assignment] for m, assignment in changes.items()]},
-    )
-    for member in members:
-        if member is not but:
-            send_settings(core, member)
+    assignments = {learner: _stored(state, assignment) for learner, assignment in decision.assignments.items()}
+    state.assignments |= assignments
+    rows = [[learner, *assignment] for learner, assignment in assignments.items()]
+    detail: Detail = {"values": decision.values, "who": POLICY_AUTHOR, "assignments": rows}
+    if decision.new_keys:
+        detail["steers"] = decision.new_keys
+    revisions.revise(core, detail, STEERED if decision.values or decision.new_keys else "")
+    if decision.values:
+        core.roster.forget()  # its indexes rest on the settings
+        live_settings.take_effect(core, but)
+    else:
+        revisions.tell_learners(core, but)
+
+
+def _record_failure(core: SyncerCore, failure: RuleFailed) -> None:
+    """Record a failure once, until another one follows; further illegal values of one key are the same failure."""
+    line = str(failure)
+    cause = failure.cause if isinstance(failure, IllegalSetting) else line
+    if cause != core.state.work_error:
+        core.state.work_error = cause
+        core.record(Kind.SETTING_REFUSED, reason=line, detail={"values": {}, "who": POLICY_AUTHOR, "line": line})
 
 
 def restore(state: SyncerState, record: Record) -> None:
@@ -86,28 +88,3 @@ def _stored(state: SyncerState, assignment: Assignment) -> Assignment:
     # A size that equals the live setting is stored as 0, so that it follows later changes of that setting.
     sizes = {key: 0 for key in ("batch", "accumulation") if getattr(assignment, key) == getattr(settings, key)}
     return assignment._replace(**sizes)
-
-
-def _context(core: SyncerCore, members: list[Member], last_merge: LastMerge | None) -> WorkContext:
-    state, fixed, settings = core.state, core.state.fixed, core.state.book.learner
-    sequence_s = [median(member.recent_sequence_s or [math.nan]) for member in members]
-    merges = state.merges + (last_merge is not None)  # that merge is not committed yet
-    spent = [(merges + state.declined) / fixed.rounds]
-    if fixed.until_tokens:
-        spent.append(state.tokens_made / fixed.until_tokens)
-    if fixed.until_ns and state.began_at != UNSET:
-        spent.append((core.now - state.began_at) / fixed.until_ns)
-    return WorkContext(
-        learners=tuple(member.learner for member in members),
-        assignments=tuple(assignment_of(state, member.learner) for member in members),
-        step_s=tuple(seconds * settings.batch * settings.accumulation for seconds in sequence_s),
-        batch=settings.batch,
-        batch_unit=fixed.batch_unit,
-        layers=fixed.layers,
-        gradient_delay=fixed.gradient_delay,
-        allows_deadlines=allows_deadlines(fixed.period, state.book.merge.merge),
-        merges=merges,
-        elapsed=min(max(spent), 1.0),
-        last_merge=last_merge,
-        rounds=fixed.rounds,
-    )

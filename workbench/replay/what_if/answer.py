@@ -137,6 +137,7 @@ class _Children:
         if plan.is_changed:
             time_s = max(child["time_s"] or 0.0 for child in children)
             caveats += assumptions(fork.measured, parent.config, plan.changes, plan.faults, time_s)
+            caveats += plan.policy_caveats()
             caveats += baseline.wb.what_if_caveats(tapes)
             caveats += [caveat for caveat in self.side_effects.caveats() if caveat.code not in dict(caveats)]
         tape_events = parent.omitted + len(parent.records)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from workbench.config.aliases import documented_key
@@ -11,6 +11,7 @@ from workbench.faults.incident_name import CHANGE, IncidentName
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind
 from workbench.protocol.settings import SECOND
+from workbench.protocol.syncer.policy_view import overlaps
 from workbench.replay.what_if.parent import ParentRun
 
 
@@ -50,3 +51,10 @@ def live_changes_of(parent: ParentRun) -> Sequence[RecordedChange]:
                 RecordedChange(len(changes) + 1, record.time_ns, event, number, request.values, parent.began_ns)
             )
     return changes
+
+
+def steered_among(parent: ParentRun, keys: Iterable[str]) -> list[str]:
+    """Return those of some keys that the run's work policy has set."""
+    changes = (record for record in parent.records if record.kind == Kind.SETTING_CHANGED)
+    steered = [key for record in changes for key in record.detail.get("steers", ())]
+    return [key for key in keys if overlaps(key, steered)]

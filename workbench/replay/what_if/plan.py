@@ -13,6 +13,7 @@ from workbench.config import RunConfig, from_toml
 from workbench.config.aliases import documented_keys
 from workbench.config.budgets import horizon_of
 from workbench.config.combinations import needs_simulation
+from workbench.config.keys import slot_of, value_of
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import SYNCER, Kind, Record
@@ -33,10 +34,12 @@ from workbench.replay.what_if.changes import (
     check_script_changes,
 )
 from workbench.replay.what_if.learners import LoopEndMoved
+from workbench.replay.what_if.live_changes import steered_among
 from workbench.replay.what_if.parent import ParentRun, read_parent
 from workbench.replay.what_if.recompute import MissingInputs
 from workbench.replay.what_if.renumbering import ChangePoint, can_remove, in_force, openings, turn_of
 from workbench.tape.checkpoints.machine_states import merges_at_states
+from workbench.utils.caveat import Caveat
 
 Result = TypeVar("Result")
 
@@ -110,6 +113,16 @@ class WhatIfPlan:
         if self.turn is not None:
             return self.turn.time_ns
         return 0 if self.changes.values else self.faults.cut_ns or 0
+
+    def policy_caveats(self) -> Iterator[Caveat]:
+        """Yield a caveat if the run's work policy sets a key that the question changes."""
+        keys = documented_keys(steered_among(self.parent, self.changes.values))
+        if not keys or "work" in self.changes.values:
+            return
+        if self.turn is None:
+            yield Caveat("steered", f"the work policy goes on setting {keys}; ask with from_round=1 to overrule it")
+        else:
+            yield Caveat("steered", f"with the change, the work policy no longer sets {keys}")
 
     def by_route(self, route: str, reason: str) -> WhatIfPlan:
         return replace(self, route=route, reason=reason)
@@ -243,6 +256,9 @@ class Planner:
         check_script_changes(parent, changes, question.added)
         faults = ChildFaults.of(parent, question.without, question.moved, question.added)
         if question.from_round is not None:
+            # To take a key from a policy is a change, even at the value that the policy has just given it.
+            taken = [slot_of(key) or key for key in steered_among(parent, question.values)]
+            changes = changes._replace(values=changes.values | {key: value_of(changes.config, key) for key in taken})
             check_live(changes.values, question.from_round, max((t for _, t in openings(parent.records)), default=-1))
             refuse_inherited_state(before.outer, changes.values, recorded_rules(parent.records))
             if changes.values or faults.is_changed or not question.paired:

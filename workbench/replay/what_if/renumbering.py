@@ -11,6 +11,7 @@ import sys
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import groupby
 from operator import lt
 from typing import Any, NamedTuple
 
@@ -152,7 +153,9 @@ def in_force(parent: ParentRun, from_round: int | None) -> RunConfig:
     if event is None:
         return parent.config
     config = parent.config
-    for values in changes_up_to(parent.records[:event], parent.records[event].setting):
+    changes = filter(None, changes_up_to(parent.records[:event], parent.records[event].setting))
+    for _, repeats in groupby(changes, key=set):  # a policy may set the same keys at every merge
+        *_, values = repeats
         config = config.set(values)
     return config
 

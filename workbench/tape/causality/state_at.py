@@ -359,14 +359,14 @@ class MomentIndex:
         """Return the settings just after an event; None if the tape holds no configuration."""
         if self.config is None:
             return None
-        book, fixed = settings_book_of(self.config), fixed_settings_of(self.config)
+        book = settings_book_of(self.config)
         details = self._tape.details_of(Kind.SETTING_CHANGED)
         changes = self.events.of(Kind.SETTING_CHANGED, stop=event + 1)
         rollbacks = rollbacks_of(self.events, self._tape.details_of(Kind.SYNCER_STARTED)) if len(changes) else []
         for change in changes[~is_undone(changes, rollbacks, event)].tolist():
             values = details.get(change, {}).get("values", {})
             if "quarantined" not in values:
-                book.apply(values, fixed)
+                book.apply_accepted(values)
         return book
 
 
