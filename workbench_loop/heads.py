@@ -70,6 +70,7 @@ class ReplyKeys(TypedDict, total=False):
     loss: float
     tokens: int
     measures: dict[str, float]
+    nonfinite: dict[str, float]  # the metrics that are NaN or infinite, if any
     batch_digest: str | None  # of the first steps only
     shape: dict[str, int]  # fields of `plan.LoopShape`
     cadences: list[int | None]

@@ -159,7 +159,8 @@ class RunSession:
         progress = self.progress
         if (learning_rate := self._observe_step()) is not None:
             measures = {"learning_rate": learning_rate, **measures}
-        head: MessageHead = {"kind": "stepped", "loss": loss, "tokens": tokens, "measures": _finite(measures)}
+        head: MessageHead = {"kind": "stepped", "loss": loss, "tokens": tokens}
+        _add_metrics(head, measures)
         head["batch_digest"] = self._batch_digest(batch) if progress.steps_made < DIGESTED_STEPS else None
         if not progress.steps_made:
             self._carried.require_dealt_loaders()
@@ -377,7 +378,9 @@ class RunSession:
         if self._ranks is not None:
             values = [total / self._rank_count for total in self._ranks.sum(values)]
         means = dict(zip(names, values))
-        return {"loss": means.pop("loss"), "measures": _finite(means)}
+        head: MessageHead = {"loss": means.pop("loss")}
+        _add_metrics(head, means)
+        return head
 
     def _seed(self, seed: int) -> int:
         """Seed the global generators, since most scripts fix one seed and all copies would read the same data."""
@@ -441,8 +444,11 @@ def as_number(value: Any, what: str) -> float:
         raise LoopRefusal("bad_argument", f"{what} must be one number, and has {given}") from error
 
 
-def _finite(measures: dict[str, float]) -> dict[str, float]:
-    return {name: value for name, value in measures.items() if math.isfinite(value)}
+def _add_metrics(head: MessageHead, metrics: dict[str, float]) -> None:
+    """Put metrics into a reply. NaN and infinity go apart, since ``measures`` enter a record as they are."""
+    head["measures"] = {name: value for name, value in metrics.items() if math.isfinite(value)}
+    if nonfinite := {name: value for name, value in metrics.items() if not math.isfinite(value)}:
+        head["nonfinite"] = nonfinite
 
 
 def _flush_files() -> None:

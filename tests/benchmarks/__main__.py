@@ -46,6 +46,7 @@ ASKED_FOR = (
     "life",
     "syncer_memory",
     "links",
+    "log",
     "loop",
     "loop_wait",
     "mirror",

@@ -26,6 +26,7 @@ import numpy as np
 from workbench.algorithms.context import EncodeContext, TensorContext, trial_context
 from workbench.algorithms.custom_parts import RuleFailed, memory_of, packed, running, vector_of
 from workbench.algorithms.jit import flush_to_zero
+from workbench.algorithms.logged.collector import LogCollector, setting_up
 from workbench.algorithms.norms import norm
 from workbench.config.registry import function_of, members, read_part, takes_context, where
 from workbench.errors import ConfigError
@@ -142,7 +143,8 @@ def _functions_of(value: str) -> _CodecFunctions:
 def _made_functions(value: str, instance: Callable[..., Any] | None) -> _CodecFunctions:
     """Call a codec's factory, once for each ``instance`` of a custom one."""
     part = read_part(value)
-    functions = (instance or function_of(FOLDER, part))(**part.options)
+    with setting_up():
+        functions = (instance or function_of(FOLDER, part))(**part.options)
     if type(functions) is not tuple or len(functions) not in (2, 3) or not all(map(callable, functions)):
         raise TypeError("it returned something else than the functions encode, decode and, if wanted, max_bytes")
     encode, decode, *bound = functions
@@ -239,7 +241,8 @@ def encode_custom(
 
 def decode_custom(value: str, payload: Any, base: np.ndarray, ctx: TensorContext) -> np.ndarray:
     """Return the values (size,) of a payload; raise `RuleFailed` if the codec does, or returns another shape."""
-    with flush_to_zero(), np.errstate(all="ignore"):
+    # The sender has decoded it too, and recorded what that logs.
+    with flush_to_zero(), np.errstate(all="ignore"), LogCollector():
         return base - _decoded(value, payload, base.size, ctx)
 
 

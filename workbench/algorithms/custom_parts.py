@@ -30,7 +30,7 @@ import numpy as np
 from threadpoolctl import ThreadpoolController
 
 from workbench.algorithms.context import MergeContext
-from workbench.algorithms.logged.collector import about_learner
+from workbench.algorithms.logged.collector import separate_call
 from workbench.algorithms.part_errors import note_error
 from workbench.algorithms.time_limit import TimeLimitExceeded, limited
 from workbench.algorithms.weights import WEIGHTS, WeightRule
@@ -159,7 +159,7 @@ def running(folder: str, part: PartSpec) -> Iterator[Callable[..., Any]]:
         function = function_of(folder, part)
         jax = sys.modules.get("jax")
         host = jax.default_device("cpu") if jax else contextlib.nullcontext()
-        with _one_blas_thread, host, limited():
+        with _one_blas_thread, host, limited(), separate_call():
             yield function
     except TimeLimitExceeded as error:
         raise RuleFailed(f"{where(folder, part, error)}: it ran for longer than machine.call_limit_s allows") from error
@@ -271,7 +271,7 @@ def apply_correction(
     states, corrected = memory_of(part, memory) or {}, []
     for difference, ctx in zip(v, contexts, strict=True):
         learner = int(ctx.learners[ctx.index])
-        with about_learner(learner), running(CORRECTIONS, part) as function:
+        with separate_call(learner), running(CORRECTIONS, part) as function:
             result = function(difference, states.pop(learner, None), **_keywords(function, part, ctx))
         if type(result) is tuple and len(result) == 2:
             result, states[learner] = result

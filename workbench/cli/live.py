@@ -221,6 +221,7 @@ def new_notices(status: Status) -> dict[tuple[str, int], str]:
     skipped, files = status.get("skipped", []), status.get("skipped_files")
     skipped_news = {("skipped", len(skipped)): skipped_line(skipped)} if skipped else {}
     notes = {("files", 0): files, ("model", 0): status.get("model_note")}
+    notes |= {(refusal, 0): refusal for refusal in status.get("log_refusals", ())}
     checkpoints = {
         ("checkpoint", int(seq)): text for seq, text in status.get("checkpoint", {}).get("notices", {}).items()
     }

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from workbench.config.data_paths import join_paths
+from workbench.config.groups import NUMERICS_WITH_METRICS, ModelConfig
 from workbench.config.hf.hub import HUB as HUB
 from workbench.config.hf.hub import NO_PACKAGES as NO_PACKAGES
 from workbench.config.hf.hub import file_of as file_of
@@ -57,6 +58,8 @@ def completed(given: Mapping[str, Any]) -> dict[str, Any]:
         given = _with_bos(with_tokenizer(with_pretrained(given)), given)
         if given.get("model.kind") == "gpt2" and not given.get("data.eos_token"):
             given = {**given, "data.eos_token": NO_EOS}  # earlier releases accepted a tokenizer without one
+    if given.get("model.own"):
+        given = {"model.numerics": NUMERICS_WITH_METRICS, **given}
     if given.get("model.kind") != "vit" or given.get("data.own"):
         return with_tokenizer(given)
     more: dict[str, Any] = {"data.source": "digits", "data.holdout_every": 5, "eval_batches": 45}
@@ -103,6 +106,15 @@ def implied_changes(
     given = {key: value for key, value in chosen.items() if key not in stale} | dict(changes)
     settings = {key: defaults[key] for key in stale} | completed(given)
     return {key: value for key, value in settings.items() if key in changes or value != current.get(key)}
+
+
+def implied_numerics(changes: Mapping[str, Any], current: Mapping[str, Any]) -> dict[str, int]:
+    """Return the ``model.numerics`` that another custom model, or the return to a built-in one, brings."""
+    model = changes.get("model.own", current["model.own"])
+    is_inherited = changes.get("model.pretrained", current["model.pretrained"])
+    if model == current["model.own"] or current["model.numerics"] == 1 or is_inherited:
+        return {}
+    return {"model.numerics": NUMERICS_WITH_METRICS if model else ModelConfig.numerics}
 
 
 def needs_completing(changes: Mapping[str, Any], current: Mapping[str, Any]) -> bool:

@@ -18,6 +18,8 @@ ADAMW = ("inner.optimizer", "adamw", "muon")
 SCRIPTED = ("script.command",)
 EVALUATED = ("eval_every",)
 """Settings with which others have an effect (`Setting.acts_with`)."""
+NUMERICS_WITH_METRICS = 3
+"""The ``model.numerics`` that comes with a custom model. For a built-in model it equals 2."""
 
 
 @with_documented_names
@@ -93,7 +95,12 @@ class ModelConfig:
         choices=("auto", "xla", "splash", "cudnn"),
         acts_with=BUILT_IN,
     )
-    numerics: int = setting(2, "revision of the inner step; runs of earlier releases have 1, and keep their bits", 1, 2)
+    numerics: int = setting(
+        2,
+        "revision of the inner step, which a stored run keeps; a custom model brings 3, which records its metrics",
+        1,
+        NUMERICS_WITH_METRICS,
+    )
     precision: str = setting(
         "default",
         "of the model's float32 products on accelerators; default: JAX's, TF32 on recent GPUs and bf16 on TPUs; high: "

@@ -17,7 +17,14 @@ from workbench.config.attention import XLA, depends_on_device
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.data_paths import missing_paths
-from workbench.config.derived import HUB, SCRIPT_DEFAULTS, completed, implied_changes, needs_completing
+from workbench.config.derived import (
+    HUB,
+    SCRIPT_DEFAULTS,
+    completed,
+    implied_changes,
+    implied_numerics,
+    needs_completing,
+)
 from workbench.config.groups import ScriptConfig
 from workbench.config.keys import (
     CHOICES,
@@ -285,7 +292,7 @@ def updated(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
         defaults = {key: setting.default for key, setting in SETTINGS.items()}
         defaults |= preset_values(config.preset) if config.preset in PRESETS else {}
         changes = implied_changes(changes, current, defaults)
-    return replace(config, changes)
+    return replace(config, {**implied_numerics(changes, current), **changes})
 
 
 def diff(a: RunConfig, b: RunConfig) -> dict[str, tuple[Any, Any]]:

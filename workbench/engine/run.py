@@ -76,6 +76,7 @@ class Run(FaultActions):
         self.path = folder.path
         self._supervisor = supervisor
         self._printed_model_note = ""
+        self._printed_refusals: set[str] = set()
         self._has_warned_of_script = False
         self._block = ExitStack()
 
@@ -331,7 +332,14 @@ class Run(FaultActions):
             status = self.status()
         except ConfigError:
             return -1, "", ""
+        self._warn_of_refusals(status.get("log_refusals", []))
         return int(status["merges"]), status.get("rule_failed", ""), status.get("model_note", "")
+
+    def _warn_of_refusals(self, refusals: list[str]) -> None:
+        for refusal in refusals:
+            if refusal not in self._printed_refusals:
+                self._printed_refusals.add(refusal)
+                logger.warning("%s", refusal)
 
     def stop(self, timeout_s: float = END_LIMIT_S) -> None:
         """Save a checkpoint, shut the run down gracefully, and wait for its end. Does nothing if it has ended.

@@ -22,11 +22,12 @@ from workbench.errors import ConfigError
 from workbench.models.adapters import LossFn, ModelAdapter, Tensors, from_functions, from_linen, from_nnx, with_mode
 from workbench.models.freezing import split_patterns, summarise_names
 from workbench.models.layers import DTYPES, declared_values
+from workbench.models.loss_metrics import TOKENS, LossMetrics
 from workbench.models.numerics import numerics_of
 from workbench.models.recognition import KINDS, LAYER, kind_of, layer_of
 
-STATISTICS, TOKENS = "statistics", "tokens"
-"""Names among the metrics of a loss: new batch statistics by name, and the tokens that the loss has counted."""
+STATISTICS = "statistics"
+"""Name of the new batch statistics among the metrics of a loss."""
 
 
 @dataclass(frozen=True)
@@ -105,21 +106,22 @@ def _built(factory: Callable[..., Any], **arguments: Any) -> Model:
 
 
 def _adapted(factory: Callable[..., Any], config: ModelConfig) -> tuple[Model, ModelAdapter]:
+    metrics = LossMetrics(config)
     if "rngs" in inspect.signature(factory).parameters:
-        return _seeded_nnx(factory)
+        return _seeded_nnx(factory, metrics)
     model = _built(factory)
-    loss = with_mode(model.loss)
+    loss = metrics.wrap(with_mode(model.loss), model.loss)
     if isinstance(model.module, nnx.Module):
         return model, from_nnx(lambda key: (nnx.clone(model.module), loss))
     if isinstance(model.module, linen.Module):
         return model, _linen(model, loss, config.context)
     plain_loss: Any = model.loss
     if not numerics_of(config).passes_train_flag:  # an optional argument named train kept its default
-        return model, from_functions(model.module, lambda params, batch, key, train: plain_loss(params, batch))
+        loss = metrics.wrap(lambda params, batch, key, train: plain_loss(params, batch), plain_loss)
     return model, from_functions(model.module, loss)
 
 
-def _seeded_nnx(factory: Callable[..., Any]) -> tuple[Model, ModelAdapter]:
+def _seeded_nnx(factory: Callable[..., Any], metrics: LossMetrics) -> tuple[Model, ModelAdapter]:
     """Adapt a function of ``rngs``, which is only traced: no weights are allocated for the manifest."""
     declarations: dict[str, Any] = {}
 
@@ -128,7 +130,7 @@ def _seeded_nnx(factory: Callable[..., Any]) -> tuple[Model, ModelAdapter]:
         if not isinstance(model.module, nnx.Module):
             raise ConfigError("a function of rngs must return an nnx.Module")
         declarations.update(kinds=model.kinds, layers=model.layers, frozen=model.frozen)
-        return model.module, with_mode(model.loss)
+        return model.module, metrics.wrap(with_mode(model.loss), model.loss)
 
     adapter = from_nnx(build)
     return Model(None, **declarations), adapter
@@ -213,13 +215,13 @@ def custom_loss(config: ModelConfig) -> Callable[..., tuple[jax.Array, dict[str,
             params = {name: value if name in statistics else cast(value) for name, value in params.items()}
             batch = jax.tree.map(cast, batch)
         result, updated = adapter.apply(params, batch, jax.random.key(0) if key is None else key, key is not None)
-        value, metrics = (result[0], result[-1]) if isinstance(result, tuple) else (result, {})
+        value, metrics = result
         if jnp.shape(value):
             raise ConfigError(f"the loss has the shape {jnp.shape(value)}; expected a scalar, such as its mean")
-        measures: dict[str, Any] = {}
+        measures = {name: metric for name, metric in metrics.items() if name != TOKENS}
         if updated and key is not None:
             measures[STATISTICS] = {name: statistic.astype(jnp.float32) for name, statistic in updated.items()}
-        if numerics_of(config).counts_custom_tokens and isinstance(metrics, Mapping) and TOKENS in metrics:
+        if numerics_of(config).counts_custom_tokens and TOKENS in metrics:
             measures[TOKENS] = jnp.asarray(metrics[TOKENS], jnp.float32)
         return jnp.asarray(value, jnp.float32), measures
 

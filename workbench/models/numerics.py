@@ -6,10 +6,11 @@ import functools
 from typing import Final
 
 from workbench.config import ModelConfig
+from workbench.config.groups import NUMERICS_WITH_METRICS
 
 
 class NumericsFlags:
-    """Arithmetic and data handling under one revision. All flags are true in a new run."""
+    """Arithmetic and data handling under one revision. All flags that apply to its model are true in a new run."""
 
     def __init__(self, revision: int) -> None:
         is_second = revision >= 2
@@ -48,6 +49,9 @@ class NumericsFlags:
         """Validation batches of a custom data function are copied, as its training batches are."""
         self.checks_token_ids: Final = is_second
         """Custom data for a built-in model is refused if its token ids are outside the vocabulary."""
+
+        self.records_loss_metrics: Final = revision >= NUMERICS_WITH_METRICS
+        """The metrics that a custom loss returns are outputs of the step, which may change how XLA fuses it."""
 
 
 _flags_of = functools.cache(NumericsFlags)

@@ -89,6 +89,7 @@ class Captured(msgspec.Struct, tag="captured", gc=False):
     sound: bool = True
     trouble: str = ""  # error of a custom codec; then there is no payload
     error: float = 0.0  # relative error of the codec
+    logged: tuple[Any, ...] | msgspec.UnsetType = msgspec.UNSET  # by the codec; unset, inputs are stored as they were
 
 
 class StateCopied(msgspec.Struct, tag="state_copied", gc=False):

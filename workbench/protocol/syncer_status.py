@@ -136,6 +136,7 @@ class TrainingStatus(TypedDict, total=False):
     last_merge: MergeStatus
     storage_full: str  # error, while the journal cannot be written
     rule_failed: str  # error of a custom part since the last merge
+    log_refusals: list[str]  # why values of ``wb.log`` are not recorded
     revision: int  # of the settings
     settings: dict[str, Any]  # live settings in force, by key
     added: list[int]  # learners

@@ -30,6 +30,7 @@ from workbench.replay.environment import (
     prepare_replay,
     recorded_workload,
 )
+from workbench.replay.evaluations import logged_evaluations
 from workbench.replay.execution import Execution, Progress, Replay
 from workbench.replay.extent import Extent, Extents, Upto, checked_merge, limits, past_of
 from workbench.replay.parallel import ParallelReplay, workers_that_fit
@@ -212,6 +213,7 @@ class Replayed:
             if self._main is None or self._main.is_closed:
                 self._main = _Pass(self._make(), self._kept_bytes)
             execution = self._main.execution
+            execution.evaluations = logged_evaluations(self._tape)
             execution.run(self._order, partial(self._done, self._main))
             self._report = report_of(execution, environment_differences(self._tape))
             self._final_approximation = self._check.mark(execution.findings)

@@ -14,12 +14,15 @@ import numpy as np
 
 from workbench.config import RunConfig
 from workbench.config.custom_code.loading import discard_instances
+from workbench.datasets import corpus_of
 from workbench.protocol.records import SYNCER, Kind
+from workbench.replay.evaluations import EvaluationsByVersions, compare_evaluations
 from workbench.replay.learners import ReplayedLearner
 from workbench.replay.program import Programs, ProgramStep
 from workbench.replay.report import DifferenceLog, UnreplayableStep
 from workbench.replay.syncer import ReplayedSyncer
 from workbench.training.initial_weights import fragmentation_of, frozen_values, initial_weights
+from workbench.training.programs import open_program
 from workbench.training.trainer import Program
 
 Limits = Mapping[int, int]
@@ -91,6 +94,7 @@ class Execution:
         self.syncer = ReplayedSyncer(config, self.fragmentation, self.initial, programs, self.here)
         self.walk = ProgramCursor(programs.steps, self.syncer.ready)
         self.stopped = False  # whether nothing more can be executed
+        self.evaluations: EvaluationsByVersions = {}  # to compare when their weights are reached
 
     @cached_property
     def frozen(self) -> dict[str, np.ndarray]:
@@ -112,6 +116,7 @@ class Execution:
         if self.stopped:
             return
         limits = {process: len(steps) for process, steps in self.programs.steps.items()} if upto is None else upto
+        self._compare_evaluations()
         self._execute(limits, order, progress)
         waiting = self.walk.heads(self.walk.done, limits)
         # Steps are left and none is ready: one of them needs something that the tape does not hold.
@@ -129,11 +134,26 @@ class Execution:
     def _merge(self, step: ProgramStep, progress: Progress | None) -> None:
         """Execute a step of the syncer."""
         self.syncer.execute(step)
+        if step.record.kind == Kind.MERGED:
+            self._compare_evaluations()
         if step.record.kind == Kind.MERGED and progress is not None:
             progress(self.start.merges + self.syncer.merges, self.start.merges + len(self.merges))
 
+    def _compare_evaluations(self) -> None:
+        versions = tuple(self.syncer.versions)
+        if steps := [step for step in self.evaluations.get(versions, ()) if self.here.compares(step.event)]:
+            weights = [self.syncer.arithmetic.theta(p).copy() for p in range(len(versions))]
+            compare_evaluations(self.here, steps, lambda: self._program.scores(weights))
+
+    @cached_property
+    def _program(self) -> Program:
+        config = self.syncer.config
+        return open_program(config, corpus_of(config, self._run), source=self._run)
+
     def close(self) -> None:
         """Let go of everything but the results."""
+        if "_program" in vars(self):
+            self._program.close()
 
 
 class Replay(Execution):
@@ -170,6 +190,3 @@ class Replay(Execution):
                     self.learners[step.record.process].execute(step)
         except UnreplayableStep:
             self.stopped = True
-
-    def close(self) -> None:
-        self._program.close()

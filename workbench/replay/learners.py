@@ -10,6 +10,7 @@ from typing import Any, Protocol
 import numpy as np
 
 from workbench.algorithms.corruption import AFTER_CODEC
+from workbench.algorithms.logged.entries import entries_in, without_entries
 from workbench.algorithms.trigger import SUMMARY, SUMMARY_ERROR, SUMMARY_OF
 from workbench.config import RunConfig
 from workbench.protocol.records import LOOP_END, RENEWED, Kind, Record, adopts_autosave, learner_of
@@ -124,6 +125,7 @@ class ReplayedLearner:
         self.n = self.steps = self.captures = 0
         self._epoch = -1 if syncer.first_event else 0  # from a checkpoint on, the local step before is unknown
         self._without_last_update: set[int] = set()  # fragments
+        self._lacks_earlier_folds = False  # whose logged values the next step's record has
         self.rate_scale = 1.0
         self._copies = ReplayedCaptures()
 
@@ -151,6 +153,7 @@ class ReplayedLearner:
         is_from_files = self._epoch < 0 and step.record.kind == Kind.RESTORED
         # The process went on with the last update of each fragment, which a trigger may read. No checkpoint holds it.
         self._without_last_update = set(range(self.config.fragments)) if is_from_files else set()
+        self._lacks_earlier_folds = is_from_files
         self._epoch = epoch
         self.n = n
         self.rate_scale = 1.0  # a new process starts with the run's first settings, and records any later ones
@@ -212,10 +215,26 @@ class ReplayedLearner:
         compare_step(self.findings, step, done)
         if (metrics := r.detail.get("measures")) is not None:
             self.findings.measures(step, PLACE, f" of local step {r.step}", *map(self._known, (metrics, done.measures)))
+        self._compare_logged(step, done)
+
+    def _compare_logged(self, step: ProgramStep, done: StepResult) -> None:
+        recorded = entries_in(step.record.detail)
+        computed = entries_in(done.measures)
+        if self._lacks_earlier_folds:
+            repeated_folds = [None, *(entry.get("fold") for entry in computed)]
+            recorded = [entry for entry in recorded if entry.get("fold") in repeated_folds]
+            self._lacks_earlier_folds = False
+        is_older_script = self.config.script.command and not recorded  # its metrics are only among the measures
+        if not is_older_script and not self._lacks_last_update(done.measures):
+            self.findings.logged(step, PLACE, recorded, computed)
+
+    def _lacks_last_update(self, metrics: dict[str, Any]) -> bool:
+        return metrics.get(SUMMARY_OF, (-1,))[0] in self._without_last_update
 
     def _known(self, metrics: dict[str, Any]) -> dict[str, Any]:
         """Return the metrics of a step, without a trigger's summary that depends on what came before the start."""
-        if metrics.get(SUMMARY_OF, (-1,))[0] not in self._without_last_update:
+        metrics = without_entries(metrics)
+        if not self._lacks_last_update(metrics):
             return metrics
         return {name: value for name, value in metrics.items() if name not in (SUMMARY, SUMMARY_ERROR)}
 
@@ -252,6 +271,7 @@ class ReplayedLearner:
         self.captures += self.findings.compares(step.event)
         self._copies[p].append(ReplayedCapture(step.event, r.round, r.step, r.base_version))
         same = self.findings.digests(step, PLACE, "hash of the payload", r.digest, captured.digest)
+        self.findings.logged(step, PLACE, entries_in(r.detail), captured.logged)
         if step.poison is None or step.poison.kind not in AFTER_CODEC:  # what its receiver could not read was not used
             self.syncer.captured(step, captured.payload, same)
 

@@ -332,6 +332,7 @@ class ParallelReplay(Execution):
     def close(self) -> None:
         """End the workers."""
         self._close()
+        super().close()
 
 
 def workers_that_fit(workload: Workload, wanted: int) -> int:

@@ -12,6 +12,7 @@ from workbench import display
 from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import tensors_by_name, with_frozen
 from workbench.algorithms.fragments import Fragmentation
+from workbench.algorithms.logged.entries import LogEntry, array_of
 from workbench.config.registry import own_names
 from workbench.errors import ReplayDiffers
 from workbench.protocol.records import Kind, label_of
@@ -35,7 +36,7 @@ class Difference(NamedTuple):
     process: str
     round: int  # -1 where the event has none, like the fragment
     fragment: int
-    place: str  # ``tape`` (records out of order or contradictory), ``start``, ``learner``, ``wire`` or ``merge``
+    place: str  # tape (records out of order or contradictory), start, learner, wire, merge or evaluation
     what: str  # name of the value, or a whole sentence without values
     recorded: str
     computed: str
@@ -150,6 +151,11 @@ class DifferenceLog:
             if unlike is not None:
                 self.numbers(step, place, f"{name}{where}", *unlike)
 
+    def logged(self, step: ProgramStep, place: str, recorded: Sequence[LogEntry], computed: Sequence[LogEntry]) -> None:
+        """Compare the values of ``wb.log``, bit for bit."""
+        if recorded or computed:
+            self.measures(step, place, "", _logged_numbers(recorded), _logged_numbers(computed))
+
     def contradiction(self, step: ProgramStep, place: str, what: str) -> None:
         """Add a contradiction on the tape."""
         self.note(_difference(step, place, what))
@@ -166,6 +172,18 @@ class DifferenceLog:
             why = f"{type(why).__name__}: {why}"
         self._keep(_difference(step, place, f"cannot be executed: {why}"))
         return UnreplayableStep(str(why))
+
+
+def _logged_numbers(entries: Sequence[LogEntry]) -> dict[str, list[float]]:
+    """Return the numbers that the arithmetic logged, by the words for each value in a difference."""
+    numbers: dict[str, list[float]] = {}
+    for entry in entries:
+        if "refused" in entry or entry.get("machine"):
+            continue
+        keys = [f"[{label!r}]" for label in entry.get("labels", ())] or [""]
+        for key, values in zip(keys, np.split(array_of(entry).ravel(), len(keys)), strict=True):
+            numbers.setdefault(f"logged value {entry['name']!r}{key}", []).extend(values.tolist())
+    return numbers
 
 
 def relative(a: float, b: float) -> float:

@@ -13,7 +13,8 @@ from workbench.algorithms.custom_parts import weight_rule
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import slots_needed
 from workbench.algorithms.fragments import Fragmentation
-from workbench.algorithms.logged.entries import without_entries
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.algorithms.logged.entries import entries_in, without_entries
 from workbench.algorithms.merging import MergeInfo, MergeRow
 from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmetic
 from workbench.config import RunConfig
@@ -338,9 +339,11 @@ class ReplayedSyncer:
         )
         if self.before_merge is not None:
             self.before_merge(step, rows, settings)
-        info = self.arithmetic.merge(p, r.version, rows, settings)
+        with LogCollector() as collector:
+            info = self.arithmetic.merge(p, r.version, rows, settings)
         self.arithmetic.commit(p, r.version)
         compare_merge(self.findings, step, info)
+        self.findings.logged(step, "merge", entries_in(d), collector.entries)
         self.versions[p] = r.version
         self.merges += 1
         self._keep_theta(p, r.version)

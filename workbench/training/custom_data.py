@@ -10,6 +10,7 @@ import jax
 import numpy as np
 
 from workbench.algorithms.digest import digest
+from workbench.algorithms.logged.collector import separate_call
 from workbench.config import RunConfig
 from workbench.config.registry import function_of, read_part
 from workbench.datasets.sampling import FreshData, data_seed
@@ -26,7 +27,11 @@ class CustomLoader:
 
     def __init__(self, config: RunConfig) -> None:
         self._config, self._part = config, read_part(config.data.own)
-        self._function = partial(function_of("data", self._part), **self._part.options)
+        self._source = partial(function_of("data", self._part), **self._part.options)
+
+    def _function(self, seed: int, learner: int, n: int) -> Any:
+        with separate_call():
+            return self._source(seed, learner, n)
 
     def batch(
         self,

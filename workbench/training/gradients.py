@@ -20,6 +20,9 @@ import numpy as np
 
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.fragments import STATISTIC, Fragmentation
+from workbench.algorithms.logged.collector import LogCollector, pass_on
+from workbench.algorithms.logged.entries import LogEntry
+from workbench.algorithms.logged.traced import TracedCollector, split_outputs
 from workbench.algorithms.norms import norm
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.config import RunConfig
@@ -69,6 +72,7 @@ class SyncerOptimizer:
     def __init__(self, config: RunConfig, fragmentation: Fragmentation) -> None:
         self._config, self._layout = config, fragmentation.layout(0)
         self._schedule: Any = None
+        self._cached_refusals: list[LogEntry] = []
         kinds = {whole_name(spec.name): spec.kind for spec in fragmentation.tensors}
         self._statistics = {name for name, kind in kinds.items() if kind == STATISTIC}
         self._optimizer = optimizer_of(replace(config.inner, clip=0.0), kinds)
@@ -81,11 +85,13 @@ class SyncerOptimizer:
         params, grads = unflatten(theta, self._layout), unflatten(gradient, self._layout)
         with jax.default_device("cpu"):
             if self._schedule is None:  # a custom part may touch a device, which must not happen before a fork
-                self._schedule = schedule_of(self._config.inner, schedule_horizon(self._config))
+                with LogCollector():  # the horizon may need a trial batch
+                    self._schedule = schedule_of(self._config.inner, schedule_horizon(self._config))
             learning_rate = np.float32(self._schedule(g) * rate_scale)
             opt_state = self._init(params) if state is None else self._from_bytes(state, params)
             grad_scale = self._grad_scale(grads, learning_rate)
-            params, opt_state = self._update(params, opt_state, grads, grad_scale, learning_rate)
+            params, opt_state, outputs = self._update(params, opt_state, grads, grad_scale, learning_rate)
+        pass_on(split_outputs(outputs)[1])
         # as bytes, since a packed state has no bfloat16
         leaves = [np.asarray(leaf).reshape(-1).view(np.uint8) for leaf in jax.tree.leaves(opt_state)]
         return flatten(params, self._layout), leaves
@@ -115,9 +121,10 @@ class SyncerOptimizer:
 
     def _updated(self, params: Any, opt_state: Any, grads: Any, grad_scale: Any, learning_rate: Any) -> Any:
         scaled = {name: grad_scale * grad for name, grad in self._trainable(grads).items()}
-        updated, opt_state = self._optimizer.apply(self._trainable(params), opt_state, scaled, learning_rate)
+        with TracedCollector(self._cached_refusals) as collector:
+            updated, opt_state = self._optimizer.apply(self._trainable(params), opt_state, scaled, learning_rate)
         statistics = {name: params[name] - grads[name] for name in self._statistics}
-        return cut_blocks(updated | statistics, params), opt_state
+        return cut_blocks(updated | statistics, params), opt_state, collector.outputs()
 
 
 def inner_step_of(config: RunConfig, fragmentation: Fragmentation) -> SyncerOptimizer | None:

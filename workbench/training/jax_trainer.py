@@ -14,11 +14,14 @@ import numpy as np
 from workbench.algorithms.corruption import Corruption, corrupt_values
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.fragments import FragmentLayout
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.algorithms.logged.entries import LogEntry, averaged, with_entries
+from workbench.algorithms.logged.traced import split_outputs
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.config import InnerConfig
 from workbench.config.inner_optimizers import has_own_learning_rate
-from workbench.models.custom import TOKENS
 from workbench.models.layers import Metrics, as_numbers
+from workbench.models.loss_metrics import TOKENS
 from workbench.models.numerics import numerics_of
 from workbench.training.lending import Lender
 from workbench.training.mesh import mesh_of
@@ -37,6 +40,7 @@ class DispatchedStep(NamedTuple):
     learning_rate: np.float32
     tokens: int
     outputs: StepOutput
+    logged: list[LogEntry]  # by the data source and the schedule
 
 
 class JaxTrainer:
@@ -51,7 +55,7 @@ class JaxTrainer:
         self.descent: Mapping[str, Any] = {}
         self._opt_state: Any = None
         self._lender = Lender(program.to_host)
-        self._prefetched: dict[tuple[int, int, int], tuple[Any, int]] = {}
+        self._prefetched: dict[tuple[int, int, int], tuple[Any, int, list[LogEntry]]] = {}
         self._on_gradient: list[tuple[FragmentLayout, Corruption]] = []
         # By the arguments of `begin_step`. Whatever changes an input of that step clears it.
         self._begun: dict[tuple[int, int, float, int, int], DispatchedStep | Exception] = {}
@@ -87,7 +91,7 @@ class JaxTrainer:
         self._begun.clear()
         if isinstance(dispatched, Exception):
             raise dispatched
-        learning_rate, tokens, (result, self._opt_state, loss, on_device) = dispatched
+        learning_rate, tokens, (result, self._opt_state, loss, on_device), logged = dispatched
         if config.inner.payload == "gradient":
             self.descent = result
         else:
@@ -95,7 +99,8 @@ class JaxTrainer:
         meanwhile()
         with suppress(Exception):  # the data may end with this step; if another follows, that one raises
             self._prefetched = {(n + 1, sequences, accumulation): self._fetch(n + 1, sequences, accumulation)}
-        metrics = as_numbers(on_device)
+        metrics, traced = split_outputs(as_numbers(on_device))
+        metrics = with_entries(metrics, [*logged, *traced])
         if TOKENS in metrics:
             tokens = round(metrics.pop(TOKENS) * accumulation)
         if not math.isfinite(metrics.get(GRAD_NORM, 0)):
@@ -112,18 +117,23 @@ class JaxTrainer:
         """It has no process to end."""
 
     def _dispatch(self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int) -> DispatchedStep:
-        batch, tokens = self._prefetched.get((n, sequences, accumulation)) or self._fetch(n, sequences, accumulation)
-        learning_rate = np.float32(self._schedule(g) * rate_scale)
+        request = (n, sequences, accumulation)
+        batch, tokens, logged = self._prefetched.get(request) or self._fetch(*request)
+        with LogCollector() as collector:
+            learning_rate = np.float32(self._schedule(g) * rate_scale)
         self._lender.recall()  # the device may have no room for a checkpoint's state beside the step's
         if not self.in_host_memory:  # else the step takes numpy arrays faster than `jax.device_put` does
             self._put_params()
         step = self._poisoned_step if self._on_gradient else self._devices.step
-        return DispatchedStep(learning_rate, tokens, step(self.params, self._opt_state, batch, learning_rate))
+        outputs = step(self.params, self._opt_state, batch, learning_rate)
+        return DispatchedStep(learning_rate, tokens, outputs, [*logged, *collector.entries])
 
-    def _fetch(self, n: int, sequences: int, accumulation: int) -> tuple[Any, int]:
-        """Return a batch on its way to the device, and its tokens."""
-        batch = self._program.batch(self._learner, n, sequences, accumulation)
-        return self._devices.put_batch(batch), self._program.count_tokens(batch, sequences, accumulation)
+    def _fetch(self, n: int, sequences: int, accumulation: int) -> tuple[Any, int, list[LogEntry]]:
+        """Return a batch on its way to the device, its tokens, and what its source logged."""
+        with LogCollector() as collector:
+            batch = self._program.batch(self._learner, n, sequences, accumulation)
+        tokens = self._program.count_tokens(batch, sequences, accumulation)
+        return self._devices.put_batch(batch), tokens, averaged(collector.entries)
 
     def _put_params(self) -> None:
         """Move written tensors to the device; on a mesh the step does, shard by shard."""

@@ -19,6 +19,8 @@ from workbench.algorithms.folds import FOLDS
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout, due_fragment, offsets
 from workbench.algorithms.gathered_updates import repeat_merge
 from workbench.algorithms.jit import aligned
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.algorithms.logged.entries import LogEntry
 from workbench.algorithms.rng import sub_seed
 from workbench.algorithms.syncer_arithmetic import is_sound
 from workbench.algorithms.trigger import SUMMARY, SUMMARY_ERROR, SUMMARY_OF, DriftContext, summary_of
@@ -83,6 +85,7 @@ class CapturedPayload(NamedTuple):
     nbytes: int
     sound: bool
     error: float = 0.0
+    logged: tuple[LogEntry, ...] = ()
 
 
 class IncomingFragment(NamedTuple):
@@ -355,12 +358,15 @@ class LearnerArithmetic:
         base = np.zeros_like(values) if self._sends_gradient else self._bases[p]
         ctx = encode_context(self.config, self._layouts[p], p, self.learner, n)
         is_payload = self._is_scripted and codec == "f32"  # the buffer is aligned, and nobody writes it
-        encoded = EncodedContribution(values) if is_payload else code(p, values, base, codec, before, ctx)
+        with LogCollector() as collector:
+            encoded = EncodedContribution(values) if is_payload else code(p, values, base, codec, before, ctx)
         self._memories[p][n] = encoded.memory
         if poison is not None:  # the codec remembers what it would have sent without the fault
             encoded = code(p, corrupt_values(values, base, poison), base, codec, before, ctx)
         payload = encoded.payload if poison is None else corrupt_payload(encoded.payload, poison)
-        captured = CapturedPayload(payload, digest(encoded.payload), payload.nbytes, is_sound(values), encoded.error)
+        captured = CapturedPayload(
+            payload, digest(encoded.payload), payload.nbytes, is_sound(values), encoded.error, tuple(collector.entries)
+        )
         if self.config.topology == ALL_GATHER and codec != WHOLE:  # the UPDATE will bring only those of the others
             self._sent[p][n] = captured
         return captured

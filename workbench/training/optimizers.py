@@ -12,6 +12,7 @@ import jax.numpy as jnp
 import optax
 import optax.contrib
 
+from workbench.algorithms.logged.collector import LogCollector, setting_up
 from workbench.config import InnerConfig
 from workbench.config.inner_optimizers import has_own_learning_rate, optax_optimizers
 from workbench.config.registry import function_of, read_part
@@ -143,15 +144,21 @@ def _from_optax(inner: InnerConfig) -> Optimizer:
         updates, opt_state = transformation(learning_rate).update(grads, opt_state, params)
         return optax.apply_updates(params, updates), opt_state
 
+    def fresh_state(learning_rate: jax.Array, params: Parameters) -> Any:
+        with LogCollector():  # each step calls the factory again, and records its values
+            optimizer = transformation(learning_rate)
+        with setting_up():
+            return optimizer.init(params)
+
     def init(params: Parameters) -> Any:
-        if _depends_on_scalar(lambda learning_rate: transformation(learning_rate).init(params)):
+        if _depends_on_scalar(lambda learning_rate: fresh_state(learning_rate, params)):
             raise ConfigError(
                 f"{part.name} keeps the learning rate in opt_state, where no schedule reaches it; leave out "
                 "inject_hyperparams, or pass a finished optimiser in Python, as optax.rprop(1e-3)",
                 code="conflict",
                 key="inner.optimizer",
             )
-        return transformation(jnp.float32(1)).init(params)
+        return fresh_state(jnp.float32(1), params)
 
     return Optimizer(init, apply)
 

@@ -17,6 +17,9 @@ import jax.numpy as jnp
 import numpy as np
 
 from workbench.algorithms.digest import digest
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.algorithms.logged.entries import LogEntry, of_validation
+from workbench.algorithms.logged.traced import split_outputs
 from workbench.algorithms.rng import sub_seed
 from workbench.config import InnerConfig, ModelConfig, RunConfig, to_toml
 from workbench.config.load import settings_toml
@@ -66,7 +69,8 @@ def scores(model: ModelConfig, parameters: Parameters, batches: Any) -> Validati
         outputs = [measure(parameters, batch) for batch in batches]
     loss = sum(float(loss) for loss, _ in outputs) / len(outputs)
     right = [float(measured["accuracy"]) for _, measured in outputs if "accuracy" in measured]
-    return ValidationScores(loss, sum(right) / len(right) if right else None)
+    logged = of_validation(entry for _, measured in outputs for entry in split_outputs(measured)[1])
+    return ValidationScores(loss, sum(right) / len(right) if right else None, logged)
 
 
 def step_input(
@@ -131,6 +135,7 @@ class TrainingProgram:
         self.fragmentation = fragmentation_of(config)
         self._run = run
         self.source = source or run
+        self._logged_by_data: tuple[LogEntry, ...] = ()  # while it made the validation set
         self._groups: dict[int, DeviceGroup] = {}
 
     def initial_weights(self, config: RunConfig) -> list[np.ndarray]:
@@ -247,7 +252,10 @@ class TrainingProgram:
     @cached_property
     def heldout(self) -> Any:
         """Validation set: (batches, batch, context + 1), or a list of custom batches."""
-        return self._loader.validation_batches()
+        with LogCollector() as collector:
+            batches = self._loader.validation_batches()
+        self._logged_by_data = of_validation(collector.entries)
+        return batches
 
     def model_params(self, weights: list[np.ndarray]) -> Parameters:
         """Return the whole model on the device: flat fragments as tensors, and the frozen tensors."""
@@ -255,7 +263,8 @@ class TrainingProgram:
 
     def scores(self, weights: list[np.ndarray]) -> ValidationScores:
         """Return the validation loss of flat fragments, and for classes the accuracy."""
-        return scores(self.config.model, self.model_params(weights), self.heldout)
+        measured = scores(self.config.model, self.model_params(weights), self.heldout)
+        return measured._replace(logged=self._logged_by_data + measured.logged)
 
     def warm_up(self, sequences: int | None = None) -> None:
         """Compile the step, or fetch it from the compile cache, by a step whose result is dropped."""

@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable
 from functools import partial
 
+from workbench.algorithms.logged.collector import separate_call
 from workbench.config import InnerConfig
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.registry import function_of, read_part, returns_another
@@ -41,7 +42,8 @@ def schedule_of(inner: InnerConfig, horizon: int) -> Callable[[int], float]:
     schedule = function(**part.options) if returns_another(function) else partial(function, **part.options)
 
     def learning_rate(g: int) -> float:
-        rate = float(schedule(g))
+        with separate_call():
+            rate = float(schedule(g))
         if not 0 <= rate < math.inf:
             raise ConfigError(f"{part.name} gives the learning rate {rate} at step {g}; expected 0 or more")
         return rate

@@ -15,6 +15,9 @@ import optax
 from jax.sharding import Mesh
 
 from workbench.algorithms.fragments import STATISTIC, TensorSpec
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.algorithms.logged.entries import LogEntry
+from workbench.algorithms.logged.traced import TracedCollector
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks
 from workbench.config import InnerConfig, ModelConfig
 from workbench.config.attention import CUDNN, SPLASH, XLA
@@ -67,6 +70,7 @@ class TrainStep:
         self._losses = {XLA: measured_loss(with_kernel(model, XLA))}
         self._functions: dict[str, Callable[..., Any]] = {}
         self._statistics = {spec.name for spec in tensors if spec.kind == STATISTIC}
+        self._cached_refusals: list[LogEntry] = []
         self._numerics = numerics_of(model)
         kinds = {spec.name: spec.kind for spec in manifest(model)} if self._numerics.passes_tensor_kinds else None
         optimizer_config = replace(inner, clip=0.0) if self._numerics.clips_in_step else inner
@@ -183,7 +187,8 @@ class TrainStep:
         assert isinstance(optimizer, StagedOptimizer)
 
         def drain(params: Parameters, opt_state: Any) -> tuple[Parameters, Any]:
-            updated, opt_state = optimizer.drain(self._trainable(params), opt_state)
+            with LogCollector():  # the step has recorded the optimiser's values
+                updated, opt_state = optimizer.drain(self._trainable(params), opt_state)
             return cut_blocks(updated | {name: params[name] for name in self._statistics}, params), opt_state
 
         return jax.jit(drain, donate_argnums=1 if self.donates else ())
@@ -279,8 +284,9 @@ class TrainStep:
             metrics[GRAD_NORM] = norm = optax.tree.norm(grads)
             if clip > 0:  # one factor fuses into the update; optax's clipping takes another pass over all grads
                 grads = optax.tree.scale(clip / jnp.maximum(norm, clip), grads)
-        updated, opt_state = self._optimizer.apply(self._trainable(params), opt_state, grads, learning_rate)
-        return cut_blocks(updated | statistics, params), opt_state, metrics
+        with TracedCollector(self._cached_refusals) as collector:
+            updated, opt_state = self._optimizer.apply(self._trainable(params), opt_state, grads, learning_rate)
+        return cut_blocks(updated | statistics, params), opt_state, metrics | collector.outputs()
 
 
 def peak_bytes(compiled: jax.stages.Compiled) -> int:

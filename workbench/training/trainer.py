@@ -10,6 +10,7 @@ import numpy as np
 
 from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout
+from workbench.algorithms.logged.entries import LogEntry
 from workbench.config import InnerConfig, RunConfig
 from workbench.datasets import Corpus
 from workbench.datasets.sampling import FreshData
@@ -35,11 +36,15 @@ class ValidationScores(NamedTuple):
 
     loss: float
     accuracy: float | None = None
+    logged: tuple[LogEntry, ...] = ()
 
     @property
     def detail(self) -> ScoresDetail:
         """Numbers that the record of an evaluation has beside the loss."""
-        return {} if self.accuracy is None else {"accuracy": self.accuracy}
+        detail: ScoresDetail = {} if self.accuracy is None else {"accuracy": self.accuracy}
+        if self.logged:
+            detail["logged"] = list(self.logged)
+        return detail
 
 
 class Trainer(Protocol):

@@ -6,6 +6,8 @@ import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+import msgspec
+
 from workbench.algorithms.corruption import AFTER_CODEC, NOT_FINITE, Corruption
 from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
 from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteCheckpoint
@@ -36,6 +38,7 @@ class CaptureOutput(NamedTuple):
     sound: bool = True
     trouble: str = ""
     error: float = 0.0
+    logged: tuple[Any, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class Backend(Protocol):

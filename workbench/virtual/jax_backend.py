@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
 import numpy as np
 
 from workbench.algorithms.corruption import Corruption
@@ -188,7 +189,14 @@ class JaxBackend(PayloadStore):
         handle = self.keep(
             InFlightContribution(fragment, base_version, codec, captured.payload, captured.digest, learner)
         )
-        return CaptureOutput(captured.digest, captured.nbytes, handle, captured.sound, error=captured.error)
+        return CaptureOutput(
+            captured.digest,
+            captured.nbytes,
+            handle,
+            captured.sound,
+            error=captured.error,
+            logged=captured.logged or msgspec.UNSET,
+        )
 
     def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
         self.learners[learner].poison(fragment, poison, part)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from workbench import display
 from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.dry_run import part_notes
+from workbench.algorithms.logged.entries import LogChecker
 from workbench.algorithms.part_errors import keeping_last_error
 from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import RunConfig, flatten, registry
@@ -181,6 +182,7 @@ class TapeWriter:
         """Errors of the user's functions since the last merge."""
         self.make_room: MakeRoom = bool
         self.first_failure = ""
+        self._log_checker = LogChecker()
         self.failure_count = 0
         self.autosaves = True
         self.has_lost_checkpoint = False
@@ -203,6 +205,7 @@ class TapeWriter:
         if self.same_data is not None:
             self.same_data.observe(records)
         log_notes(logger, map(notice_of, records), logging.WARNING)
+        log_notes(logger, self._log_checker.new_refusals(record.detail for record in records), logging.WARNING)
         log_notes(logger, map(self._opt_state_notice, records), logging.WARNING)
         for failure in filter(None, map(failure_of, records)):
             self.first_failure = self.first_failure or failure

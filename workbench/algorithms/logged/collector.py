@@ -6,9 +6,12 @@ A bad value becomes an entry that says why. It raises nothing, so that a probe n
 from __future__ import annotations
 
 import functools
+import inspect
+import logging
 import math
+import os
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from types import FrameType
@@ -16,9 +19,23 @@ from typing import Any, Self
 
 import numpy as np
 
-from workbench.algorithms.logged.entries import NAME_LENGTH_MAX, NUMBERS_MAX, LogEntry, stored_numbers
+from workbench.algorithms.logged.entries import (
+    NAME_LENGTH_MAX,
+    NUMBERS_MAX,
+    REPEATED,
+    LogEntry,
+    UsedNames,
+    refusal_line,
+    stored_numbers,
+)
 from workbench.config.custom_code.loading import part_line_at
 
+logger = logging.getLogger(__name__)
+
+IN_TRANSFORMATION = (
+    "wb.log is inside a JAX transformation, such as jit, scan, cond, vmap or remat; "
+    "return the value from the transformed function, and log it outside"
+)
 _collector: ContextVar[LogCollector | None] = ContextVar("collector", default=None)
 
 
@@ -32,7 +49,7 @@ def log(**values: Any) -> None:
     ----------
     **values : number, array or dict
         Each is a real number, an array that keeps its shape, or a dict of these by text or integer, such as by tensor.
-        One event takes 4,096 numbers, and a run 1,024 names.
+        One call of a part may log 4,096 numbers, and a run 1,024 names.
 
     Examples
     --------
@@ -43,18 +60,44 @@ def log(**values: Any) -> None:
     array([0.5, 0.5])
     """
     collector = _collector.get()
+    caller = sys._getframe(1)
+    part_line = _part_line(caller)
+    source = part_line or f"{caller.f_code.co_name}, line {caller.f_lineno}"
     if collector is not None:
-        collector.add(values, _source(sys._getframe(1)))
+        collector.add(values, source)
+    elif part_line:  # only a run executes the stored copy of a part
+        _warn_once(
+            f"{source}: wb.log records nothing while a part is set up, or on a thread of its own; "
+            "call it in the function that runs at each step or merge"
+        )
+    elif _is_in_script():
+        _warn_once(f"{source}: wb.log records nothing in a script; write learner.step(loss, tokens, name=value)")
 
 
-def _source(caller: FrameType) -> str:
-    """Return the part and its line from which a call came, perhaps through functions of other modules."""
-    frame: FrameType | None = caller
+def _is_in_script() -> bool:
+    from workbench_loop.wire import FOLDER_VARIABLE
+
+    return FOLDER_VARIABLE in os.environ
+
+
+def _part_line(frame: FrameType | None) -> str:
+    """Return the part and its line from which a call came, perhaps through functions of other modules; else ""."""
     while frame is not None:
         if line := part_line_at(frame.f_code.co_filename, frame.f_lineno):
             return line
         frame = frame.f_back
-    return f"{caller.f_code.co_name}, line {caller.f_lineno}"
+    return ""
+
+
+def source_of(function: Any) -> str:
+    """Return the part and the first line of a function; empty if it is not in a part's stored code."""
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return part_line_at(code.co_filename, code.co_firstlineno) if code else ""
+
+
+@functools.lru_cache(maxsize=256)
+def _warn_once(line: str) -> None:
+    logger.warning("%s", line)
 
 
 class _Unloggable(Exception):
@@ -66,7 +109,7 @@ class LogCollector:
 
     def __init__(self) -> None:
         self.entries: list[LogEntry] = []
-        self._labels: dict[str, set[str | int]] = {}  # by name; empty for a value that is no dict
+        self._names = UsedNames()
         self._refused_sources: set[str] = set()
         self._count = 0
 
@@ -83,19 +126,20 @@ class LogCollector:
             try:
                 self._add(name, value, source)
             except _Unloggable as error:
-                if source not in self._refused_sources:
-                    self._refused_sources.add(source)
-                    shown = name if _is_name(name) else f"{name!a:.40}"
-                    self.entries.append({"name": shown, "source": source, "refused": str(error)})
+                self.refuse(name, source, str(error))
+
+    def refuse(self, name: Any, source: str, reason: str) -> None:
+        """Note why a value is not recorded, unless its source has such a note."""
+        if source not in self._refused_sources:
+            self._refused_sources.add(source)
+            shown = str(name) if _is_name(name) else f"{name!a:.40}"
+            self.entries.append({"name": shown, "source": source, "refused": reason})
 
     def _add(self, name: Any, value: Any, source: str) -> None:
         if not _is_name(name):
             raise _Unloggable(f"a name is printable text of 1 to {NAME_LENGTH_MAX} characters")
         if self._is_in_transformation():
-            raise _Unloggable(
-                "wb.log is inside a JAX transformation of the part, such as jit, scan, vmap or remat; "
-                "return the value from that function, and log it outside"
-            )
+            raise _Unloggable(IN_TRANSFORMATION)
         is_dict = isinstance(value, Mapping)
         labels = [_label(key) for key in value] if is_dict else []
         arrays = [self._real_array(leaf) for leaf in (value.values() if is_dict else [value])]
@@ -113,19 +157,15 @@ class LogCollector:
         self._keep(entry, arrays)
 
     def _reserve(self, name: str, labels: list[str | int], count: int) -> None:
-        """Count a value's numbers. A name may come again only with further keys of its dict."""
-        earlier = self._labels.get(name)
-        if earlier is not None and not (earlier and labels and earlier.isdisjoint(labels)):
-            raise _Unloggable(
-                "this event has a value of that name already; use another name, or a dict with a key each"
-            )
+        """Count a value's name and numbers against the limits of one call."""
+        if self._names.repeats(name, labels):
+            raise _Unloggable(REPEATED)
         if self._count + count > NUMBERS_MAX:
             raise _Unloggable(
-                f"it makes {self._count + count:,} numbers in one event; allowed: {NUMBERS_MAX:,}; "
+                f"it makes {self._count + count:,} numbers in one call; allowed: {NUMBERS_MAX:,}; "
                 "log a summary, such as a norm or a histogram"
             )
         self._count += count
-        self._labels.setdefault(name, set()).update(labels)
 
     def _real_array(self, value: Any) -> Any:
         expected = "expected a real number, an array, or a dict of these"
@@ -177,13 +217,35 @@ def _label(key: Any) -> str | int:
     return str(key)
 
 
+def pass_on(entries: Sequence[LogEntry]) -> None:
+    """Give entries to the collector of this context. There is none for a call that is no event, such as a trial."""
+    if (collector := _collector.get()) is not None:
+        collector.entries += entries
+        return
+    for entry in entries:
+        if entry.get("refused") == IN_TRANSFORMATION:  # JAX keeps the trace, so no later call would report it
+            _warn_once(refusal_line(entry, IN_TRANSFORMATION))
+
+
 @contextmanager
-def about_learner(learner: int) -> Iterator[None]:
-    """Mark what is logged in this context as being about one learner's contribution to a merge."""
-    outer = _collector.get()
-    with LogCollector() as collector:
-        try:
+def separate_call(learner: int | None = None) -> Iterator[None]:
+    """Take what one call of a part logs, and `pass_on` that; ``learner`` marks it as about one contribution."""
+    collector = LogCollector()
+    try:
+        with collector:
             yield
-        finally:
-            if outer is not None:
-                outer.entries += [{**entry, "learner": learner} for entry in collector.entries]
+    finally:
+        if learner is not None:
+            for entry in collector.entries:
+                entry["learner"] = learner
+        pass_on(collector.entries)
+
+
+@contextmanager
+def setting_up() -> Iterator[None]:
+    """Suspend the collector for a part's factory, whose result is cached: a replay would call it in another event."""
+    token = _collector.set(None)
+    try:
+        yield
+    finally:
+        _collector.reset(token)

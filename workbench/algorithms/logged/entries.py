@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import Any, Final, NotRequired, TypedDict
 
+import msgspec
 import numpy as np
 
 LOGGED: Final = "logged"
@@ -15,9 +17,10 @@ VALIDATION_PREFIX = "validation_"
 NAMES_MAX = 1024
 """Most names in a run."""
 NUMBERS_MAX = 4096
-"""Most numbers of one step, merge, contribution, fold or evaluation."""
+"""Most numbers that one call of a part logs."""
 NAME_LENGTH_MAX = 200
 """Longest name or key [characters]."""
+REPEATED = "this event has a value of that name already; use another name, or a dict with a key for each"
 
 
 class LogEntry(TypedDict):
@@ -30,6 +33,7 @@ class LogEntry(TypedDict):
     labels: NotRequired[list[str | int]]  # keys of a dict
     refused: NotRequired[str]  # in place of the three above
     learner: NotRequired[int]  # in a merge: whose contribution the call was about
+    machine: NotRequired[bool]  # logged in the syncer's state machine, not by the arithmetic
     fold: NotRequired[list[int]]  # in a step: fragment and version of the fold before it that logged the value
 
 
@@ -58,7 +62,12 @@ def value_of(entry: LogEntry) -> Any:
 
 def entries_in(detail: Mapping[str, Any]) -> Sequence[LogEntry]:
     """Return the entries in the detail of any record, or in the metrics of a step or merge."""
-    entries = detail.get("measures", detail).get(LOGGED)
+    metrics = detail.get("measures")
+    return _own_entries(metrics if isinstance(metrics, dict) else detail)
+
+
+def _own_entries(detail: Mapping[str, Any]) -> Sequence[LogEntry]:
+    entries = detail.get(LOGGED)
     return entries if isinstance(entries, list) else ()  # a script may have a metric of that name
 
 
@@ -75,7 +84,7 @@ def values_in(detail: Mapping[str, Any]) -> dict[str, Any]:
 
 def with_entries(detail: Mapping[str, Any], entries: Sequence[LogEntry]) -> Any:
     """Return a copy of a detail or of metrics with further entries; the same object if there are none."""
-    return {**detail, LOGGED: [*entries_in(detail), *entries]} if entries else detail
+    return {**detail, LOGGED: [*_own_entries(detail), *entries]} if entries else detail
 
 
 def without_entries(detail: Mapping[str, Any]) -> Any:
@@ -88,26 +97,83 @@ def form_of(entry: LogEntry) -> str:
     return f"a dict with {form} for each key" if "labels" in entry else form
 
 
-class LogChecker:
-    """Follows the entries of a run in their order; ``refusals`` has one message for each line that logged badly."""
+def averaged(entries: Iterable[LogEntry]) -> list[LogEntry]:
+    """Return the mean of each value over the batches that logged it; in a dict, over those that have the key."""
+    groups: dict[tuple[str, ...], list[LogEntry]] = defaultdict(list)
+    for entry in entries:
+        groups[entry["name"], form_of(entry), entry.get("refused", "")].append(entry)
+    return [group[0] if len(group) == 1 or "refused" in group[0] else _mean(group) for group in groups.values()]
+
+
+def _mean(group: list[LogEntry]) -> LogEntry:
+    with np.errstate(all="ignore"):
+        if "labels" not in group[0]:
+            return {**group[0], "numbers": stored_numbers(np.mean(list(map(array_of, group)), axis=0))}
+        by_label = defaultdict(list)
+        for entry in group:
+            for label, value in value_of(entry).items():
+                by_label[label].append(value)
+        means = [np.mean(values, axis=0) for values in by_label.values()]
+    return {**group[0], "labels": list(by_label), "numbers": stored_numbers(means)}
+
+
+def of_validation(entries: Iterable[LogEntry]) -> tuple[LogEntry, ...]:
+    """Return what the batches of an evaluation logged as the entries of its record."""
+    return tuple({**entry, "name": VALIDATION_PREFIX + entry["name"]} for entry in averaged(entries))
+
+
+def refusal_line(entry: LogEntry, reason: str) -> str:
+    return f"{entry['source']}: {entry['name']!r} is not logged: {reason}"
+
+
+class UsedNames:
+    """The names of one event. A name may come again only with further keys of its dict."""
 
     def __init__(self) -> None:
-        self._forms: dict[str, str] = {}
-        self.refusals: dict[str, str] = {}
+        self._labels: dict[Hashable, set[str | int]] = {}
 
-    def accepts(self, entry: LogEntry) -> bool:
-        """Return whether an entry has a value that fits the earlier ones."""
-        reason = entry.get("refused") or self._misfit(entry)
-        if reason:
-            source = entry["source"]
-            self.refusals.setdefault(source, f"{source}: {entry['name']!r} is not logged: {reason}")
-        return not reason
+    def repeats(self, name: Hashable, labels: Sequence[str | int]) -> bool:
+        """Return whether a value would overwrite an earlier one; if not, remember it."""
+        earlier = self._labels.get(name)
+        if earlier is not None and not (earlier and labels and earlier.isdisjoint(labels)):
+            return True
+        self._labels.setdefault(name, set()).update(labels)
+        return False
+
+
+class LogChecker(msgspec.Struct):
+    """Follows the entries of a run in their order."""
+
+    forms: dict[str, str] = {}  # `form_of` the first value, by name
+    refusals: dict[str, str] = {}  # one message for each source that logged badly
+
+    def accepted(self, entries: Sequence[LogEntry]) -> list[LogEntry]:
+        """Return those entries of a record that have a value which fits the earlier ones."""
+        names = UsedNames()
+        fitting = []
+        for entry in entries:
+            reason = entry.get("refused") or self._misfit(entry)
+            occasion = (entry["name"], entry.get("learner"), *entry.get("fold", ()))
+            if not reason and names.repeats(occasion, entry.get("labels", ())):
+                reason = REPEATED
+            if reason:
+                self.refusals.setdefault(entry["source"], refusal_line(entry, reason))
+            else:
+                fitting.append(entry)
+        return fitting
+
+    def new_refusals(self, details: Iterable[Mapping[str, Any]]) -> list[str]:
+        """Follow the details of the next records, and return the messages that they add."""
+        known = len(self.refusals)
+        for entries in filter(None, map(entries_in, details)):
+            self.accepted(entries)
+        return list(self.refusals.values())[known:]
 
     def _misfit(self, entry: LogEntry) -> str:
-        if entry["name"] not in self._forms and len(self._forms) >= NAMES_MAX:
+        if entry["name"] not in self.forms and len(self.forms) >= NAMES_MAX:
             return f"a run may log {NAMES_MAX:,} names; use the same names at every call"
         form = form_of(entry)
-        first_form = self._forms.setdefault(entry["name"], form)
+        first_form = self.forms.setdefault(entry["name"], form)
         if form == first_form:
             return ""
         return (

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import logging
 import math
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -48,7 +50,7 @@ class _LoggedRow(NamedTuple):
     """An occasion on which values were logged; rows sort by these fields."""
 
     per: int  # index in `PER`
-    kind: int
+    is_in_merge: bool  # a contribution has one row at its learner, and one in its merge
     event: int
     learner: int  # -1: that of the event
 
@@ -101,9 +103,8 @@ def _columns(tables: Tables) -> tuple[dict[str, _Column], list[str]]:
     """Return the entries by the name of their variable, and the messages about those that were refused."""
     checker = LogChecker()
     columns: dict[str, _Column] = defaultdict(list)
-    for row, entry in _entries(tables):
-        if checker.accepts(entry):
-            columns[entry["name"]].append((row, entry))
+    for row, entry in _entries(tables, checker):
+        columns[entry["name"]].append((row, entry))
     for name in sorted(RESERVED & columns.keys()):
         columns[_unused(name, columns)] = columns[name]
         del columns[name]
@@ -116,14 +117,30 @@ def _unused(name: str, taken: Collection[str]) -> str:
     return name
 
 
-def _entries(tables: Tables) -> Iterator[tuple[_LoggedRow, LogEntry]]:
-    """Yield all entries of a tape in journal order, each with its row."""
+def _entries(tables: Tables, checker: LogChecker) -> Iterator[tuple[_LoggedRow, LogEntry]]:
+    """Yield the accepted entries of a tape in journal order, each with its row."""
     details = tables.details.mentioning(LOGGED)
     kinds = tables.events["kind"][np.array(list(details), np.int64)].tolist()
+    folds = cache(partial(_fold_events, tables))
     for kind, (event, detail) in zip(kinds, details.items(), strict=True):
-        for entry in entries_in(detail):
+        for entry in checker.accepted(entries_in(detail)):
+            if "fold" in entry:  # a fold is recorded before it is computed, so the next step has its values
+                events = folds()[int(tables.events["process"][event]), *entry["fold"]]
+                fold_event = events[bisect_left(events, event) - 1]
+                yield _LoggedRow(PER.index("fold"), False, fold_event, -1), entry
+                continue
             per = "contribution" if "learner" in entry else _PER_KIND.get(kind, "event")
-            yield _LoggedRow(PER.index(per), kind, event, entry.get("learner", -1)), entry
+            yield _LoggedRow(PER.index(per), "learner" in entry, event, entry.get("learner", -1)), entry
+
+
+def _fold_events(tables: Tables) -> dict[tuple[int, ...], list[int]]:
+    """Return the events of the folds, ascending, by process, fragment and version."""
+    events = tables.events_of(Kind.UPDATE_FOLDED)
+    columns = [tables.events[name][events].tolist() for name in ("process", "fragment", "version")]
+    folds = defaultdict(list)
+    for event, *key in zip(events.tolist(), *columns, strict=True):
+        folds[tuple(key)].append(event)
+    return folds
 
 
 def _variables(columns: Mapping[str, _Column], rows: list[_LoggedRow], tensors: Collection[str]) -> xr.Dataset:

@@ -23,6 +23,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
 import numpy as np
 
 from workbench.algorithms.custom_parts import RuleFailed
@@ -394,7 +395,10 @@ class LearnerDriver:
         self._next_copy += 1
         self._copies[self._next_copy] = captured.payload
         where = (order.round, order.fragment, captured.digest, captured.nbytes, self._next_copy)
-        return [*faults, ev.Captured(*where, captured.sound, error=captured.error)]
+        return [
+            *faults,
+            ev.Captured(*where, captured.sound, error=captured.error, logged=captured.logged or msgspec.UNSET),
+        ]
 
     def _fold(self, order: act.Fold) -> None:
         reference = order.reference if order.reference >= 0 else None

@@ -73,6 +73,8 @@ class EvaluationCoordinator:
             detail: Detail = {"versions": message["versions"], "seconds": message["seconds"]}
             if "accuracy" in message:
                 detail["accuracy"] = message["accuracy"]
+            if "logged" in message:
+                detail["logged"] = message["logged"]
             self.driver.record(
                 EVALUATOR,
                 Kind.EVALUATED,

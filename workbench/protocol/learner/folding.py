@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from workbench.algorithms.logged.entries import with_entries
 from workbench.protocol.actions import Capture, Fold, ForgetCapture, Publish, Release
 from workbench.protocol.details import Detail
 from workbench.protocol.events import Captured
@@ -320,7 +321,7 @@ def on_captured(core: LearnerCore, event: Captured) -> None:
         reason=copy.codec,
         digest=event.digest,
         value=event.error,
-        detail={"bytes": event.nbytes} | _deferral(copy),
+        detail=with_entries({"bytes": event.nbytes} | _deferral(copy), event.logged or ()),
         **counted,
     )
     payload = {"digest": event.digest, "nbytes": event.nbytes, "handle": event.handle, "captured_ns": core.now}

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from workbench.algorithms.logged.entries import entries_in
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.learner.machine import LearnerMachine
@@ -186,7 +187,12 @@ def read(entry: Any, following: Record, message: Callable[[int], tuple[int, Any]
 _VALUES: Mapping[type, tuple[tuple[Kind, ...], Callable[[Record], dict[str, Any]]]] = {
     ev.Captured: (
         (Kind.FRAGMENT_CAPTURED,),
-        lambda r: {"digest": r.digest, "nbytes": r.detail["bytes"], "error": r.value},
+        lambda r: {
+            "digest": r.digest,
+            "nbytes": r.detail["bytes"],
+            "error": r.value,
+            "logged": tuple(entries_in(r.detail)) or msgspec.UNSET,
+        },
     ),
     ev.Adopted: ((Kind.STATE_ADOPTED, Kind.RESTORED), lambda r: {"digest": r.digest}),
     ev.StateCopied: ((Kind.STATE_LEFT,), lambda r: {"digest": r.digest, "nbytes": r.detail["bytes"]}),

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from workbench.algorithms.logged.entries import LogChecker, entries_in
 from workbench.protocol.records import (
     FIRST_LEARNER,
     NEVER,
@@ -147,6 +148,8 @@ class StatusTracker(msgspec.Struct):
     resumed_at_s: float = 0.0
     fresh_opt_states: FreshOptStates | msgspec.UnsetType = msgspec.UNSET
     """Unset until a learner loses its opt_state, which leaves stored histories as they were."""
+    log_checker: LogChecker | msgspec.UnsetType = msgspec.UNSET
+    """Unset until a part logs."""
 
     def __post_init__(self) -> None:
         self.merged_tokens = self.merged_tokens or [0] * len(self.sizes)
@@ -155,6 +158,9 @@ class StatusTracker(msgspec.Struct):
     def note(self, records: Sequence[Record]) -> None:
         for record in records:
             self._note_opt_state(record)
+            if entries := entries_in(record.detail):
+                self.log_checker = self.log_checker or LogChecker()
+                self.log_checker.accepted(entries)
             if record.kind == Kind.STEP_ENDED:
                 self._stepped(record)
             elif failed := failure_of(record):
@@ -330,6 +336,7 @@ class StatusTracker(msgspec.Struct):
             "last_merge": self.last_merge,
             "storage_full": self.storage_full,
             "rule_failed": self.rule_failed,
+            "log_refusals": list(self.log_checker.refusals.values()) if self.log_checker else [],
             "revision": state.book.revision,
             "settings": state.book.in_force(),
             "added": list(state.added),

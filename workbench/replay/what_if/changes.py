@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.codecs import encode
+from workbench.algorithms.logged.entries import without_entries
 from workbench.config import RunConfig, diff
 from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.budgets import check_length
@@ -230,9 +231,14 @@ def differs(recorded: Record, recomputed: Record) -> str:
         return "kind"
     values = VALUES.get(Kind(recorded.kind), _NONE)
     for column in Record.__struct_fields__:
-        if column not in values and not same(getattr(recorded, column), getattr(recomputed, column)):
+        if column not in values and not same(_scheduled(recorded, column), _scheduled(recomputed, column)):
             return column
     return ""
+
+
+def _scheduled(record: Record, column: str) -> Any:
+    """Return a column without logged values, which any record may have, and which are no part of the schedule."""
+    return without_entries(record.detail) if column == "detail" else getattr(record, column)
 
 
 class RecordedFault(NamedTuple):

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from workbench.algorithms.logged.entries import with_entries, without_entries
 from workbench.errors import ConfigError
 from workbench.protocol.actions import Adopt, StartStep
 from workbench.protocol.learner.folding import counters_after, rule_of
@@ -251,7 +252,7 @@ class RecomputedLearner:
         if record.kind == Kind.STATE_LEFT:
             values["digest"] = self._handed_on.digest(self.process, record.version, record.digest)
         if "detail" in values:
-            values["detail"] = {**record.detail, **values["detail"]}
+            values["detail"] = {**without_entries(record.detail), **values["detail"]}
         renewed = msgspec.structs.replace(record, **values)
         # Equal values keep the tape's order of keys, and so its bytes, whether they were recomputed or not.
         return renewed if first_unlike(record, renewed) else record
@@ -378,7 +379,8 @@ class RecomputedLearner:
             counted["steps"] -= self._n - r.step
             counted["tokens"] -= self._total - total
         self._copies[p].append(ReplayedCapture(step.event, r.round, r.step, r.base_version, total))
-        return {"digest": captured.digest, "value": captured.error, "detail": {"bytes": captured.nbytes}, **counted}
+        detail = with_entries({"bytes": captured.nbytes}, captured.logged or ())
+        return {"digest": captured.digest, "value": captured.error, "detail": detail, **counted}
 
     def on_contribution_acknowledged(self, step: ProgramStep, r: Record) -> None:
         self._copies.decide(r)

@@ -17,6 +17,7 @@ import numpy as np
 
 from workbench.algorithms.digest import digest, digest_of_weights
 from workbench.algorithms.flat_tensors import tensors_by_name
+from workbench.algorithms.logged.entries import of_validation
 from workbench.config import InnerConfig, RunConfig
 from workbench.config.script_limits import check_abilities
 from workbench.datasets import Corpus, ValidationSet
@@ -31,6 +32,7 @@ from workbench.training.script import errors
 from workbench.training.script.devices import NO_DEVICES, device_counts, device_variables, place_copies
 from workbench.training.script.environment import script_environment
 from workbench.training.script.length import awaits_length, ending_after, ends_with_loop, length_warning
+from workbench.training.script.metrics import logged_by
 from workbench.training.script.process import CopyPlace, ScriptProcess
 from workbench.training.script.side_state import checkpointed_opt_state, has_weights, save_counters
 from workbench.training.script.start import (
@@ -193,7 +195,8 @@ class ScriptProgram:
         order: MessageHead = {"kind": "evaluate", "seed": EVALUATION_SEED}
         params = tensors_by_name(self.fragmentation, weights)
         evaluated = self._evaluator.ask(order, params, limit="startup_limit_s").head
-        return ValidationScores(evaluated["loss"], evaluated["measures"].get("accuracy"))
+        logged = of_validation(logged_by(evaluated, "evaluate"))
+        return ValidationScores(evaluated["loss"], evaluated["measures"].get("accuracy"), logged)
 
     def finish(self, weights: list[np.ndarray], trainer: Trainer | None) -> None:
         """Let one copy leave its loop with the final weights.

@@ -14,6 +14,7 @@ import numpy as np
 from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout, due_fragment, offsets
+from workbench.algorithms.logged.entries import with_entries
 from workbench.algorithms.rng import sub_seed
 from workbench.config import InnerConfig, RunConfig
 from workbench.datasets.sampling import FreshData, data_seed
@@ -21,6 +22,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.records import LOOP_END
 from workbench.protocol.same_data import BATCH_DIGEST, DIGESTED_STEPS
 from workbench.protocol.settings import awaits_all
+from workbench.training.script.metrics import logged_by
 from workbench.training.script.process import ScriptProcess
 from workbench.training.script.rounding import remainders
 from workbench.training.trainer import StepResult
@@ -170,7 +172,8 @@ class ScriptTrainer:
         self.has_stepped, self._last_loss = True, stepped["loss"]
         if (n, g) == (1, 0) and self._first_batch not in (None, stepped["batch_digest"]):
             store_warning(self.process.folder, UNSEEDED_DATA)
-        measures: dict[str, Any] = stepped["measures"]
+        logged = logged_by(stepped, "step", without=("learning_rate", "grad_norm"))  # these are columns of /steps
+        measures: dict[str, Any] = with_entries(stepped["measures"], logged)
         if stepped["batch_digest"] is not None and n <= DIGESTED_STEPS:
             measures[BATCH_DIGEST] = [digest(stepped["batch_digest"].encode()) >> 16]  # 48 bits fit a float
         if g + 1 == self._loop_steps:

@@ -1,0 +1,175 @@
+"""Every kind of part logs; the values reach the tape with their coordinates, and a replay checks them."""
+
+import os
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+import pytest
+
+import workbench as wb
+from workbench.replay.machines import rerun_machines
+
+ODD_NAME = "größe/<b>"
+FAULTS = [
+    {"kind": "kill", "learner": 1, "at_merge": 3, "down_s": 0.2},
+    {"kind": "kill_syncer", "at_merge": 6, "down_s": 0.2},
+]
+
+
+def shift(name):
+    """Return 1 for the value that a test wants a replay to compute differently."""
+    return int(os.environ.get("SHIFTED_VALUE") == name)
+
+
+def model():
+    def loss(params, batch):
+        losses = (batch["x"] @ params["a"] + params["b"].sum() - batch["domain"]) ** 2
+        in_domain = jax.nn.one_hot(batch["domain"], 2)
+        wb.log(again=losses.mean())
+        return losses.mean(), {"total": losses @ in_domain, "count": in_domain.sum(0)}
+
+    return lambda key: {"a": jax.random.normal(key, (4,)), "b": jnp.zeros(4)}, loss
+
+
+def data(seed, learner, n):
+    wb.log(drawn=n + shift("validation_drawn" if learner < 0 else "drawn"))
+    x = np.random.default_rng([learner + 1, n]).standard_normal((8, 4), np.float32)
+    return {"x": x, "domain": np.full(8, (n if learner < 0 else learner) % 2, np.int32)}
+
+
+def optimizer(learning_rate):
+    def update(grads, params):
+        wb.log(grad={name: jnp.linalg.norm(grad) for name, grad in grads.items()})
+        return optax.tree.scale(-learning_rate, grads)
+
+    return optax.stateless(update)
+
+
+def schedule(step):
+    wb.log(scheduled=step)
+    return 0.02
+
+
+def merge(v, w, state, ctx):
+    wb.log(round=ctx.round + shift("round"), **{ODD_NAME: [np.nan, np.inf]})
+    wb.log(delta={name: np.linalg.norm(delta) for name, delta in ctx.unflatten(w @ v).items()})
+    return w @ v
+
+
+def outer(theta, delta, state):
+    wb.log(outer_norm=np.linalg.norm(delta))
+    return theta - delta
+
+
+def correct(v, state, ctx):
+    wb.log(corrected=ctx.learners[ctx.index])
+    return v
+
+
+def codec():
+    def encode(v, state, ctx):
+        wb.log(encoded=ctx.learner + shift("encoded"))
+        return v.tobytes()
+
+    def decode(data, size):
+        wb.log(decoded=size)
+        return np.frombuffer(data, np.float32)
+
+    return encode, decode
+
+
+# MORE
+
+
+def small(**settings):
+    sizes = {"learners": 2, "rounds": 12, "fragments": 2, "sync_interval": 4, "eval_every": 4, "eval_batches": 2}
+    inner = {"inner.optimizer": optimizer, "inner.schedule": schedule, "inner.accumulation": 2, "inner.clip": 0.0}
+    return wb.RunConfig().set({"model": model, "data": data, **sizes, **inner, **settings})
+
+
+def all_parts():
+    return small(merge=merge, outer=outer, correct=correct, codec=codec, checkpoint_every=4)
+
+
+@pytest.fixture(scope="module")
+def run(tmp_path_factory):
+    return wb.train_virtual(all_parts(), out=tmp_path_factory.mktemp("logged") / "run", faults=FAULTS)
+
+
+def test_values_of_merges_have_the_coordinates_of_merges(run):
+    logged = run.tape.wb.logged(per="merge")
+    merges = run.tape["merges"]
+    assert not logged.attrs
+    for name in ("event", "round", "fragment", "time_s", "tokens_processed"):
+        np.testing.assert_allclose(logged[name], merges[name])
+    np.testing.assert_array_equal(logged["round_"], merges["round"])
+    np.testing.assert_array_equal(logged[ODD_NAME], [[np.nan, np.inf]] * run.merges)
+    np.testing.assert_allclose(logged["outer_norm"], merges["norm"], rtol=1e-5)
+    np.testing.assert_array_equal(logged["delta"].sum("tensor"), logged["outer_norm"])
+
+
+def test_values_of_steps_are_means_over_micro_batches(run):
+    logged = run.tape.wb.logged(per="step")
+    steps = run.tape["steps"]
+    np.testing.assert_allclose(logged["again"], steps["loss"], rtol=1e-6)
+    np.testing.assert_array_equal(logged["drawn"], 2 * logged["step"] - 0.5)
+    np.testing.assert_array_equal(logged["scheduled"], steps["g"])
+    np.testing.assert_allclose(np.linalg.norm(logged["grad"], axis=1), steps["grad_norm"], rtol=1e-5)
+    assert (logged["count"].sel(learner=1) == [0, 8]).all()
+
+
+@pytest.mark.parametrize(
+    ("name", "per", "coordinate"), [("corrected", "contribution", "learner"), ("encoded", "contribution", "learner")]
+)
+def test_a_value_is_in_the_row_of_its_call(run, name, per, coordinate):
+    logged = run.tape.wb.logged(name)
+    assert set(logged["per"].values) == {per}
+    assert logged.sizes["row"] >= run.merges
+    np.testing.assert_array_equal(logged[name], logged[coordinate])
+
+
+def test_the_validation_loss_by_domain_is_that_of_the_weights(run):
+    evals = run.tape.wb.logged(per="eval")
+    for name in ("merges", "time_s", "tokens_processed"):
+        np.testing.assert_array_equal(evals[name], run.tape.wb.validation_curve()[name])
+    params = wb.replay(run.path).weights()
+    expected = [model()[1](params, data(0, -1, n))[0] for n in (2, 1)]
+    np.testing.assert_allclose((evals["validation_total"] / evals["validation_count"].values)[-1], expected, rtol=1e-5)
+
+
+def test_the_run_replays_from_its_start_and_from_a_checkpoint(run):
+    wb.replay(run.path).verify()
+    assert wb.replay(run.path, since=10).bit_exact
+    assert rerun_machines(run.path).equal
+
+
+@pytest.mark.parametrize("name", ["round", "drawn", "encoded", "validation_drawn"])
+def test_a_replay_finds_another_value(run, name, monkeypatch):
+    monkeypatch.setenv("SHIFTED_VALUE", name)
+    assert repr(name) in wb.replay(run.path).first_difference.what
+
+
+def careless(v, w, state, ctx):
+    wb.log(text="high", good=1)
+    wb.log(growing=np.ones(ctx.version))
+    return w @ v
+
+
+def test_each_bad_line_has_one_warning_and_the_tape_is_whole(tmp_path, caplog):
+    run = wb.train_virtual(small(merge=careless), out=tmp_path / "run")
+    warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+    logged = run.tape.wb.logged("good")
+    lines = [f"careless, line {careless.__code__.co_firstlineno + offset}" for offset in (1, 2)]
+    assert [warning.partition(":")[0] for warning in warnings] == lines
+    assert logged.attrs["refused"] == warnings
+    assert logged["good"].sum() == run.merges == 12
+    with pytest.raises(wb.ConfigError):
+        run.tape.wb.logged("text")
+
+
+def test_only_a_new_custom_model_changes_the_numerics():
+    stored = small(**{"model.numerics": 2})
+    configs = [small(), stored, stored.set(seed=1), small().set({"model.custom": ""})]
+    assert [config.model.numerics for config in configs] == [3, 2, 2, 2]
