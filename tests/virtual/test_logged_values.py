@@ -148,7 +148,7 @@ def test_the_run_replays_from_its_start_and_from_a_checkpoint(run):
 @pytest.mark.parametrize("name", ["round", "drawn", "encoded", "validation_drawn"])
 def test_a_replay_finds_another_value(run, name, monkeypatch):
     monkeypatch.setenv("SHIFTED_VALUE", name)
-    assert repr(name) in wb.replay(run.path).first_difference.what
+    assert repr(name) in wb.replay(run.path).first_difference
 
 
 def careless(v, w, state, ctx):

@@ -105,9 +105,7 @@ class EvaluationHistory:
         self.evaluated_at, self._evaluated_round = merges, state.rounds_done
         self.last_loss = scores.loss
         tokens = sum(size * merged for size, merged in zip(self._sizes, self.merged_tokens, strict=True))
-        detail: Detail = {"versions": list(state.versions), "seconds": 0.0}
-        if scores.accuracy is not None:
-            detail["accuracy"] = scores.accuracy
+        detail: Detail = {"versions": list(state.versions), "seconds": 0.0, **scores.detail}
         self.process.record(
             world.now,
             Kind.EVALUATED,
