@@ -69,4 +69,6 @@ def recording(core: SyncerCore) -> Iterator[None]:
 
 
 def amend_last_record(core: SyncerCore, entries: list[LogEntry]) -> None:
-    note(core.state, [core.amend(lambda detail: with_entries(detail, entries))])
+    """Add entries of the machine's own parts to the syncer's last record."""
+    marked: list[LogEntry] = [{**entry, "machine": True} for entry in entries]
+    note(core.state, [core.amend(lambda detail: with_entries(detail, marked))])
