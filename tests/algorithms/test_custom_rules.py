@@ -126,7 +126,7 @@ def test_a_rule_with_another_signature_is_refused() -> None:
     with pytest.raises(ConfigError, match=r"write def bad\(v, w, state, \*, option"):
 
         @merge_rule
-        def bad(v: Any, w: Any) -> Any:
+        def bad(v: Any) -> Any:
             return v[0]
 
 

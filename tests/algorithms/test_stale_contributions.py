@@ -51,7 +51,7 @@ def test_fedasync_mixes_the_model_in_by_its_discounted_rate() -> None:
     for _ in range(3):
         merge(syncer, FIRST)
     before = syncer.theta(0).copy()
-    scale = discount_of(config.weights, [weight_rule(config.weights)(7, 70, 3)], [(7, 70)])
+    scale = discount_of([weight_rule(config.weights)(7, 70, 3)], [weight_rule(config.weights)(7, 70, 0)])
     merge(syncer, SECOND, correct=config.correct, scale=scale, outer_rate=0.6)
     alpha = 0.6 * (1 + 3) ** -0.5
     assert syncer.theta(0) == pytest.approx((1 - alpha) * before + alpha * -SECOND, abs=1e-5)
@@ -68,7 +68,8 @@ def by_steps(steps, tokens, age):
 @pytest.mark.parametrize(("function", "scale"), [(halving, (10 + 30 / 4) / 40), (by_steps, 1.0)])
 def test_a_custom_discount_shrinks_the_step_like_the_built_in_one(function: Any, scale: float) -> None:
     weights = [function(1, 10, 0), function(3, 30, 2)]
-    assert discount_of(RunConfig(weights=function).weights, weights, [(1, 10), (3, 30)]) == scale
+    rule = weight_rule(RunConfig(weights=function).weights)
+    assert discount_of(weights, [rule(1, 10, 0), rule(3, 30, 0)]) == scale
 
 
 def test_heloco_keeps_its_promises_for_each_tensor() -> None:

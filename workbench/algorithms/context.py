@@ -75,4 +75,6 @@ class MergeContext(PartContext):
 def trial_context(size: int) -> EncodeContext:
     """Return the context for trying a codec outside a run: one matrix of ``size`` elements, as square as possible."""
     rows = max(rows for rows in range(1, math.isqrt(size) + 1) if size % rows == 0) if size else 1
-    return EncodeContext(("kernel",), ((rows, size // rows),), ("matrix",), fragment=0, seed=0, learner=0, step=1)
+    return EncodeContext(
+        ("kernel",), ((rows, size // rows),), ("matrix",), fragment=0, seed=0, learner=0, step=1, version=1, elapsed=0.0
+    )

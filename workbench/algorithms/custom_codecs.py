@@ -28,7 +28,8 @@ from workbench.algorithms.custom_parts import RuleFailed, memory_of, packed, run
 from workbench.algorithms.jit import flush_to_zero
 from workbench.algorithms.logged.collector import LogCollector, setting_up
 from workbench.algorithms.norms import norm
-from workbench.config.registry import function_of, members, read_part, takes_context, where
+from workbench.config.calling import STATE, Arguments, binding_of, call
+from workbench.config.registry import function_of, members, read_part, where
 from workbench.errors import ConfigError
 
 
@@ -106,6 +107,8 @@ def in_blocks(
 
 
 FOLDER = "codecs"
+_ENCODE = Arguments(("v",), STATE)
+_DECODE = Arguments(("data", "n"))
 TEXT_MAX = 256
 """Largest length of the setting's value, since it is sent with each contribution."""
 FINITE, NOT_FINITE = 0, 1
@@ -124,8 +127,8 @@ class EncodedContribution(NamedTuple):
 
 
 class _CodecFunctions(NamedTuple):
-    encode: Callable[[np.ndarray, Any, EncodeContext], Any]
-    decode: Callable[[np.ndarray, int, TensorContext], Any]
+    encode: Callable[..., Any]
+    decode: Callable[..., Any]
     max_bytes: Callable[[int], int]
 
 
@@ -148,8 +151,10 @@ def _made_functions(value: str, instance: Callable[..., Any] | None) -> _CodecFu
     if type(functions) is not tuple or len(functions) not in (2, 3) or not all(map(callable, functions)):
         raise TypeError("it returned something else than the functions encode, decode and, if wanted, max_bytes")
     encode, decode, *bound = functions
+    if binding_of(decode, _DECODE).takes(STATE):
+        raise TypeError("its decode takes a state, but every process must be able to decode a payload by itself")
     max_bytes = bound[0] if bound else lambda size: 4 * size + 64
-    return _CodecFunctions(_with_context(encode), _with_context(decode), max_bytes)
+    return _CodecFunctions(encode, decode, max_bytes)
 
 
 def payload_bound(value: str, size: int) -> int:
@@ -164,13 +169,6 @@ def block_codec_of(value: str) -> BlockCodec | None:
         return None
     owner = getattr(_functions_of(value).max_bytes, "__self__", None)
     return owner if isinstance(owner, BlockCodec) else None
-
-
-def _with_context(function: Callable[..., Any]) -> Callable[[np.ndarray, Any, TensorContext], Any]:
-    """Return ``encode`` or ``decode`` with the context as a third argument, which it gets if it declares ``ctx``."""
-    if takes_context(function):
-        return lambda first, second, ctx: function(first, second, ctx=ctx)
-    return lambda first, second, ctx: function(first, second)
 
 
 def load_custom(value: str, key: str = "codec") -> None:
@@ -225,8 +223,7 @@ def encode_custom(
             return EncodedContribution(np.array([NOT_FINITE], np.uint8), memory)
         with running(FOLDER, part):
             codec = _functions_of(value)
-            encoded = codec.encode(v.copy(), memory_of(part, memory), ctx)
-            data, state = encoded if type(encoded) is tuple and len(encoded) == 2 else (encoded, None)
+            data, state = call(codec.encode, _ENCODE, (v.copy(),), ctx, memory_of(part, memory))
             raw, most = np.frombuffer(data, np.uint8), min(int(codec.max_bytes(v.size)), bytes_max(v.size) - 1)
             if raw.size > most:
                 raise ValueError(f"it returned {raw.size} bytes for {v.size} parameters; its bound is {most}")
@@ -253,5 +250,5 @@ def _decoded(value: str, payload: Any, size: int, ctx: TensorContext) -> np.ndar
     if raw[-1] == NOT_FINITE:
         return np.full(size, np.nan, np.float32)
     with running(FOLDER, part):
-        decoded = _functions_of(value).decode(raw[:-1], size, ctx)
+        decoded, _ = call(_functions_of(value).decode, _DECODE, (raw[:-1], size), ctx)
     return vector_of(FOLDER, part, decoded, size, finite=False)

@@ -1,18 +1,16 @@
 """Parts of a method that are plain functions on arrays: merge rules, outer optimisers and weights.
 
-``merge(v, w, state, *, options)``: v (learner, n) float32 is the syncer's fragment minus those of the learners. w
-(learner,) float32 are shares with sum 1. It returns delta (n,), or (delta, state).
+``merge(v, w, *, options)``: v (learner, n) float32 is the syncer's fragment minus those of the learners. w (learner,)
+float32 are shares with sum 1. It returns delta (n,).
 
-``outer(theta, delta, state, *, options)``: theta (n,) float32 is the syncer's fragment. It returns the next theta (n,),
-or (theta, state). A function that takes only options returns an optax optimiser instead, whose gradient is delta.
+``outer(theta, delta, *, options)``: theta (n,) float32 is the syncer's fragment. It returns the next theta (n,). A
+function that takes only options returns an optax optimiser instead, whose gradient is delta.
 
 ``weights(steps, tokens, age, *, options)`` returns the weight of a contribution, a number of at least 0.
 
-``correct(v, state, *, options)``: v (n,) float32 is one contribution's difference. It returns v, or (v, state).
+``correct(v, *, options)``: v (n,) float32 is one contribution's difference. It returns another v.
 
-All but ``weights`` get a `MergeContext` if they declare the argument ``ctx``.
-
-``state`` is None at the first merge of a fragment. Functions run on one thread; errors name function and line.
+Each may take ``state`` and ``ctx`` (`workbench.config.calling`). They run on one thread; errors name function and line.
 """
 
 from __future__ import annotations
@@ -29,12 +27,12 @@ import msgspec
 import numpy as np
 from threadpoolctl import ThreadpoolController
 
-from workbench.algorithms.context import MergeContext
+from workbench.algorithms.context import MergeContext, PartContext
 from workbench.algorithms.logged.collector import separate_call
 from workbench.algorithms.part_errors import note_error
 from workbench.algorithms.time_limit import TimeLimitExceeded, limited
 from workbench.algorithms.weights import WEIGHTS, WeightRule
-from workbench.config.calling import ARGUMENTS, call
+from workbench.config.calling import ARGUMENTS, Arguments, binding_of, call, is_state_or_context
 from workbench.config.custom_code.inspection import plain, signature_of
 from workbench.config.registry import (
     PartSpec,
@@ -42,12 +40,12 @@ from workbench.config.registry import (
     line_about,
     read_part,
     returns_another,
-    takes_context,
     where,
     without_options,
 )
 from workbench.errors import ConfigError
 
+_ABSENT = object()
 _PLAIN = (type(None), bool, int, float, str)
 RECORDED_BYTES_MAX = 1 << 14
 """Largest packed state of a part that the syncer's machine calls."""
@@ -121,7 +119,7 @@ def packed(folder: str, part: PartSpec, state: Any) -> bytes:
     """Return a part's state as bytes that `memory_of` reads."""
     try:
         return pack((without_options(str(part)), state))
-    except (TypeError, ValueError) as error:
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise RuleFailed(f"{where(folder, part)}: {error}") from error
 
 
@@ -232,9 +230,9 @@ def merge_rule(function: F) -> F:
     Parameters
     ----------
     function : callable
-        ``rule(v, w, state, *, options)``: v (learner, n) float32 are differences between the syncer's fragment and
-        those of the learners, w (learner,) are shares with sum 1, and ``state`` is from the last merge of this
-        fragment, None at first. It returns delta (n,), or (delta, state). A fourth argument ``ctx`` gets the
+        ``rule(v, w, *, options)``: v (learner, n) float32 are differences between the syncer's fragment and those of
+        the learners, and w (learner,) are shares with sum 1. It returns delta (n,). If it names ``state``, it gets that
+        of this fragment's last merge, None at first, and returns (delta, state). If it names ``ctx``, it gets the
         `workbench.algorithms.context.MergeContext`.
 
     Raises
@@ -249,19 +247,16 @@ def merge_rule(function: F) -> F:
     ...     return scale * v[w.argmax()]
     """
     plain(function)
-    parameters = signature_of(function).parameters.values()
-    kinds = [p.kind for place, p in enumerate(parameters) if (place, p.name) != (3, "ctx")]
-    if len(kinds) < 3 or any(kind not in (0, 1) for kind in kinds[:3]) or any(kind != 3 for kind in kinds[3:]):
+    arguments = ARGUMENTS[FOLDER]
+    by_place = [p for p in signature_of(function).parameters.values() if p.kind is not p.KEYWORD_ONLY]
+    further = by_place[len(arguments.inputs) + len(binding_of(function, arguments).positional) :]
+    is_open = any(p.kind is p.VAR_POSITIONAL for p in by_place)
+    if len(by_place) < len(arguments.inputs) or is_open or not all(map(is_state_or_context, further)):
         raise ConfigError(
             f"{function.__name__} takes other arguments than a merge rule; write def {function.__name__}(v, w, state, "
             "*, option=0.5)"
         )
     return function
-
-
-def _keywords(function: Callable[..., Any], part: PartSpec, ctx: MergeContext | None) -> dict[str, Any]:
-    """Return a part's options, and the context if its function declares it."""
-    return part.options | ({"ctx": ctx} if takes_context(function) else {})
 
 
 def apply_correction(
@@ -272,9 +267,10 @@ def apply_correction(
     for difference, ctx in zip(v, contexts, strict=True):
         learner = int(ctx.learners[ctx.index])
         with separate_call(learner), running(CORRECTIONS, part) as function:
-            result = function(difference, states.pop(learner, None), **_keywords(function, part, ctx))
-        if type(result) is tuple and len(result) == 2:
-            result, states[learner] = result
+            state = states.pop(learner, None)
+            result, state = call(function, ARGUMENTS[CORRECTIONS], (difference,), ctx, state, part.options, _ABSENT)
+        if state is not _ABSENT:  # stored digests tell a state of None from none
+            states[learner] = state
         corrected.append(vector_of(CORRECTIONS, part, result, difference.size))
     return corrected, packed(CORRECTIONS, part, states) if states else b""
 
@@ -308,11 +304,10 @@ def apply_outer(
     state = memory_of(part, memory)
     with running(OUTER, part) as function:
         if returns_another(function):
-            optimizer = function(**_keywords(function, part, ctx))
-            returned = _transformed(optimizer, theta, delta, state, ctx if shaped else None)
+            optimizer, _ = call(function, Arguments(()), (), ctx, None, part.options)
+            after, state = _transformed(optimizer, theta, delta, state, ctx if shaped else None)
         else:
-            returned = function(theta, delta, state, **_keywords(function, part, ctx))
-    after, state = returned if type(returned) is tuple and len(returned) == 2 else (returned, None)
+            after, state = call(function, ARGUMENTS[OUTER], (theta, delta), ctx, state, part.options)
     return vector_of(OUTER, part, after, theta.size), packed(OUTER, part, state)
 
 
@@ -341,22 +336,43 @@ def owner_of(memory: bytes) -> str:
 
 
 def weight_rule(value: str) -> WeightRule:
-    """Return the function for the weights of contributions; a custom function raises `RuleFailed` on errors."""
+    """Return the function of a rule that `weighs_by_counts`; a custom function raises `RuleFailed` on errors."""
     return WEIGHTS[value] if value in WEIGHTS else functools.partial(_weight, read_part(value))
 
 
-def discount_of(value: str, weights: Sequence[float], counts: Sequence[tuple[int, int]]) -> float:
-    """Return the factor on the outer gradient for contributions with these weights and (steps, tokens).
+def weighs_by_counts(value: str) -> bool:
+    """Return whether weights follow from steps, tokens and age alone; only the syncer's machine can compute others."""
+    part = read_part(value)
+    if not part.digest:
+        return True
+    with running(WEIGHT, part) as function:
+        return binding_of(function, ARGUMENTS[WEIGHT]).takes_only_inputs
 
-    It is the sum of the weights over that at age 0, which normalisation would cancel, and at most 1.
+
+def discount_of(weights: Sequence[float], fresh_weights: Sequence[float]) -> float:
+    """Return the factor on the outer gradient, from the weights of its contributions and those at age 0.
+
+    It is the ratio of their sums, which normalisation would cancel, and at most 1.
     """
-    discounted, fresh = math.fsum(weights), math.fsum(weight_rule(value)(steps, tokens, 0) for steps, tokens in counts)
+    discounted = math.fsum(weights)
+    fresh = math.fsum(fresh_weights)
     return discounted / fresh if discounted < fresh else 1.0
 
 
-def _weight(part: PartSpec, steps: int, tokens: int, age: int) -> float:
-    with running(WEIGHT, part) as function:
-        weight = float(function(steps, tokens, age, **part.options))
+def call_weights(
+    part: PartSpec, counts: tuple[int, int, int], ctx: PartContext | None, memory: bytes
+) -> tuple[float, bytes]:
+    """Return the weight for a contribution's steps, tokens and age, and the rule's packed state."""
+    result, memory = call_part(WEIGHT, part, counts, ctx, memory)
+    expected = f"expected a number from 0 to {WEIGHT_MAX:g}"
+    try:
+        weight = float(result)
+    except (TypeError, ValueError, OverflowError) as error:
+        raise RuleFailed(f"{where(WEIGHT, part)}: it returned {type(result).__name__}; {expected}") from error
     if not 0 <= weight <= WEIGHT_MAX:
-        raise RuleFailed(f"{where(WEIGHT, part)}: it returned {weight}; expected a number from 0 to {WEIGHT_MAX:g}")
-    return weight
+        raise RuleFailed(f"{where(WEIGHT, part)}: it returned {weight}; {expected}")
+    return weight, for_journal(WEIGHT, part, memory)
+
+
+def _weight(part: PartSpec, steps: int, tokens: int, age: int) -> float:
+    return call_weights(part, (steps, tokens, age), None, b"")[0]

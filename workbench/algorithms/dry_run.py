@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import math
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -14,12 +16,15 @@ from workbench.algorithms.context import TensorContext, trial_context
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.outer_schedule import fragment_schedule_note, scheduled_rate
 from workbench.algorithms.topology import TopologyContext, exchange_of
-from workbench.algorithms.trigger import DriftContext, is_triggered, summary_of
+from workbench.algorithms.trigger import DriftContext, decision_of, lost_variable, reads_drift, summary_of
 from workbench.config.combinations import allows_deadlines, batch_unit
 from workbench.config.keys import SETTINGS, live_keys, options_of
 from workbench.config.outer_schedule import is_schedule
+from workbench.config.registry import read_part, sources_in
 from workbench.config.validate import idle_notes
 from workbench.errors import ConfigError
+
+logger = logging.getLogger(__name__)
 
 VERSIONS = 3
 DRIFT_SIZE = 64
@@ -33,7 +38,14 @@ def try_coordination(settings: Mapping[str, Any]) -> None:
             try:
                 trial(settings)
             except RuleFailed as error:
-                raise ConfigError(str(error), key=key) from error
+                if not _may_need_model(settings[key], error):
+                    raise ConfigError(str(error), key=key) from error
+
+
+def _may_need_model(value: str, error: RuleFailed) -> bool:
+    """Return whether a part may have failed only because a trial has other tensors than the model."""
+    reads_tensors = any(re.search(r"\.(names|shapes|kinds|unflatten)\b", source) for source in sources_in(value))
+    return reads_tensors and isinstance(error.__cause__, LookupError | ValueError | StopIteration)
 
 
 def part_notes(settings: Mapping[str, Any], clock: str) -> list[str]:
@@ -51,18 +63,34 @@ def _try_schedule(settings: Mapping[str, Any]) -> None:
 def _try_topology(settings: Mapping[str, Any]) -> None:
     """Try all learners, and what is left of them after failures."""
     learners, quorum = settings["learners"], settings["quorum"]
+    memory = b""
     for count in sorted({learners, max(learners - 1, quorum), quorum}, reverse=True):
-        ones = np.ones(count, int)
+        rows = [(learner, 1.0, -1, 1) for learner in range(count)]
         for version in range(1, VERSIONS + 1):
-            ctx = TopologyContext(np.arange(count), ones / count, -ones, ones, 0, version, seed=version)
-            exchange_of(settings["topology"], ctx)
+            common = replace(trial_context(DRIFT_SIZE), learner=-1, version=version, seed=version)
+            memory = exchange_of(settings["topology"], TopologyContext.of(rows, common), memory).memory
 
 
 def _try_trigger(settings: Mapping[str, Any]) -> None:
-    tensors, drift = trial_context(DRIFT_SIZE), np.linspace(-1, 1, DRIFT_SIZE, dtype=np.float32)
+    value = settings["trigger"]
+    common = trial_context(DRIFT_SIZE)
+    if not reads_drift(value):
+        decision_of(value, [], common, decision_of(value, [], common)[1])
+        return
+    drift = np.linspace(-1, 1, DRIFT_SIZE, dtype=np.float32)
+    of_learner = of_syncer = b""
     for last_update in (None, drift):
-        ctx = DriftContext(tensors.names, tensors.shapes, tensors.kinds, 0, 0, last_update=last_update)
-        is_triggered(settings["trigger"], [summary_of(settings["trigger"], drift, ctx)] * 2)
+        ctx = DriftContext(**vars(common), last_update=last_update)
+        summary, of_learner = summary_of(value, drift, ctx, of_learner)
+        _, of_syncer = decision_of(value, [summary] * 2, common, of_syncer)
+    part = read_part(value)
+    if part.digest and (variable := lost_variable(value, drift, ctx)):
+        logger.warning(
+            "%s changes %s, which begins anew at each call because no state can hold it; keep numbers, arrays, lists "
+            "or dicts, and draw random numbers from ctx.key",
+            part.name,
+            variable,
+        )
 
 
 def try_work(settings: Mapping[str, Any]) -> dict[str, Any]:

@@ -74,6 +74,9 @@ class Fragmentation(NamedTuple):
             layers=tuple(t.layer for t in members),
         )
 
+    def layouts(self) -> list[FragmentLayout]:
+        return [self.layout(p) for p in range(self.fragments)]
+
     @property
     def sizes(self) -> tuple[int, ...]:
         """Elements of each fragment, shape (fragment,)."""

@@ -52,6 +52,10 @@ class ReceivedPayload(NamedTuple):
     digest: int
 
 
+_SENT_SETTINGS = MergeSettings._fields.index("step")
+"""Number of the settings in a recipe. Later ones are for custom parts, whose merges no learner repeats."""
+
+
 class _MergeRecipe(msgspec.Struct, array_like=True):
     """Inputs of a merge, besides the version before it and its contributions."""
 
@@ -83,7 +87,7 @@ def gather(job: MergeJob, info: MergeInfo, payloads: Mapping[int, ReceivedPayloa
     if len(job.memory) + sum(len(payload.data) for payload in merged) >= job.theta.nbytes:
         return info, b""
     codec_names = sorted({payload.codec for payload in merged})
-    recipe = msgspec.msgpack.encode(_MergeRecipe(job.settings, codec_names, job.memory))
+    recipe = msgspec.msgpack.encode((job.settings[:_SENT_SETTINGS], codec_names, job.memory))  # a `_MergeRecipe`
     columns = zip(job.learners, job.weights.tolist(), job.local_steps, merged, strict=True)
     rows = [
         _GatheredRow(learner, codec_names.index(payload.codec), weight, steps, payload.digest, len(payload.data))

@@ -101,6 +101,8 @@ class MergeSettings(NamedTuple):
     rate_scale: float = 1.0  # factor of a live change on the learning rate of an `InnerStep`
     mixing: Sequence[Any] = ()  # fields of a `workbench.algorithms.topology.Mixing`, under gossip
     progress: Sequence[Any] = ()  # learner, and the share of its step, for those that missed a deadline
+    step: int | None = None  # global step, if it is known apart from the round; like the next only for custom parts
+    elapsed: float | None = None  # share of the run that is used
 
 
 class MergeInfo(NamedTuple):
@@ -158,6 +160,9 @@ def context_of(job: MergeJob, slot: str, index: int = -1) -> MergeContext:
         fragment=job.fragment,
         version=job.version,
         round=job.settings.round,
+        learner=learner,
+        step=job.settings.round if job.settings.step is None else job.settings.step,
+        elapsed=job.settings.elapsed,
         seed=sub_seed(job.settings.seed, slot, job.fragment, job.version, learner),
         index=index,
         layers=job.layout.layers,

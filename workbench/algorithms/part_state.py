@@ -14,6 +14,8 @@ from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.algorithms.outer import OUTER_OPTIMIZERS, vectors_of
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
+from workbench.config.calling import ARGUMENTS, STATE, binding_of
+from workbench.config.keys import SETTINGS
 from workbench.config.registry import function_of, read_part, returns_another
 
 _SHAPE = (8, 8)
@@ -23,13 +25,18 @@ _LEARNERS = 4
 
 @lru_cache(maxsize=64)
 def keeps_state(key: str, value: str) -> bool:
-    """Return whether the part ``value`` of the setting ``merge``, ``correct``, ``outer`` or ``codec`` has a state.
+    """Return whether the part ``value`` of a live setting has a state.
 
-    A function is called once on a small matrix. One that cannot take it counts as having a state, like all of optax.
+    Weights and folds have one if they name it. Other functions are called once on a small matrix. One that cannot take
+    it counts as having a state, like all of optax.
 
     >>> keeps_state("outer", "nesterov"), keeps_state("outer", "sgd")
     (True, False)
     """
+    if key in ("weights", "fold"):
+        part = read_part(value)
+        folder = SETTINGS[key].slot
+        return bool(part.digest) and binding_of(function_of(folder, part), ARGUMENTS[folder]).takes(STATE)
     try:
         if key == "codec":
             return bool(codecs.code(0, _PARAMS / 2, _PARAMS, value, b"", trial_context(_PARAMS.size)).memory)
@@ -55,4 +62,4 @@ def _outer_keeps_state(value: str) -> bool:
 def _memory_after(settings: MergeSettings) -> bytes:
     fragmentation = Fragmentation((TensorSpec("kernel", _SHAPE, "float32", "matrix"),), (0,), 1)
     rows = [MergeRow(learner, np.roll(_PARAMS, learner + 1), 1.0, 0, 1) for learner in range(_LEARNERS)]
-    return bytes(SyncerArithmetic(fragmentation, [_PARAMS]).merge(0, 1, rows, settings).memory)
+    return bytes(SyncerArithmetic(fragmentation, [_PARAMS]).merge(0, 1, rows, settings._replace(elapsed=0.0)).memory)

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
-from workbench.algorithms import codecs
+from workbench.algorithms import codecs, custom_folds
 from workbench.algorithms.aggregators import AGGREGATORS
 from workbench.algorithms.codecs import CODECS, load_codec
 from workbench.algorithms.context import TensorContext
@@ -548,6 +548,7 @@ _TRIALS: dict[str, tuple[str, Callable[[PartSpec], Any]]] = {
     "outer": (OUTER, lambda part: part.name in OUTER_OPTIMIZERS or apply_outer(part, _FEW[0], _FEW[1], b"")),
     "correct": (CORRECTIONS, lambda part: _try_merge(MergeSettings(merge="mean", correct=str(part)))),
     "weights": (WEIGHT, lambda part: weight_rule(str(part))(1, 1, 0)),
+    "fold": (custom_folds.FOLDER, lambda part: None),  # no built-in one has options
 }
 
 

@@ -14,30 +14,29 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms import rng
-from workbench.algorithms.custom_parts import RuleFailed, running
+from workbench.algorithms.context import PartContext
+from workbench.algorithms.custom_parts import RuleFailed, call_part, for_journal
 from workbench.config.registry import read_part, where
 
 FOLDER = "topologies"
 TOLERANCE = 1e-6
 
 
-@dataclass(frozen=True)
-class TopologyContext:
+@dataclass(frozen=True, kw_only=True)
+class TopologyContext(PartContext):
     """Read-only facts about one merge; arrays are (learner,), in the order of a mixing matrix's rows."""
 
     learners: np.ndarray  # ids, ascending
     shares: np.ndarray  # weights of the contributions, with sum 1
     instances: np.ndarray  # `Assignment.instance` of each
     nbytes: np.ndarray  # size of each contribution [bytes]
-    fragment: int
-    version: int  # that this merge makes
-    seed: int  # follows from the run's seed, fragment and version
 
     @classmethod
-    def of(cls, rows: Sequence[tuple[int, float, int, int]], fragment: int, version: int, seed: int) -> TopologyContext:
+    def of(cls, rows: Sequence[tuple[int, float, int, int]], common: PartContext) -> TopologyContext:
         """Return the context for contributions given as (learner, weight, instance, bytes)."""
         learners, weights, instances, nbytes = map(np.array, zip(*rows, strict=True))
-        return cls(learners, weights / sum(weights.tolist()), instances, nbytes, fragment, version, seed)
+        shares = weights / sum(weights.tolist())
+        return cls(**vars(common), learners=learners, shares=shares, instances=instances, nbytes=nbytes)
 
 
 class Mixing(NamedTuple):
@@ -60,6 +59,14 @@ class Traffic(NamedTuple):
 
     blocking: Sequence[int]
     background: Sequence[int]
+
+
+class Exchange(NamedTuple):
+    """Result of a topology, with its packed state; without a mixing all learners keep one model."""
+
+    mixing: Mixing | None
+    traffic: Traffic
+    memory: bytes
 
 
 def layer_names(kinds: Sequence[str], layers: Sequence[int]) -> list[str]:
@@ -90,18 +97,17 @@ def random_groups(ctx: TopologyContext, size: int, draw: int = 0) -> np.ndarray:
     return group_average(np.minimum(ranks // size, max(count // size - 1, 0)).tolist())
 
 
-def exchange_of(value: str, ctx: TopologyContext) -> tuple[Mixing | None, Traffic]:
-    """Call a topology; without a mixing all learners keep one model. `RuleFailed` for an error or a wrong matrix."""
+def exchange_of(value: str, ctx: TopologyContext, memory: bytes = b"") -> Exchange:
+    """Call a topology with its packed state; `RuleFailed` for an error or a wrong matrix."""
     part = read_part(value)
-    with running(FOLDER, part) as function:
-        result = function(ctx, **part.options)
+    result, memory = call_part(FOLDER, part, (), ctx, memory)
     if isinstance(result, Traffic) and not part.digest:
-        return None, result
+        return Exchange(None, result, memory)
     try:
         mixing = _checked(result, ctx)
     except (TypeError, ValueError) as error:
         raise RuleFailed(f"{where(FOLDER, part)}: {error}") from error
-    return mixing, _traffic(mixing, ctx.nbytes)
+    return Exchange(mixing, _traffic(mixing, ctx.nbytes), for_journal(FOLDER, part, memory))
 
 
 def _checked(result: Any, ctx: TopologyContext) -> Mixing:

@@ -103,7 +103,9 @@ def _encode(
             _put_statistics(layout, np.frombuffer(statistics, np.float32), memory.remainder)
             return memory
     seed = sub_seed(job.settings.seed, "update_codec", job.fragment, job.version)
-    ctx = EncodeContext(layout.names, layout.shapes, layout.kinds, job.fragment, seed, learner=-1, step=job.version)
+    ctx = EncodeContext(
+        layout.names, layout.shapes, layout.kinds, job.fragment, seed, step=job.version, version=job.version
+    )
     # Without its state, since the codec's own error feedback would add the remainder a second time.
     payload = codecs.code(job.fragment, job.theta_out, job.theta, codec, b"", ctx).payload
     memory = buffer.lay_out(rule_memory, layout.size, statistics, payload.nbytes)

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
-from workbench.algorithms.custom_parts import RuleFailed, discount_of
+from workbench.algorithms.custom_parts import RuleFailed, discount_of, weighs_by_counts, weight_rule
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.analysis.tables import config_of, tables_of, yardstick
 from workbench.config.combinations import has_rows
@@ -155,10 +155,14 @@ def _merges_without_each(
     step: ProgramStep, rows: Sequence[MergeRow], settings: MergeSettings
 ) -> Iterator[tuple[list[MergeRow], MergeSettings]]:
     """Yield the other contributions of a merge for each, with the staleness discount that they would have had."""
+    detail = step.record.detail
+    if weighs_by_counts(detail["weights_rule"]):
+        fresh_weights = [weight_rule(detail["weights_rule"])(c.steps, c.tokens, 0) for c in step.contributions]
+    else:
+        fresh_weights = detail.get("fresh_weights", detail["weights"])
 
     def discount(places: Sequence[int]) -> float:
-        counts = [(step.contributions[place].steps, step.contributions[place].tokens) for place in places]
-        return discount_of(step.record.detail["weights_rule"], [rows[place].weight for place in places], counts)
+        return discount_of([rows[place].weight for place in places], [fresh_weights[place] for place in places])
 
     places = range(len(rows))
     is_discounted = discount(places) == settings.scale  # false under the rules of old runs, which had no discount

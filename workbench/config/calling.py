@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from inspect import Parameter
 from typing import Any, NamedTuple
 
@@ -32,6 +32,8 @@ ARGUMENTS = {
     "weights": Arguments(("steps", "tokens", "age")),
     "topologies": Arguments((), CTX),
     "outer_schedules": Arguments(("count",)),
+    "triggers": Arguments(()),
+    "folds": Arguments(("local", "update")),
     "work": Arguments((), CTX),
 }
 """Arguments of the function in each slot."""
@@ -47,6 +49,10 @@ class Binding(NamedTuple):
     def takes(self, name: str) -> bool:
         return name in self.positional or name in self.keywords
 
+    @property
+    def takes_only_inputs(self) -> bool:
+        return not self.positional and not self.keywords
+
 
 def is_state_or_context(parameter: Parameter) -> bool:
     """Return whether a parameter asks for the state or the context, and is not an option of that name."""
@@ -56,14 +62,21 @@ def is_state_or_context(parameter: Parameter) -> bool:
     return parameter.name == STATE and not is_option
 
 
-@functools.lru_cache(maxsize=64)
 def binding_of(function: Callable[..., Any], arguments: Arguments) -> Binding:
     """Return how a function of a kind takes its state and its context.
 
     >>> binding_of(lambda v, w, momentum, *, ctx: None, ARGUMENTS["aggregators"])
     Binding(positional=('state',), keywords=('ctx',), first_state=None)
     """
-    parameters = list(signature_of(function).parameters.values())
+    # A codec or a trigger may return a callable object.
+    return (_cached_binding if isinstance(function, Hashable) else _binding)(function, arguments)
+
+
+def _binding(function: Callable[..., Any], arguments: Arguments) -> Binding:
+    try:
+        parameters = list(signature_of(function).parameters.values())
+    except ValueError:  # compiled functions, such as max, have no signature
+        return Binding((arguments.following,) if arguments.following else (), (), None)
     further = [p for p in parameters if p.kind <= p.POSITIONAL_OR_KEYWORD][len(arguments.inputs) :]
     further += [p for p in parameters if p.kind in (p.VAR_POSITIONAL, p.KEYWORD_ONLY)]
     named = {p.name: p for p in further if is_state_or_context(p)}
@@ -85,6 +98,9 @@ def binding_of(function: Callable[..., Any], arguments: Arguments) -> Binding:
     return Binding(tuple(positional), keywords, named[STATE].default if has_default else None)
 
 
+_cached_binding = functools.lru_cache(maxsize=64)(_binding)
+
+
 def can_call(function: Callable[..., Any], arguments: Arguments) -> bool:
     """Return whether a function's parameters fit a kind."""
     binding = binding_of(function, arguments)
@@ -102,8 +118,9 @@ def call(
     ctx: Any,
     state: Any = None,
     options: Mapping[str, Any] | None = None,
+    absent: Any = None,
 ) -> tuple[Any, Any]:
-    """Call a function of a kind; return its result and its next state, which is None if it has none.
+    """Call a function of a kind; return its result and its next state, which is ``absent`` if it has none.
 
     >>> call(lambda v, state=0: (2 * v, state + 1), ARGUMENTS["corrections"], [4], ctx=None)
     (8, 1)
@@ -115,4 +132,4 @@ def call(
     if binding.takes(STATE) and type(result) is tuple and len(result) == 2:
         return result
     # A state that began as a default, such as a dict, may have been changed in place.
-    return result, None if binding.first_state is None else values[STATE]
+    return result, absent if binding.first_state is None else values[STATE]

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.config.aliases import documented_key, unquoted_numbers, word_of
-from workbench.config.calling import ARGUMENTS, Arguments, can_call, is_state_or_context
+from workbench.config.calling import ARGUMENTS, can_call, is_state_or_context
 from workbench.config.custom_code.capture import capture_function, capture_functions, capture_optax, part_name
 from workbench.config.custom_code.inspection import innermost, signature_of
 from workbench.config.custom_code.loading import from_file as from_file
@@ -110,7 +110,8 @@ def members(folder: str) -> Mapping[str, dict[str, Any]]:
     They are the files of ``workbench/algorithms/FOLDER``, or the functions of ``workbench/algorithms/FOLDER.py``.
     """
     if not _place(folder).is_dir():
-        return {node.name: _options(node) for node in _functions(_place(folder).with_suffix(".py"))}
+        functions = _functions(_place(folder).with_suffix(".py"))
+        return {node.name: _options(node) for node in functions if not node.name.startswith("_")}
     options_of: dict[str, dict[str, Any]] = {}
     for path in sorted(_place(folder).glob("[a-z]*.py")):
         own = [_options(node) for node in _functions(path) if node.name == path.stem]
@@ -181,7 +182,7 @@ def refuse_file_name(key: str, value: Any) -> None:
 
 def _check_arguments(folder: str, function: Any) -> None:
     """Refuse a function that its slot cannot call; one without arguments may return an optimiser."""
-    arguments = Arguments(()) if folder == "triggers" else ARGUMENTS.get(folder)
+    arguments = ARGUMENTS.get(folder)
     if arguments is None or (folder == "outer" and returns_another(function)) or can_call(function, arguments):
         return
     name = part_name(function)

@@ -132,9 +132,7 @@ class RunConfig:
     outer_momentum: float = setting(
         0.5, "momentum of the outer optimiser", 0, 0.9999, acts_with=("outer", *WITH_MOMENTUM), **MERGE
     )
-    fold: str = setting(
-        "overwrite", "how a learner takes in an update", choices=("overwrite", "blend", "delay_corrected"), **LEARNER
-    )
+    fold: str = setting("overwrite", "how a learner takes in an update", slot="folds", **LEARNER)
     fold_alpha: float = setting(
         0.5, "share of its own parameters that a learner keeps in a blend", 0, 1, acts_with=("fold", "blend"), **LEARNER
     )

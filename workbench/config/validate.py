@@ -68,7 +68,7 @@ def _source_of_staleness(values: Mapping[str, Any]) -> str:
 def check_staleness(values: Mapping[str, Any]) -> None:
     """Raise `ConfigError` if settings, by key, cannot work with stale contributions."""
     source = _source_of_staleness(values)
-    for key in ("merge", "correct", "outer", "weights", "codec"):
+    for key in ("merge", "correct", "outer", "weights", "codec", "fold"):
         part = read_part(values[key])
         if source and not part.options.get("accepts_stale", True):
             line = f"{key} = {part.name} cannot take stale contributions (accepts_stale=False), but {source}"

@@ -70,6 +70,7 @@ class StartStep(msgspec.Struct, tag="start_step", gc=False):
     deadline_ns: int = 0  # time after which it counts as cut off; 0: none
     slowdown: float = 1.0  # factor on its time
     schedule_offset: int = 0  # added to ``global_step`` for the learning rate
+    keeps_variables: bool = True  # `workbench.protocol.rules.RuleFlags.keeps_trigger_variables`
 
     def progress(self, whole_ns: float) -> float:
         """Return the share of the step that is done by the deadline, if all of it takes ``whole_ns``."""
@@ -126,6 +127,7 @@ class Fold(msgspec.Struct, tag="fold", gc=False):
     rule: str
     alpha: float
     reference: int
+    global_step: int = 0
 
 
 class ForgetCapture(msgspec.Struct, tag="forget_capture", gc=False):

@@ -98,6 +98,9 @@ class _MergeKeys(TypedDict, total=False):
     correct: str  # correction
     scale: float  # factor of a staleness discount on the outer gradient
     rate_scale: float  # factor of a live change on the inner learning rate, if gradients are merged
+    fresh_weights: list[float]  # at age 0, if a contribution is stale and the weights have a state or a context
+    step: int  # global step that custom parts were told
+    elapsed: float  # share of the run that they were told, 0 to 1
     shaped: bool  # an optax optimiser gets shaped tensors
     flagged: list[int]  # learners that are against the others in 3 rounds running and more
     link_bytes: list[list[int]]  # under an emulated topology: sent by each learner, blocking and in the background

@@ -247,6 +247,11 @@ CODEC = "codec"
 RULE = "rule"
 """Reason of a skipped round: a custom merge rule, outer optimiser or weights failed with ``detail["line"]``."""
 
+FOLD_ERROR = "fold_error"
+"""Measure of a step: the error of a custom fold before it, in whose place the learner has overwritten its fragment."""
+UNKNOWN_ALPHA = -1.0
+"""Value of the record of a custom fold, which may keep any share of the learner's params."""
+
 LOOP_END = "loop_ended"
 """Measure of the step with which a script's loop ends. If that step has no tokens, the loop ended before its update."""
 DECLINED = "declined"
@@ -259,6 +264,8 @@ POLICY_AUTHOR = "work"
 
 def failure_of(record: Record) -> str:
     """Return the error of a custom function, with its name and line, if this record is about one; else ""."""
+    if record.kind == Kind.STEP_ENDED:
+        return str(record.detail.get("measures", {}).get(FOLD_ERROR, ""))
     codec = record.kind in (Kind.PULL_REFUSED, Kind.FRAGMENT_DROPPED) and record.reason == CODEC
     work = record.kind == Kind.SETTING_REFUSED and "line" in record.detail
     if codec or work or (record.kind == Kind.ROUND_SKIPPED and record.reason == RULE):

@@ -39,7 +39,8 @@ SEVERAL_DONORS = 16
 FRESH_OPTAX_STATE = 17
 HEALTHY_WORK = 18
 LARGE_CHECKPOINTS = 19
-NEWEST = LARGE_CHECKPOINTS
+STATEFUL_PARTS = 20
+NEWEST = STATEFUL_PARTS
 """Revision of new runs."""
 
 
@@ -155,6 +156,13 @@ class RuleFlags:
         """A learner's part of a checkpoint has no time limit while its bytes flow."""
         self.waits_for_encoding: Final = revision >= HEALTHY_WORK
         """A PULL that the quorum needs does not count as lost while its learner is busy encoding."""
+
+        self.records_progress: Final = revision >= STATEFUL_PARTS
+        """The record of a merge with a custom part holds the global step and the share of the run that it was told."""
+        self.keeps_trigger_variables: Final = revision >= STATEFUL_PARTS
+        """Variables of a trigger's factory that one of its functions changes belong to the state of that function."""
+        self.restores_summaries: Final = revision >= STATEFUL_PARTS
+        """After a resume a trigger decides by the summaries that it had at the checkpoint."""
 
 
 @functools.cache

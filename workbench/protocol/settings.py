@@ -37,7 +37,7 @@ POLICY_KEYS, MERGE_KEYS, LEARNER_KEYS = live_keys("policy"), live_keys("merge"),
 LIVE_KEYS = live_keys()
 """Settings that may change during a run."""
 
-SLOTS = tuple(key for key in MERGE_KEYS if SETTINGS[key].slot)
+SLOTS = tuple(key for key in LIVE_KEYS if SETTINGS[key].slot)
 """Live settings for parts, which may have their own options, such as ``merge.trim``."""
 
 if TYPE_CHECKING:  # they have the names and types of the configuration's fields
@@ -226,7 +226,7 @@ class VersionedSettings(msgspec.Struct):
         A key that cannot change during a run, an unknown key and an impossible value are a `ConfigError`.
         """
         checked = {key: check_live(key, value, fixed, learners) for key, value in values.items()}
-        checked = with_options(checked, lambda slot: str(getattr(self.merge, slot)))
+        checked = with_options(checked, self._part)
         if "inner.rate" in checked and not self.base_rate > 0:
             line = "inner.learning_rate cannot change in a run that began with 0; start another run"
             raise ConfigError(line, code="conflict", key="inner.rate")
@@ -278,8 +278,11 @@ class VersionedSettings(msgspec.Struct):
             **_values(self.merge, MERGE_KEYS),
             **{key: getattr(learner, _LEARNER_FIELD.get(key, key)) for key in LEARNER_KEYS if key != "inner.rate"},
             "inner.rate": learner.rate_scale * self.base_rate,
-            **{name: v for slot in SLOTS for name, v in options_of(slot, getattr(self.merge, slot)).items()},
+            **{name: v for slot in SLOTS for name, v in options_of(slot, self._part(slot)).items()},
         }
+
+    def _part(self, slot: str) -> str:
+        return str(getattr(self.merge if slot in MERGE_KEYS else self.learner, slot))
 
 
 def is_another_part(before: str, after: str, renews_optax: bool = True) -> bool:

@@ -44,7 +44,7 @@ from workbench.replay.syncer import CopiedState, StateName, copy_of, taken_by
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.store import to_records
 from workbench.tape.store.ranges import rows_before, rows_where
-from workbench.training.learner_arithmetic import encode_context
+from workbench.training.part_contexts import encode_context
 from workbench.training.states import TAKEN, StateArrays, SyncerArrays
 
 
@@ -98,7 +98,14 @@ def programs_from(
 
 
 def encode_again(
-    config: RunConfig, fragmentation: Fragmentation, learner: int, state: StateArrays, p: int, n: int, codec: str
+    config: RunConfig,
+    fragmentation: Fragmentation,
+    learner: int,
+    state: StateArrays,
+    p: int,
+    n: int,
+    base_version: int,
+    codec: str,
 ) -> Any:
     """Return the payload of the copy of fragment ``p`` after local step ``n`` in a learner's part; None without one.
 
@@ -108,7 +115,7 @@ def encode_again(
     if values is None:
         return None
     memory = state.coded[p, TAKEN].tobytes() if (p, TAKEN) in state.coded else b""
-    ctx = encode_context(config, fragmentation.layout(p), p, learner, n)
+    ctx = encode_context(config, fragmentation.layout(p), p, learner, n, base_version)
     try:
         return codecs.code(p, values, _origin(config, state, p), codec, memory, ctx).payload
     except ValueError:
@@ -263,7 +270,9 @@ class _StartBuilder:
         for copy in self.copies[process].get(p, ()):
             if (copy.round, copy.step) != (pulled_for(merge, c), c.n):
                 continue
-            payload = encode_again(self.config, self.fragmentation, c.learner, state, p, c.n, copy.codec)
+            payload = encode_again(
+                self.config, self.fragmentation, c.learner, state, p, c.n, copy.base_version, copy.codec
+            )
             origin = _origin(self.config, state, p)
             if payload is not None and digest(codecs.decode(p, payload, origin, copy.codec, ctx)) == c.digest:
                 columns = {name: getattr(copy, name) for name in ("round", "step", "base_version", "steps", "tokens")}

@@ -11,9 +11,9 @@ import numpy as np
 
 from workbench.algorithms.corruption import AFTER_CODEC
 from workbench.algorithms.logged.entries import entries_in, without_entries
-from workbench.algorithms.trigger import SUMMARY, SUMMARY_ERROR, SUMMARY_OF
+from workbench.algorithms.trigger import HAS_VARIABLES, SUMMARY, SUMMARY_ERROR, SUMMARY_OF
 from workbench.config import RunConfig
-from workbench.protocol.records import LOOP_END, RENEWED, Kind, Record, adopts_autosave, learner_of
+from workbench.protocol.records import FOLD_ERROR, LOOP_END, RENEWED, Kind, Record, adopts_autosave, learner_of
 from workbench.replay.program import METHODS, ProgramStep, starts_process
 from workbench.replay.report import UNFIT, DifferenceLog
 from workbench.replay.syncer import CopiedState, StateStore
@@ -233,7 +233,8 @@ class ReplayedLearner:
 
     def _known(self, metrics: dict[str, Any]) -> dict[str, Any]:
         """Return the metrics of a step, without a trigger's summary that depends on what came before the start."""
-        metrics = without_entries(metrics)
+        # The failed fold may lie before the start too. If it fails otherwise here, the step's loss differs.
+        metrics = {name: value for name, value in without_entries(metrics).items() if name != FOLD_ERROR}
         if not self._lacks_last_update(metrics):
             return metrics
         return {name: value for name, value in metrics.items() if name not in (SUMMARY, SUMMARY_ERROR)}
@@ -241,14 +242,17 @@ class ReplayedLearner:
     def make_step(self, step: ProgramStep) -> StepResult:
         r = step.record
         sizes, offset = (r.detail["batch"], r.detail["accumulation"]), r.detail.get("schedule_offset", 0)
-        return self.executor.step(r.step, r.global_step, self.rate_scale, *sizes, schedule_offset=offset)
+        keeps_variables = HAS_VARIABLES in r.detail.get("measures", {})
+        return self.executor.step(
+            r.step, r.global_step, self.rate_scale, *sizes, schedule_offset=offset, keeps_variables=keeps_variables
+        )
 
     def on_update_folded(self, step: ProgramStep, r: Record) -> None:
         p = r.fragment
         self.findings.values(step, "tape", "local step n of the fold", r.step, self.n)
         self.findings.values(step, "tape", "version folded before", r.base_version, self.executor.base_versions[p])
         reference = r.detail["reference"] if r.detail["reference"] >= 0 else None
-        self.executor.fold(p, self.syncer.take_theta(step), r.version, r.reason, r.value, reference)
+        self.executor.fold(p, self.syncer.take_theta(step), r.version, r.reason, r.value, reference, r.global_step)
         self._copies.release(p, self.executor.forget)
         if r.version != r.base_version:
             self._without_last_update.discard(p)

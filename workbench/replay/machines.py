@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 import xarray as xr
 
+from workbench.algorithms.fragments import FragmentLayout
 from workbench.config import RunConfig, from_toml
 from workbench.config.custom_code.loading import discard_instances
 from workbench.protocol.actions import Action, Append, Send
@@ -38,6 +39,7 @@ from workbench.protocol.syncer import restart
 from workbench.tape import Input, TapeError, open_tape
 from workbench.tape.checkpoints.machine_states import MachineStates
 from workbench.tape.journal.rerun import MAIL_KEPT, LearnerRerun, decoded_input
+from workbench.tape.run_files import layouts_of_header
 
 _record = msgspec.msgpack.Decoder(Record).decode
 _encode = msgspec.msgpack.Encoder().encode
@@ -82,7 +84,8 @@ def rerun_machines(run: str | Path | xr.DataTree) -> MachinesReport:
     if records and not inputs:
         raise TapeError(f"{tape.name} holds no inputs of machines; expected those of its syncer")
     discard_instances()
-    rerun = Rerun(from_toml(tape.attrs["config"]), records, bool(tape.attrs["closed"]))
+    config = from_toml(tape.attrs["config"])
+    rerun = Rerun(config, records, bool(tape.attrs["closed"]), layouts_of_header(tape.attrs, config.fragments))
     return rerun.run(inputs)
 
 
@@ -92,16 +95,23 @@ class SyncerRerun:
     It begins at ``origin``, if there is one. Of the records before that, ``recorded`` has only the milestones.
     """
 
-    def __init__(self, config: RunConfig, recorded: Sequence[Record], origin: MachineStates | None = None) -> None:
+    def __init__(
+        self,
+        config: RunConfig,
+        recorded: Sequence[Record],
+        origin: MachineStates | None = None,
+        layouts: Sequence[FragmentLayout] = (),
+    ) -> None:
+        self._layouts = layouts
         self.config, self.recorded, self.origin = config, recorded, origin
         self.fixed = fixed_settings_of(config)
         self.starts = [i for i, r in enumerate(recorded) if r.process == SYNCER and r.kind == Kind.SYNCER_STARTED]
         began = syncer.new_state(self.fixed, settings_book_of(config), recorded_rules(recorded))
-        self.machine = syncer.SyncerMachine(began)
+        self.machine = syncer.SyncerMachine(began, layouts)
         self.incarnation = 0  # starts so far
         self.number = 0  # of the last message in this incarnation
         if origin is not None:
-            self.machine = syncer.SyncerMachine(deepcopy(origin.syncer))
+            self.machine = syncer.SyncerMachine(deepcopy(origin.syncer), layouts)
             self.incarnation = sum(event < len(origin.milestones) for event in self.starts)
             self.number = origin.sent
 
@@ -115,7 +125,7 @@ class SyncerRerun:
             if r.reason != "new":
                 # The machine's state is rebuilt from the journal, as in the run, so that recovery is tested too.
                 cut, recovered = self.restored(event, cut)
-                self.machine = syncer.SyncerMachine(recovered.state)
+                self.machine = syncer.SyncerMachine(recovered.state, self._layouts)
                 uncommitted, aborted = recovered.uncommitted, recovered.aborted
             self.incarnation += 1
             self.number = 0
@@ -147,8 +157,10 @@ class SyncerRerun:
 class Rerun(SyncerRerun):
     """Second run of the machines, which may make more than a tape holds that is not closed."""
 
-    def __init__(self, config: RunConfig, records: Sequence[Record], closed: bool = True) -> None:
-        super().__init__(config, records)
+    def __init__(
+        self, config: RunConfig, records: Sequence[Record], closed: bool = True, layouts: Sequence[FragmentLayout] = ()
+    ) -> None:
+        super().__init__(config, records, layouts=layouts)
         self.closed = closed
         self.compared = 0
         self.cut_off = ""

@@ -20,7 +20,16 @@ ALWAYS_READ = ("kind", "process", "seq")
 COLUMNS_READ: dict[Kind, tuple[str, ...]] = {
     Kind.STATE_ADOPTED: ("reason", "digest", "step", "peer", "version", "value"),
     Kind.STEP_ENDED: ("step", "global_step", "tokens", "value", "detail.batch", "detail.accumulation"),
-    Kind.UPDATE_FOLDED: ("fragment", "version", "base_version", "step", "reason", "value", "detail.reference"),
+    Kind.UPDATE_FOLDED: (
+        "fragment",
+        "version",
+        "base_version",
+        "step",
+        "global_step",
+        "reason",
+        "value",
+        "detail.reference",
+    ),
     Kind.FRAGMENT_CAPTURED: ("fragment", "round", "base_version", "step", "steps", "tokens", "reason", "digest"),
     Kind.CONTRIBUTION_ACKNOWLEDGED: ("fragment", "round", "step", "version", "value"),
     Kind.SETTING_APPLIED: ("detail.values.rate_scale",),

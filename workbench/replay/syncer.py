@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
 
-from workbench.algorithms.custom_parts import weight_rule
+from workbench.algorithms.custom_parts import weighs_by_counts, weight_rule
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import slots_needed
 from workbench.algorithms.fragments import Fragmentation
@@ -336,6 +336,8 @@ class ReplayedSyncer:
             rate_scale=d.get("rate_scale", 1.0),
             mixing=d.get("mixing", ()),
             progress=d.get("progress", ()),
+            step=d.get("step"),
+            elapsed=d.get("elapsed"),
         )
         if self.before_merge is not None:
             self.before_merge(step, rows, settings)
@@ -353,6 +355,8 @@ class ReplayedSyncer:
 
     def _weight(self, step: ProgramStep, c: RecordedContribution) -> float:
         """Return the weight of a contribution by the run's rule, compared with the recorded one."""
+        if not weighs_by_counts(step.record.detail["weights_rule"]):  # the second run of the machines checks these
+            return c.weight
         age = step.record.version - 1 - c.base_version
         weight = weight_rule(step.record.detail["weights_rule"])(c.steps, c.tokens, age)
         self.findings.numbers(step, "merge", f"weight of {label_of(process_of(c.learner))}", c.weight, weight)

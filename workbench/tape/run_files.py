@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from workbench.algorithms.fragments import Fragmentation, from_manifest
+from workbench.algorithms.fragments import Fragmentation, FragmentLayout, from_manifest
 from workbench.config import RunConfig, diff, from_toml, to_toml
 from workbench.config.data_paths import join_paths, missing_paths
 from workbench.errors import ConfigError
@@ -118,6 +118,11 @@ def file_difference(folder: RunFolder, recorded: str) -> str | None:
 
 def fragmentation_of_header(header: dict[str, Any], fragments: int) -> Fragmentation:
     return from_manifest(header["manifest"], fragments)
+
+
+def layouts_of_header(header: Mapping[Any, Any], fragments: int) -> list[FragmentLayout]:
+    """Return the layout of each fragment; without a model in the header they have no tensors."""
+    return from_manifest(header.get("manifest") or {}, fragments).layouts()
 
 
 FILE = "evaluations.json"

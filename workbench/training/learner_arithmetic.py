@@ -1,4 +1,4 @@
-"""Bookkeeping of one learner, in numpy: published fragments, bases, captured copies and states of codecs."""
+"""Bookkeeping of one learner, in numpy: published fragments, bases, captured copies and states of parts."""
 
 from __future__ import annotations
 
@@ -10,29 +10,44 @@ import numpy as np
 import xxhash
 
 from workbench.algorithms.codecs import EncodedContribution, code
-from workbench.algorithms.context import EncodeContext
+from workbench.algorithms.context import PartContext
 from workbench.algorithms.corruption import Corruption, corrupt_payload, corrupt_values
+from workbench.algorithms.custom_folds import FoldContext, apply_fold
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.folds import FOLDS
-from workbench.algorithms.fragments import Fragmentation, FragmentLayout, due_fragment, offsets
+from workbench.algorithms.fragments import Fragmentation, due_fragment, offsets
 from workbench.algorithms.gathered_updates import repeat_merge
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import LogEntry
+from workbench.algorithms.merging import read_only
 from workbench.algorithms.rng import sub_seed
 from workbench.algorithms.syncer_arithmetic import is_sound
-from workbench.algorithms.trigger import SUMMARY, SUMMARY_ERROR, SUMMARY_OF, DriftContext, summary_of
+from workbench.algorithms.time_limit import TimeLimitExceeded
+from workbench.algorithms.trigger import (
+    HAS_VARIABLES,
+    SUMMARY,
+    SUMMARY_ERROR,
+    SUMMARY_OF,
+    DriftContext,
+    has_variables,
+    reads_drift,
+    summary_of,
+)
 from workbench.algorithms.update_coding import apply_differences, follow_differences
 from workbench.config import RunConfig
 from workbench.config.combinations import ALWAYS
 from workbench.config.requirements import ALL_GATHER, WHOLE
+from workbench.errors import ConfigError
 from workbench.faults.active import GRADIENT, OPT_STATE, RESULT, WEIGHTS
+from workbench.protocol.records import FOLD_ERROR
 from workbench.protocol.settings import captures_when_due
 from workbench.training.gradients import PendingGradient, SyncerOptimizer, inner_step_of
+from workbench.training.part_contexts import encode_context, learner_context
 from workbench.training.script.buffers import RecycledBuffers
-from workbench.training.states import TAKEN, StateArrays, StateReferences
+from workbench.training.states import OF_FOLD, OF_TRIGGER, TAKEN, StateArrays, StateReferences
 from workbench.training.trainer import Program, StepResult, Trainer
 
 NO_STEP = -1
@@ -101,12 +116,6 @@ def _own_copy(flat: np.ndarray) -> np.ndarray:
     return copy
 
 
-def encode_context(config: RunConfig, layout: FragmentLayout, p: int, learner: int, n: int) -> EncodeContext:
-    """Return what a codec is told about a learner's copy of fragment ``p`` after local step ``n``."""
-    seed = sub_seed(config.seed, "codec", p, learner, n)
-    return EncodeContext(layout.names, layout.shapes, layout.kinds, p, seed, learner, n)
-
-
 class LearnerArithmetic:
     """Executor of a learner's machine; params and opt_state are those of its ``trainer``.
 
@@ -140,6 +149,7 @@ class LearnerArithmetic:
         self._buffers = RecycledBuffers()
         self._has_trigger = config.trigger != ALWAYS
         self._last_updates: dict[int, np.ndarray] = {}  # base minus the version before it, for a trigger
+        self._fold_error = ""  # of a custom fold since the last step
 
     def close(self) -> None:
         """End the trainer's processes."""
@@ -202,7 +212,11 @@ class LearnerArithmetic:
         bases = {p: base for p, base in enumerate(self._bases) if base is not None}
         copies = {(p, n): self._captured[p][n] for p, n in captured}
         known = {(p, n): memory for p, memories in enumerate(self._memories) for n, memory in memories.items()}
-        coded = {key: memory for key, memory in known.items() if memory and (key[1] == TAKEN or key in copies)}
+        coded = {
+            key: memory
+            for key, memory in known.items()
+            if memory and (key[1] in (TAKEN, OF_FOLD, OF_TRIGGER) or key in copies)
+        }
         due = {(p, n): values for p, kept in enumerate(self._due) for n, values in kept.items()}
         return StateReferences(params, opt_state, bases, due | copies, coded)
 
@@ -256,6 +270,7 @@ class LearnerArithmetic:
         accumulation: int | None = None,
         meanwhile: Callable[[], object] = lambda: None,
         schedule_offset: int = 0,
+        keeps_variables: bool = True,
     ) -> StepResult:
         """Make one inner step.
 
@@ -263,7 +278,7 @@ class LearnerArithmetic:
         which ``schedule_offset`` moves [steps].
         ``batch`` (sequences in a micro-batch) and ``accumulation`` are by default those of the configuration; another
         shape is compiled when it first comes. ``meanwhile`` is called when the device has begun and Python has nothing
-        to do but to wait for it.
+        to do but to wait for it. ``keeps_variables`` is for `workbench.algorithms.trigger.summary_of`.
         """
         inner = self.config.inner
         sizes = (batch or inner.batch, accumulation or inner.accumulation)
@@ -280,7 +295,10 @@ class LearnerArithmetic:
             self.trainer.copy_to_host(self._layouts[due].names)
         self.keep_due(g)
         if due >= 0 and self._has_trigger:
-            result.measures.update(self._drift_metrics(due))
+            result.measures.update(self._drift_metrics(due, g + 1, keeps_variables))
+        if self._fold_error:
+            result.measures[FOLD_ERROR] = self._fold_error
+            self._fold_error = ""
         if self.is_noted(n):
             result.measures[TENSORS] = self.tensor_digests()
         return result
@@ -293,19 +311,27 @@ class LearnerArithmetic:
         if self._keeps_due and (p := due_fragment(g + 1, self._offsets, self.config.period)) >= 0:
             self._due[p] = {self._n: self._read(p)}
 
-    def _drift_metrics(self, p: int) -> dict[str, Any]:
-        """Return the trigger's summary of a fragment's drift from its base; it is left out if it is not finite."""
-        base, layout = self._bases[p], self._layouts[p]
+    def _drift_metrics(self, p: int, step: int, keeps_variables: bool) -> dict[str, Any]:
+        """Return the trigger's summary of a fragment's drift at a global step; it is left out if it is not finite."""
+        base = self._bases[p]
         if base is None:
             return {}
-        seed = sub_seed(self.config.seed, "trigger", p)
-        ctx = DriftContext(layout.names, layout.shapes, layout.kinds, p, seed, last_update=self._last_updates.get(p))
-        drift = self._read(p) - base
+        common = self._context(p, sub_seed(self.config.seed, "trigger", p), step, self.base_versions[p] + 1)
+        ctx = DriftContext(**vars(common), last_update=self._last_updates.get(p))
+        before = self._memories[p].get(OF_TRIGGER, b"")
         about: dict[str, Any] = {SUMMARY_OF: [p, self.base_versions[p]]}
         try:
-            summary = summary_of(self.config.trigger, drift, ctx) if is_sound(drift) else [np.nan]
+            if not reads_drift(self.config.trigger):
+                return {}
+            drift = self._read(p) - base
+            if not is_sound(drift):
+                return about
+            summary, memory = summary_of(self.config.trigger, drift, ctx, before, keeps_variables)
         except RuleFailed as error:
             return about | {SUMMARY_ERROR: str(error)}
+        self._memories[p][OF_TRIGGER] = memory
+        if has_variables(memory):
+            about[HAS_VARIABLES] = 1
         return about | ({SUMMARY: summary} if np.isfinite(summary).all() else {})
 
     def is_noted(self, n: int) -> bool:
@@ -356,7 +382,7 @@ class LearnerArithmetic:
         self._captured[p][n] = values
         before = self._memories[p].get(TAKEN, b"")
         base = np.zeros_like(values) if self._sends_gradient else self._bases[p]
-        ctx = encode_context(self.config, self._layouts[p], p, self.learner, n)
+        ctx = encode_context(self.config, self._layouts[p], p, self.learner, n, self.base_versions[p])
         is_payload = self._is_scripted and codec == "f32"  # the buffer is aligned, and nobody writes it
         with LogCollector() as collector:
             encoded = EncodedContribution(values) if is_payload else code(p, values, base, codec, before, ctx)
@@ -440,6 +466,7 @@ class LearnerArithmetic:
         rule: str,
         alpha: float,
         reference_step: int | None,
+        g: int = 0,
     ) -> None:
         """Absorb the syncer's fragment, remember it as the base of p, and renew the host copy of p.
 
@@ -447,10 +474,15 @@ class LearnerArithmetic:
         `workbench.algorithms.folds.FOLDS`; a blend keeps the share ``alpha`` of the learner's own parameters. A
         delay-corrected fold counts from the copy captured after own step ``reference_step``, without one from the base,
         or, if the syncer's fragment was never folded before, from the parameters as they are. `LookupError` if that
-        copy is not kept.
+        copy is not kept. ``rule`` may also be a custom fold, which is told the global step ``g``.
         """
         base = (theta if isinstance(theta, IncomingFragment) else self.incoming(p, theta)).theta
-        if rule == "overwrite":  # nothing of the learner's own is left in it
+        memory = self._memories[p].pop(OF_FOLD, b"")
+        if rule not in FOLDS:
+            ctx = self._fold_context(p, g, version, reference_step)
+            folded, self._memories[p][OF_FOLD] = self._custom_fold(rule, base, ctx, memory)
+            self._write(p, folded)
+        elif rule == "overwrite":  # nothing of the learner's own is left in it
             self._write(p, base)
         else:
             local = self._read(p)
@@ -462,6 +494,33 @@ class LearnerArithmetic:
         self._due[p] = {}
         self._gradient.clear()
         self.publish_fragment(p)
+
+    def _fold_context(self, p: int, g: int, version: int, reference_step: int | None) -> FoldContext:
+        base = self._bases[p]
+        if base is None:
+            raise LookupError(f"fragment {p} has no base; a process takes in its first update by an overwrite")
+        sent = None if reference_step is None else read_only(self._reference(p, base, reference_step))
+        common = self._context(p, sub_seed(self.config.seed, "fold", p, version), g, version)
+        return FoldContext(**vars(common), base=read_only(base), sent=sent)
+
+    def _custom_fold(self, rule: str, update: np.ndarray, ctx: FoldContext, memory: bytes) -> tuple[np.ndarray, bytes]:
+        """Return the next fragment (size,) and the fold's packed state; after its error, the update and the old state.
+
+        `RuleFailed` if the function cannot be loaded or takes too long, since a replay would not fail in the same way.
+        """
+        try:
+            folded, memory = apply_fold(rule, self._read(ctx.fragment), read_only(update), ctx, memory)
+        except RuleFailed as error:
+            if isinstance(error.__cause__, ConfigError | TimeLimitExceeded):
+                raise
+            self._fold_error = str(error)
+            return update, memory
+        return _own_copy(folded), memory  # a device may use it in place, and the function may write it again
+
+    def _context(self, p: int, seed: int, step: int, version: int) -> PartContext:
+        return learner_context(
+            self.config, self._layouts[p], p, seed=seed, learner=self.learner, step=step, version=version
+        )
 
     def _note_update(self, p: int, base: np.ndarray, version: int) -> None:
         """Keep the step to a new base, if all learners that know it have the same."""

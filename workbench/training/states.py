@@ -21,6 +21,10 @@ from workbench.training.state_layout import LENGTH_BYTES, StateHeader, header_en
 
 TAKEN = 0
 """Own step under which the memory of a codec stands that belongs to the last contribution that was taken."""
+OF_FOLD = -1
+"""The same for the packed state of a custom fold."""
+OF_TRIGGER = -2
+"""The same for that of a trigger's summary."""
 
 
 class StateArrays(NamedTuple):
@@ -28,7 +32,8 @@ class StateArrays(NamedTuple):
 
     Parameters, bases and captured copies are flat float32 (size,), moments the leaves of the inner optimiser's state.
     ``captured`` and ``coded`` are keyed by fragment and own step. ``coded`` (nbytes,), uint8, is what the codec
-    remembers if that copy is taken; step `TAKEN`: of the last one that was.
+    remembers if that copy is taken; step `TAKEN`: of the last one that was. `OF_FOLD` and `OF_TRIGGER` stand for the
+    learner's other parts.
     """
 
     parameters: list[np.ndarray]

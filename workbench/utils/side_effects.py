@@ -8,7 +8,14 @@ from typing import NamedTuple
 from workbench.utils.caveat import Caveat
 from workbench.utils.formatting import listed
 
-PARTS = {"outer": "the outer optimiser", "merge": "the merge rule", "correct": "the correction", "codec": "the codec"}
+PARTS = {
+    "outer": "the outer optimiser",
+    "merge": "the merge rule",
+    "correct": "the correction",
+    "codec": "the codec",
+    "weights": "the weights",
+    "fold": "the fold",
+}
 """Parts that can have a state, and can change during a run, by key."""
 
 

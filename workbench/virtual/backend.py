@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 import msgspec
 
 from workbench.algorithms.corruption import AFTER_CODEC, NOT_FINITE, Corruption
+from workbench.algorithms.fragments import FragmentLayout
 from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
 from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteCheckpoint
 from workbench.protocol.events import MergeDone
@@ -46,6 +47,8 @@ class Backend(Protocol):
 
     See `workbench.protocol.actions` for the orders.
     """
+
+    layouts: Sequence[FragmentLayout]  # by fragment; empty without a model
 
     # learners
     def adopt(self, learner: int, source: str) -> int: ...  # returns the digest of the first weights
@@ -150,6 +153,7 @@ class SymbolicBackend(PayloadStore):
         self, fragments: int, tokens: int = 512, fragment_bytes: int = FRAGMENT_BYTES, difference_bytes: int = 0
     ) -> None:
         super().__init__()
+        self.layouts: Sequence[FragmentLayout] = ()
         self.difference_bytes = difference_bytes
         self.fragments = fragments
         self.tokens = tokens

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -12,6 +13,7 @@ from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import digest_of_weights
 from workbench.algorithms.fragment_slots import RuleMemory, mapped_slots, slots_needed
+from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.gathered_updates import payload_for
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.pages import trim_heap
@@ -98,6 +100,7 @@ class JaxBackend(PayloadStore):
         self.config = config
         self.program = program
         self.fragmentation = program.fragmentation
+        self.layouts: Sequence[FragmentLayout] = self.fragmentation.layouts()
         self.initial = program.initial_weights(config)
         count, sizes = slots_needed(config.anchor, config.anchors_kept), self.fragmentation.sizes
         mapped = mapped_slots(slots, sizes, count, OUTER_VECTORS) if slots is not None else None
@@ -171,6 +174,7 @@ class JaxBackend(PayloadStore):
             order.batch,
             order.accumulation,
             schedule_offset=order.schedule_offset,
+            keeps_variables=order.keeps_variables,
         )
         return StepOutput(*done)
 
@@ -207,7 +211,9 @@ class JaxBackend(PayloadStore):
         reference = order.reference if order.reference >= 0 else None
         # Nobody writes a committed version, so all learners can have the same array as their base.
         update = IncomingFragment(theta) if theta is self.current[order.fragment] else theta
-        self.learners[learner].fold(order.fragment, update, order.version, order.rule, order.alpha, reference)
+        self.learners[learner].fold(
+            order.fragment, update, order.version, order.rule, order.alpha, reference, order.global_step
+        )
 
     def forget(self, learner: int, fragment: int, step: int, taken: bool = False) -> None:
         if learner in self.learners:

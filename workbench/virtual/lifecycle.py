@@ -93,7 +93,7 @@ def restart_syncer(world: World) -> None:
 
 
 def replace_syncer(world: World, state: SyncerState) -> None:
-    world.syncer = VirtualSyncer(state, world.syncer.incarnation + 1)
+    world.syncer = VirtualSyncer(state, world.syncer.incarnation + 1, world.arithmetic.layouts)
     world.dispatch(ProcessStarted(world.supervisor.syncer, world.syncer.incarnation, None))
 
 

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from workbench.algorithms.fragments import FragmentLayout
 from workbench.faults.active import Corruptions
 from workbench.protocol.actions import StartStep
 from workbench.protocol.details import Detail
@@ -59,8 +60,8 @@ class VirtualSyncer(VirtualProcess):
 
     sent = 0
 
-    def __init__(self, state: SyncerState, incarnation: int) -> None:
-        super().__init__(syncer_module.SyncerMachine(state), SYNCER)
+    def __init__(self, state: SyncerState, incarnation: int, layouts: Sequence[FragmentLayout] = ()) -> None:
+        super().__init__(syncer_module.SyncerMachine(state, layouts), SYNCER)
         self.incarnation = incarnation
 
     def next_serial(self) -> int:

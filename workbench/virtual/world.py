@@ -104,7 +104,7 @@ class World:
         self.identity = identity or {}
         self.supervisor_records = AuxiliaryProcess(SUPERVISOR)
         self.evaluations = EvaluationHistory(self, list(sizes) or [1] * config.fragments)
-        self.syncer = VirtualSyncer(syncer.new_state(self.fixed, settings_book_of(config)), 1)
+        self.syncer = VirtualSyncer(syncer.new_state(self.fixed, settings_book_of(config)), 1, arithmetic.layouts)
         self.learners: dict[int, VirtualLearner] = {}
         self.opt_states = OptStateSaver(self)
         self.injected: list[tuple[str, tuple[int, ...]]] = []

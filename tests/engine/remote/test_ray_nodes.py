@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from workbench.config import ConfigError, RunConfig, registry, to_toml
-from workbench.engine.learner.driver import load_codec_source
+from workbench.engine.learner.driver import load_part_source
 from workbench.engine.remote import ray_nodes
 from workbench.engine.remote.ray_nodes import (
     check_address,
@@ -123,5 +123,5 @@ def test_the_text_of_a_new_codec_may_come_after_its_name(tmp_path: Path) -> None
     (tmp_path / "parts").mkdir()
     # Whole or not at all, as a node writes it: an empty file would be refused for its digest.
     Timer(0.1, write_private, [tmp_path / "parts" / f"late-{digest}.py", source.encode()]).start()
-    load_codec_source(f"late@{digest}", tmp_path)
+    load_part_source(f"late@{digest}", tmp_path)
     assert registry.known(f"late@{digest}")

@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 from workbench.analysis.metrics.confounders import confounders
 from workbench.analysis.metrics.rounds import around
 from workbench.analysis.tables import NS, Tables
+from workbench.config.registry import own_names
 from workbench.protocol.details import Detail, PassedOverCheckpoint
-from workbench.protocol.records import RENEWED, Kind, label_of, learner_of, process_of
+from workbench.protocol.records import FOLD_ERROR, RENEWED, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.checkpoint_notices import fallback_line, why_given_up, why_without
 from workbench.protocol.syncer.guards import POISON
 from workbench.tape.causality.rollbacks import is_undone
@@ -171,12 +172,26 @@ def own_ends(tables: Tables) -> list[dict[str, Any]]:
 def functions_failed(tables: Tables) -> list[dict[str, Any]]:
     """Return where functions of the user failed (name and line), how often, and the last ``error`` there."""
     by_place: dict[str, dict[str, Any]] = {}
-    for event in _events(tables, Kind.ROUND_SKIPPED, Kind.PULL_REFUSED, Kind.FRAGMENT_DROPPED, Kind.SETTING_REFUSED):
-        if "line" in event.detail:
-            place, _, error = str(event.detail["line"]).partition(": ")
-            row = by_place.setdefault(place, {"place": place, "first_s": event.time_s, "times": 0})
-            row.update(times=row["times"] + 1, error=error)
+    refusals = _events(tables, Kind.ROUND_SKIPPED, Kind.PULL_REFUSED, Kind.FRAGMENT_DROPPED, Kind.SETTING_REFUSED)
+    failures = [(event.time_s, str(event.detail["line"])) for event in refusals if "line" in event.detail]
+    for time_s, line in (*failures, *_failed_folds(tables)):
+        place, _, error = line.partition(": ")
+        row = by_place.setdefault(place, {"place": place, "first_s": time_s, "times": 0})
+        row.update(times=row["times"] + 1, error=error)
     return list(by_place.values())
+
+
+def _failed_folds(tables: Tables) -> list[tuple[float, str]]:
+    """Return the time [s] and the error of each step that follows a failed fold."""
+    changes = tables.details_of(Kind.SETTING_CHANGED).values()
+    folds = [tables.config.fold, *(detail.get("values", {}).get("fold", "") for detail in changes)]
+    if not any(own_names(str(fold)) for fold in folds):  # it saves reading the details of all steps
+        return []
+    return [
+        (float(tables.since_began(tables.events["time_ns"][event])), str(metrics[FOLD_ERROR]))
+        for event, metrics in tables.details_with(Kind.STEP_ENDED, "measures")
+        if FOLD_ERROR in metrics
+    ]
 
 
 def left_by_hand(tables: Tables) -> list[dict[str, Any]]:

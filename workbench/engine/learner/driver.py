@@ -387,7 +387,7 @@ class LearnerDriver:
         poisoning = self.poisons.on_capture(order.fragment, order.round)
         poison, faults = (poisoning[0], [poisoning[1]]) if poisoning is not None else (None, [])
         if self._checkpoints is not None:
-            load_codec_source(order.codec, self._checkpoints.parent)
+            load_part_source(order.codec, self._checkpoints.parent)
         try:
             captured = self.arithmetic.capture(order.fragment, order.step, order.codec, poison)
         except RuleFailed as error:
@@ -402,8 +402,16 @@ class LearnerDriver:
 
     def _fold(self, order: act.Fold) -> None:
         reference = order.reference if order.reference >= 0 else None
+        if self._checkpoints is not None:
+            load_part_source(order.rule, self._checkpoints.parent)
         self.arithmetic.fold(
-            order.fragment, self._updates[order.handle], order.version, order.rule, order.alpha, reference
+            order.fragment,
+            self._updates[order.handle],
+            order.version,
+            order.rule,
+            order.alpha,
+            reference,
+            order.global_step,
         )
 
     def _release(self, handle: int) -> None:
@@ -476,6 +484,7 @@ class LearnerDriver:
             order.accumulation,
             self._wake_network,
             order.schedule_offset,
+            order.keeps_variables,
         )
         self.has_stepped = True
         # The sleep counts as the step's own time, which a slow-down multiplies.
@@ -523,12 +532,12 @@ def last_as_ordered(
     return StepTiming(int(lasted_ns * (1 - 1 / fault)), progress, lasted_ns / fault / computed_ns)
 
 
-def load_codec_source(codec: str, run: Path) -> None:
-    """Read the source of a codec that was set while the run goes on; on another machine it may still be on its way."""
+def load_part_source(value: str, run: Path) -> None:
+    """Read the source of a part that was set while the run goes on; on another machine it may still be on its way."""
     until = time.monotonic() + SOURCE_LIMIT_S
-    while not registry.known(codec):
+    while not registry.known(value):
         registry.trust(registry.stored(run))
-        if registry.known(codec) or time.monotonic() > until:
+        if registry.known(value) or time.monotonic() > until:
             return
         time.sleep(POLL_EVERY_S)
 

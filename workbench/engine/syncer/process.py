@@ -195,7 +195,7 @@ class SyncerProcess:
         self.reception = HandshakeResponder(listening, self.config, header) if listening is not None else None
         self.wire = self._open_wire(header, arguments["listen"], state)
         self.driver = SyncerDriver(
-            syncer.SyncerMachine(state),
+            syncer.SyncerMachine(state, fragmentation.layouts()),
             self.wire,
             arithmetic,
             mergers,

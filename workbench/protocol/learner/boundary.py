@@ -144,6 +144,7 @@ def _start_step(core: LearnerCore) -> None:
         settings.deadline_ns,
         settings.slowdown,
         settings.steps_ahead,
+        state.flags.keeps_trigger_variables,
     )
     core.out.append(step)
 

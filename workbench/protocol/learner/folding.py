@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from workbench.algorithms.logged.entries import with_entries
+from workbench.config.registry import read_part
 from workbench.protocol.actions import Capture, Fold, ForgetCapture, Publish, Release
 from workbench.protocol.details import Detail
 from workbench.protocol.events import Captured
@@ -10,7 +11,7 @@ from workbench.protocol.learner import due_copies, host_copies, state_copy
 from workbench.protocol.learner.state import CapturedCopy, LearnerCore, PendingUpdate
 from workbench.protocol.learner.state_copy import is_behind, note_in_flight
 from workbench.protocol.messages import BULK, Fragment, Pull, Refused, Update
-from workbench.protocol.records import CODEC, SYNCER, Kind
+from workbench.protocol.records import CODEC, SYNCER, UNKNOWN_ALPHA, Kind
 from workbench.protocol.settings import LearnerSettings
 
 
@@ -119,7 +120,7 @@ def _fold(core: LearnerCore, p: int, update: PendingUpdate) -> None:
     reference_step = -1 if reference is None else reference.step
     marks = _marks(core, p, update, reference)
     rule, alpha = rule_of(state.settings, state.base[p], update.anew, marks)
-    core.out.append(Fold(p, update.version, update.handle, rule, alpha, reference_step))
+    core.out.append(Fold(p, update.version, update.handle, rule, alpha, reference_step, state.g))
     core.record(
         Kind.UPDATE_FOLDED,
         cause=(SYNCER, update.origin),
@@ -172,6 +173,8 @@ def rule_of(settings: LearnerSettings, base: int, anew: int, marks: Detail | Non
         rule = "delay_corrected"
     elif rule == "delay_corrected" and marks.get("rebased"):
         rule = "overwrite"  # the change since the reference holds an outer step, which the update has too
+    elif read_part(rule).digest:
+        return rule, UNKNOWN_ALPHA
     return rule, settings.fold_alpha if rule == "blend" else 0.0
 
 

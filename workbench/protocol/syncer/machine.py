@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from workbench.algorithms.fragments import FragmentLayout
 from workbench.protocol import events as ev
 from workbench.protocol.actions import Action, Commit
 from workbench.protocol.details import CheckpointCut
@@ -69,10 +70,13 @@ def new_state(fixed: FixedSettings, book: VersionedSettings, rules: int = NEWEST
 
 
 class SyncerMachine:
-    """State machine of the syncer; its state is from `new_state`, or from `restart.restore` after a crash."""
+    """State machine of the syncer; its state is from `new_state`, or from `restart.restore` after a crash.
 
-    def __init__(self, state: SyncerState) -> None:
-        self.core = SyncerCore(state)
+    It only passes the ``layouts`` of the fragments on to custom parts.
+    """
+
+    def __init__(self, state: SyncerState, layouts: Sequence[FragmentLayout] = ()) -> None:
+        self.core = SyncerCore(state, layouts)
 
     @property
     def state(self) -> SyncerState:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import cast
 
-from workbench.algorithms.custom_parts import RuleFailed, discount_of, weight_rule
-from workbench.algorithms.rng import sub_seed
+from workbench.algorithms.custom_parts import RuleFailed, discount_of, weighs_by_counts
 from workbench.algorithms.topology import TopologyContext, exchange_of
 from workbench.config.combinations import STAR
+from workbench.config.registry import read_part
 from workbench.config.schema import WITH_MOMENTUM
 from workbench.protocol.actions import Merge, Release
 from workbench.protocol.details import Detail, MergeDetail
@@ -19,7 +20,11 @@ from workbench.protocol.syncer import (
     guards,
     late_contributions,
     outer_rate,
+    part_contexts,
+    part_states,
+    trigger,
     updates,
+    weighing,
 )
 from workbench.protocol.syncer.learner_settings import assignment_of
 from workbench.protocol.syncer.state import Contribution, Round, RoundState, SyncerCore
@@ -42,16 +47,15 @@ def _order(core: SyncerCore, round_: Round) -> None:
 def _order_weighed(core: SyncerCore, round_: Round) -> None:
     state = core.state
     version = state.versions[round_.p]
-    weigh = weight_rule(round_.settings.weights)
     learners = sorted(round_.here)  # a float sum depends on its order, which must not be that of arrival
     used = [round_.here[m] for m in learners]
-    weights = [weigh(c.steps, c.tokens, version - c.base_version) for c in used]
+    weights, memories = weighing.weigh(core, round_)
     if not learners:  # the quorum arrived, but all of it was refused
         refusals = [why for why in round_.left_out.values() if why in (*guards.REFUSED, CODEC)]
         skip(core, round_, refusals[-1] if refusals else "nonfinite")
         return
     if sum(weights) <= 0.0:
-        skip(core, round_, "weights_zero")
+        skip(core, round_, "weights_zero", memories=memories)  # else a rule that begins with 0 would never get further
         return
     if round_.state != RoundState.MERGING:  # it is already if the cosine guard has the merge repeated
         outer_rate.follow_schedule(core, round_)
@@ -60,6 +64,11 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
         round_.kept_bases = late_contributions.bases_to_keep(state, round_.p)
     round_.merging, round_.weights = learners, weights
     round_.options = _options(core, round_, used)
+    if state.fixed.topology != STAR:
+        key = f"topology/{round_.p}"
+        exchange, memories[key] = _exchange(core, round_, used, part_states.memory(state, key))
+        round_.options |= exchange
+    round_.options |= part_states.changes(state, memories | trigger.memories(round_))
     settings = {
         "merge": round_.settings.merge,
         "outer": round_.settings.outer,
@@ -96,7 +105,10 @@ def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> Detai
         return options
     if any(c.base_version < state.versions[round_.p] for c in used):
         options["anchor"] = "base"  # a difference to the current version would undo the outer steps since its base
-        scale = discount_of(settings.weights, round_.weights, [(c.steps, c.tokens) for c in used])
+        fresh_weights = weighing.fresh_weights(core, round_)
+        if not weighs_by_counts(settings.weights):
+            options["fresh_weights"] = fresh_weights
+        scale = discount_of(round_.weights, fresh_weights)
         if scale != 1.0:
             options["scale"] = scale
     if settings.outer not in (*WITH_MOMENTUM, "sgd"):  # an optax optimiser may depend on the shapes of tensors
@@ -106,26 +118,28 @@ def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> Detai
     cut_short = [[m, state.members[m].progress] for m in round_.merging if state.members[m].progress < 1.0]
     if cut_short:
         cast("MergeDetail", options)["progress"] = cut_short
-    if state.fixed.topology != STAR:
-        options |= _exchange(core, round_, used)
+    has_custom_part = any(read_part(value).digest for value in (settings.merge, settings.correct, settings.outer))
+    if has_custom_part and state.flags.records_progress:
+        options["step"] = part_contexts.global_step(core, round_.t)
+        options["elapsed"] = part_contexts.elapsed(core, state.rounds_done)
     return options
 
 
-def _exchange(core: SyncerCore, round_: Round, used: list[Contribution]) -> Detail:
-    """Return the mixing of an emulated topology, if it has one, and the bytes on its logical links."""
-    state, version = core.state, core.state.versions[round_.p] + 1
+def _exchange(core: SyncerCore, round_: Round, used: list[Contribution], memory: bytes) -> tuple[Detail, bytes]:
+    """Return the details of an emulated topology (its mixing and the bytes on its links), and its next packed state."""
+    state = core.state
     rows = [
         (learner, weight, assignment_of(state, learner).instance, contribution.nbytes)
         for learner, weight, contribution in zip(round_.merging, round_.weights, used, strict=True)
     ]
-    ctx = TopologyContext.of(rows, round_.p, version, sub_seed(state.fixed.seed, "topology", round_.p, version))
-    mixing, traffic = exchange_of(state.fixed.topology, ctx)
+    ctx = TopologyContext.of(rows, part_contexts.of_round(core, round_, "topology"))
+    mixing, traffic, memory = exchange_of(state.fixed.topology, ctx, memory)
     options: Detail = {"link_bytes": [list(sent) for sent in zip(*traffic, strict=True)]}
     if mixing is not None:
         options["mixing"] = [mixing.params.tolist(), mixing.gradients.tolist(), mixing.pull, mixing.with_momentum]
         if mixing.layers:
             options["mixing"].append(mixing.layers)
-    return options
+    return options, memory
 
 
 def merge_done(core: SyncerCore, done: MergeDone) -> Round | None:
@@ -172,6 +186,7 @@ def merge_done(core: SyncerCore, done: MergeDone) -> Round | None:
         reason=round_.settings.merge,
         detail=detail | metrics,
     )
+    part_states.keep(core.state, detail)
     updates.note_difference(core.state, round_.p, version, metrics)
     outer_rate.log_scheduled(core, round_)
     return round_
@@ -240,9 +255,16 @@ def commit_done(core: SyncerCore, done: CommitDone) -> None:
     updates.broadcast(core, p, round_.grace_ended_at + waited)  # the wait for more than K is not part of xi_sync
 
 
-def skip(core: SyncerCore, round_: Round, reason: str, line: str = "") -> None:
-    """Close a round without a merge, and notify its learners. ``line`` adds details to the reason."""
+def skip(
+    core: SyncerCore, round_: Round, reason: str, line: str = "", memories: Mapping[str, bytes] | None = None
+) -> None:
+    """Close a round without a merge, and notify its learners.
+
+    ``line`` adds details to the reason, and ``memories`` are packed states of parts that change nevertheless.
+    """
     detail: Detail = {"line": line} if line else {}
+    detail |= part_states.changes(core.state, memories or {})
+    part_states.keep(core.state, detail)
     core.record(Kind.ROUND_SKIPPED, round=round_.t, fragment=round_.p, reason=reason, steps=1, detail=detail)
     admission.count_left_out(core, round_)
     _close(core, round_)
@@ -252,7 +274,9 @@ def skip(core: SyncerCore, round_: Round, reason: str, line: str = "") -> None:
 def decline(core: SyncerCore, round_: Round) -> None:
     """Close a round for which there is no need. Nobody is left out of it."""
     core.state.declined += 1
-    core.record(Kind.ROUND_SKIPPED, round=round_.t, fragment=round_.p, reason=DECLINED, steps=1)
+    detail = part_states.changes(core.state, trigger.memories(round_))
+    core.record(Kind.ROUND_SKIPPED, round=round_.t, fragment=round_.p, reason=DECLINED, steps=1, detail=detail)
+    part_states.keep(core.state, detail)
     _close(core, round_)
     updates.notify(core, round_.t)
 

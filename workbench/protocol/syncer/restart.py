@@ -214,6 +214,9 @@ def _go_back(restoring: RecoveryState, cut: CheckpointCut, epoch: int) -> None:
         then = back.members.get(learner) or new_member(learner, state.fixed.fragments)
         for name in RESTORED_OF_MEMBERS:
             setattr(member, name, getattr(then, name))
+        if state.flags.restores_summaries:
+            member.summaries = then.summaries
+            member.summary_error = then.summary_error
         member.last_step = steps.get(learner, 0)
     state.resumed_from = cut["snapshot"]
     checkpoints.make_newest(state, cut["snapshot"], cut["parts"])

@@ -147,7 +147,7 @@ def _from_grace(core: SyncerCore, round_: Round) -> bool:
         round_.not_fresh = sorted(not_fresh)
     admitted = core.roster.members(standings[READY], standings[BEHIND], not_fresh)
     try:
-        is_declined = trigger.declines(core.state, round_, admitted)
+        is_declined = trigger.declines(core, round_, admitted)
     except RuleFailed as error:
         merging.skip(core, round_, RULE, str(error))
         return True

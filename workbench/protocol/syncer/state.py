@@ -132,6 +132,7 @@ class Round(msgspec.Struct):
     options: Unvalidated[Detail] = {}  # settings of its merge that are recorded only where they act
     not_fresh: list[int] | msgspec.UnsetType = msgspec.UNSET  # pulled although they ended no step in the window
     scheduled_rate: float | msgspec.UnsetType = msgspec.UNSET  # from MERGING on, if ``outer_rate`` is a schedule
+    trigger_memory: bytes | msgspec.UnsetType = msgspec.UNSET  # packed state after the trigger's decision, if it is new
 
 
 RECENT_STEPS = 50

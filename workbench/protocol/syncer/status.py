@@ -163,6 +163,7 @@ class StatusTracker(msgspec.Struct):
                 self.log_checker.accepted(entries)
             if record.kind == Kind.STEP_ENDED:
                 self._stepped(record)
+                self.rule_failed = failure_of(record) or self.rule_failed
             elif failed := failure_of(record):
                 self.rule_failed = failed
             elif record.kind == Kind.MERGED:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from workbench.algorithms.custom_parts import RuleFailed
-from workbench.algorithms.trigger import SUMMARY, SUMMARY_ERROR, SUMMARY_OF, is_triggered
+from workbench.algorithms.trigger import SUMMARY, SUMMARY_ERROR, SUMMARY_OF, decision_of, reads_drift
 from workbench.config.combinations import ALWAYS
 from workbench.protocol.records import Record
-from workbench.protocol.syncer import loop_end
-from workbench.protocol.syncer.state import Member, Round, SyncerState
+from workbench.protocol.syncer import loop_end, part_contexts, part_states
+from workbench.protocol.syncer.state import Member, Round, SyncerCore
 
 
 def note_step(member: Member, record: Record) -> None:
@@ -19,12 +21,14 @@ def note_step(member: Member, record: Record) -> None:
         member.summary_error = metrics.get(SUMMARY_ERROR, "")
 
 
-def declines(state: SyncerState, round_: Round, admitted: list[Member]) -> bool:
-    """Return whether a round ends without a merge, by its learners' summaries; `RuleFailed` if the trigger fails.
+def declines(core: SyncerCore, round_: Round, admitted: list[Member]) -> bool:
+    """Return whether a round ends without a merge; `RuleFailed` if the trigger fails.
 
     Summaries of other versions are ignored. The round merges if none is left, if a learner's drift is not finite, so
-    that the guards see it, or if it is the fragment's last.
+    that the guards see it, or if it is the fragment's last. The trigger's next state waits in the round, so that a
+    round that is opened again after a restart does not count twice.
     """
+    state = core.state
     rounds_left = state.fixed.rounds - state.rounds_done - sum(t < round_.t for t in state.rounds)
     if state.fixed.trigger == ALWAYS or round_.pulls or rounds_left <= state.fixed.fragments:
         return False
@@ -35,6 +39,20 @@ def declines(state: SyncerState, round_: Round, admitted: list[Member]) -> bool:
             raise RuleFailed(member.summary_error)
     latest = [member.summaries[round_.p] for member in admitted if round_.p in member.summaries]
     summaries = [summary for base_version, summary in latest if base_version == state.versions[round_.p]]
-    if not summaries or not all(summaries):  # an empty summary stands for a drift that is not finite
+    value = state.fixed.trigger
+    if not (summaries and all(summaries)) and reads_drift(value):  # an empty one stands for a drift that is not finite
         return False
-    return not is_triggered(state.fixed.trigger, summaries)
+    ctx = part_contexts.of_round(core, round_, "trigger")
+    before = part_states.memory(state, _key(round_))
+    merges, memory = decision_of(value, summaries, ctx, before, state.flags.keeps_trigger_variables)
+    round_.trigger_memory = msgspec.UNSET if memory == before else memory
+    return not merges
+
+
+def memories(round_: Round) -> dict[str, bytes]:
+    """Return the packed state that the trigger has once a round is merged or declined, by its key in `part_states`."""
+    return {} if round_.trigger_memory is msgspec.UNSET else {_key(round_): round_.trigger_memory}
+
+
+def _key(round_: Round) -> str:
+    return f"trigger/{round_.p}"

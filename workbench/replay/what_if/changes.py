@@ -21,6 +21,7 @@ from workbench.config.budgets import check_length
 from workbench.config.combinations import WHOLE, needs_simulation
 from workbench.config.keys import METHOD, SETTINGS, live_keys, setting_of, slot_of
 from workbench.config.methods import horizon_of, method_name
+from workbench.config.registry import sources_in
 from workbench.config.script_limits import check_abilities, refuse_ignored
 from workbench.errors import ConfigError
 from workbench.faults.active import seeded
@@ -135,7 +136,7 @@ def changes_of(parent: RunConfig, wanted: Mapping[str, Any]) -> Changes:
     shares = _update_share(parent), _update_share(config)
     if is_twin:
         return Changes(config, {METHOD: method_name(wanted[METHOD]), **values}, SCHEDULE, True, sent, shares)
-    if needs_simulation(parent):
+    if needs_simulation(parent) or _moves_progress(config, values):
         return Changes(config, values, SCHEDULE, True, sent, shares)
     schedule = any(key in SCHEDULE_KEYS and not (key == "codec" and sent[0] == sent[1]) for key in values)
     kind = SCHEDULE if schedule else ARITHMETIC
@@ -191,6 +192,12 @@ def _check_learners(parent: RunConfig, config: RunConfig) -> None:
 def _payload_bytes(codec: str) -> int:
     values = np.linspace(-1, 1, 4096, dtype=np.float32)
     return int(encode(0, values, np.zeros_like(values), codec).nbytes)
+
+
+def _moves_progress(config: RunConfig, values: Mapping[str, Any]) -> bool:
+    """Return whether another length of the run may change what its custom parts compute from ``ctx.elapsed``."""
+    has_other_length = any(key == "rounds" or key.startswith("until.") for key in values)
+    return has_other_length and any("elapsed" in source for source in sources_in(repr(config)))
 
 
 def _share(codec: str) -> float:

@@ -217,7 +217,7 @@ class CheckpointReplay(ScheduleReplay):
                 continue
             waiting.remove((r.fragment, r.round, r.step))
             payload = encode_again(
-                self.config, self.numbers.fragmentation, learner, state, r.fragment, r.step, r.reason
+                self.config, self.numbers.fragmentation, learner, state, r.fragment, r.step, r.base_version, r.reason
             )
             if (
                 payload is not None

@@ -20,6 +20,7 @@ from workbench.protocol.learner.state import DueCopy
 from workbench.protocol.learner.state_copy import due_copies_in
 from workbench.protocol.messages import StateCopy
 from workbench.protocol.records import (
+    FOLD_ERROR,
     LOOP_END,
     RENEWED,
     Kind,
@@ -253,6 +254,8 @@ class RecomputedLearner:
             values["digest"] = self._handed_on.digest(self.process, record.version, record.digest)
         if "detail" in values:
             values["detail"] = {**without_entries(record.detail), **values["detail"]}
+            if values["detail"].get("measures") == {}:  # all that the step had, such as a fold's error, is gone
+                del values["detail"]["measures"]
         renewed = msgspec.structs.replace(record, **values)
         # Equal values keep the tape's order of keys, and so its bytes, whether they were recomputed or not.
         return renewed if first_unlike(record, renewed) else record
@@ -339,14 +342,15 @@ class RecomputedLearner:
         self._c_steps = [c + 1 for c in self._c_steps]
         self._c_tokens = [c + done.tokens for c in self._c_tokens]
         self._count(r)
-        return {"value": done.loss, "detail": {"measures": done.measures} if done.measures else {}}
+        has_metrics = done.measures or FOLD_ERROR in d.get("measures", {})
+        return {"value": done.loss, "detail": {"measures": done.measures} if has_metrics else {}}
 
     def on_update_folded(self, step: ProgramStep, r: Record) -> RecordColumns:
         p, executor = r.fragment, self._numbers.learners[self.learner]
         rule, alpha = rule_of(self.settings, r.base_version, int(r.detail.get("anew", 0)), r.detail)
         before = (self._c_steps[p], self._c_tokens[p])
         n = r.detail["reference"]
-        executor.fold(p, self._theta(p, r.version), r.version, rule, alpha, n if n >= 0 else None)
+        executor.fold(p, self._theta(p, r.version), r.version, rule, alpha, n if n >= 0 else None, r.global_step)
         copy = next((c for c in self._copies[p] if c.n == n), None)
         since = (self._n - copy.n, self._total - copy.total) if copy is not None else None
         self._c_steps[p], self._c_tokens[p] = counters_after(rule, *before, since)
@@ -358,7 +362,7 @@ class RecomputedLearner:
         """Fold an update whose record was lost with the process."""
         reference = r.detail["reference"] if r.detail["reference"] >= 0 else None
         executor = self._numbers.learners[self.learner]
-        executor.fold(r.fragment, theta, r.version, r.reason, r.value, reference)
+        executor.fold(r.fragment, theta, r.version, r.reason, r.value, reference, r.global_step)
         self._copies.release(r.fragment, executor.forget)  # a codec's memory follows the copy that was taken
 
     def acknowledge_unrecorded(self, r: Record) -> None:

@@ -35,7 +35,7 @@ class PostedMessage(NamedTuple):
 
 class _MessageLoggingRerun(SyncerRerun):
     def __init__(self, parent: ParentRun) -> None:
-        super().__init__(parent.config, parent.records, parent.origin)
+        super().__init__(parent.config, parent.records, parent.origin, parent.layouts)
         self.posted: list[PostedMessage] = []
 
     def started(self, now: int, actions: list[Action]) -> None:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 import xarray as xr
 
+from workbench.algorithms.fragments import FragmentLayout
 from workbench.config import RunConfig, from_toml
 from workbench.errors import ConfigError
 from workbench.faults.incident_name import END, IncidentName
@@ -26,7 +27,7 @@ from workbench.replay.stored_checkpoints import StoredCheckpoints
 from workbench.tape import Input, TapeError, open_tape
 from workbench.tape.checkpoints.machine_states import JournalPlace, MachineStates, states_after
 from workbench.tape.journal.rerun import StoredLearner, decoded_input
-from workbench.tape.run_files import folder_of
+from workbench.tape.run_files import folder_of, layouts_of_header
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.store import to_records
 from workbench.utils.paths import local_path
@@ -74,6 +75,10 @@ class ParentRun:
     noted: list[list[Input]]  # for each input, those of learners that came with it
     origin: MachineStates | None = None
     is_closed: bool = True  # else the records of the last input may be incomplete
+
+    @property
+    def layouts(self) -> list[FragmentLayout]:
+        return layouts_of_header(self.tape.attrs, self.config.fragments)
 
     @property
     def first_event(self) -> int:

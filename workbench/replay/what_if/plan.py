@@ -146,7 +146,7 @@ def route_of(plan: WhatIfPlan) -> tuple[str, str]:
     if needs_simulation(plan.parent.config):
         return SIMULATE, "a run with gossip, a trigger or a work policy cannot keep its recorded schedule"
     if plan.turn is None and changes.from_start:
-        keys = [key for key in changes.values if key in START_KEYS]
+        keys = [key for key in changes.values if key in START_KEYS] or list(changes.values)
         return SIMULATE, f"no record shows where a change of {documented_keys(keys)} first matters"
     if any(fault.kind == "late" for fault in (*faults.added, *(removed.fault for removed in faults.removed))):
         return SIMULATE, "a learner starts at another time"
@@ -294,5 +294,6 @@ def _changed_at(plan: WhatIfPlan) -> int:
         placed = zip(parent.positions, parent.inputs, strict=True)
         ends.append(next((event for event, item in placed if item.time_ns >= cut_ns), len(parent.records)))
     if values:
-        ends.append(Rerun(plan.config, parent.records, closed=False).run(parent.inputs).compared)
+        rerun = Rerun(plan.config, parent.records, closed=False, layouts=parent.layouts)
+        ends.append(rerun.run(parent.inputs).compared)
     return min(ends)

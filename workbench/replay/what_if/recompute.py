@@ -82,7 +82,7 @@ class ScheduleReplay(SyncerRerun):
         renumbered: Renumbering | None = None,
         programs: Programs | None = None,
     ) -> None:
-        super().__init__(config, parent.records, parent.origin)
+        super().__init__(config, parent.records, parent.origin, numbers.layouts)
         self.parent, self.numbers = parent, numbers
         self._past = past
         self.stop_ns, self.asked, self.renumbered = stop_ns, asked, renumbered or Renumbering()

@@ -49,8 +49,9 @@ def _switches(plan: WhatIfPlan) -> Iterator[_Switch]:
 
 
 def _with_change(settings: dict[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:
-    """Return settings with what a live change has requested for the merges."""
-    values = {key: live_value(key, value) for key, value in requested.items() if (slot_of(key) or key) in MERGE_KEYS}
+    """Return settings with what a live change has requested for merges and parts."""
+    keys = {*MERGE_KEYS, *PARTS}
+    values = {key: live_value(key, value) for key, value in requested.items() if (slot_of(key) or key) in keys}
     return settings | with_options(values, lambda slot: settings[slot])
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from workbench.algorithms.fragments import FragmentLayout
 from workbench.config import RunConfig, from_toml
 from workbench.config.combinations import needs_simulation
 from workbench.protocol.actions import Action, Send
@@ -30,7 +31,7 @@ from workbench.tape.errors import TapeError
 from workbench.tape.journal.file import HEADER, Input, frame, item_frames, next_frame, read_header
 from workbench.tape.journal.rerun import MAIL_KEPT, LearnerRerun, StoredLearner, decoded_input
 from workbench.tape.journal.tail import place_digest
-from workbench.tape.run_files import with_place_of
+from workbench.tape.run_files import layouts_of_header, with_place_of
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import MANIFEST_BYTES_MAX, list_checkpoints, read_manifest
 from workbench.utils.files import write_private
@@ -127,7 +128,8 @@ def states_after(folder: RunFolder, config: RunConfig, merges: int) -> MachineSt
         if states is None:
             continue
         try:
-            _MachineFollower(config, states).follow(folder, merges)
+            layouts = layouts_of_header(read_header(folder.journal), config.fragments)
+            _MachineFollower(config, states, layouts).follow(folder, merges)
         except LookupError:  # the run returns to a checkpoint that these states have forgotten
             continue
         except TapeError as error:
@@ -194,9 +196,10 @@ def _store(folder: RunFolder, states: MachineStates, merges: int) -> MachineStat
 class _MachineFollower:
     """The machines on a journal's inputs, with one frame in memory; it changes ``states`` in place."""
 
-    def __init__(self, config: RunConfig, states: MachineStates) -> None:
+    def __init__(self, config: RunConfig, states: MachineStates, layouts: list[FragmentLayout]) -> None:
+        self._layouts = layouts
         self._config, self._states = config, states
-        self._syncer = SyncerMachine(states.syncer)
+        self._syncer = SyncerMachine(states.syncer, layouts)
         self._learner_inputs: deque[Input] = deque()  # each waits for the record that holds its values
         self._learner_records: dict[int, list[Record]] = defaultdict(list)
         self._learners: dict[int, LearnerRerun] = {}
@@ -259,7 +262,8 @@ class _MachineFollower:
             recovered = restart.RecoveredSyncer(state, [], [])
         else:
             recovered = restart.finish(deepcopy(states.recovery), cut)
-        self._syncer, states.sent = SyncerMachine(recovered.state), 0
+        self._syncer = SyncerMachine(recovered.state, self._layouts)
+        states.sent = 0
         revision = recovered.state.book.revision
         states.learner_settings = {at: settings for at, settings in states.learner_settings.items() if at <= revision}
         actions = self._syncer.start(started.time_ns, started.reason, recovered.uncommitted, cut, recovered.aborted)

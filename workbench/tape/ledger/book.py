@@ -11,6 +11,8 @@ from array import array
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 
+from workbench.protocol.records import UNKNOWN_ALPHA
+
 MERGED = "merged"
 OVERWRITTEN = "overwritten"
 NOT_MERGED = "not_merged"
@@ -22,6 +24,11 @@ CLOSED_FATES = (MERGED, OVERWRITTEN, NOT_MERGED, BLENDED, LOST, ROLLED_BACK)
 """Fates that an event assigns; tokens without one are local."""
 
 NOT_READY = "not_ready"
+
+
+def blend_key(alpha: float) -> float | str:
+    """Return the key of blended tokens: the alpha of their fold, which a custom fold does not have."""
+    return "custom" if alpha == UNKNOWN_ALPHA else alpha
 
 
 @dataclass

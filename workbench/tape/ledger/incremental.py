@@ -11,7 +11,16 @@ from typing import Any
 
 import numpy as np
 
-from workbench.protocol.records import DECLINED, FIRST_LEARNER, SUPERVISOR, Kind, Record, label_of, process_of
+from workbench.protocol.records import (
+    DECLINED,
+    FIRST_LEARNER,
+    SUPERVISOR,
+    UNKNOWN_ALPHA,
+    Kind,
+    Record,
+    label_of,
+    process_of,
+)
 from workbench.tape.ledger.book import (
     BLENDED,
     CLOSED_FATES,
@@ -24,6 +33,7 @@ from workbench.tape.ledger.book import (
     LearnerAccount,
     LedgerError,
     RunTotals,
+    blend_key,
 )
 
 REASONS = {
@@ -273,8 +283,8 @@ def update_folded(ledger: Ledger, record: Record) -> None:
         book.close(total, total, LOST, "healing")
     elif record.reason == "delay_corrected":
         _carry(account, book, record.detail.get("reference", -1))
-    elif record.value > 0:
-        book.close(total, total, BLENDED, record.value)
+    elif record.value > 0 or record.value == UNKNOWN_ALPHA:
+        book.close(total, total, BLENDED, blend_key(record.value))
     else:
         book.replace(total, total)
 

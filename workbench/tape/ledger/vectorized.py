@@ -22,8 +22,8 @@ import xarray as xr
 from msgspec.structs import replace
 
 from workbench.protocol.details import Detail
-from workbench.protocol.records import FIRST_LEARNER, Kind, Record
-from workbench.tape.ledger.book import BLENDED, OVERWRITTEN, LedgerError
+from workbench.protocol.records import FIRST_LEARNER, UNKNOWN_ALPHA, Kind, Record
+from workbench.tape.ledger.book import BLENDED, OVERWRITTEN, LedgerError, blend_key
 from workbench.tape.ledger.book import MERGED as FATE_MERGED
 from workbench.tape.ledger.incremental import MOVES, Ledger
 from workbench.tape.schema import MERGED
@@ -429,5 +429,5 @@ def _book(ledger: Ledger, cycles: _FoldCycles) -> None:
             book, alphas = ledger.accounts[learner].books[fragment], cycles.alpha[own_cycles]
             book.add(FATE_MERGED, "", int(merged[own_cycles].sum()))
             for alpha in np.unique(alphas).tolist():
-                fate, key = (BLENDED, alpha) if alpha > 0 else (OVERWRITTEN, "")
+                fate, key = (BLENDED, blend_key(alpha)) if alpha > 0 or alpha == UNKNOWN_ALPHA else (OVERWRITTEN, "")
                 book.add(fate, key, int(rest[own_cycles][alphas == alpha].sum()))

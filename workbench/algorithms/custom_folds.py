@@ -1,0 +1,40 @@
+"""Folds that are plain functions.
+
+``fold(local, update, *, options)``: local (n,) float32 is the learner's fragment, and update (n,) the syncer's, which
+is read-only. It returns the learner's next fragment (n,). Its ``ctx`` is a `FoldContext`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+
+from workbench.algorithms.context import PartContext
+from workbench.algorithms.custom_parts import call_part, vector_of
+from workbench.algorithms.jit import flush_to_zero
+from workbench.config.registry import read_part
+
+FOLDER = "folds"
+
+
+@dataclass(frozen=True, kw_only=True)
+class FoldContext(PartContext):
+    """Read-only facts about one fold; ``seed`` is the same for all learners that take in a version."""
+
+    base: np.ndarray  # (n,): the version that the learner took in before
+    sent: np.ndarray | None  # (n,): its params in the contribution that the update holds; None if it holds none
+
+
+def apply_fold(
+    value: str, local: np.ndarray, update: np.ndarray, ctx: FoldContext, memory: bytes
+) -> tuple[np.ndarray, bytes]:
+    """Call a custom fold; return the learner's next fragment (n,) and the fold's packed state.
+
+    `RuleFailed` if it raises, returns another shape, or turns finite values into others.
+    """
+    part = read_part(value)
+    was_finite = bool(np.isfinite(local).all())  # else the learner is at fault, and the guards must see that
+    with flush_to_zero(), np.errstate(all="ignore"):
+        folded, memory = call_part(FOLDER, part, (local, update), ctx, memory)
+        return vector_of(FOLDER, part, folded, update.size, finite=was_finite), memory

@@ -1,0 +1,42 @@
+"""What a learner tells the parts that it calls."""
+
+from __future__ import annotations
+
+from workbench.algorithms.context import EncodeContext, PartContext
+from workbench.algorithms.fragments import FragmentLayout, offsets
+from workbench.algorithms.rng import sub_seed
+from workbench.config import RunConfig
+from workbench.config.budgets import has_total, planned_merges
+from workbench.config.combinations import ALWAYS
+
+
+def learner_context(
+    config: RunConfig, layout: FragmentLayout, p: int, *, seed: int, learner: int, step: int, version: int
+) -> PartContext:
+    """Return the context of a learner's part at ``step``, for the round that makes ``version`` of fragment ``p``."""
+    elapsed = planned_share(config, p, step, version)
+    return PartContext(layout.names, layout.shapes, layout.kinds, p, seed, learner, step, version, elapsed)
+
+
+def encode_context(
+    config: RunConfig, layout: FragmentLayout, p: int, learner: int, n: int, base_version: int
+) -> EncodeContext:
+    """Return what a codec is told about a learner's copy of fragment ``p`` after local step ``n``."""
+    seed = sub_seed(config.seed, "codec", p, learner, n)
+    ctx = learner_context(config, layout, p, seed=seed, learner=learner, step=n, version=base_version + 1)
+    return EncodeContext(**vars(ctx))
+
+
+def planned_share(config: RunConfig, p: int, step: int, version: int) -> float | None:
+    """Return the share of the planned rounds before that of a version, 0 to 1; None if only the syncer knows the end.
+
+    It is the syncer's own figure in a run that ends by its ``rounds`` and loses none of them.
+    """
+    planned = planned_merges(config)
+    if config.until.seconds or not has_total(planned):
+        return None
+    first_steps = [offset or config.period for offset in offsets(config.fragments, config.period, config.first_round)]
+    # A declined round counts too, but makes no version.
+    periods = version - 1 if config.trigger == ALWAYS else (step - first_steps[p]) // config.period
+    rounds_before = max(periods, 0) * config.fragments + sum(first < first_steps[p] for first in first_steps)
+    return min(rounds_before / planned, 1.0)
