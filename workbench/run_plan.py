@@ -23,7 +23,7 @@ from workbench.faults.plan import REAL
 from workbench.faults.scenario import FaultPlanLike, check_for_script, plan_of
 from workbench.tape.outages import SimulatedCluster, config_under, outages
 from workbench.tape.run_folder import RunFolder, create_run_folder, folder_for
-from workbench.training.script.length import awaits_length
+from workbench.training.script.length import awaits_length, with_steps
 from workbench.utils.logs import log_notes
 
 logger = logging.getLogger(__name__)
@@ -71,6 +71,7 @@ def requested_config(
 
 def with_script_length(config: RunConfig, on_this_host: bool = True) -> RunConfig:
     """Return the run with the length of its script, unless it has another end or no script; this makes a trial."""
+    config = with_steps(config)
     if not awaits_length(config):
         return config
     from workbench.training.script.program import ScriptProgram  # loads JAX

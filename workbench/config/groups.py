@@ -521,3 +521,17 @@ class ScriptConfig:
         1e7,
         acts_with=SCRIPTED,
     )
+    batch_scale: float = setting(
+        1.0,
+        "factor on the N of {batch:N} in the command, which data_parallel and keep_global_batch set; 0: it stays text",
+        0,
+        1e6,
+        acts_with=SCRIPTED,
+    )
+    steps: int | None = setting(
+        None,
+        "value of {steps} in the command [global steps]; none: the run's length; 0: it stays text",
+        0,
+        10**9,
+        acts_with=SCRIPTED,
+    )

@@ -55,6 +55,7 @@ from workbench.config.methods import (
     note_given,
     split_chosen_method,
 )
+from workbench.config.placeholders import AS_TEXT, PLACEHOLDERS, placeholder_keys
 from workbench.config.presets import PRESETS
 from workbench.config.registry import from_file
 from workbench.config.schema import RunConfig
@@ -314,10 +315,10 @@ _WRITTEN_IF_SET = ("update_codec", "inner.delay_per", "inner.schedule_by")
 def settings_toml(config: RunConfig) -> str:
     """Return the settings alone as TOML text, which is the same for equal configurations."""
     values = flatten(config)
-    for key in _WRITTEN_IF_SET:
+    for key in (*_WRITTEN_IF_SET, *(PLACEHOLDERS.keys() - placeholder_keys(config.script.command))):
         if values[key] == SETTINGS[key].default:
             del values[key]
-    script = {key: values.pop(key) for key in SETTINGS if key.startswith(f"{SCRIPT}.")}
+    script = {key: values.pop(key) for key in list(values) if key.startswith(f"{SCRIPT}.")}
     if config.script == ScriptConfig():  # digests and cache keys of runs without a script are older than the table
         return write_toml(values)
     # With TOML's escape for the at sign no argument, such as a pinned revision, reads as a custom part's NAME@DIGEST.
@@ -336,7 +337,7 @@ def _with_added_keys(flat: dict[str, Any]) -> dict[str, Any]:
     A replay, a resume and a comparison need the same text and the same held-out sequences. At that time, evaluation
     batches had the size of training batches, and a folder contributed all its files, of which whole ones were held out.
     """
-    flat = dict(flat)
+    flat = dict.fromkeys(placeholder_keys(flat.get(COMMAND, ())), AS_TEXT) | flat
     if "model.numerics" not in flat and "model.vocab" in flat:
         flat["model.numerics"] = 1
     if "eval_batch" not in flat and {"eval_batches", "inner.batch"} <= flat.keys():

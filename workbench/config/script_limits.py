@@ -1,7 +1,7 @@
 """Settings that cannot act on a training script, and are refused so that no run ignores them silently.
 
-A script has its own model, data, batch and inner optimiser. Only ``inner.learning_rate`` reaches it, as the factor
-``learner.rate_scale``, if it reads that.
+A script has its own model, data, batch and inner optimiser. ``inner.learning_rate`` reaches it as the factor
+``learner.rate_scale``, if it reads that. A batch size and a length reach it through `workbench.config.placeholders`.
 """
 
 from __future__ import annotations
@@ -11,9 +11,17 @@ from typing import Any
 
 from workbench.config.aliases import documented_key
 from workbench.config.attention import XLA
-from workbench.config.keys import SETTINGS, flatten
+from workbench.config.keys import SETTINGS, flatten, value_of
 from workbench.config.methods import METHODS
-from workbench.config.methods.data_parallel import DATA_PARALLEL
+from workbench.config.methods.data_parallel import DATA_PARALLEL, is_joint
+from workbench.config.placeholders import (
+    AS_TEXT,
+    BATCH_ADVICE,
+    PLACEHOLDERS,
+    expanded_command,
+    placeholder_keys,
+    takes_batch,
+)
 from workbench.config.registry import read_part
 from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
@@ -53,14 +61,20 @@ def check_script(config: RunConfig) -> None:
     """Refuse a method or a setting that a run with a script would ignore."""
     if not config.script.command:
         return
-    if config.chosen_method is not None and not takes_script(name := config.chosen_method.name):
-        allowed = ", ".join(filter(takes_script, METHODS))
+    has_batch = takes_batch(config.script)
+    if config.chosen_method is not None and not takes_script(name := config.chosen_method.name, has_batch):
+        if name == DATA_PARALLEL:
+            raise _conflict("method", f"method {name} gives a training script a larger batch; {BATCH_ADVICE}")
+        allowed = ", ".join(method for method in METHODS if takes_script(method, has_batch))
         raise _conflict(
             "method",
             f"method {name} needs gradients, batch sizes or the built-in optimiser, so it cannot train a script; "
             f"allowed: {allowed}",
         )
+    _check_placeholders(config)
     values = flatten(config)
+    if has_batch and is_joint(values):  # it counts the learners that the one process stands for
+        del values["data.streams"]
     if config.model.attention == XLA:  # stored runs have this default of earlier releases
         del values["model.attention"]
     refuse_ignored(key for key, value in values.items() if value != SETTINGS[key].default)
@@ -73,11 +87,21 @@ def check_script(config: RunConfig) -> None:
         )
 
 
-def takes_script(method: str) -> bool:
-    """Return whether a method can train a script."""
+def _check_placeholders(config: RunConfig) -> None:
+    present = placeholder_keys(config.script.command)
+    for key, placeholder in PLACEHOLDERS.items():
+        if key not in present and value_of(config, key) not in (SETTINGS[key].default, AS_TEXT):
+            raise _conflict(key, f"{key} has no effect on this training script: its command has no {placeholder}")
+    expanded_command(config.script)
+
+
+def takes_script(method: str, has_batch: bool = False) -> bool:
+    """Return whether a method can train a script; ``has_batch`` says that its command has a ``{batch:N}``."""
+    if method == DATA_PARALLEL:
+        return has_batch
     values = METHODS[method].values
     is_ignored = any(why_ignored(key) and value != SETTINGS[key].default for key, value in values.items())
-    return method != DATA_PARALLEL and not is_ignored and _only_times_steps(values.get("work", "fixed"))
+    return not is_ignored and _only_times_steps(values.get("work", "fixed"))
 
 
 def _only_times_steps(work: str) -> bool:
@@ -96,7 +120,7 @@ def check_abilities(config: RunConfig, *, evaluates: bool, reads_rate_scale: boo
             f"on the script's own; allowed: 1 (no change; script=[...] sets it), 0, or at least {RATE_SCALE_MIN:g}",
         )
     if config.inner.rate != 1.0 and not reads_rate_scale:
-        raise _rate_is_ignored()
+        raise rate_is_ignored()
 
 
 def check_changes(header: Mapping[str, Any], keys: Collection[str]) -> None:
@@ -105,14 +129,14 @@ def check_changes(header: Mapping[str, Any], keys: Collection[str]) -> None:
         return
     refuse_ignored(keys)
     if RATE in keys and not header["script"]["reads_rate_scale"]:
-        raise _rate_is_ignored()
+        raise rate_is_ignored()
 
 
-def _rate_is_ignored() -> ConfigError:
+def rate_is_ignored() -> ConfigError:
     return _conflict(
         RATE,
         "inner.learning_rate has no effect on this script: it is the factor learner.rate_scale (1 by default), which "
-        "the script never reads; multiply its learning rate by that, or change the rate in the script",
+        "the script does not apply; multiply its learning rate by that, or neither set nor tune it (--no-tune)",
     )
 
 

@@ -35,8 +35,8 @@ def with_rare_hand_overs(config: RunConfig, given: Collection[str]) -> tuple[Run
     copies_params = config.codec == config.update_codec == "f32" and config.correct == "none"
     if not is_data_parallel or not copies_params or any(key in given and values[key] for key in COUNTS):
         return config, ""
-    if config.until.tokens and config.data.own:  # the tokens of a step, and so the last step, are unknown
-        return config, ""
+    if config.until.tokens and (config.data.own or config.script.command):
+        return config, ""  # the tokens of a step, and so the last step, are unknown
     limits = (PERIOD_MAX, config.eval_every and max(1, config.eval_every // EVALUATION_PARTS), config.snapshot_every)
     steps = config.rounds
     if config.until.tokens:  # the step that spends the budget ends the run before its round
@@ -51,7 +51,7 @@ def with_rare_hand_overs(config: RunConfig, given: Collection[str]) -> tuple[Run
         "eval_every": round(config.eval_every / period),
         "snapshot_every": round(config.snapshot_every / period),
     }
-    if config.inner.schedule != "constant":
+    if config.inner.schedule != "constant" and not config.script.command:
         changes["inner.horizon"] = horizon_of(config)
     note = f"data_parallel hands its params to the syncer every {period} steps; with sync_interval=1 after each"
     return config.set(changes), note

@@ -7,8 +7,9 @@ from typing import Any, NamedTuple
 
 from workbench.config import RunConfig
 from workbench.config.aliases import unquoted_numbers, with_known_keys
-from workbench.config.keys import SETTINGS, options_of, slot_of
+from workbench.config.keys import SETTINGS, convert, options_of, slot_of
 from workbench.config.load import TYPED, asked, from_a_file
+from workbench.config.placeholders import BATCH_ADVICE, BATCH_SCALE, takes_batch
 from workbench.errors import ConfigError
 from workbench.sweeps.conditions import CONDITIONS
 from workbench.utils.files import dotted
@@ -17,7 +18,7 @@ PAPER = "paper"
 """Key of a published figure, which is shown beside the measured ones; also the coordinate that holds it."""
 ALL_LEARNERS = "learners"
 """Value of an arm's ``quorum`` that stands for its number of learners."""
-BATCH_KEYS = ("inner.batch", "inner.accumulation", "global_batch")
+BATCH_KEYS = ("inner.batch", "inner.accumulation", "global_batch", BATCH_SCALE)
 
 ArmsSpec = Mapping[str, Mapping[str, Any]] | Sequence[str] | None
 
@@ -85,19 +86,24 @@ def arm_changes(changes: Mapping[str, Any], base: RunConfig, keep_global_batch: 
         changes["quorum"] = learners
     has_own_batch = base.global_batch or any(key in changes for key in BATCH_KEYS)
     if keep_global_batch and learners != base.learners and not has_own_batch:
-        changes |= _batch_shares(base, learners)
+        changes |= _script_share(base, learners) if base.script.command else _batch_shares(base, learners)
     return changes
+
+
+def _script_share(base: RunConfig, learners: Any) -> dict[str, float]:
+    """Share out the global batch of a script among other learners."""
+    if not takes_batch(base.script):
+        raise ConfigError(
+            f"this arm needs another batch size to keep the global batch of {base.learners} learners, and a training "
+            f"script chooses its own; {BATCH_ADVICE}",
+            code="conflict",
+            key="keep_global_batch",
+        )
+    return {BATCH_SCALE: base.script.batch_scale * base.learners / convert("learners", learners)}
 
 
 def _batch_shares(base: RunConfig, learners: Any) -> dict[str, int]:
     """Share out the global batch among other learners, in micro-batches that need no more memory than before."""
-    if base.script.command:
-        raise ConfigError(
-            f"this arm needs another batch size to keep the global batch of {base.learners} learners, and a training "
-            "script chooses its own; give the model as --model FILE.py:NAME or --model hf:OWNER/NAME instead",
-            code="conflict",
-            key="keep_global_batch",
-        )
     global_batch = base.learners * base.inner.batch * base.inner.accumulation
     if type(learners) is not int or learners < 1 or global_batch % learners:
         raise ConfigError(

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from workbench.cluster_sim.hardware import Cluster, cluster_of
 from workbench.config import RunConfig
 from workbench.config.budgets import NO_LIMIT, has_total, merges_in_period, nominal_merges, step_tokens
+from workbench.config.placeholders import STEPS, takes_steps
 from workbench.config.sizes import parameters_of
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
@@ -107,13 +108,18 @@ def with_length(config: RunConfig, conditions: Conditions, given: Collection[str
     if conditions.total_steps and (clash := [key for key in LENGTH_KEYS if key in given]):
         raise ConfigError(f"total_steps and {clash[0]} both give the length; keep one", code="conflict", key=clash[0])
     steps = conditions.total_steps or _planned_steps(config)
-    fitted = SCHEDULE_KEYS if conditions.total_steps else SCHEDULE_KEYS[:1]
     conditions = conditions._replace(
         total_steps=steps,
         cluster_learners=conditions.cluster_learners or config.learners * config.data.streams,
-        fitted=() if config.script.command else tuple(key for key in fitted if key not in given),
+        fitted=tuple(key for key in _schedule_keys(config, conditions) if key not in given),
     )
     return config.set(_budget(config, conditions) | _schedule(steps, conditions.fitted)), conditions
+
+
+def _schedule_keys(config: RunConfig, conditions: Conditions) -> tuple[str, ...]:
+    if config.script.command:
+        return (STEPS,) if takes_steps(config.script) else ()
+    return SCHEDULE_KEYS if conditions.total_steps else SCHEDULE_KEYS[:1]
 
 
 def _bandwidth(config: RunConfig, transfer_steps: float) -> float:
@@ -154,7 +160,8 @@ def _budget(config: RunConfig, conditions: Conditions) -> dict[str, Any]:
 
 
 def _schedule(global_steps: int, fitted: Collection[str]) -> dict[str, Any]:
-    values = {"inner.horizon": max(1, global_steps), "inner.warmup": global_steps // WARMUP_PARTS}
+    length = max(1, global_steps)
+    values = {"inner.horizon": length, "inner.warmup": global_steps // WARMUP_PARTS, STEPS: length}
     return {key: values[key] for key in fitted}
 
 

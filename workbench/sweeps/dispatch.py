@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from workbench.analysis.run_sets.sweep_files import CRASHED, outcome_of
 from workbench.config import from_toml, to_toml
@@ -26,6 +26,13 @@ logger = logging.getLogger(__name__)
 
 NAME = "a sweep"
 _ON_CPU = {"machine.accelerator": "cpu"}
+
+
+class RunChecks(NamedTuple):
+    """The options of `check_run`."""
+
+    needs_loss: bool
+    tries_placeholders: bool
 
 
 def train_runs(
@@ -54,7 +61,11 @@ def train_runs(
 
     with closing(SweepWorkers()) as workers:
         samples = {_kind_of(cell): (order, cell) for order, cell in cells.items()}
-        workloads = {kind: _checked(workers, *sample, on_ray, needs_loss) for kind, sample in samples.items()}
+        tried = _one_for_each_script(cell for _, cell in samples.values())
+        workloads = {
+            kind: _checked(workers, order, cell, on_ray, RunChecks(needs_loss, cell in tried))
+            for kind, (order, cell) in samples.items()
+        }
         function = train_on_node if on_ray else train
         tasks = {order: TrainingTask(workloads[_kind_of(cell)], function, (order,)) for order, cell in cells.items()}
         with reporting("merges", progress, QUIET_S) as report:
@@ -76,13 +87,19 @@ def _kind_of(cell: SweepCell) -> Hashable:
     return cell.config.set(seed=0), cell.conditions
 
 
+def _one_for_each_script(cells: Iterable[SweepCell]) -> set[SweepCell]:
+    """Return the runs whose placeholders are tried, which takes several starts; if possible with a scaled rate."""
+    scaled_last = sorted(cells, key=lambda cell: cell.config.inner.rate != 1.0)
+    return set({cell.config.script: cell for cell in scaled_last}.values())
+
+
 def _place(workers: SweepWorkers, workloads: list[Workload], tasks: int) -> None:
     if any(workload.device_limit or workload.spreads_fully for workload in workloads):
         workers.end_processes()  # what the checks have left on a device would count as taken
     workers.place(workloads, NAME, tasks=tasks)
 
 
-def _checked(workers: SweepWorkers, order: RunSpec, cell: SweepCell, on_ray: bool, needs_loss: bool) -> Workload:
+def _checked(workers: SweepWorkers, order: RunSpec, cell: SweepCell, on_ray: bool, checks: RunChecks) -> Workload:
     """Return what a run needs, as a worker has measured it; `ConfigError` if it would be refused at its start."""
     workload = Workload(cell.config, Work.VIRTUAL)
     if on_ray:  # this host need not have the accelerators of the cluster's nodes
@@ -90,22 +107,22 @@ def _checked(workers: SweepWorkers, order: RunSpec, cell: SweepCell, on_ray: boo
         workload = workload._replace(config=cell.config.set(_ON_CPU))
     try:
         with suppress(WorkerDied):  # that costs only its run
-            workload = _measured(workers, order, workload, needs_loss)
+            workload = _measured(workers, order, workload, checks)
     except ConfigError as error:
         raise ConfigError(f"{cell.name}: {error}", code=error.code, key=error.key) from None
     return workload._replace(config=cell.config)
 
 
-def _measured(workers: SweepWorkers, order: RunSpec, workload: Workload, needs_loss: bool) -> Workload:
+def _measured(workers: SweepWorkers, order: RunSpec, workload: Workload, checks: RunChecks) -> Workload:
     if not workers.pools or len(workers.placement.devices) != workload.accelerators_needed():
         _place(workers, [workload], tasks=1)
     try:
-        measures = workers.run_for(workload.config, check_run, order, needs_loss)
+        measures = workers.run_for(workload.config, check_run, order, *checks)
     except ConfigError as error:
         spread = workload._replace(spreads_fully=True)
         if error.key != "model" or spread.accelerators_needed() == workload.accelerators_needed():
             raise
-        return _measured(workers, order, spread, needs_loss)  # the compiler has counted more than the estimate
+        return _measured(workers, order, spread, checks)  # the compiler has counted more than the estimate
     if not measures:
         return workload
     sizes, device_limit = measures

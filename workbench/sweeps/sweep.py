@@ -30,6 +30,7 @@ from workbench.config.keys import METHOD, options_of, resolve_options, slot_of
 from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.load import SCRIPT, TYPED
 from workbench.config.methods import merges_per_period, step_tokens
+from workbench.config.placeholders import UNFITTED_SCHEDULE, takes_batch, takes_steps
 from workbench.config.script_trust import require_trusted, trust_command
 from workbench.config.validate import idle_in_all
 from workbench.datasets.prepare import data_warnings
@@ -192,6 +193,9 @@ class SweepPlan(NamedTuple):
                 "chaos is drawn for each learner, so the single process of data_parallel gets fewer faults than "
                 "the learners that it stands for; elastic_data_parallel gets the same faults as they do"
             )
+        scripts = [cell.config.script for cell in self.cells if cell.conditions.cluster and cell.config.until.seconds]
+        if any(takes_batch(script) and not takes_steps(script) for script in scripts):
+            notes.append(UNFITTED_SCHEDULE)
         if self.spec.tune is True and any(has_unknown_outer_learning_rate(config) for config in configs):
             notes.append(
                 "an outer optimiser is not tuned, because it has no float option named learning_rate, lr or rate; "

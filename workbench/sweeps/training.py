@@ -323,11 +323,14 @@ def _load(order: RunSpec) -> tuple[RunConfig, list[str]]:
     return from_toml(order.toml), sources
 
 
-def check_run(order: RunSpec, needs_loss: bool = False) -> tuple[ModelSizes, int] | None:
+def check_run(
+    order: RunSpec, needs_loss: bool = False, tries_placeholders: bool = False
+) -> tuple[ModelSizes, int] | None:
     """Return the sizes of a run's model, and the memory that JAX has on its accelerator [bytes]; None if it crashes.
 
     `ConfigError` if the run would be refused at its start, or lacks a needed loss.
     """
+    from workbench.training.script.placeholder_trials import check_placeholders
     from workbench.virtual.network import read_trace
     from workbench.virtual.train import checked_program
 
@@ -345,6 +348,8 @@ def check_run(order: RunSpec, needs_loss: bool = False) -> tuple[ModelSizes, int
                 code="conflict",
                 key="script.command",
             )
+        if tries_placeholders:
+            check_placeholders(program)
         return _measured(program)
     except ConfigError:
         raise

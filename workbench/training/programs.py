@@ -15,6 +15,7 @@ from workbench.training.environment import thread_variable
 from workbench.training.memory import traced_sizes
 from workbench.training.process_setup import threads_of
 from workbench.training.program import TrainingProgram
+from workbench.training.script.length import with_steps
 from workbench.training.script.program import ScriptProgram
 from workbench.training.trainer import Program
 
@@ -38,7 +39,7 @@ def new_program(
     if config.script.command:
         # The cores of this machine say nothing about learners that run elsewhere.
         threads = _threads_here(config) if learners else config.machine.threads
-        script = ScriptProgram.first_copy(config, corpus, threads, on_this_host=learners > 0)
+        script = ScriptProgram.first_copy(with_steps(config), corpus, threads, on_this_host=learners > 0)
         try:
             check_mixed_layers(config, script.fragmentation)
         except ConfigError:

@@ -28,7 +28,8 @@ OF_COMPARISONS = {
     "incomparable": "The configurations were trained on different corpora.",
     "confounded": "The runs of a `verdict` differ in further settings, apart from learning rates and what a sweep, "
     "method or budget sets.",
-    "schedule_stages": "Finished runs were cut at one point, where their learning rates may have decayed unequally.",
+    "schedule_stages": "Finished runs were cut at one point, or a time budget ended a script without `{steps}`, so "
+    "their learning rates may have decayed unequally.",
     "uncut": "The runs have unequal tokens, and cannot be cut at one point because their folders are not found.",
     "no_effect": "Another setting switches this one off, or all results are identical.",
     "too_short": "The warmup took over half of a run's steps, or each fragment was merged under 10 times. Or the "

@@ -78,6 +78,7 @@ from workbench.training.programs import new_program, open_program, program_sizes
 from workbench.training.room import Demand, check_room, refuse_oversized
 from workbench.training.scheduler import PLACED, claim_memory
 from workbench.training.script.errors import ScriptError
+from workbench.training.script.placeholder_trials import check_placeholders
 from workbench.training.script.run_warnings import final_warnings
 from workbench.training.state_files import MakeRoom
 from workbench.training.trainer import Program
@@ -312,6 +313,7 @@ def train_config(
     """Train as `train_virtual` does, for a caller that reports the incidents itself."""
     began = time.monotonic()
     program = checked_program(config)
+    check_placeholders(program)
     if config.data.source == "path" and not config.script.command:
         log_notes(logger, [program.corpus.skipped_files(config.data.path)], logging.WARNING)
     log_notes(logger, data_warnings(program.config.data, program.corpus), logging.WARNING)

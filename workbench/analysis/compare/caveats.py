@@ -24,6 +24,7 @@ from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.learning_rates import LEARNING_RATES, UNKNOWN_OUTER
 from workbench.config.methods import METHODS
+from workbench.config.placeholders import BATCH_SCALE
 from workbench.utils.caveat import CODES, Caveat
 from workbench.utils.formatting import plus_minus
 
@@ -175,7 +176,7 @@ def _confounded(sides: Sides, key: str) -> Iterator[Caveat]:
     if key == METHOD:
         expected |= {name for method in sides if method in METHODS for name in METHODS[method].values}
         if "data_parallel" in sides:  # its one process has the batches of all learners
-            expected |= {"data.streams", "inner.batch"}
+            expected |= {"data.streams", "inner.batch", BATCH_SCALE}
     has_pair = (first.get("outcome", "") != MISSING) & (second.get("outcome", "") != MISSING)
     differing = [
         name

@@ -13,7 +13,7 @@ from workbench.analysis.compare.caveats import OF_LOSS, caveats_between, failed_
 from workbench.analysis.compare.forks import BEFORE_FORK, fork_caveats, fork_place
 from workbench.analysis.compare.gaps import Contender, Gap, TokenCurve, gap_between
 from workbench.analysis.compare.point import TOKENS, common_point, cut_at, interpolation_error, schedule_caveats
-from workbench.analysis.compare.run_pairs import NEGLIGIBLE, related_tapes, run_pairs, start_caveats
+from workbench.analysis.compare.run_pairs import NEGLIGIBLE, loop_caveats, related_tapes, run_pairs, start_caveats
 from workbench.analysis.compare.settings import LEVEL
 from workbench.analysis.compare.sides import Side
 from workbench.analysis.run_sets.curves import COSTS, CURVES
@@ -152,6 +152,7 @@ class Judge:
         variable = self.criterion.variable
         for run, other in run_pairs(first, second):
             yield from start_caveats(run, other)
+            yield from loop_caveats(run, other)
             if not (tapes := related_tapes(run, other)):
                 continue
             if variable == LAST_LOSS and not self.point:

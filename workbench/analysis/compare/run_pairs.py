@@ -9,9 +9,10 @@ from typing import Any
 import xarray as xr
 
 from workbench.analysis.compare.point import TOKENS
-from workbench.analysis.compare.settings import SCRIPT_FILES
+from workbench.analysis.compare.settings import SCRIPT_FILES, WITHIN
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.metrics.validation import common_merges
+from workbench.config.placeholders import BATCH_SCALE, STEPS, UNFITTED_SCHEDULE
 from workbench.utils.caveat import Caveat
 
 NEGLIGIBLE = 2e-5
@@ -48,6 +49,18 @@ def start_caveats(run: SideRun, other: SideRun) -> Iterator[Caveat]:
         )
     elif len(digests) == 1 and _has_other_loss(run, other):
         yield Caveat("loss_functions", "the same weights have different losses, so the loss functions differ")
+
+
+def loop_caveats(run: SideRun, other: SideRun) -> Iterator[Caveat]:
+    """Yield a caveat if a time budget ends a script and its data-parallel arm at different places of one loop."""
+    pair = (run, other)
+    if not all(each.settings.get("until.seconds") and each.settings.get(BATCH_SCALE) for each in pair):
+        return
+    has_other_batch = run.settings[BATCH_SCALE] != other.settings[BATCH_SCALE]
+    is_fitted = any(each.settings.get(STEPS) for each in pair)
+    tokens = [max(each.record.curve.get(TOKENS, ()), default=0) for each in pair]
+    if has_other_batch and not is_fitted and min(tokens) < (1 - WITHIN) * max(tokens):
+        yield Caveat("schedule_stages", UNFITTED_SCHEDULE)
 
 
 def _origin(run: SideRun) -> list[Any]:

@@ -28,6 +28,7 @@ from workbench.config.emulation import emulated
 from workbench.config.keys import COMMAND
 from workbench.config.load import flatten
 from workbench.config.methods import METHODS, horizon_of, joint_settings, merges_per_period, method_of, step_tokens
+from workbench.config.placeholders import BATCH_ADVICE, PLACEHOLDERS, placeholder_keys, takes_batch
 from workbench.config.script_trust import command_text
 from workbench.config.validate import idle_beside
 from workbench.errors import ConfigError
@@ -140,7 +141,9 @@ def settings_of(
 def _as_compared(config: RunConfig) -> dict[str, Any]:
     """Return the settings with a script's command as text; without one they lack its keys, as stored records do."""
     if config.script.command:
-        return flatten(config) | {COMMAND: command_text(config.script)}
+        unused = PLACEHOLDERS.keys() - placeholder_keys(config.script.command)
+        settings = {key: value for key, value in flatten(config).items() if key not in unused}
+        return settings | {COMMAND: command_text(config.script)}
     return {key: value for key, value in flatten(config).items() if not key.startswith("script.")}
 
 
@@ -292,11 +295,17 @@ def _is_resized(tape: xr.DataTree, run: dict[str, Any]) -> bool:
 def _joint_batch(tape: xr.DataTree, run: dict[str, Any]) -> int | None:
     """Return the tokens of a step of all learners; None if batch, length or learners changed during the run."""
     if run.get(COMMAND):
-        sizes = np.unique(tables_of(tape)["steps"]["tokens"])
+        sizes = np.unique(_tokens_by_step(tape))
         return int(sizes[0]) * run["learners"] if len(sizes) == 1 and isinstance(run["learners"], int) else None
     sequences = ("global_batch",) if run.get("global_batch") else ("learners", "inner.batch", "inner.accumulation")
     parts = [run[key] for key in (*sequences, "model.context")]
     return int(np.prod(parts)) if all(isinstance(part, int) for part in parts) else None
+
+
+def _tokens_by_step(tape: xr.DataTree) -> np.ndarray:
+    """Return the tokens of the steps of all learners (step,), without the empty ones at the end of a script's loop."""
+    tokens = np.asarray(tables_of(tape)["steps"]["tokens"])
+    return tokens[tokens > 0]
 
 
 def _steps(tape: xr.DataTree) -> float:
@@ -415,16 +424,16 @@ def baseline(run: RunLike) -> RunConfig:
         raise ConfigError(
             f"{tape.name} was imported from another trainer's logs, which do not describe its model and data"
         )
-    if config.script.command:
+    if config.script.command and not takes_batch(config.script):
         raise ConfigError(
-            f"{tape.name} was trained by a script, which has no data-parallel baseline here: that needs its gradients; "
-            "run the script alone with the joint batch, or try --method local_sgd --set sync_interval=1",
+            f"{tape.name} was trained by a script, which needs a larger batch for a baseline; {BATCH_ADVICE}",
             code="conflict",
             key="script.command",
         )
     totals = summary(tape)
     tokens = totals["tokens_processed"] - totals["tokens_rolled_back"]
-    steps = round(tokens / step_tokens(config))
+    is_measured = config.script.command and tokens
+    steps = round(tokens / (config.learners * _tokens_by_step(tape).mean() if is_measured else step_tokens(config)))
     if steps < 1:
         raise ConfigError(
             f"{tape.name} has processed {tokens:,.0f} tokens, less than one global batch; train it further"
@@ -441,7 +450,7 @@ def baseline(run: RunLike) -> RunConfig:
             **{key: defaults[key] for key in _NOT_IN_BASELINE},
             **METHODS["data_parallel"].values,
             **joint_settings(flatten(config)),
-            "inner.horizon": horizon_of(config),
+            "inner.horizon": 0 if config.script.command else horizon_of(config),
             "rounds": steps,
             "eval_every": max(1, round(every)) if config.eval_every else 0,
             CHECKPOINT_EVERY: 0 if has_preset_checkpoints(config) else config.snapshot_every,  # it has no preset

@@ -14,16 +14,17 @@ from workbench.analysis.run_sets.labels import are_numbers, coordinate, labels_o
 from workbench.analysis.run_sets.sweep_files import SweepPlace
 from workbench.analysis.tables import Array
 from workbench.config.keys import METHOD
+from workbench.config.placeholders import STEPS
 from workbench.errors import ConfigError
 
 SEED, RUN = "seed", "run"
 SWEPT = "swept_keys"
 """Attribute of runs from the folders of a sweep: the keys that it varied, with spaces between."""
-DERIVED = ("rounds", "eval_every", "first_round", "snapshot_every", "inner.horizon", "inner.rate", "outer_rate")
+DERIVED = ("rounds", "eval_every", "first_round", "snapshot_every", "inner.horizon", STEPS, "inner.rate", "outer_rate")
 """Settings that often follow from others, by a budget or by tuning; the others are preferred as dimensions."""
 INCIDENTAL = ("preset", "machine.")
 """Prefixes of settings that become dimensions only if nothing else tells runs apart."""
-FITTED = ("inner.horizon", "inner.warmup")
+FITTED = ("inner.horizon", "inner.warmup", STEPS)
 """Settings that a sweep may fit to the outages of each seed."""
 FILLED_MIN = 0.5
 """Runs form a grid if they fill more than this share of it."""

@@ -8,10 +8,11 @@ from typing import Any
 
 from workbench.config.budgets import NO_LIMIT
 from workbench.config.methods._base import AVERAGE_PARAMS, BLOCKING, Fidelity, Method
+from workbench.config.placeholders import BATCH_SCALE
 from workbench.errors import ConfigError
 
 DATA_PARALLEL = "data_parallel"
-JOINT_KEYS = frozenset({"learners", "data.streams", "inner.batch", "virtual.step_s"})
+JOINT_KEYS = frozenset({"learners", "data.streams", "inner.batch", BATCH_SCALE, "virtual.step_s"})
 """Keys that `joint_settings` computes from those of the separate learners."""
 COUNTS = ("period", "rounds", "first_round", "eval_every", "snapshot_every")
 """Keys that count in merges. Whoever gives one of them counts on a merge for each step."""
@@ -25,8 +26,11 @@ def is_joint(values: Mapping[str, Any]) -> bool:
 def joint_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings of one process that trains on the sequences of all learners."""
     learners, global_batch = values["learners"], values["global_batch"]
+    joint = {"learners": 1, "data.streams": learners * values["data.streams"]}
+    if values.get("script.command"):
+        return joint | {BATCH_SCALE: learners * values[BATCH_SCALE]}
     batch = learners * values["inner.batch"]
-    joint = {"learners": 1, "data.streams": learners * values["data.streams"], "inner.batch": batch}
+    joint["inner.batch"] = batch
     if global_batch % batch and global_batch > batch:
         if values["data.own"]:
             raise ConfigError(
@@ -44,6 +48,9 @@ def joint_settings(values: Mapping[str, Any]) -> dict[str, Any]:
 def separate_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     """Undo `joint_settings`: return settings with a learner for each stream of the joint batch."""
     streams, joint_batch, global_batch = values["data.streams"], values["inner.batch"], values["global_batch"]
+    if values.get("script.command"):
+        separate = {"learners": streams, "data.streams": 1, "virtual.step_s": values["virtual.step_s"]}
+        return separate | {BATCH_SCALE: values[BATCH_SCALE] / streams}
     batch = next(rows for rows in range(max(1, joint_batch // streams), 0, -1) if not global_batch % rows)
     separate = {"learners": streams, "data.streams": 1, "inner.batch": batch}
     separate["virtual.step_s"] = values["virtual.step_s"]

@@ -13,6 +13,7 @@ from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_ch
 from workbench.config.keys import CHOICES, COMMAND, METHOD, SETTINGS, flatten, parse
 from workbench.config.load import starting_point
 from workbench.config.methods import METHODS, method_of
+from workbench.config.placeholders import takes_batch
 from workbench.config.script_limits import takes_script, why_ignored
 from workbench.config.script_trust import value_as_text
 from workbench.dashboard.components import fields as form_fields
@@ -195,7 +196,7 @@ def form_of(base: RunConfig) -> tuple[list[dict[str, Any]], dict[str, str]]:
     texts |= {"name": "", OPTIONS: ""}
     keys = [key for key in FORM_KEYS if not (base.script.command and why_ignored(key))]
     order = [*(key for key in FIRST if key in keys), *(key for key in keys if key not in (*FIRST, "preset"))]
-    methods = filter(takes_script, METHODS) if base.script.command else METHODS
+    methods = [name for name in METHODS if not base.script.command or takes_script(name, takes_batch(base.script))]
     names = {**form_fields.LABELS, CHAOS: "failure rate (MTBF)"}
     choices = [NOTHING, METHOD, CHAOS, *(key for key in keys if key not in NOT_VARIED)]
     fields: list[dict[str, Any]] = [

@@ -53,6 +53,7 @@ from workbench.training.frozen_file import save_frozen
 from workbench.training.program import enable_compile_cache, run_header
 from workbench.training.programs import new_program, program_sizes, script_warnings
 from workbench.training.room import Demand, check_room
+from workbench.training.script.placeholder_trials import check_placeholders
 from workbench.training.states import syncer_part
 
 
@@ -137,6 +138,7 @@ def prepare(folder: RunFolder) -> PreparedMessage:
     elsewhere = (folder.path / LISTENING_FILE).exists()
     learners = 0 if elsewhere else config.learners
     program, weights = new_program(config, corpus, learners)
+    check_placeholders(program)
     check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
     work = Work.SYNCER if elsewhere else Work.REAL
     room_note = check_room(Demand(config, work, program_sizes(program), folder.path))

@@ -23,6 +23,7 @@ from workbench.config import RunConfig, flatten
 from workbench.config.aliases import documented_key
 from workbench.config.attention import AUTO, XLA, depends_on_device
 from workbench.config.keys import SETTINGS
+from workbench.config.placeholders import BATCH_SCALE, PLACEHOLDERS, STEPS
 from workbench.config.requirements import WHOLE
 from workbench.datasets import Corpus
 from workbench.engine.remote.auth import ClientKeys, host_and_port, secure_client
@@ -246,6 +247,7 @@ class SyncerHandshake:
 
 
 FREE = frozenset(key for key, setting in SETTINGS.items() if setting.per_machine or setting.live in ("policy", "merge"))
+FREE -= frozenset(PLACEHOLDERS)  # a script's paths may differ, but not its batch and its length
 """Keys that may differ at a learner: the syncer decides by them, or they concern only one machine."""
 
 
@@ -258,6 +260,8 @@ UNSAID: Claims = {
     "capture_at": "pull",
     "inner.grad_reduction": "micro_batch",
     "model.remat_policy": "full",
+    BATCH_SCALE: "1.0",
+    STEPS: "none",
 }
 """Values that need no claim, so that a syncer of a release without their keys accepts the learner."""
 

@@ -21,6 +21,7 @@ from workbench.config.budgets import check_length
 from workbench.config.combinations import WHOLE, needs_simulation
 from workbench.config.keys import METHOD, SETTINGS, live_keys, setting_of, slot_of
 from workbench.config.methods import horizon_of, method_name
+from workbench.config.placeholders import BATCH_SCALE
 from workbench.config.registry import sources_in
 from workbench.config.script_limits import check_abilities, refuse_ignored
 from workbench.errors import ConfigError
@@ -120,7 +121,7 @@ def changes_of(parent: RunConfig, wanted: Mapping[str, Any]) -> Changes:
     if config.until.epochs:
         raise ConfigError("what-if cannot change until.epochs: a run stores them as tokens; allowed: until.tokens")
     values = {key: new for key, (_, new) in diff(parent, config).items()}
-    if is_twin and config.inner.batch != parent.inner.batch:
+    if is_twin and values.keys() & {"inner.batch", BATCH_SCALE}:
         raise ConfigError(
             "what-if cannot switch to or from data_parallel: the tape has the step times of another batch size, and "
             "one process has no failures of single learners; try elastic_data_parallel",

@@ -9,8 +9,9 @@ from typing import Any
 
 from workbench.config.aliases import documented_key, known_key, unquoted_numbers, with_known_keys
 from workbench.config.data_paths import join_paths
-from workbench.config.keys import COMMAND, SETTINGS
+from workbench.config.keys import COMMAND, SETTINGS, convert
 from workbench.config.load import NAMED_BY, SCRIPT, TYPED, key_of
+from workbench.config.placeholders import AS_TEXT, BATCH_SCALE, STEPS, placeholder_keys
 from workbench.config.script_limits import RATE
 from workbench.errors import ConfigError
 from workbench.sweeps.conditions import LENGTH_KEYS, TIME
@@ -61,7 +62,10 @@ def adapted(study: SweepSpec, settings: Mapping[str, Any], conditions: Mapping[s
     Raises ConfigError: they would undo what the study compares.
     """
     given = _by_key(settings)
-    has_script = bool(given.get(SCRIPT) or given.get(COMMAND))
+    command = convert(COMMAND, given.get(SCRIPT) or given.get(COMMAND) or ())
+    placeholders = placeholder_keys(command)
+    has_own_length = bool(command) and (STEPS not in placeholders or STEPS in given)
+    has_own_rate = bool(command) and (BATCH_SCALE not in placeholders or given.get(BATCH_SCALE) == AS_TEXT)
     has_trainer = any(given.get(key) for key in OWN_TRAINER) or given.get("model.kind") == "vit"
     has_data = any(key in given for key in OWN_DATA)
     _refuse_conflicts(study, given, conditions)
@@ -74,12 +78,12 @@ def adapted(study: SweepSpec, settings: Mapping[str, Any], conditions: Mapping[s
     corpus = {} if has_trainer or has_data else {"data.path": str(corpus_folder())}
     own_conditions = dict(study.conditions)
     # A script's schedule is made for the length of its own loop.
-    if any(key in given for key in LENGTH_KEYS) or (has_script and own_conditions.get("budget") != TIME):
+    if any(key in given for key in LENGTH_KEYS) or (has_own_length and own_conditions.get("budget") != TIME):
         del own_conditions["total_steps"]
     return study._replace(
         fixed=study.fixed | corpus | given,
         conditions={**own_conditions, **conditions},
-        tune=[key for key in study.tune if not (has_script and known_key(key, SETTINGS) == RATE)],
+        tune=[key for key in study.tune if not (has_own_rate and known_key(key, SETTINGS) == RATE)],
     )
 
 

@@ -6,14 +6,34 @@ import math
 
 from workbench.algorithms.fragments import offsets
 from workbench.config import RunConfig, load
-from workbench.config.budgets import NO_LIMIT, horizon_of, merges_in_period
+from workbench.config.budgets import NO_LIMIT, has_total, horizon_of, merges_in_period
 from workbench.config.chosen_method import ChosenMethod
+from workbench.config.placeholders import STEPS, takes_steps
+from workbench.errors import ConfigError
 
 
 def awaits_length(config: RunConfig) -> bool:
     """Return whether the run has a script, and the user has set no end that is sure to come."""
     has_end = config.rounds < NO_LIMIT or config.until.tokens or config.until.seconds
     return bool(config.script.command) and not has_end
+
+
+def with_steps(config: RunConfig) -> RunConfig:
+    """Return a new run with a value for its command's ``{steps}``, which no later change of its length alters.
+
+    Raises ConfigError: only a budget gives its length.
+    """
+    if not takes_steps(config.script) or config.script.steps:
+        return config
+    planned = ending_after(config, 0) if awaits_length(config) else config
+    if not has_total(planned.rounds):
+        raise ConfigError(
+            "the command has {steps}, but the steps that this run's budget allows are unknown; "
+            f"give them as --set {STEPS}=N, or in a sweep give total_steps in place of the budget",
+            code="conflict",
+            key=STEPS,
+        )
+    return config.set({STEPS: horizon_of(planned)})
 
 
 def rounds_for(config: RunConfig, steps: int) -> int:
@@ -48,9 +68,17 @@ def ending_after(config: RunConfig, steps: int) -> RunConfig:
     return config.set(rounds=min(rounds_for(config, steps), NO_LIMIT - 1))
 
 
+def _is_fitted(config: RunConfig, steps: int) -> bool:
+    """Return whether ``{steps}`` has given a loop the run's length. Some scripts count from 0 up to that number."""
+    given = config.script.steps
+    if not given or steps not in (given, given + 1):
+        return False
+    return bool(config.until.seconds) or horizon_of(config) == given
+
+
 def length_warning(config: RunConfig, steps: int) -> str:
     """Return a line if the run is not as long as the script's loop of ``steps`` global steps, else ""."""
-    if ends_with_loop(config, steps):
+    if ends_with_loop(config, steps) or _is_fitted(config, steps):
         return ""
     end = "at its budget" if config.rounds == NO_LIMIT else f"after about {horizon_of(config):,} steps"
     if not steps:

@@ -24,6 +24,7 @@ import numpy as np
 import psutil
 
 from workbench.config import ScriptConfig
+from workbench.config.placeholders import expanded_command
 from workbench.config.script_folder import present_path, working_folder
 from workbench.config.script_trust import require_trusted
 from workbench.training.script import errors, reaper
@@ -180,7 +181,7 @@ class ScriptProcess:
                 wire.LEARNER_VARIABLE: str(self.place.learner),
                 wire.FOLDER_VARIABLE: str(folder),
             }
-            words = (present_path(word, self._script.cwd) for word in self._script.command)
+            words = (present_path(word, self._script.cwd) for word in expanded_command(self._script))
             command = [word.replace("{folder}", str(folder)) for word in words]
             self._launch(command, environment | variables)
             self._await(listener, "startup_limit_s", "join")

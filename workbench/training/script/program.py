@@ -18,7 +18,8 @@ import numpy as np
 from workbench.algorithms.digest import digest, digest_of_weights
 from workbench.algorithms.flat_tensors import tensors_by_name
 from workbench.algorithms.logged.entries import of_validation
-from workbench.config import InnerConfig, RunConfig
+from workbench.config import InnerConfig, RunConfig, ScriptConfig
+from workbench.config.placeholders import with_typed_batch
 from workbench.config.script_limits import check_abilities
 from workbench.datasets import Corpus, ValidationSet
 from workbench.datasets.sampling import FreshData
@@ -173,6 +174,14 @@ class ScriptProgram:
         validation_set = ValidationSet(f"{digest(identity):016x}", 0, 0, 0)
         return {"script": script, "yardstick": validation_set._asdict() if self.evaluates else None}
 
+    def trial_copy(self, script: ScriptConfig, is_late: bool) -> ScriptProcess:
+        """Return a copy for a further trial. One that ``is_late`` may begin at any step, as a joining learner does."""
+        description = self.description
+        learners = self.config.learners
+        plan = description.plan(learners) if is_late else CopyPlan(learners=learners, is_trial=True)
+        devices = device_variables(self.config, description.device_counts, 0)
+        return ScriptProcess(script, CopyPlace("trial"), script_environment(description.threads) | devices, plan)
+
     def keep_start(self, run: Path) -> None:
         config = self.config
         save_initial(run, self.initial_weights(config))
@@ -259,7 +268,9 @@ class ScriptProgram:
         if self._placement is None and devices != NO_DEVICES:
             self._placement = place_copies(self.config, description.device_counts)
         place, plan = CopyPlace(label, learner or 0, self.run), description.plan(self.config.learners)
-        process = ScriptProcess(self.config.script, place, script_environment(description.threads) | devices, plan)
+        # Many scripts validate on batches of their training size, and all arms must have one validation set.
+        script = with_typed_batch(self.config.script) if learner is None else self.config.script
+        process = ScriptProcess(script, place, script_environment(description.threads) | devices, plan)
         self._processes.add(process)
         if difference := description.tensor_difference(process.joined, place.learner):
             process.fail(errors.DIFFERS, difference)
