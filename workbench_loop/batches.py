@@ -107,8 +107,9 @@ class DealtLoader:
 
     def _opened(self) -> BatchDealer:
         if self._dealer is None:
-            seeds = self._session().data_seeds
-            self._dealer = BatchDealer(self.loader, self.length, self._share, seeds, rank_and_ranks()[0])
+            session = self._session()
+            rank = rank_and_ranks()[0]
+            self._dealer = BatchDealer(self.loader, self.length, self._share, session.data_seeds, rank, session.plan)
         return self._dealer
 
 

@@ -35,6 +35,7 @@ class OrderKeys(TypedDict, total=False):
     seed: int  # of this step or evaluation
     run_seed: int
     order_seed: int  # of the order of dealt batches; another run_seed asks for fresh data
+    fresh_step: int  # first local step with fresh data
     began_s: float  # start of the run [Unix time]
     rate_scale: float  # factor on the script's learning rate
     read: Sequence[str]  # names of the params for the reply

@@ -227,6 +227,7 @@ class RunSession:
                 # No share is left for an added learner, so it reads in another order.
                 self.data_seeds.run_seed = order_seed + head["learner"] // head["learners"]
                 self.data_seeds.fresh_seed = None if order_seed == head["run_seed"] else head["run_seed"]
+                self.data_seeds.fresh_step = head.get("fresh_step", 1)
                 self.progress.global_step, self.progress.rate_scale = head["global_step"], head["rate_scale"]
                 self.state.move_schedules(self.progress)
                 if self.progress.steps_made:

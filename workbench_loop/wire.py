@@ -12,7 +12,7 @@ none                                                             ``joined``: the
 ``step``           ``learner``, ``learners``, ``n``,             ``stepped``: ``loss``, ``tokens``, ``measures``,
                    ``global_step``, ``seed``, ``run_seed``,      ``batch_digest``; params named in ``read``
                    ``order_seed``, ``rate_scale``, ``read``,
-                   ``reply_slot``
+                   ``reply_slot``, ``fresh_step``
 ``read``           ``read``, ``reply_slot``                      ``done``: params named in ``read``
 ``read_local``                                                   ``done``: as params, the tensors that stay local
 ``get_opt_state``                                                ``done``: opt_state

@@ -13,13 +13,14 @@ import pytest
 
 import workbench as wb
 from tests.replay import checkpointed
-from tests.replay.tapes import changed, with_attribute
+from tests.replay.tapes import changed
 from workbench.algorithms.digest import digest
 from workbench.cli.main import main
-from workbench.config import load, to_toml
+from workbench.config import load
 from workbench.protocol.records import Kind
 from workbench.replay.checkpoint_start import programs_from
 from workbench.replay.exact import admitted
+from workbench.replay.extent import Extents
 from workbench.replay.stored_checkpoints import StoredCheckpoints
 from workbench.tape.checkpoints.weights import stored_weights
 from workbench.tape.store import ranges, to_records
@@ -90,10 +91,10 @@ def test_weights_after_every_merge_are_those_of_a_replay_from_the_start(name, re
         assert list(map(digest, session.flat_weights(merge))) == list(map(digest, from_start.flat_weights(merge)))
 
 
-def test_the_run_of_a_script_has_no_checkpoint_to_begin_at(late_run):
+def test_the_replay_of_a_script_has_no_checkpoint_to_begin_at(late_run):
     tape = wb.open_tape(late_run)
-    of_a_script = StoredCheckpoints(with_attribute(tape, "config", to_toml(load(script=["python", "train.py"]))))
-    assert StoredCheckpoints(tape).on_disk() and of_a_script.recorded and not of_a_script.on_disk()
+    assert Extents(tape, load(), None, None).checkpoints
+    assert not Extents(tape, load(script=["python", "train.py"]), None, None).checkpoints
 
 
 DAMAGE = {

@@ -215,13 +215,6 @@ def test_each_pair_of_an_effect_has_other_batches(train):
     assert first[0].loss == second[0].loss and abs(first[-1].loss - second[-1].loss) > 0.1
 
 
-@pytest.mark.usefixtures("one_worker")
-def test_an_effect_says_that_a_stream_has_no_other_batches(train):
-    run = train(EVALUATED.format("iter(range(99))"), **DECOUPLED)
-    with pytest.raises(wb.ConfigError, match="range_iterator"):
-        wb.effect(run.path, outer_learning_rate=0.5, pairs=2, from_round=4, horizon=4)
-
-
 def test_a_learner_that_returns_too_late_for_a_step_does_not_run_the_code_after_the_loop(train, caplog):
     source = """
     counts = dict(updates=0)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from contextlib import suppress
 from dataclasses import replace
 from heapq import heapify
 from typing import NamedTuple
@@ -20,7 +19,7 @@ from workbench.datasets.sampling import FreshData
 from workbench.effects.design import Design
 from workbench.effects.drafts import DraftWriter
 from workbench.effects.store import CHANGED, FINISHED, ArmCurve, ArmPoint
-from workbench.errors import ConfigError
+from workbench.errors import ConfigError, ReplayDiffers
 from workbench.protocol.divergence import DIVERGED, STALLED, DivergenceDetector
 from workbench.protocol.events import StopRequested
 from workbench.protocol.records import SYNCER, Kind, Record, failure_of
@@ -31,15 +30,20 @@ from workbench.replay.environment import device_differences, device_here
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
 from workbench.replay.what_if.fault_spans import overlap
 from workbench.replay.what_if.measured import MeasuredRun
-from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
+from workbench.replay.what_if.plan import BRANCH, Planner, WhatIfPlan, WhatIfQuestion
 from workbench.replay.what_if.recompute import WHO
+from workbench.replay.what_if.restored_scripts import check_restored_copies
 from workbench.replay.what_if.routes import Fork, program_of, reach_fork
 from workbench.replay.what_if.simulation import run_to_end
 from workbench.sweeps.recording import UserFiles
 from workbench.tape import open_tape
+from workbench.training.script.errors import ScriptError
 from workbench.training.trainer import Program
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
+
+EARLY_FORK_SHARE = 0.25
+"""Merges before a fork over those after it, up to which restoring a script would save little more than its check."""
 
 
 class EffectJob(NamedTuple):
@@ -56,6 +60,12 @@ class EffectJob(NamedTuple):
     sources: dict[str, str]  # code that the caller trusts, by digest
     files: UserFiles  # those that its arms rest on
     drafts: str = ""  # folder in which arms tell how far they are
+    unrestored: str | None = None  # result of `ArmTrainer.restore_script`, if another process has it
+
+    @property
+    def has_late_fork(self) -> bool:
+        design = self.design
+        return self.route == BRANCH and design.fork_merge > EARLY_FORK_SHARE * (design.last_merge - design.fork_merge)
 
 
 class ArmTrainer:
@@ -67,20 +77,58 @@ class ArmTrainer:
         self._planner = Planner(open_tape(job.run), job.run, job.events, job.checkpoint)
         self._programs: dict[RunConfig, Program] = {}
         self._fork: Fork | None = None
+        self._is_scripted = bool(self._planner.tape.attrs.get("script"))
+        self._unrestored = job.unrestored
 
     def train(self, pair: int, arm: str) -> ArmCurve:
         draft = DraftWriter(self.job.drafts, pair, arm)
+        if self._is_scripted and self.job.has_late_fork and self._fork is None and not self._unrestored:
+            self.restore_script(draft)
         try:
             if self._fork is not None:
                 discard_instances()
-                with suppress(UnusableCheckpoint):  # this arm needs something that the others did not
+                try:
                     return self._train(self._fork, pair, arm, draft)
+                except UnusableCheckpoint as error:  # this arm needs something that the others did not
+                    if self._is_scripted:
+                        self._unrestored = f"the checkpoint cannot be used, since {error.reason}"
             return self._planner.follow(
-                self.job.question, lambda plan: self._train(self._reach(plan, draft), pair, arm, draft)
+                self.job.question,
+                lambda plan: self._train(self._reach(plan, draft), pair, arm, draft),
+                from_start=self._is_scripted,
             )[0]
         finally:
-            for program in self._programs.values():
-                program.close()
+            self._close_programs()
+
+    def restore_script(self, draft: DraftWriter) -> str:
+        """Keep a script's fork for all arms; return why they must go the whole way instead, if they must."""
+        try:
+            self._fork = self._planner.follow(self.job.question, lambda plan: self._suspended_fork(plan, draft))[0]
+        except (ReplayDiffers, ScriptError) as error:  # an arm raises it again, unless restoring was the cause
+            self._unrestored = str(error)
+        finally:
+            self._close_programs()
+        draft.restart_clock()
+        return self._unrestored or ""
+
+    def _suspended_fork(self, plan: WhatIfPlan, draft: DraftWriter) -> Fork:
+        self._close_programs()  # of an attempt from another checkpoint
+        fork = self._recompute(plan, draft, checks_beyond=False)
+        if fork.replay is None or fork.branch is None:
+            raise ReplayDiffers(fork.plan.reason)
+        fork.replay.numbers.suspend_scripts()
+        if self.job.unrestored is None:
+            design = self.job.design
+            horizon_s = max(time_s for merge, time_s in design.times_s.items() if merge <= design.last_merge)
+            discard_instances()
+            check_restored_copies(fork, plan.parent.began_ns + round(horizon_s * SECOND))
+        if changed_variables():
+            raise ReplayDiffers("a custom part keeps values outside of its state")
+        return fork
+
+    def _close_programs(self) -> None:
+        for program in self._programs.values():
+            program.close()
 
     def _program(self, plan: WhatIfPlan, fresh_data: FreshData | None) -> Program:
         if plan.config not in self._programs:
@@ -89,6 +137,12 @@ class ArmTrainer:
         return self._programs[plan.config]
 
     def _reach(self, plan: WhatIfPlan, draft: DraftWriter) -> Fork:
+        fork = self._recompute(plan, draft, checks_beyond=True)
+        # No copy of the fork would get the other state of a script, or what a part keeps outside its state.
+        self._fork = None if self._is_scripted or changed_variables() else fork
+        return fork
+
+    def _recompute(self, plan: WhatIfPlan, draft: DraftWriter, checks_beyond: bool) -> Fork:
         measured = self.job.measured if plan.route == self.job.route else None
         restored = restored_merges(plan)
 
@@ -96,12 +150,8 @@ class ArmTrainer:
             if merges > restored:  # up to the checkpoint nothing is computed, which says nothing about the pace
                 draft.note(merges)
 
-        fork = reach_fork(plan, self._program(plan, None), note, measured)
+        fork = reach_fork(plan, self._program(plan, None), note, measured, checks_beyond)
         draft.restart_clock()
-        # A script has state that cannot be copied, and may load what the arm before has saved.
-        # So each of its arms goes the whole way, and is compared with the tape.
-        # The same holds for a part that keeps something outside its state.
-        self._fork = None if plan.config.script.command or changed_variables() else fork
         return fork
 
     def _train(self, fork: Fork, pair: int, arm: str, draft: DraftWriter) -> ArmCurve:
@@ -130,6 +180,7 @@ class ArmTrainer:
             device_here(parent.tape),
             device_differences(parent.tape) + ([f"their past is {fork.approximation}"] if fork.approximation else []),
             start_digest=start_digest,
+            unrestored=self._unrestored or "",
         )
 
 

@@ -44,6 +44,12 @@ def caveats_of(plan: WhatIfPlan, measured: MeasuredRun, pairs: Mapping[int, Pair
         )
     if plan.fork_ns and (reasons := [arm.reason for arm in arms if arm.route == SIMULATE]):
         yield Caveat("simulated_past", f"the pairs start from a simulated state, not the recorded one: {reasons[0]}")
+    if unrestored := [arm.unrestored for arm in arms if arm.unrestored]:
+        yield Caveat(
+            "from_the_start",
+            "each arm was trained from the start of the run, which gives the right answer but takes longer: "
+            f"{unrestored[0]}",
+        )
     if failing := sum(arm.part_failures > 0 for arm in arms):
         yield Caveat(
             "part_failed",

@@ -50,6 +50,7 @@ class ArmCurve(msgspec.Struct, omit_defaults=True):
     device_differences: list[str] = []  # from the run, as `workbench.replay.environment.device_differences` has them
     start_digest: str = ""  # of the weights with which its simulation began; earlier releases stored none
     inputs: dict[str, str] = {}  # as `workbench.training.validity` compares them
+    unrestored: str = ""  # why a script's arm was trained from the start of the run, although its fork is late
 
 
 Pair = dict[str, ArmCurve]

@@ -14,7 +14,8 @@ from typing import Any, NamedTuple
 
 from workbench.config.footprint import Work
 from workbench.effects.arms import ArmTrainer, EffectJob
-from workbench.effects.store import ARMS, ArmCurve, Pair
+from workbench.effects.drafts import DraftWriter
+from workbench.effects.store import ARMS, CHANGED, ArmCurve, Pair
 from workbench.engine.remote.auth import read_listening
 from workbench.host.claims import resident_bytes
 from workbench.host.cores import total_memory, usable_cores
@@ -106,15 +107,33 @@ def train_here(
     with ExitStack() as stack:
         stack.callback(workers.close)
         train = _place(workers, workload, tasks, background)
+        checked = tasks
+        if workload.config.script.command and workers.placement.workers > 1:
+            checked = _with_checked_forks(workers, workload, tasks, background is not None, poll)
         calls = {
             (index, arm): TrainingTask(workload, train, (*task, arm, devices))
-            for index, task in enumerate(tasks)
+            for index, task in enumerate(checked)
             for arm in ARMS
         }
         run_all(calls, workers, keep_arm, poll)
         if _may_idle(workers, workload):
             stack.pop_all()
             _keep_idle(setup, workers)
+
+
+def _with_checked_forks(
+    workers: SweepWorkers, workload: Workload, tasks: Sequence[PairTask], is_background: bool, poll: Callable[[], None]
+) -> list[PairTask]:
+    """Return the tasks with the result of one check of each script's fork, which every worker would repeat."""
+    calls = {
+        job.ticket: TrainingTask(workload, restore_script, (job, pair, is_background))
+        for job, pair in reversed(tasks)
+        if job.has_late_fork
+    }
+    unrestored: dict[str, str] = {}
+    if calls:
+        run_all(calls, workers, unrestored.__setitem__, poll)
+    return [(job._replace(unrestored=unrestored.get(job.ticket)), pair) for job, pair in tasks]
 
 
 def _place(
@@ -154,15 +173,27 @@ def train_arm(
     job: EffectJob, pair: int, arm: str, devices: str, trainers: dict[str, ArmTrainer] = _trainers
 ) -> ArmCurve:
     """Train an arm, and record its inputs; ``trainers`` keeps the way to its fork for the next one."""
+    with recording(job.files) as inputs:
+        curve = _trainer_of(job, trainers).train(pair, arm)
+    curve.inputs = inputs | {DEVICES: devices}
+    return curve
+
+
+def restore_script(job: EffectJob, pair: int, is_background: bool) -> str:
+    """Call `ArmTrainer.restore_script` in a worker; its progress counts as that of a pair's first arm."""
+    if is_background:
+        _lower_priority()
+    with recording(job.files):
+        return _trainer_of(job, _trainers).restore_script(DraftWriter(job.drafts, pair, CHANGED))
+
+
+def _trainer_of(job: EffectJob, trainers: dict[str, ArmTrainer]) -> ArmTrainer:
     if trainers and job.ticket not in trainers:
         trainers.clear()
         gc.collect()  # its worlds are full of cycles, and the pool has no room for two
-    with recording(job.files) as inputs:
-        if not trainers:
-            trainers[job.ticket] = ArmTrainer(job)
-        curve = trainers[job.ticket].train(pair, arm)
-    curve.inputs = inputs | {DEVICES: devices}
-    return curve
+    if not trainers:
+        trainers[job.ticket] = ArmTrainer(job)
+    return trainers[job.ticket]
 
 
 def train_arm_as_batch_work(job: EffectJob, pair: int, arm: str, devices: str) -> ArmCurve:

@@ -46,7 +46,8 @@ class Extents:
         self._stored = StoredCheckpoints(tape)
         self._merge_events = tape["merges"].dataset["event"]
         self._passed_over: dict[int, PassedOver] = {}  # for weights
-        self.checkpoints = self._stored.on_disk()
+        # A script may keep state, such as a prefetched batch, that no checkpoint holds.
+        self.checkpoints = [] if config.script.command else self._stored.on_disk()
 
     @property
     def merges(self) -> int:

@@ -45,6 +45,9 @@ class ReplayedCaptures(defaultdict[int, list[ReplayedCapture]]):
     def __init__(self, held: dict[int, list[ReplayedCapture]] | None = None) -> None:
         super().__init__(list, held or {})
 
+    def __deepcopy__(self, memo: dict[int, Any]) -> ReplayedCaptures:
+        return ReplayedCaptures({p: [replace(copy) for copy in copies] for p, copies in self.items()})
+
     def before(self, event: int) -> dict[int, list[ReplayedCapture]]:
         """Return copies of those that were captured before an event."""
         return {p: [replace(copy) for copy in copies if copy.event < event] for p, copies in self.items()}

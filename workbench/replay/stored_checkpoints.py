@@ -12,7 +12,6 @@ import msgspec
 import numpy as np
 import xarray as xr
 
-from workbench.config import from_toml
 from workbench.protocol.events import Received, SyncerInput
 from workbench.protocol.messages import StateCopy
 from workbench.protocol.records import SYNCER, label_of, learner_of, process_of
@@ -95,11 +94,8 @@ class StoredCheckpoints:
         return {number: checkpoint for number, checkpoint in sorted(checkpoints.items()) if SYNCER in checkpoint.parts}
 
     def on_disk(self) -> list[RecordedCheckpoint]:
-        """Return the recorded checkpoints that have a folder, newest first.
-
-        A script's run has none to begin at: the script may keep state, such as a prefetched batch, that none holds.
-        """
-        if self._folder is None or not self.recorded or from_toml(self._tape.attrs["config"]).script.command:
+        """Return the recorded checkpoints that have a folder, newest first."""
+        if self._folder is None:
             return []
         snapshots = self._folder.snapshots
         return [c for c in reversed(self.recorded.values()) if (snapshots / str(c.number)).is_dir()]

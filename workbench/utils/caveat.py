@@ -75,6 +75,8 @@ OF_EFFECTS = {
     "or each arm had another kind of device.",
     "simulated_past": "The recorded state at the fork could not be restored, for example with gossip. Both arms "
     "start from the same simulation of the run up to the fork.",
+    "from_the_start": "Copies of the script that were restored at the fork did not reproduce the recorded steps, or "
+    "could not be checked. Each arm was trained from the start of the run, which only takes longer.",
     "same_data": "All pairs gave the same result, for example because a custom loader ignores its seed. There is "
     "then no interval.",
     "unlike_recording": "Every unchanged arm differs from the recorded loss by more than 10 % plus the spread "

@@ -151,6 +151,15 @@ class JaxBackend(PayloadStore):
         last = next(filter(_can_finish, self.learners.values()), self._last_to_leave)
         self.program.finish(self.current, None if last is None else last.trainer)
 
+    def suspend_scripts(self) -> None:
+        """End the learners' copies of a script, and keep their states. Only a deep copy can compute then."""
+        if self._last_to_leave is not None:
+            self._last_to_leave.close()
+            self._last_to_leave = None
+        for learner in self.learners.values():
+            if isinstance(learner.trainer, ScriptTrainer):
+                learner.trainer = learner.trainer.suspend()  # type: ignore[assignment]
+
     def _new_learner(self, learner: int) -> LearnerArithmetic:
         """Return a learner without weights, after the end of the processes that it replaces."""
         for replaced in (self.learners.pop(learner, None), self._last_to_leave):

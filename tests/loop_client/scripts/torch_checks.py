@@ -24,6 +24,7 @@ from workbench_loop.state import ALL_ROWS, TRAVELLING_DTYPES, LoopRefusal, pack_
 from workbench_loop.torch_loaders import CHUNK_BATCHES
 from workbench_loop.torch_optimizers import TorchOptimizers
 from workbench_loop.torch_state import TorchState
+from workbench_loop.windows import HeldBatch
 
 SCHEDULERS = (
     lambda optimizer: lr_scheduler.CosineAnnealingLR(optimizer, 40),
@@ -240,6 +241,15 @@ def check_fresh_data_has_another_order_for_each_seed_and_the_same_in_a_joiner():
 
     assert read(1, True) == read(1, False) and set(read(1, True)) < set(range(1, 40, 2))
     assert len({read(seed, True) for seed in (None, 1, 2)}) == 3
+
+
+def check_a_held_batch_outlasts_its_buffer_and_takes_only_its_slice():
+    buffer = torch.arange(1000)
+    held = HeldBatch((buffer[:2], {"targets": buffer[2:4]}))
+    buffer.zero_()
+    inputs, others = held.release()
+    assert (inputs.tolist(), others["targets"].tolist()) == ([0, 1], [2, 3])
+    assert held.nbytes == 2 * inputs.untyped_storage().nbytes() == 32
 
 
 def check_a_scheduler_that_waits_out_an_overflow_has_its_rates_alone_also_in_a_joiner():

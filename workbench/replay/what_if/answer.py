@@ -61,9 +61,13 @@ class _Children:
             writer.close(self.parent.is_closed)
             self.paths.append(out)
             return
+        # A script may have state that no copy of the fork would get, so each seed goes the whole way.
+        is_scripted = bool(self.plan.config.script.command)
         for seed in range(seeds):
+            if seed and is_scripted:
+                self.fork = reach_fork(self.plan, self.program, self.progress, self.fork.measured, checks_beyond=False)
             path = out if seeds == 1 else out / f"seed-{seed}"
-            self._simulate(path, seed, is_last=seed == seeds - 1)
+            self._simulate(path, seed, is_last=is_scripted or seed == seeds - 1)
             self.paths.append(path)
 
     def _simulate(self, path: Path, seed: int, is_last: bool) -> None:

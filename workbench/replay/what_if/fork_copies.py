@@ -13,6 +13,7 @@ import numpy as np
 
 from workbench.algorithms.pages import trim_heap
 from workbench.training.disk_arrays import is_large, move_to_disk
+from workbench.training.script.trainer import SuspendedScript
 from workbench.virtual.jax_backend import JaxBackend
 
 COLLECTED_FROM = 250_000
@@ -60,6 +61,8 @@ def park(backend: JaxBackend) -> None:
         return
     arrays = list(_arrays_in(backend))
     memo = _shared(backend)
+    trainers: list[object] = [learner.trainer for learner in backend.learners.values()]
+    memo |= {id(trainer): trainer for trainer in trainers if isinstance(trainer, SuspendedScript)}
     for array, stored in zip(arrays, move_to_disk(arrays), strict=True):
         has_left_device = isinstance(array, jax.Array) and stored is not array
         memo[id(array)] = _ParkedDeviceArray(stored, array) if has_left_device else stored

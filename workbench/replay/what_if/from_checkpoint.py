@@ -18,7 +18,7 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.syncer_arithmetic import DecodedContribution
 from workbench.config import RunConfig
 from workbench.protocol import events as ev
-from workbench.protocol.actions import Merge, WriteCheckpoint
+from workbench.protocol.actions import Adopt, Merge, WriteCheckpoint
 from workbench.protocol.messages import Fragment, StateCopy
 from workbench.protocol.records import SYNCER, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.late_contributions import payload_handles
@@ -28,6 +28,7 @@ from workbench.replay.what_if.parent import BranchPoint, ParentRun
 from workbench.replay.what_if.past import PastCheck
 from workbench.replay.what_if.recompute import LearnerAtBranch, ScheduleReplay
 from workbench.replay.what_if.renumbering import ChangePoint, Renumbering
+from workbench.training.script.trainer import REPEATED_STEPS, ScriptTrainer, step_order
 from workbench.training.states import StateArrays, SyncerArrays
 from workbench.training.trainer import Program
 from workbench.virtual.checkpoint_stores import TemporaryCheckpointStore
@@ -57,6 +58,7 @@ class CheckpointBackend(JaxBackend):
         self._stored_checkpoints, self._number = stored, start.number
         self._start: CheckpointStart | None = start  # until it is installed
         self._is_written = False
+        self._unrestored = {learner_of(process) for process in stored.recorded[start.number].parts if process != SYNCER}
         self._bases: list[set[int]] = [set() for _ in range(config.fragments)]  # versions kept for stale contributions
         self._oldest = list(start.syncer.versions)  # of each fragment, from which on all versions were made here
 
@@ -104,6 +106,20 @@ class CheckpointBackend(JaxBackend):
         self._bases = [set() for _ in versions]
         if not self.is_idle:
             super().recover(versions)
+
+    def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
+        adopted = super().adopt_state(learner, order)
+        if learner in self._unrestored and order.source == "own":  # the run's own process went on without a restart
+            self._unrestored.remove(learner)
+            trainer = self.learners[learner].trainer
+            facts = self.facts(order.snapshot, learner)
+            if isinstance(trainer, ScriptTrainer) and facts["n"]:
+                orders = [
+                    step_order(self.config, learner, facts["n"] - back, max(facts["g"] - 1 - back, 0), 1.0)
+                    for back in reversed(range(min(REPEATED_STEPS, facts["n"])))
+                ]
+                trainer.repeat_steps(orders, trainer.opt_state(), trainer.params)
+        return adopted
 
     # checkpoints
 
@@ -203,6 +219,9 @@ class CheckpointReplay(ScheduleReplay):
         if self.numbers.is_idle:
             raise UnusableCheckpoint(MISMATCH, "the machines do not make the recorded decisions before it")
         return branch
+
+    def _shared_parts(self) -> list[object]:
+        return [*super()._shared_parts(), self.start, *self.start.states.values(), self._executed]
 
     def _encode_waiting_copies(self, process: int, before: int) -> None:
         """Make the payloads of a learner's contributions whose fate was open when its part was taken."""

@@ -144,6 +144,10 @@ class VersionStore:
         """Replace the kept versions by those of a checkpoint."""
         self._thetas = dict(thetas)
 
+    def shared_parts(self) -> list[object]:
+        """Return what never changes, and so need not be copied."""
+        return [self._recorded, *self._thetas.values()]
+
     def park(self) -> None:
         """Move the kept versions of a large model to disk."""
         self._thetas = dict(zip(self._thetas, move_to_disk(list(self._thetas.values())), strict=True))
@@ -259,6 +263,10 @@ class RecomputedLearner:
         renewed = msgspec.structs.replace(record, **values)
         # Equal values keep the tape's order of keys, and so its bytes, whether they were recomputed or not.
         return renewed if first_unlike(record, renewed) else record
+
+    def shared_parts(self) -> list[object]:
+        """Return what never changes, and so need not be copied."""
+        return [self._steps, self._place]
 
     def keep_payload(self, event: int, payload: Any) -> None:
         """Keep the payload of a capture until it arrives."""

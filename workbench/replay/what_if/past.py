@@ -37,9 +37,11 @@ class PastCheck:
     """A replay's comparison of the first ``shared`` of a parent's records, which a question leaves as they are.
 
     Its methods raise `ReplayDiffers` at the first difference that the environment does not explain.
+    ``is_restored`` says that the learners begin with a stored state.
     """
 
-    def __init__(self, parent: ParentRun, shared: int) -> None:
+    def __init__(self, parent: ParentRun, shared: int, is_restored: bool = False) -> None:
+        self._is_restored = is_restored
         self._parent = parent
         self._shared = shared
         self._environment = ApproximationCheck(parent.tape)
@@ -51,6 +53,11 @@ class PastCheck:
     def approximation(self) -> str:
         """The mark of a past that another environment has moved from the tape's; empty if they agree."""
         return self._environment.mark(self._findings)
+
+    @property
+    def largest_gap(self) -> float:
+        """Largest relative difference of a loss or a norm from the tape's."""
+        return self._findings.largest
 
     def step(self, step: ProgramStep, done: StepOutput) -> None:
         """Compare a recomputed inner step."""
@@ -89,9 +96,9 @@ class PastCheck:
             return len(parent.records)
         steps = STEPS_MIN * parent.config.learners
         if checkpoint is not None:
-            return _end_of(parent.records, checkpoint.event - parent.omitted, steps, merges=1)
+            return end_of(parent.records, checkpoint.event - parent.omitted, steps, merges=1)
         # Only a fragment's second merge reads an outer state.
-        return _end_of(parent.records, 0, steps, merges=parent.config.fragments + 1)
+        return end_of(parent.records, 0, steps, merges=parent.config.fragments + 1)
 
     def _programs(self, checkpoint: RecordedCheckpoint | None, stop: int) -> Programs:
         parent = self._parent
@@ -111,6 +118,11 @@ class PastCheck:
         is_gradual = findings.first_loss_gap <= self._gap_max
         if self._environment.differences and is_gradual and math.isfinite(findings.largest):
             return
+        if self._is_restored and self._parent.config.script.command:
+            raise ReplayDiffers(
+                f"a restored copy of the script does not reproduce the run: {findings.first.text()}; "
+                "pass the state that it keeps between steps to join in carry="
+            )
         raise ReplayDiffers(f"the run's past does not come out as recorded: {findings.first.text()}; {self._cause}")
 
     @property
@@ -125,7 +137,7 @@ class PastCheck:
         )
 
 
-def _end_of(records: Sequence[Record], first: int, steps: int, merges: int) -> int:
+def end_of(records: Sequence[Record], first: int, steps: int, merges: int) -> int:
     """Return the event after the first merge by which so many steps and merges follow ``first``, or else the end."""
     for event in range(first, len(records)):
         kind = records[event].kind

@@ -189,16 +189,17 @@ class Planner:
         return next(self._from_checkpoints(question), None) or self._plan(question, self._parent_for(None))
 
     def follow(
-        self, question: WhatIfQuestion, attempt: Callable[[WhatIfPlan], Result]
+        self, question: WhatIfQuestion, attempt: Callable[[WhatIfPlan], Result], from_start: bool = False
     ) -> tuple[Result, tuple[PassedOver, ...]]:
         """Return the result of the first plan that works, and the checkpoints that did not.
 
         Only the attempt shows that a checkpoint cannot be used, the tape lacks inputs, or a script stops elsewhere.
+        With ``from_start`` no checkpoint is tried.
         """
         plans: dict[int, WhatIfPlan] = {}
 
         def checkpoints() -> Iterator[RecordedCheckpoint]:
-            for plan in self._from_checkpoints(question):
+            for plan in () if from_start else self._from_checkpoints(question):
                 assert plan.checkpoint is not None
                 plans[plan.checkpoint.number] = plan
                 yield plan.checkpoint
@@ -219,6 +220,8 @@ class Planner:
 
     def _from_checkpoints(self, question: WhatIfQuestion) -> Iterator[WhatIfPlan]:
         """Yield a plan for each checkpoint that was complete before anything changes, newest first."""
+        if self._config.script.command and not question.paired:
+            return  # a script may keep state that no checkpoint holds, and only an effect checks for that
         # Stored machines have the parent's settings, so a change from the start needs the whole tape.
         reads_all = bool(question.values) and question.from_round is None
         plan: WhatIfPlan | None = None

@@ -30,6 +30,7 @@ from workbench.protocol.syncer.late_contributions import payload_handles
 from workbench.replay.machines import SyncerRerun
 from workbench.replay.program import Programs, read_programs
 from workbench.replay.what_if.changes import RecordedFault, differs
+from workbench.replay.what_if.fork_copies import park, working_copy
 from workbench.replay.what_if.learners import RecomputedLearner, TransferredStates, VersionStore
 from workbench.replay.what_if.live_changes import RecordedChange
 from workbench.replay.what_if.parent import BranchPoint, ParentRun, RecordedExit, RecordedIncarnation
@@ -85,6 +86,7 @@ class ScheduleReplay(SyncerRerun):
         super().__init__(config, parent.records, parent.origin, numbers.layouts)
         self.parent, self.numbers = parent, numbers
         self._past = past
+        self._first_input = parent.first_input
         self.stop_ns, self.asked, self.renumbered = stop_ns, asked, renumbered or Renumbering()
         self.log: list[tuple[list[Input], list[Record]]] = []  # the new journal from the parent's origin on
         self.records = parent.records[: parent.first_event]
@@ -119,7 +121,7 @@ class ScheduleReplay(SyncerRerun):
 
     def run(self, progress: Callable[[int], None] | None = None) -> BranchPoint | None:
         """Handle all inputs, or those before the branch, and return the branch."""
-        for number, item in islice(enumerate(self.parent.inputs), self.parent.first_input, None):
+        for number, item in islice(enumerate(self.parent.inputs), self._first_input, None):
             if self.stop_ns is not None and item.time_ns >= self.stop_ns:
                 self.start_up_to(sum(self.recorded[event].time_ns < self.stop_ns for event in self.starts))
                 return BranchPoint(len(self.records), self.stop_ns, number, True, "fault", [])
@@ -136,6 +138,23 @@ class ScheduleReplay(SyncerRerun):
                 progress(self.machine.state.merges)
         self.start_up_to(len(self.starts))
         return None
+
+    def continued(self, branch: BranchPoint, past: PastCheck, stop_ns: int) -> ScheduleReplay:
+        """Return a copy whose `run` follows the tape beyond the ``branch`` at which this one has stopped."""
+        park(self.numbers)
+        memo: dict[int, Any] = {id(part): part for part in self._shared_parts()}
+        memo[id(self.numbers)] = working_copy(self.numbers)
+        memo[id(self._past)] = past
+        for history in (self.log, self.records, self.sent, self.renewed):
+            memo[id(history)] = history.copy()
+        replay = deepcopy(self, memo)
+        replay._first_input = branch.number
+        replay.stop_ns = stop_ns
+        return replay
+
+    def _shared_parts(self) -> list[object]:
+        of_learners = [part for learner in self.learners.values() for part in learner.shared_parts()]
+        return [self.parent, self.recorded, self.origin, self.config, *self.versions.shared_parts(), *of_learners]
 
     @cached_property
     def recovery(self) -> restart.RecoveryState:

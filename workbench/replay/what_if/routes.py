@@ -93,15 +93,20 @@ class Fork:
 
 
 def reach_fork(
-    plan: WhatIfPlan, program: Program, progress: MergeCallback | None = None, measured: MeasuredRun | None = None
+    plan: WhatIfPlan,
+    program: Program,
+    progress: MergeCallback | None = None,
+    measured: MeasuredRun | None = None,
+    checks_beyond: bool = True,
 ) -> Fork:
     """Recompute the recording as far as it holds, and compare that with the tape.
 
     It raises `ReplayDiffers` if this process does not reproduce the run, and what `Planner.follow` handles.
+    Without ``checks_beyond``, steps after the fork are left to the caller to compare.
     """
-    past = PastCheck(plan.parent, 0 if plan.route == SIMULATE else plan.changed_at)
+    past = PastCheck(plan.parent, 0 if plan.route == SIMULATE else plan.changed_at, plan.checkpoint is not None)
     # Any other question only repeats the run, and its answer is how many records differ.
-    if plan.is_changed or plan.question.paired or plan.question.resimulate:
+    if checks_beyond and (plan.is_changed or plan.question.paired or plan.question.resimulate):
         past.replay_beyond(program, plan.checkpoint)
     fork = _follow_route(plan, program, past, progress, measured)
     return replace(fork, approximation=past.approximation)

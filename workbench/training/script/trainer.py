@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import threading
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import takewhile
 from types import MappingProxyType
@@ -22,6 +23,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.records import LOOP_END
 from workbench.protocol.same_data import BATCH_DIGEST, DIGESTED_STEPS
 from workbench.protocol.settings import awaits_all
+from workbench.training.disk_arrays import move_to_disk
 from workbench.training.script.metrics import logged_by
 from workbench.training.script.process import ScriptProcess
 from workbench.training.script.rounding import remainders
@@ -30,6 +32,8 @@ from workbench_loop.heads import MessageHead
 from workbench_loop.notices import store_warning
 
 LOCK_POLL_S = 0.01
+REPEATED_STEPS = 2
+"""Steps that a restored copy repeats. The first shares its random numbers with the code before the loop."""
 UNSEEDED_DATA = (
     "the script's first batch differs from one start to the next, so its copies may overlap or train on each other's "
     "validation data, and a replay will differ; seed what splits, shuffles or augments the data"
@@ -118,6 +122,8 @@ class ScriptTrainer:
         self.process = start()
         self.params: dict[str, Any] = {}
         self.has_stepped = False
+        self.steps_made = 0
+        self._last_orders: deque[MessageHead] = deque(maxlen=REPEATED_STEPS)
         self._written: dict[str, np.ndarray] = {}
         self._wanted: set[str] = set()  # by `copy_to_host`, at this boundary
         self._upcoming: list[int] = []  # fragments in the order in which they fall due
@@ -170,6 +176,8 @@ class ScriptTrainer:
         if stepped["kind"] == "stopped":
             return empty_step
         self.has_stepped, self._last_loss = True, stepped["loss"]
+        self.steps_made += 1
+        self._last_orders.append(order)
         if (n, g) == (1, 0) and self._first_batch not in (None, stepped["batch_digest"]):
             store_warning(self.process.folder, UNSEEDED_DATA)
         logged = logged_by(stepped, "step", without=("learning_rate", "grad_norm"))  # these are columns of /steps
@@ -245,21 +253,60 @@ class ScriptTrainer:
     def close(self) -> None:
         self.process.close()
 
+    def repeat_steps(
+        self, orders: Iterable[MessageHead], opt_state: list[np.ndarray], params: Mapping[str, np.ndarray]
+    ) -> None:
+        """Let a new copy make the last steps of the one that it stands in for, and then take its state.
+
+        It is then at the same place of its loop, and has any batch that the script draws one step in advance.
+        """
+        self.set_opt_state(opt_state)
+        for order in orders:
+            self.process.ask(order, params, limit="startup_limit_s")
+            self._last_orders.append(order)
+        self.process.ask({"kind": "set_opt_state"}, params, opt_state)
+
+    def suspend(self) -> SuspendedScript:
+        """End the copy between two steps, and return its state."""
+        boundary = self._boundary
+        on_host = [*boundary.on_host, *boundary.promised]  # the machine counts on these during the next step
+        boundary.fetch(list(self.params))  # for published fragments, which outlast the process
+        boundary.on_host = _stored(boundary.on_host)
+        # Without the remainders, with which a tensor could round to other bits.
+        params = _stored(self.process.read(list(self.params))) if boundary.rounded_off else boundary.on_host
+        opt_state = move_to_disk(self.opt_state())
+        self.close()
+
+        def restore() -> ScriptTrainer:
+            twin = ScriptTrainer(
+                self._config, self._inner, self._fragmentation, self._learner, self._start, self._fresh_data
+            )
+            twin._loop_steps = self._loop_steps
+            twin._last_loss = self._last_loss
+            if not self._last_orders:
+                twin.set_opt_state(opt_state)
+            else:
+                twin.repeat_steps(self._last_orders, opt_state, params)
+                twin._begin_boundary(boundary.rounded_off)
+                twin.copy_to_host(on_host)
+            twin.write(self._written)
+            return twin
+
+        return SuspendedScript(restore)
+
+
+class SuspendedScript:
+    """A `ScriptTrainer` without a process. Its deep copy is a trainer again, with a new copy of the script."""
+
+    def __init__(self, restore: Callable[[], ScriptTrainer]) -> None:
+        self._restore = restore
+
     def __deepcopy__(self, memo: dict[int, Any]) -> ScriptTrainer:
-        """Start another copy with the same params and opt_state; other state of the script begins anew."""
-        twin = ScriptTrainer(
-            self._config, self._inner, self._fragmentation, self._learner, self._start, self._fresh_data
-        )
-        twin._loop_steps, twin._last_loss = self._loop_steps, self._last_loss
-        twin.set_opt_state(self.opt_state())
-        if unwritten := [name for name in self.params if name not in self._written]:
-            with self._lock:  # without the remainders, with which a tensor could round to other bits
-                twin.process.ask({"kind": "read", "read": []}, self.process.read(unwritten))
-            twin._begin_boundary(self._boundary.rounded_off)
-            # The machine counts on these during the next step.
-            twin.copy_to_host([*self._boundary.on_host, *self._boundary.promised])
-        twin.write(self._written)
-        return twin
+        return self._restore()
+
+
+def _stored(tensors: Mapping[str, np.ndarray]) -> dict[str, np.ndarray]:
+    return dict(zip(tensors, move_to_disk(list(tensors.values())), strict=True))
 
 
 def step_order(
@@ -276,6 +323,7 @@ def step_order(
         "seed": sub_seed(seed, "script", learner, n) % 2**32,
         "run_seed": seed,
         "order_seed": config.seed,
+        "fresh_step": 1 if fresh_data is None else fresh_data.first_step(learner),
         "rate_scale": rate_scale,
     }
 

@@ -1,0 +1,104 @@
+"""Another order for batches that can only be read one after the other: they are shuffled within windows."""
+
+from __future__ import annotations
+
+import copy
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
+
+from workbench_loop.state import LoopRefusal
+
+WINDOW_STEPS = 512
+"""Steps whose batches are read ahead. With few, all pairs of an effect would see nearly the same data at each step."""
+WINDOW_STEPS_MIN = 128
+"""Fewest steps in a window of large batches. Shorter windows give an interval that is too narrow."""
+WINDOW_BYTES_MAX = 1 << 30
+
+
+class _HostTensor:
+    """Values of a PyTorch tensor in host memory. Its deep copy is a tensor on the original's device."""
+
+    def __init__(self, tensor: Any) -> None:
+        self._values = tensor.detach().to("cpu", copy=True)  # deepcopy would take the whole corpus along with a slice
+        self._device = tensor.device
+        self._requires_grad = tensor.requires_grad
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Any:
+        return self._values.to(self._device).requires_grad_(self._requires_grad)
+
+
+class HeldBatch:
+    """A copy of a batch, of about ``nbytes``. A loader may write its next batch into the same buffer."""
+
+    def __init__(self, batch: Any) -> None:
+        torch = sys.modules.get("torch")
+        tensors = {}
+        self.nbytes = 0
+        for leaf in _leaves(batch, set()):
+            if torch is not None and isinstance(leaf, torch.Tensor):
+                tensors[id(leaf)] = _HostTensor(leaf)
+                self.nbytes += leaf.numel() * leaf.element_size()
+            else:
+                self.nbytes += getattr(leaf, "nbytes", 0) or sys.getsizeof(leaf)
+        self._has_tensors = bool(tensors)
+        try:
+            self._batch = copy.deepcopy(batch, tensors)
+        except (TypeError, copy.Error) as error:
+            message = f"an effect shuffles copies of a stream's batches, and one cannot be copied ({error})"
+            raise LoopRefusal("fixed_order", f"{message}; let the loader yield arrays, numbers and text") from error
+
+    def release(self) -> Any:
+        """Return the batch as the loader gave it."""
+        return copy.deepcopy(self._batch) if self._has_tensors else self._batch
+
+
+def shuffled_in_windows(
+    batches: Iterable[Any], accumulation: int, order: Callable[[int, int], list[int]]
+) -> Iterator[Any]:
+    """Yield each batch once, in another order.
+
+    A step takes ``accumulation`` batches. ``order`` returns a permutation, given a window's length and its number.
+    """
+    for number, window in enumerate(_windows(batches, accumulation)):
+        for index in order(len(window), number):
+            yield window[index].release()
+        window.clear()  # before the next one is read
+
+
+def _windows(batches: Iterable[Any], accumulation: int) -> Iterator[list[HeldBatch]]:
+    window: list[HeldBatch] = []
+    nbytes = 0
+    for batch in map(HeldBatch, batches):
+        if len(window) == WINDOW_STEPS * accumulation or nbytes + batch.nbytes > WINDOW_BYTES_MAX:
+            if len(window) < WINDOW_STEPS_MIN * accumulation:
+                raise LoopRefusal(
+                    "fixed_order",
+                    f"an effect shuffles the batches of at least {WINDOW_STEPS_MIN} steps of a stream, and these take "
+                    f"more than {WINDOW_BYTES_MAX >> 20} MiB; give learner.batches indices or file names, and load "
+                    "them in the loop, or ask without pairs",
+                )
+            yield window
+            window = []
+            nbytes = 0
+        window.append(batch)
+        nbytes += batch.nbytes
+    yield window
+
+
+def _leaves(value: Any, seen: set[int]) -> Iterator[Any]:
+    """Yield the arrays and other values in any nesting of containers and attributes."""
+    if id(value) in seen:
+        return
+    if isinstance(value, Mapping):
+        parts: Iterable[Any] = value.values()
+    elif isinstance(value, (list, tuple)):
+        parts = value
+    elif hasattr(value, "__dict__") and not (hasattr(value, "dtype") or callable(value)):
+        parts = vars(value).values()
+    else:
+        yield value
+        return
+    seen.add(id(value))
+    for part in parts:
+        yield from _leaves(part, seen)
