@@ -1,10 +1,12 @@
 """Tokens a second of a PyTorch script with 20M parameters under the workbench, over those under torchft's DiLoCo.
 
-Run as ``python -m tests.benchmarks loop``, on two idle cores; it takes about three minutes. ``TORCHFT_PYTHON``, or else
-``WORKBENCH_REFERENCE_PYTHON``, is an interpreter with torch and torchft. Two learners train with H = 12, and both sides
-have the same settings of the allocator. In the calm pair of runs the workbench has ``method=diloco``, which does
-torchft's work. In the other pair it has its default method, and one learner runs at half speed. A learner's speed is
-that of its median period, without the first.
+Run as ``python -m tests.benchmarks loop``, on two idle cores; ``python -m tests.benchmarks.bench_loop calm`` makes only
+the first comparison. ``TORCHFT_PYTHON``, or else ``WORKBENCH_REFERENCE_PYTHON``, is an interpreter with torch and
+torchft. Two learners train with H = 12, and both sides have the same settings of the allocator.
+
+In the calm comparison the workbench has ``method=diloco``, which does torchft's work. Both sides stay alive and take
+turns of one period, because a machine's speed drifts by more than they differ. In the other comparison it has its
+default method, and one learner runs at half speed. A pause would change what that method does, so whole runs alternate.
 """
 
 from __future__ import annotations
@@ -13,26 +15,33 @@ import os
 import signal
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
-from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 import workbench as wb
 from tests.benchmarks.rows import Row, print_rows
+from tests.benchmarks.windows import spread_of
 from workbench.training.script.environment import ALLOCATOR_SETTINGS
 
 SCRIPT = Path(__file__).with_name("loop_script.py")
 ON_LOOPBACK = Path(__file__).parents[2] / ".ci/on-loopback"
 """Torchft's servers listen on all interfaces, so they get a network namespace."""
 LEARNERS, PERIOD = 2, 12
-FLAGS = ("--width", "528", "--layers", "6", "--period", str(PERIOD), "--steps", str(100 * PERIOD))
-CALM_PERIODS, STRAGGLER_PERIODS = 5, 2
-POLL_S, LIMIT_S = 0.5, 900.0
+PERIODS_MAX = 100
+FLAGS = ("--width", "528", "--layers", "6", "--period", str(PERIOD), "--steps", str(PERIODS_MAX * PERIOD))
+WARM_TURNS = 3
+"""Turns that do not count. The first merges touch new memory."""
+CALM_TURNS = 24
+STRAGGLER_RUNS = 3
+STRAGGLER_PERIODS = 2
+POLL_S = 0.2
+LIMIT_S = 900.0
 CLIENT_SHARE_MAX, CALM_RATIO_MIN = 0.05, 0.97
 
 Launcher = Callable[[list[str], Path], AbstractContextManager[Callable[[], bool]]]
@@ -42,36 +51,83 @@ Launcher = Callable[[list[str], Path], AbstractContextManager[Callable[[], bool]
 class LoggedStep(NamedTuple):
     """A line of the script's log."""
 
-    time_s: float
+    began_s: float
+    ended_s: float
     learner: float
+    step: float
     tokens: float
     step_cpu_s: float
     client_cpu_s: float
 
 
-def run(calm_periods: int = CALM_PERIODS, straggler_periods: int = STRAGGLER_PERIODS) -> list[Row]:
-    python = os.environ.get("TORCHFT_PYTHON") or os.environ.get("WORKBENCH_REFERENCE_PYTHON")
-    if not python:
-        raise SystemExit("set TORCHFT_PYTHON or WORKBENCH_REFERENCE_PYTHON to an interpreter with torch and torchft")
-    ours, theirs = ([python, str(SCRIPT), mode, *FLAGS] for mode in ("workbench", "torchft"))
-    calm = _measure(partial(_under_workbench, method="diloco"), ours, calm_periods)
-    calm_torchft = _measure(_under_torchft, theirs, calm_periods)
-    unequal = _measure(partial(_under_workbench, fragments=PERIOD), [*ours, "--straggler"], straggler_periods)
-    unequal_torchft = _measure(_under_torchft, [*theirs, "--straggler"], straggler_periods)
-    return [
-        *_comparison("calm, method=diloco", calm, calm_torchft, CALM_RATIO_MIN),
-        *_comparison("one learner at half speed, default method", unequal, unequal_torchft, 1.0),
-    ]
+Stretch = list[list[LoggedStep]]
+"""Successive steps of each learner."""
 
 
-def _comparison(name: str, ours: list[LoggedStep], theirs: list[LoggedStep], ratio_min: float) -> list[Row]:
-    ratio = _tokens_per_s(ours) / _tokens_per_s(theirs)
-    warm_steps = ours[len(ours) // 2 :]
-    share = sum(step.client_cpu_s for step in warm_steps) / sum(step.step_cpu_s for step in warm_steps)
+class RunningSide(NamedTuple):
+    """The learners under the workbench or under torchft."""
+
+    log: Path
+    turns: Path
+    is_running: Callable[[], bool]
+
+    def steps(self, count: int) -> Stretch:
+        """Wait until each learner has made so many steps, and return all."""
+        limit_s = time.monotonic() + LIMIT_S
+        while True:
+            steps: Stretch = [[] for _ in range(LEARNERS)]
+            for line in self.log.read_text().split("\n")[:-1]:
+                step = LoggedStep(*map(float, line.split()))
+                if step.step == 0:  # any earlier steps were a trial's
+                    steps[int(step.learner)].clear()
+                steps[int(step.learner)].append(step)
+            if min(map(len, steps)) >= count:
+                return steps
+            assert self.is_running() and time.monotonic() < limit_s, f"only {list(map(len, steps))} steps"
+            time.sleep(POLL_S)
+
+    def take_turn(self, number: int) -> Stretch:
+        """Return the steps from the middle of a period to that of the next."""
+        os.truncate(self.turns, number + 1)
+        first = number * PERIOD + PERIOD // 2
+        return [steps[first:] for steps in self.steps(first + PERIOD)]
+
+
+def run() -> list[Row]:
+    return [*calm(), *with_straggler()]
+
+
+def calm(turns: int = CALM_TURNS) -> list[Row]:
+    with (
+        _started(partial(_under_workbench, method="diloco"), ["workbench"], takes_turns=True) as ours,
+        _started(_under_torchft, ["torchft"], takes_turns=True) as theirs,
+    ):
+        pairs = [(ours.take_turn(number), theirs.take_turn(number)) for number in range(WARM_TURNS + turns)]
+    return _comparison("calm, method=diloco", pairs[WARM_TURNS:], CALM_RATIO_MIN, "95 % interval")
+
+
+def with_straggler(runs: int = STRAGGLER_RUNS) -> list[Row]:
+    def measure(launcher: Launcher, mode: str) -> Stretch:
+        with _started(launcher, [mode, "--straggler"], takes_turns=False) as side:
+            learners = side.steps((1 + STRAGGLER_PERIODS) * PERIOD)
+        return [steps[PERIOD : len(steps) // PERIOD * PERIOD] for steps in learners]
+
+    ours = partial(_under_workbench, fragments=PERIOD)
+    pairs = [(measure(ours, "workbench"), measure(_under_torchft, "torchft")) for _ in range(runs)]
+    return _comparison("one learner at half speed, default method", pairs, 1.0, "range")
+
+
+def _comparison(name: str, pairs: list[tuple[Stretch, Stretch]], ratio_min: float, interval: str) -> list[Row]:
+    ours, theirs = zip(*pairs, strict=True)
+    ratio = spread_of([_tokens_per_s(own) / _tokens_per_s(other) for own, other in pairs])
+    steps = [step for stretch in ours for learner_steps in stretch for step in learner_steps]
+    share = sum(step.client_cpu_s for step in steps) / sum(step.step_cpu_s for step in steps)
     return [
-        Row(f"{name}: workbench", _tokens_per_s(ours), "tokens/s", None, True),
-        Row("  torchft", _tokens_per_s(theirs), "tokens/s", None, True),
-        Row("  workbench over torchft, at least", ratio, "ratio", ratio_min, ratio >= ratio_min),
+        Row(f"{name}: workbench", statistics.median(map(_tokens_per_s, ours)), "tokens/s", None, True),
+        Row("  torchft", statistics.median(map(_tokens_per_s, theirs)), "tokens/s", None, True),
+        Row("  workbench over torchft, median, at least", ratio.middle, "ratio", ratio_min, ratio.middle >= ratio_min),
+        Row(f"    {interval} of {len(pairs)} pairs, from", ratio.low, "ratio", None, True),
+        Row("    to", ratio.high, "ratio", None, True),
         Row(
             "  CPU time of the client over the step's, at most",
             share,
@@ -82,28 +138,28 @@ def _comparison(name: str, ours: list[LoggedStep], theirs: list[LoggedStep], rat
     ]
 
 
-def _tokens_per_s(steps: list[LoggedStep]) -> float:
-    periods_s = (_periods_s(steps, learner) for learner in range(LEARNERS))
-    return sum(PERIOD * steps[0].tokens / statistics.median(lengths_s) for lengths_s in periods_s)
+def _tokens_per_s(stretch: Stretch) -> float:
+    return sum(sum(step.tokens for step in steps) / (steps[-1].ended_s - steps[0].began_s) for steps in stretch)
 
 
-def _periods_s(steps: list[LoggedStep], learner: int) -> list[float]:
-    """Return the lengths of a learner's periods after the first. Each ends with its merge."""
-    ends_s = [step.time_s for step in steps if step.learner == learner][PERIOD - 1 :: PERIOD]
-    return [end_s - start_s for start_s, end_s in pairwise(ends_s)]
-
-
-def _measure(launcher: Launcher, command: list[str], periods: int) -> list[LoggedStep]:
-    """Return the steps up to the moment at which each learner has made so many periods after its first."""
+@contextmanager
+def _started(launcher: Launcher, arguments: list[str], takes_turns: bool) -> Iterator[RunningSide]:
+    python = os.environ.get("TORCHFT_PYTHON") or os.environ.get("WORKBENCH_REFERENCE_PYTHON")
+    if not python:
+        raise SystemExit("set TORCHFT_PYTHON or WORKBENCH_REFERENCE_PYTHON to an interpreter with torch and torchft")
     with tempfile.TemporaryDirectory() as folder:
-        log, steps, limit_s = Path(folder, "steps"), [], time.monotonic() + LIMIT_S
+        log = Path(folder, "steps")
+        turns = Path(folder, "turns")
         log.touch()
-        with launcher([*command, "--log", str(log)], Path(folder)) as is_running:
-            while min(len(_periods_s(steps, learner)) for learner in range(LEARNERS)) < periods:
-                assert is_running() and time.monotonic() < limit_s, f"only {len(steps)} steps of {' '.join(command)}"
-                time.sleep(POLL_S)
-                steps = [LoggedStep(*map(float, line.split())) for line in log.read_text().split("\n")[:-1]]
-    return steps
+        turns.touch()
+        command = [python, str(SCRIPT), *arguments, *FLAGS, "--log", str(log)]
+        if takes_turns:
+            command += ["--turns", str(turns)]
+        with launcher(command, Path(folder)) as is_running:
+            try:
+                yield RunningSide(log, turns, is_running)
+            finally:
+                os.truncate(turns, PERIODS_MAX)  # a run stops only between two steps
 
 
 @contextmanager
@@ -126,4 +182,4 @@ def _under_torchft(command: list[str], folder: Path) -> Iterator[Callable[[], bo
 
 
 if __name__ == "__main__":
-    print_rows(run())
+    print_rows(calm() if sys.argv[1:] == ["calm"] else run())

@@ -26,6 +26,7 @@ import workbench_loop as wl  # noqa: E402
 from workbench_loop.sampling import sub_seed  # noqa: E402
 
 BATCH, LEARNERS = 4, 2
+TURN_POLL_S = 0.005
 LIMIT = timedelta(seconds=120)
 
 parser = argparse.ArgumentParser()
@@ -38,6 +39,7 @@ parser.add_argument("--same-data", action="store_true", help="all learners read 
 parser.add_argument("--straggler", action="store_true", help="learner 1 runs at half speed")
 parser.add_argument("--save", help="file for the final weights")
 parser.add_argument("--log", help="file that gets a line for each step")
+parser.add_argument("--turns", help="file with a byte for each period whose middle the learners may pass")
 parser.add_argument("--replica", nargs=2, metavar=("NUMBER", "LIGHTHOUSE"))
 args = parser.parse_args()
 torch.set_num_threads(1)
@@ -72,10 +74,18 @@ def seed_as_a_run(learner, step):
     torch.manual_seed(sub_seed(0, "script", 0 if args.same_data else learner, step + 1) % 2**32)
 
 
-def log(learner, step_cpu_s=0.0, client_cpu_s=0.0):
+def await_turn(step):
+    """Return the time at which a step may begin. The pause is far from a merge, whose whole cost is then in a turn."""
+    period, step_in_period = divmod(step, args.period)
+    while args.turns and step_in_period == args.period // 2 and os.path.getsize(args.turns) <= period:
+        time.sleep(TURN_POLL_S)
+    return time.time()
+
+
+def log(learner, step, began_s, step_cpu_s=0.0, client_cpu_s=0.0):
     if args.log:
         with open(args.log, "a") as file:
-            print(time.time(), learner, BATCH * CONTEXT, step_cpu_s, client_cpu_s, file=file)
+            print(began_s, time.time(), learner, step, BATCH * CONTEXT, step_cpu_s, client_cpu_s, file=file)
 
 
 def save(model):
@@ -87,11 +97,12 @@ def under_workbench():
     model, optimizer = build()
     learner = wl.join(model, optimizer)
     for step in learner.steps(args.steps):
+        began_s = await_turn(step)
         began = time.process_time()
         loss = train_step(model, optimizer, step, learner.index)
         stepped = time.process_time()
         learner.step(loss, tokens=BATCH * CONTEXT)
-        log(learner.index, stepped - began, time.process_time() - stepped)
+        log(learner.index, step, began_s, stepped - began, time.process_time() - stepped)
     save(model)
 
 
@@ -165,9 +176,10 @@ def torchft_replica(number, lighthouse):
     )
     with DiLoCo(manager, [model], optimizer, outer_optimizer(model), args.period, torch.device("cpu"), False):
         for step in range(args.steps):
+            began_s = await_turn(step)
             seed_as_a_run(number, step)
             train_step(model, optimizer, step, number)
-            log(number)
+            log(number, step, began_s)
     if number == 0:
         save(model)
     os._exit(0)  # its servers' threads would wait for the other replica

@@ -100,7 +100,6 @@ def test_a_late_effect_trains_little_more_than_the_steps_after_its_fork(
     assert not caveats & {"from_the_start", "same_data", "unequal_fork"}
     steps_after = sum(arm[-1].tokens for arm in points.values())
     steps_before = 0 if checkpoint_every else 2 * 160  # without a checkpoint, once for all arms
-    print("STEPS", orders["step"], steps_after)
     assert steps_after < orders["step"] - steps_before <= 1.5 * steps_after
     monkeypatch.setattr(arms, "EARLY_FORK_SHARE", math.inf)
     from_start, _ = cost_of_kill(run, pairs=1)
