@@ -68,7 +68,7 @@ def test_a_replay_is_bit_exact_and_leaves_the_scripts_files_alone(killed, order)
     assert not copies()
 
 
-def test_a_what_if_without_the_kill_branches_into_new_copies_and_replays(killed, tmp_path):
+def test_a_what_if_without_the_kill_leaves_no_copy_and_replays(killed, tmp_path):
     answer = wb.what_if(killed.path, without=["kill"], seeds=2, out=tmp_path / "answer")
     assert not copies()
     assert not list(tmp_path.rglob("final.npz"))
