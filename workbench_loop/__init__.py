@@ -10,10 +10,12 @@ The manual's page is ``docs/train/own-loop.md``.
 [0, 1, 2]
 """
 
+from workbench_loop.file_view import install_view as _install_view
 from workbench_loop.learner import Learner, folder, join
 from workbench_loop.reads import log_reads as _log_reads
 from workbench_loop.trainers import join_trainer
 
 __all__ = ["Learner", "folder", "join", "join_trainer"]
 
+_install_view()
 _log_reads()  # at import, since a script opens its data before it joins

@@ -5,11 +5,13 @@ from __future__ import annotations
 import glob
 import json
 import os
+import posix
 import sys
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from workbench_loop.file_view import is_view_busy
 from workbench_loop.provenance import LIBRARIES
 
 LOG_VARIABLE = "WORKBENCH_READS"
@@ -30,7 +32,7 @@ def is_tracked(path: str) -> bool:
 def changed_ns(path: str) -> int:
     """Return the time of a file's last change [Unix time, ns], which no tool can set back; 0 if there is no file."""
     try:
-        return os.stat(path).st_ctime_ns
+        return posix.stat(path).st_ctime_ns  # os.stat would answer for a copy's view
     except (OSError, ValueError):
         return 0
 
@@ -44,6 +46,8 @@ def watch_files(note: Callable[[str, bool], None]) -> None:
         target = arguments[1] if event == "os.rename" else getattr(arguments[0], "co_filename", arguments[0])
         caller = sys._getframe().f_back
         if caller is None or not isinstance(target, (str, bytes, os.PathLike)):
+            return
+        if is_view_busy():
             return
         # Imports list every folder of sys.path.
         counts = os.path.isfile(target) if event == "exec" else "importlib" not in caller.f_code.co_filename

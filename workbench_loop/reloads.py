@@ -8,6 +8,7 @@ import tempfile
 from contextlib import suppress
 from typing import Any
 
+from workbench_loop.file_view import is_view_busy
 from workbench_loop.notices import warn
 
 CHECKPOINT_SUFFIXES = (".pt", ".pth", ".ckpt", ".bin", ".tar", ".npz", ".pkl", ".msgpack", ".eqx", ".safetensors")
@@ -19,7 +20,7 @@ def watch_reloads(began_s: float) -> None:
         ended_s = os.fstat(file.fileno()).st_mtime
 
     def on_event(event: str, arguments: tuple[Any, ...]) -> None:
-        if event != "open" or arguments[2] & (os.O_WRONLY | os.O_RDWR):
+        if event != "open" or arguments[2] & (os.O_WRONLY | os.O_RDWR) or is_view_busy():
             return
         with suppress(OSError, TypeError, ValueError):
             path = os.fsdecode(arguments[0])

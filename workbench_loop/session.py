@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import gc
 import hashlib
-import io
 import logging
 import math
 import os
@@ -24,6 +22,7 @@ from workbench_loop.heads import MessageHead
 from workbench_loop.local_tensors import LocalTensors, frozen_digest, is_check_due, read_local
 from workbench_loop.lost_state import LostState
 from workbench_loop.notices import warn
+from workbench_loop.outputs import announce_trackers, finish_outputs
 from workbench_loop.plan import REVISION, given_plan
 from workbench_loop.progress import LoopProgress
 from workbench_loop.rank_states import gather_states, require_rank_count, state_of_rank, warn_of_unequal_params
@@ -92,7 +91,7 @@ class RunSession:
 
     def refuse(self, refusal: LoopRefusal) -> NoReturn:
         logger.error("workbench_loop: %s", refusal)
-        _flush_files()
+        finish_outputs(has_failed=True)
         self._reply({"kind": "refused", "code": refusal.code, "message": str(refusal)})
         if self._rank > 0:
             # Launchers kill all ranks once one has failed, and the run would not learn the cause from rank 0.
@@ -164,6 +163,7 @@ class RunSession:
         head["batch_digest"] = self._batch_digest(batch) if progress.steps_made < DIGESTED_STEPS else None
         if not progress.steps_made:
             self._carried.require_dealt_loaders()
+            announce_trackers()
         progress.end_step()
         if not self.plan.is_trial and is_check_due(progress.steps_made):
             self._local.check()
@@ -415,7 +415,7 @@ class RunSession:
             if self._ranks is not None:
                 self._ranks.send(order)
         if order.head["kind"] == "exit":
-            _flush_files()
+            finish_outputs()
             if self._ranks is not None:
                 with suppress(RuntimeError):  # a rank has left already
                     self._ranks.sum([0.0])  # all are killed once rank 0 has ended
@@ -450,13 +450,3 @@ def _add_metrics(head: MessageHead, metrics: dict[str, float]) -> None:
     head["measures"] = {name: value for name, value in metrics.items() if math.isfinite(value)}
     if nonfinite := {name: value for name, value in metrics.items() if not math.isfinite(value)}:
         head["nonfinite"] = nonfinite
-
-
-def _flush_files() -> None:
-    """Flush all open files and TensorBoard writers, which `os._exit` does not."""
-    objects = gc.get_objects()
-    writers = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
-    kinds = {kind for kind in set(map(type, objects)) if issubclass(kind, writers) or kind.__name__ == "SummaryWriter"}
-    for stream in (sys.stdout, sys.stderr, *(each for each in objects if type(each) in kinds)):
-        with suppress(OSError, ValueError, AttributeError):
-            stream.flush()

@@ -64,7 +64,8 @@ def test_indices_have_the_order_of_the_built_in_sampler(size):
 
 def test_the_client_is_alone_on_its_path_and_needs_only_numpy():
     assert [path.name for path in CLIENT_PATH.iterdir()] == ["workbench_loop"]
-    allowed = {*sys.stdlib_module_names, "numpy", "workbench_loop"} - {"pickle", "threading", "_thread", "concurrent"}
+    allowed = {*sys.stdlib_module_names, "numpy", "workbench_loop", "workbench_files"}
+    allowed -= {"pickle", "threading", "_thread", "concurrent"}
     for path in CLIENT_PATH.glob("workbench_loop/*.py"):
         nodes = list(ast.walk(ast.parse(path.read_text(encoding="utf-8"), feature_version=(3, 8))))
         modules = [node.module for node in nodes if isinstance(node, ast.ImportFrom)]

@@ -75,6 +75,9 @@ def _logged_inputs(rows: list[tuple[str, bool, int]], files: UserFiles, began_ns
     """Return the digests of what a script's copies have read or name, without what they have made themselves."""
     written = {path for path, is_written, _ in rows if is_written}
     first_read = {path: stamp_ns for path, _, stamp_ns in reversed(rows)}
+    # A checkpoint that a script resumes from is an input, since its copies overwrite only their private versions.
+    is_written_first = {path: is_written for path, is_written, _ in reversed(rows)}
+    written -= {path for path in written if not is_written_first[path] and 0 < first_read[path] == changed_ns(path)}
     modules = {path for path in first_read if path.endswith(".py") and os.path.isfile(path)}
     literals = (path for module in modules for path in _named_in(Path(module).read_bytes(), files.cwd))
     digests = {}

@@ -39,7 +39,9 @@ def new_program(
     if config.script.command:
         # The cores of this machine say nothing about learners that run elsewhere.
         threads = _threads_here(config) if learners else config.machine.threads
-        script = ScriptProgram.first_copy(with_steps(config), corpus, threads, on_this_host=learners > 0)
+        script = ScriptProgram.first_copy(
+            with_steps(config), corpus, threads, on_this_host=learners > 0, begins_run=True
+        )
         try:
             check_mixed_layers(config, script.fragmentation)
         except ConfigError:

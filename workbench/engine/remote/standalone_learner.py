@@ -290,11 +290,13 @@ class StandaloneLearner:
         from workbench.training.script.program import ScriptProgram
 
         config, learner = self.config, self.joining.learner
-        program = ScriptProgram.first_copy(config, corpus, config.machine.threads, learner)
+        folder = Path(self.joining.orphans, self.finding.facts.run_id.partition(".")[0])
+        program = ScriptProgram.first_copy(
+            config, corpus, config.machine.threads, learner, begins_run=True, source=folder
+        )
         self._checked(program)
         for claims in script_claims(program.fragmentation, program.description.frozen_digest):
             self._agree(claims)
-        folder = Path(self.joining.orphans, self.finding.facts.run_id.partition(".")[0])
         program.train_in(folder)
         logger.info("the script's log and files are in %s", folder, extra=NO_PREFIX)
         arithmetic = compiled_arithmetic(config, learner, corpus, program_of=lambda config, corpus: program)

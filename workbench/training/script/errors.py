@@ -13,6 +13,8 @@ DIFFERS = "script_differs"
 """Its tensors are not those of the run."""
 REFUSED = "script_refused"
 """The client refused what the script does."""
+WRITES = "script_writes"
+"""In a question or the trial, native code tried to change a file of the user's."""
 
 
 class ScriptError(ConfigError):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import secrets
 import select
 import shutil
 import signal
@@ -25,22 +24,29 @@ import psutil
 
 from workbench.config import ScriptConfig
 from workbench.config.placeholders import expanded_command
-from workbench.config.script_folder import present_path, working_folder
+from workbench.config.script_folder import present_path
 from workbench.config.script_trust import require_trusted
 from workbench.training.script import errors, reaper
+from workbench.training.script.changed_files import path_of_others
+from workbench.training.script.copy_files import STARTUP_PATH, CopyFiles, scratch_folder
 from workbench.utils.files import private
 from workbench_loop import preemption, wire
 from workbench_loop.heads import MessageHead
+from workbench_loop.outputs import TRACKING_VARIABLE
 from workbench_loop.plan import PLAN_VARIABLE, CopyPlan
 
 POLL_S = 0.25
 EXIT_LIMIT_S = 30.0
 """Longest wait for the exit code of a script that has closed its socket [s]."""
-FLUSH_LIMIT_S = 10.0
-"""Longest wait for a copy that is no longer needed to flush its files [s]."""
+FLUSH_LIMIT_S = 60.0
+"""Longest wait for a copy that is no longer needed to flush its files and finish its trackers [s]."""
 LOG_TAIL_BYTES = 1 << 16
 CAUSE_MAX = 200
 LOOPS = "learner.steps(n), or learner.epochs(n) and learner.batches(loader)"
+WRITE_ADVICE = (
+    "a trial, replay or what-if must not change your files, so let native code and other programs write to "
+    "wl.folder(), which is {folder} in the command"
+)
 SOCKET_ROOT_MAX = 80
 """Longest folder for a socket, whose whole path may have 103 bytes on macOS [bytes]."""
 _EXCEPTION = re.compile(r"^(?:\[rank\d+\]: *)?(?!\S*ChildFailedError)([\w.]*(?:Error|Exception)\b.*)$", re.MULTILINE)
@@ -50,12 +56,14 @@ _EXCEPTION = re.compile(r"^(?:\[rank\d+\]: *)?(?!\S*ChildFailedError)([\w.]*(?:E
 class CopyPlace(NamedTuple):
     """``label`` of a copy, the ``learner`` that it takes itself for, and the folder of its run.
 
-    Without a ``run``, its own folder and its log are temporary; the log of a failure stays.
+    Without a ``run``, its own folder and its log are temporary; the log of a failure stays. Such a copy changes no file
+    of the user's, and sees those with which the run in ``source`` began.
     """
 
     label: str
     learner: int = 0
     run: Path | None = None
+    source: Path | None = None
 
     @property
     def folder(self) -> Path:
@@ -191,6 +199,8 @@ class ScriptProcess:
             joined = self._reply("startup_limit_s", "join").head
         if joined.get("wire") != wire.VERSION:
             self.fail(errors.REFUSED, "has a workbench_loop of another release; remove that copy")
+        modules = joined["modules"].items()
+        joined["modules"] = {path: sha256 for path, sha256 in modules if not Path(path).is_relative_to(STARTUP_PATH)}
         self.joined = joined
 
     def _make_folder_and_log(self) -> Path:
@@ -207,11 +217,28 @@ class ScriptProcess:
         return self.place.folder
 
     def _launch(self, command: list[str], environment: dict[str, str]) -> None:
-        notice_file = os.path.join(tempfile.gettempdir(), f"wb-notice-{secrets.token_hex(8)}")
+        scratch = scratch_folder()
+        self._cleanup.callback(shutil.rmtree, scratch, ignore_errors=True)
+        self.files = files = CopyFiles(
+            self.place.label,
+            self._script.cwd,
+            environment,
+            scratch=scratch,
+            folder=self.folder,
+            log=self._log,
+            run=self.place.run,
+            source=self.place.source,
+        )
+        self._cleanup.callback(files.close)
+        notice_file = os.path.join(scratch, "notice")
+        tracking_file = os.path.join(scratch, "tracking")
+        variables = {preemption.NOTICE_VARIABLE: notice_file, TRACKING_VARIABLE: tracking_file}
         order = {
             "command": command,
-            "cwd": working_folder(self._script.cwd),
-            "environment": environment | {preemption.NOTICE_VARIABLE: notice_file},
+            "cwd": files.first_folder(command),
+            "environment": files.environment | variables,
+            "scratch": "" if files.keeps_outputs else scratch,
+            "tracking_file": "" if self.place.run is None else tracking_file,
             "notice_file": notice_file,
             "spread_s": preemption.SPREAD_S,
         }
@@ -219,7 +246,7 @@ class ScriptProcess:
             self._log_start = log.tell()
             # In a session of its own, Ctrl-C reaches only this process, which then ends the run in order.
             self._reaper = subprocess.Popen(
-                [sys.executable, "-P", reaper.__file__],
+                files.guarded([sys.executable, "-P", reaper.__file__]),
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
@@ -240,6 +267,8 @@ class ScriptProcess:
             self.fail(errors.REFUSED, f"wrote to the run's socket: {error}")
         if reply.head["kind"] == "refused":
             self.fail(errors.REFUSED, f"is refused: {reply.head['message']}")
+        if reply.head["kind"] in ("stepped", "stopped"):
+            self.files.end_start()
         self._is_idle = True
         return reply
 
@@ -269,11 +298,13 @@ class ScriptProcess:
             code = self._reaper.wait(EXIT_LIMIT_S)
         except subprocess.TimeoutExpired:
             self.fail(errors.RAISED, f"has left the run in {doing}, and does not exit")
+        if code and (denied := self.files.denied_write(self._log_tail())):
+            self.fail(errors.WRITES, f"was denied a file: {_printable(denied)[: 2 * CAUSE_MAX]}; {WRITE_ADVICE}")
         if not self.joined:
             what = f"failed before join{self._cause(code)}" if code else "ended without calling workbench_loop.join"
             self.fail(errors.NEVER_JOINED, what)
         if code:
-            self.fail(errors.RAISED, f"failed in {doing}{self._cause(code)}")
+            self.fail(errors.RAISED, f"failed in {doing}{self._cause(code)}{self._collision()}")
         advice = f"loop over {LOOPS}, and call learner.stop() before a break or an exit"
         self.fail(errors.ENDED, f"ended by itself in {doing}, before the last merge; {advice}")
 
@@ -281,13 +312,27 @@ class ScriptProcess:
         """Return the exit code, and the exception in the log or else its last line."""
         with suppress(ValueError):
             return f" ({signal.Signals(code - reaper.SIGNALLED).name})"
-        tail = ""
+        tail = self._log_tail()
+        lines = _EXCEPTION.findall(tail) or tail.strip().splitlines() or ["it printed nothing"]
+        return f" (exit {code}): {_printable(lines[-1])[:CAUSE_MAX]}"
+
+    def _collision(self) -> str:
+        """Return advice if the copy's last exception names a path that another copy has changed, else ""."""
+        exceptions = _EXCEPTION.findall(self._log_tail())
+        if self.place.run is None or not exceptions:
+            return ""
+        path = path_of_others(self.place.run, self.place.label, exceptions[-1], self.files.cwd)
+        return path and f"; another copy has written {_printable(path)}, so save in learner.folder inside the loop"
+
+    def _log_tail(self) -> str:
         with suppress(OSError), open(self._log, "rb") as log:
             log.seek(max(self._log_start, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
-            tail = log.read().decode(errors="replace")
-        lines = _EXCEPTION.findall(tail) or tail.strip().splitlines() or ["it printed nothing"]
-        last_line = "".join(filter(str.isprintable, lines[-1]))
-        return f" (exit {code}): {last_line[:CAUSE_MAX]}"
+            return log.read().decode(errors="replace")
+        return ""
+
+
+def _printable(text: str) -> str:
+    return "".join(filter(str.isprintable, text))
 
 
 def _release(process: subprocess.Popen[bytes]) -> None:

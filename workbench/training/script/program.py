@@ -30,6 +30,7 @@ from workbench.training.checkpoint_files import save_initial
 from workbench.training.frozen_file import save_frozen
 from workbench.training.scheduler import Placement
 from workbench.training.script import errors
+from workbench.training.script.changed_files import inherit_originals
 from workbench.training.script.devices import NO_DEVICES, device_counts, device_variables, place_copies
 from workbench.training.script.environment import script_environment
 from workbench.training.script.length import awaits_length, ending_after, ends_with_loop, length_warning
@@ -93,18 +94,29 @@ class ScriptProgram:
 
     @classmethod
     def first_copy(
-        cls, config: RunConfig, corpus: Corpus, threads: int | None, learner: int = 0, on_this_host: bool = False
+        cls,
+        config: RunConfig,
+        corpus: Corpus,
+        threads: int | None,
+        learner: int = 0,
+        on_this_host: bool = False,
+        begins_run: bool = False,
+        source: Path | None = None,
     ) -> ScriptProgram:
         """Run the script through its trial, and return the program whose start is that copy's tensors at ``join``.
 
         ``on_this_host`` says that all learners share the accelerators here. The program's config has the script's
-        length, unless the run has another end.
+        length, unless the run has another end. If the copy ``begins_run``, the data that it has prepared are kept. It
+        sees the files with which the copies in ``source`` began.
         """
         counts = device_counts(config) if on_this_host else []
         place_copies(config, counts).release()  # a held chip would look like an error of the script
         environment = script_environment(threads) | device_variables(config, counts, learner)
         plan = CopyPlan(learners=config.learners, is_trial=True)
-        with closing(ScriptProcess(config.script, CopyPlace("first copy", learner), environment, plan)) as process:
+        place = CopyPlace("first copy", learner, source=source)
+        with closing(ScriptProcess(config.script, place, environment, plan)) as process:
+            if begins_run:
+                process.files.keep_prepared_data()
             ours = {"threads": threads, "fragments": config.fragments, "fragmentation": config.fragmentation}
             description = msgspec.convert(process.joined | ours | {"device_counts": counts}, ScriptDescription)
             check_abilities(config, evaluates=description.evaluates, reads_rate_scale=description.reads_rate_scale)
@@ -186,6 +198,7 @@ class ScriptProgram:
         config = self.config
         save_initial(run, self.initial_weights(config))
         save_frozen(run, self.frozen)
+        inherit_originals(self.source, run)
         stored_as = {"fragments": config.fragments, "fragmentation": config.fragmentation}
         save_description(run, msgspec.structs.replace(self.description, **stored_as))
 
@@ -267,7 +280,7 @@ class ScriptProgram:
         devices = device_variables(self.config, description.device_counts, learner)
         if self._placement is None and devices != NO_DEVICES:
             self._placement = place_copies(self.config, description.device_counts)
-        place, plan = CopyPlace(label, learner or 0, self.run), description.plan(self.config.learners)
+        place, plan = CopyPlace(label, learner or 0, self.run, self.source), description.plan(self.config.learners)
         # Many scripts validate on batches of their training size, and all arms must have one validation set.
         script = with_typed_batch(self.config.script) if learner is None else self.config.script
         process = ScriptProcess(script, place, script_environment(description.threads) | devices, plan)

@@ -4,6 +4,9 @@ It runs as a file, so that it loads nothing of the workbench. The first line of 
 and ``environment``, and with the ``notice_file`` and ``spread_s`` of `workbench_loop.preemption`. The kernel closes
 stdin however its writer ends, SIGKILL included. A process group would not do: ``torchrun`` gives each rank a session of
 its own.
+
+If the writer is killed and the ``tracking_file`` exists, the script gets time to finish its trackers. The folder
+``scratch`` is removed at the end. Either may be "".
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ from __future__ import annotations
 import ctypes
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -24,6 +28,8 @@ import psutil
 PR_SET_CHILD_SUBREAPER = 36
 NOT_STARTED = 127
 NOTICES = (signal.SIGTERM, signal.SIGUSR1)
+TRACKERS_LIMIT_S = 10.0
+"""Longest life of a script after its learner's; it holds a device that the next copy needs [s]."""
 SIGNALLED = 128
 """Added to the number of the signal that ended the script, as a shell does."""
 
@@ -44,7 +50,7 @@ def main() -> int:
     except OSError as error:
         sys.stderr.write(f"{error.filename}: {error.strerror}\n")
         return NOT_STARTED
-    threading.Thread(target=_await_release, daemon=True).start()
+    threading.Thread(target=_await_release, args=[order["tracking_file"]], daemon=True).start()
     code = script.wait()
     if -code in NOTICES:  # it may have been only a shell or a launcher, and the run still needs the loop below it
         time.sleep(order["spread_s"])
@@ -54,7 +60,8 @@ def main() -> int:
     while _kill_descendants():
         with suppress(ChildProcessError):
             os.wait()
-    notice_file.unlink(missing_ok=True)
+    if order["scratch"]:
+        shutil.rmtree(order["scratch"], ignore_errors=True)
     return code if code >= 0 else SIGNALLED - code
 
 
@@ -63,8 +70,10 @@ def _announce(notice_file: Path) -> None:
         notice_file.touch(mode=0o600, exist_ok=False)
 
 
-def _await_release() -> None:
-    os.read(sys.stdin.fileno(), 1)
+def _await_release(tracking_file: str) -> None:
+    is_orphan = not os.read(sys.stdin.fileno(), 1)
+    if is_orphan and os.path.exists(tracking_file):
+        time.sleep(TRACKERS_LIMIT_S)  # the script finds its socket closed, and its exit ends this process
     _kill_descendants()
 
 

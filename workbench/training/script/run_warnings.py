@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from workbench.config import from_toml
+from workbench.training.script.changed_files import shared_files_warning
 from workbench_loop.notices import stored_warnings
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ def final_warnings(run: Path, tape: xr.DataTree) -> list[str]:
     has_scheduler = bool(script.get("cadences"))  # the client sets its rates, which may well rise again
     restarted = "" if has_scheduler else restarted_rate_warning(global_steps, learning_rates, process_numbers)
     lines = [*copy_warnings(run), restarted or unequal_rates_warning(global_steps, learning_rates)]
+    lines.append(shared_files_warning(run))
     if script.get("shape", {}).get("batches"):  # without epochs a learner reads on from its own position
         learners = from_toml(tape.attrs["config"]).learners
         lines.append(skipped_batches_warning(global_steps, steps["learner"].values, learners))

@@ -1,0 +1,112 @@
+"""Ways in which scripts use files: ``file_forms.py FORM`` runs one in the working folder, and prints what it sees."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+
+def look():
+    for folder, subfolders, names in os.walk(".."):
+        subfolders.sort()
+        print(folder, subfolders)
+        for path in (Path(folder, name) for name in sorted(names)):
+            print(path, path.is_symlink(), path.exists() and path.read_text())
+
+
+def saves():
+    Path("last.txt").write_text(Path("last.txt").read_text() + "+")
+    Path("../outside.txt").resolve().write_text("absolute")
+    os.makedirs("new/deep")
+    with tempfile.NamedTemporaryFile("w", dir="new", delete=False) as file:
+        file.write("atomic")
+    os.replace(file.name, "steps/2/weights.txt")
+    shutil.rmtree("steps/1")
+    os.rename("steps/2", "steps/3")
+    os.remove("latest")
+    os.symlink("steps/3", "latest")
+    shutil.copy2("latest/weights.txt", "best.txt")
+    os.chdir("new/deep")
+    print(Path.cwd().relative_to(Path(sys.argv[2])))
+    subprocess.run([sys.executable, "-c", "open('../../data/a.txt', 'w').write('child')"], check=True)
+    os.chdir("../..")
+    look()
+
+
+def edits():
+    with open("last.txt", "a") as file:
+        file.write(file.name)
+    with open("latest/weights.txt", "r+") as file:
+        file.write("X")
+    os.link("data/a.txt", "hard.txt")
+    os.truncate("hard.txt", 2)
+    os.chmod("../outside.txt", 0o600)
+    os.unlink("weights.txt", dir_fd=os.open("steps/1", os.O_RDONLY))
+    subprocess.run("mkdir shell && cat last.txt > shell/copy.txt", shell=True, check=True)
+    for call, path in ((os.rmdir, "data"), (os.mkdir, "data"), (os.remove, "missing"), (open, "no/file")):
+        try:
+            call(path)
+        except OSError as error:
+            print(error)
+    look()
+
+
+def cleans():
+    shutil.rmtree("steps")
+    os.makedirs("steps/9")
+    os.mkdir("fresh")
+    Path("steps/9/weights.txt").write_text("nine")
+    look()
+
+
+def arrays():
+    import sqlite3
+
+    import h5py
+    import numpy as np
+    from safetensors.numpy import load_file, save_file
+
+    save_file({"w": np.ones(2)}, "last.txt")
+    with h5py.File("data/a.txt", "w") as file:
+        file["w"] = load_file(os.path.abspath("last.txt"))["w"]
+    with h5py.File("data/a.txt") as file, sqlite3.connect("steps/log.db") as database:
+        database.execute("create table losses (loss)")
+        print(file["w"][:].sum())
+
+
+def orbax():
+    import numpy as np
+    import orbax.checkpoint as ocp
+
+    with ocp.StandardCheckpointer() as checkpointer:
+        checkpointer.save(Path("steps/2").absolute(), {"w": np.ones(2)}, force=True)
+        checkpointer.wait_until_finished()
+        print(checkpointer.restore(Path("steps/2").absolute())["w"].sum())
+
+
+def pytorch():
+    import torch
+    import torch.distributed.checkpoint as dcp
+    from torch.utils.tensorboard import SummaryWriter
+
+    with SummaryWriter("logs") as writer:
+        writer.add_scalar("loss", 1.0)
+    for path in ("logs/model.pt", Path("last.txt").absolute()):
+        torch.save({"w": torch.ones(2)}, path)
+    dcp.save(torch.load(os.path.abspath("last.txt"), mmap=True), checkpoint_id="steps/2")
+    params = {"w": torch.zeros(2)}
+    dcp.load(params, checkpoint_id="steps/2")
+    print(params["w"].sum().item())
+
+
+def downloads():
+    os.mkdir("corpus")
+    for name in ("corpus/train.txt", "corpus/valid.txt", "last.txt"):
+        Path(name).write_text("tokens")
+    print(Path("corpus/train.txt").read_text())
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]]()

@@ -1,0 +1,63 @@
+"""The record of the files that a run's copies have changed, and the warning about those that several of them write."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections import defaultdict
+from pathlib import Path
+
+from workbench.training.script.startup.workbench_files import paths
+from workbench.training.script.startup.workbench_files.originals import OriginalFiles
+
+NAMED_MAX = 3
+
+
+def originals_folder(run: Path) -> Path:
+    return run.resolve() / "script-start"
+
+
+def inherit_originals(source: Path | None, run: Path) -> None:
+    """Let a run that branches from ``source`` begin with the same files."""
+    if source is not None and originals_folder(source).is_dir() and not originals_folder(run).exists():
+        shutil.copytree(originals_folder(source), originals_folder(run), symlinks=True)
+
+
+def shared_files(run: Path) -> list[str]:
+    """Return the paths that several copies have written, the largest first, without empty ones such as locks."""
+    labels = defaultdict(set)
+    for change in OriginalFiles(str(originals_folder(run))).changes():
+        if change.access in (paths.WRITE, paths.APPEND, paths.REPLACE, paths.FILL):
+            labels[change.path].add(change.label)
+    sizes = {path: os.path.getsize(path) for path in labels if len(labels[path]) > 1 and os.path.exists(path)}
+    return sorted((path for path in sizes if sizes[path]), key=lambda path: -sizes[path])
+
+
+def shared_files_warning(run: Path) -> str:
+    """Return a line if several copies have written one file, else ""."""
+    if not (files := shared_files(run)):
+        return ""
+    return (
+        f"several copies of the script wrote {file_names(files)}; what is saved inside the loop is one learner's and "
+        "not merged, so save it in learner.folder, and save the final weights after the loop"
+    )
+
+
+def path_of_others(run: Path, label: str, error: str, cwd: str) -> str:
+    """Return the longest path that another copy has changed and that an error names, or "".
+
+    The error may quote it relative to the working folder ``cwd``.
+    """
+    changed = {change.path for change in OriginalFiles(str(originals_folder(run))).changes() if change.label != label}
+    named = (path for path in changed if path in error or repr(os.path.relpath(path, cwd)) in error)
+    return max(named, key=len, default="")
+
+
+def file_names(files: list[str]) -> str:
+    """Return the first paths of a list for a message.
+
+    >>> file_names(list("abcde"))
+    'a, b, c and 2 more'
+    """
+    names = "".join(filter(str.isprintable, ", ".join(files[:NAMED_MAX])))
+    return f"{names} and {len(files) - NAMED_MAX:,} more" if len(files) > NAMED_MAX else names

@@ -1,0 +1,169 @@
+"""The files of one start of a copy, from the workbench's side: it sets the view up, and clears it away.
+
+The view itself is `workbench.training.script.startup.workbench_files`, which runs in the script's processes.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from workbench.config.script_folder import present_path, working_folder
+from workbench.training.checkpoint_files import initial_path
+from workbench.training.script import write_guard
+from workbench.training.script.caches import cache_folders
+from workbench.training.script.changed_files import originals_folder
+from workbench.training.script.startup.workbench_files import paths, views
+from workbench.training.script.startup.workbench_files.originals import OriginalFiles
+from workbench.training.script.unguarded import FolderWatch
+from workbench_loop.reads import LOG_VARIABLE
+
+STARTUP_PATH = Path(__file__).resolve().with_name("startup")
+SCRATCH_ROOT_MAX = 50
+"""Longest folder for the scratch folder, in which multiprocessing makes sockets of at most 103 bytes [bytes]."""
+ANONYMOUS = re.compile(r"tmp\w{8}|wb-|workbench-|pymp-|torchelastic_")
+"""Start of the names of temporary files that no script asks for."""
+_DENIED = re.compile(r"^.*(?:Permission denied|Operation not permitted|cannot be opened).*$", re.MULTILINE)
+
+
+def scratch_folder() -> str:
+    """Make a temporary folder with a short path without links."""
+    root = os.path.realpath(tempfile.gettempdir())
+    is_short = len(os.fsencode(root)) <= SCRATCH_ROOT_MAX
+    return os.path.realpath(tempfile.mkdtemp(prefix="wb-", dir=root if is_short else "/tmp"))
+
+
+class CopyFiles:
+    """The view of the copy ``label``, whose own files go to ``folder`` and whose output goes to ``log``.
+
+    ``cwd`` is the script's recorded working folder, and ``scratch`` a `scratch_folder`. A copy without a ``run``
+    answers a question about the run in ``source``, or makes the trial. `environment` adds to the given variables.
+    """
+
+    def __init__(
+        self,
+        label: str,
+        cwd: str,
+        environment: Mapping[str, str],
+        *,
+        scratch: str,
+        folder: Path,
+        log: Path,
+        run: Path | None = None,
+        source: Path | None = None,
+    ) -> None:
+        self.cwd = os.path.realpath(working_folder(cwd))
+        # Only a sweep records the inputs of its runs, and these must not change one another's.
+        kind_of_run = views.SWEEP if LOG_VARIABLE in environment else views.RUN
+        kind = views.QUESTION if run is None else kind_of_run
+        caches = cache_folders(environment, self.cwd)
+        logs = map(os.path.realpath, filter(None, [str(log), environment.get(LOG_VARIABLE)]))
+        originals = "" if run is None else str(originals_folder(run))
+        shared = [scratch, *logs, *caches.values()]
+        self._plan = views.ViewPlan(kind, label, scratch, str(folder.resolve()), originals, shared, str(STARTUP_PATH))
+        self._overlay = self._plan.overlay()
+        self.environment = {
+            **environment,
+            views.VARIABLE: json.dumps(self._plan._asdict()),
+            "PYTHONPATH": os.pathsep.join(filter(None, [str(STARTUP_PATH), environment.get("PYTHONPATH")])),
+        }
+        self._is_starting = True
+        Path(self._plan.start_marker).touch()
+        if kind != views.RUN:
+            self._overlay.create()
+            self.environment["TMPDIR"] = self._make_temporary_folder()
+            # Native code could not find, or not make, the parents of a cache that does not exist yet.
+            self.environment |= {name: f"{scratch}/{name}" for name, path in caches.items() if not os.path.isdir(path)}
+        if kind == views.QUESTION:
+            self.environment |= {"WANDB_MODE": "disabled", "PYTHONDONTWRITEBYTECODE": "1"}
+            if source is not None:
+                self._show_start(source, cwd)
+        self._watch = FolderWatch(self.cwd) if kind == views.QUESTION and not self.is_guarded else None
+        if self._watch is not None and source is not None and initial_path(source).exists():
+            self._watch.copy_outputs(self._overlay, initial_path(source).stat().st_mtime)
+
+    @property
+    def keeps_outputs(self) -> bool:
+        """Whether `close` needs the scratch folder."""
+        return self._plan.kind == views.SWEEP
+
+    @property
+    def is_guarded(self) -> bool:
+        return self._plan.kind == views.QUESTION and write_guard.is_available()
+
+    def guarded(self, command: list[str]) -> list[str]:
+        """Return a command that, in a question, cannot write past the view."""
+        if not self.is_guarded:
+            return command
+        return write_guard.guarded(command, ["/dev", "/proc", self._plan.folder, *self._plan.shared])
+
+    def first_folder(self, command: Sequence[str]) -> str:
+        """Return the folder to start in. Python enters the overlay by itself, and so keeps its usual ``__file__``."""
+        if self._plan.kind == views.RUN or Path(command[0]).name.startswith("python"):
+            return self.cwd
+        return self._overlay.locate(self.cwd, paths.ENTER)
+
+    def end_start(self) -> None:
+        """Note that the copy has made a step."""
+        if self._is_starting:
+            self._is_starting = False
+            Path(self._plan.start_marker).unlink(missing_ok=True)
+
+    def denied_write(self, output: str) -> str:
+        """Return the last line of a failed copy's output that may come from the guard, or ""."""
+        lines = _DENIED.findall(output) if self.is_guarded else []
+        return lines[-1].replace(self._overlay.root, "").strip() if lines else ""
+
+    def keep_prepared_data(self) -> None:
+        """Give the new files of a copy that waits in ``join`` their real places, if it has read any of them again.
+
+        That is a download or a tokenised corpus, which all learners would otherwise write at once. Nothing is replaced.
+        """
+        log = Path(self._plan.access_log)
+        accesses = list(map(json.loads, log.read_bytes().splitlines())) if log.exists() else []
+        new = [(path, is_read) for path, is_read in accesses if not os.path.lexists(path)]
+        if not any(is_read for _, is_read in new):
+            return
+        used = {path for path, _ in new}
+        for place in self._overlay.own_files():
+            path = Path(self._overlay.outer_name(place))
+            if paths.is_within(str(path), used) and not os.path.lexists(path):
+                with suppress(OSError):  # the learners will try again, and say what is wrong
+                    path.parent.mkdir(parents=True, exist_ok=True)
+                    os.rename(shutil.copy2(place, f"{path}.{os.getpid()}.part"), path)
+
+    def close(self) -> None:
+        """Move what a sweep's copy has written to its own folder; its processes have ended."""
+        if self._watch is not None:
+            self._watch.warn_of_changes()
+        if not self.keeps_outputs or not os.path.isdir(self._plan.folder):
+            return
+        for place in self._overlay.own_files():
+            path = Path(self._overlay.outer_name(place))
+            name = path.relative_to(self.cwd if path.is_relative_to(self.cwd) else "/")
+            kept = Path(self._plan.folder, "files", name)
+            kept.parent.mkdir(parents=True, exist_ok=True)
+            shutil.move(place, kept)
+
+    def _make_temporary_folder(self) -> str:
+        """Return a folder for native code's temporary files. It links to the real one's, where a job may stage data."""
+        folder = Path(self._plan.scratch, "t")
+        folder.mkdir()
+        with suppress(PermissionError):
+            for entry in Path(tempfile.gettempdir()).iterdir():
+                if not ANONYMOUS.match(entry.name):
+                    (folder / entry.name).symlink_to(entry)
+        return str(folder)
+
+    def _show_start(self, source: Path, recorded_cwd: str) -> None:
+        originals = OriginalFiles(str(originals_folder(source)))
+        own_folders = [str(source.resolve() / "script")]
+        for path in originals.outermost_paths():
+            if not paths.is_within(path, own_folders):
+                self._overlay.show(present_path(path, recorded_cwd), originals.original(path))

@@ -1,0 +1,142 @@
+"""Redirection of the libraries that open files in native code."""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from . import paths
+from .overlay import FileOverlay
+from .redirection import BuiltinLike, PathArgument, PathRedirector
+
+FILE_URL = "file://"
+
+
+def _torch(redirector: PathRedirector, serialization: Any) -> None:
+    serialization.save = redirector.wrap(serialization.save, PathArgument(1, "f", paths.WRITE))
+    serialization.load = redirector.wrap(serialization.load, PathArgument(0, "f", paths.LOAD))  # for mmap=True
+    vars(sys.modules["torch"]).update(save=serialization.save, load=serialization.load)
+
+
+def _torchscript(redirector: PathRedirector, jit: Any) -> None:
+    jit.load = redirector.wrap(jit.load, PathArgument(0, "f", paths.LOAD))
+    module = jit.RecursiveScriptModule
+    module.save = redirector.wrap(module.save, PathArgument(1, "f", paths.WRITE))
+
+
+def _safetensors(redirector: PathRedirector, safetensors: Any) -> None:
+    modules = [module for name, module in list(sys.modules.items()) if name.partition(".")[0] == "safetensors"]
+    for name, argument in (
+        ("serialize_file", PathArgument(1, "filename", paths.WRITE)),
+        ("safe_open", PathArgument(0, "filename", paths.LOAD)),
+    ):
+        native = getattr(safetensors, name)
+        redirected = _like(native, redirector.wrap(native, argument))
+        for module in modules:
+            if vars(module).get(name) is native:
+                setattr(module, name, redirected)
+
+
+def _like(native: Any, function: Callable[..., Any]) -> Any:
+    """Return a function as it is, or as a class if it replaces one, which annotations and `isinstance` need."""
+    if not isinstance(native, type):
+        return function
+    methods = {
+        "__call__": lambda cls, *args, **kwargs: function(*args, **kwargs),
+        "__instancecheck__": lambda cls, value: isinstance(value, native),
+    }
+    return type("Redirecting", (type,), methods)(native.__name__, (), {})
+
+
+def _tensorstore(redirector: PathRedirector, tensorstore: Any) -> None:
+    """Redirect the stores of Orbax's checkpoints."""
+
+    def redirected(native: Callable[..., Any], spec: Any, *args: Any, **kwargs: Any) -> Any:
+        given = spec.to_json() if hasattr(spec, "to_json") else spec
+        options = {**given, **kwargs} if isinstance(given, dict) else kwargs
+        access = paths.FILL if options.get("create") or options.get("write") else paths.LOAD
+        located = _located_spec(given, lambda path: redirector.locate(path, access))
+        return native(spec if located == given else located, *args, **kwargs)
+
+    tensorstore.open = functools.partial(redirected, tensorstore.open)
+    tensorstore.KvStore.open = staticmethod(functools.partial(redirected, tensorstore.KvStore.open))
+
+
+def _located_spec(spec: Any, locate: Callable[[str], str]) -> Any:
+    def located(path: str) -> str:
+        return os.path.join(locate(path), "") if path.endswith("/") else locate(path)
+
+    if isinstance(spec, str) and spec.startswith(FILE_URL):
+        return FILE_URL + located(spec[len(FILE_URL) :])
+    if isinstance(spec, list):
+        return [_located_spec(part, locate) for part in spec]
+    if not isinstance(spec, dict):
+        return spec
+    if spec.get("driver") == "file" and "path" in spec:
+        return {**spec, "path": located(spec["path"])}
+    return {key: _located_spec(part, locate) for key, part in spec.items()}
+
+
+def _access_of_mode(position: int, args: list[Any], kwargs: dict[str, Any]) -> str:
+    mode = args[position] if len(args) > position else kwargs.get("mode", "r")
+    return {"r": paths.LOAD, "rb": paths.LOAD, "w": paths.WRITE}.get(mode, paths.UPDATE)
+
+
+def _h5py(redirector: PathRedirector, h5py: Any) -> None:
+    argument = PathArgument(1, "name", functools.partial(_access_of_mode, 2))
+    h5py.File.__init__ = redirector.wrap(h5py.File.__init__, argument)
+
+
+def _pyarrow(redirector: PathRedirector, pyarrow: Any) -> None:
+    """Redirect the call with which `datasets` reads the tables that it has written from Python."""
+    argument = PathArgument(0, "path", functools.partial(_access_of_mode, 1))
+    pyarrow.memory_map = BuiltinLike(pyarrow, "memory_map", redirector.wrap(pyarrow.memory_map, argument))
+
+
+def _sqlite(redirector: PathRedirector, sqlite: Any) -> None:
+    native = sqlite.connect
+
+    def connect(database: Any, *args: Any, **kwargs: Any) -> Any:
+        name = os.fsdecode(database)
+        if name not in ("", ":memory:") and not name.startswith("file:"):
+            for sibling in filter(os.path.exists, (f"{name}-wal", f"{name}-shm", f"{name}-journal")):
+                redirector.locate(sibling, paths.UPDATE)
+            database = redirector.locate(database, paths.UPDATE)
+        return native(database, *args, **kwargs)
+
+    sqlite.connect = sqlite.dbapi2.connect = BuiltinLike(sqlite, "connect", connect)
+
+
+def _subprocess(redirector: PathRedirector, subprocess: Any) -> None:
+    subprocess.Popen.__init__ = redirector.wrap(subprocess.Popen.__init__, PathArgument(10, "cwd", paths.ENTER))
+
+
+def map_datasets_privately(redirector: PathRedirector, overlay: FileOverlay, numpy: Any) -> None:
+    """Map large files copy-on-write. `numpy.memmap` opens for update by default, which would copy a whole corpus."""
+    new = numpy.memmap.__new__
+
+    @functools.wraps(new)
+    def new_map(cls: Any, filename: Any, dtype: Any = "uint8", mode: str = "r+", *args: Any, **kwargs: Any) -> Any:
+        if mode == "r+" and redirector.applies_to(filename) and os.path.getsize(filename) >= paths.DATASET_BYTES:
+            place = redirector.locate(os.path.abspath(os.fsdecode(filename)), paths.READ)
+            if not (overlay.holds(place) or overlay.is_shared(place)):
+                mode = "c"
+        return new(cls, filename, dtype, mode, *args, **kwargs)
+
+    numpy.memmap.__new__ = staticmethod(new_map)
+
+
+REDIRECTIONS: dict[str, Callable[[PathRedirector, Any], None]] = {
+    "torch.serialization": _torch,
+    "torch.jit": _torchscript,
+    "safetensors": _safetensors,
+    "tensorstore": _tensorstore,
+    "h5py": _h5py,
+    "pyarrow": _pyarrow,
+    "sqlite3": _sqlite,
+    "subprocess": _subprocess,
+}
+"""Patches by the module after whose import they are applied."""

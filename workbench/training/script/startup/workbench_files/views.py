@@ -1,0 +1,229 @@
+"""The rules by which a path of a script becomes a place on disk: in a run, in a question, and in a sweep."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from contextlib import suppress
+from typing import NamedTuple, Protocol
+
+from . import paths
+from .originals import TRACKED, OriginalFiles
+from .overlay import FileOverlay
+from .trackers import is_tracker_calling
+
+VARIABLE = "WORKBENCH_FILES"
+"""Environment variable with a `ViewPlan` as a JSON object."""
+RUN = "run"
+QUESTION = "question"
+SWEEP = "sweep"
+
+
+class ViewPlan(NamedTuple):
+    """The ``kind`` of view of the copy ``label``.
+
+    ``scratch`` is a temporary folder of this start of the copy, and ``folder`` that for its own files. ``originals`` is
+    the folder of its run's `OriginalFiles`, or "". The ``shared`` paths are used as they are. ``code`` holds this
+    package.
+    """
+
+    kind: str
+    label: str
+    scratch: str
+    folder: str
+    originals: str
+    shared: list[str]
+    code: str
+
+    @property
+    def start_marker(self) -> str:
+        """File that exists until the copy has made its first step."""
+        return f"{self.scratch}/starting"
+
+    @property
+    def access_log(self) -> str:
+        """File with lines of JSON about the paths that a question's copy has made: the path, and whether it is read."""
+        return f"{self.scratch}/accesses.jsonl"
+
+    def overlay(self) -> FileOverlay:
+        return FileOverlay(f"{self.scratch}/root", [*self.shared, self.folder])
+
+
+class FileView(Protocol):
+    """All paths are absolute."""
+
+    def locate(self, path: str, access: str) -> str:
+        """Return the place for an access, which is about to be made."""
+
+    def names(self, path: str) -> list[str]:
+        """Return the entries of a folder."""
+
+
+class RunFileView:
+    """Changes are made in place. Until its first step has ended, a copy does not see those of other copies."""
+
+    def __init__(self, plan: ViewPlan) -> None:
+        self._plan = plan
+        self.originals = OriginalFiles(plan.originals, plan.label, os.path.basename(plan.scratch))
+        self._has_stepped = False
+
+    def locate(self, path: str, access: str) -> str:
+        if access not in paths.READING:
+            with suppress(OSError):  # the script's own call shall report what is wrong with its path
+                return self._before_change(path, access)
+        elif access != paths.ENTER and self._is_starting():
+            place = self.originals.find(path, access)[1]
+            if place != path and place != _real_path(path, access) and not is_tracker_calling():
+                return place
+        return path
+
+    def names(self, path: str) -> list[str]:
+        names = os.listdir(self.locate(path, paths.READ))
+        if not self._is_starting() or is_tracker_calling():
+            return names
+        folder = self.originals.find(path, paths.READ)[0]
+        changed = {change.path for change in self.originals.changes() if os.path.dirname(change.path) == folder}
+        is_there = {os.path.basename(entry): os.path.lexists(self.locate(entry, paths.INSPECT)) for entry in changed}
+        return [name for name in dict.fromkeys([*names, *sorted(is_there)]) if is_there.get(name, True)]
+
+    def _is_starting(self) -> bool:
+        self._has_stepped = self._has_stepped or not os.path.exists(self._plan.start_marker)
+        return not self._has_stepped
+
+    def _before_change(self, path: str, access: str) -> str:
+        name = _real_path(path, access)
+        if paths.is_device(name) or paths.is_within(name, self._plan.shared):
+            return path
+        if is_tracker_calling():
+            if not os.path.lexists(name):
+                self.originals.record(name, TRACKED)
+            return path
+        seen = self.locate(name, paths.INSPECT)
+        if self._is_starting() and self._is_done_already(name, seen, access):
+            self.originals.record(name, access)
+            return self._dummy(seen)
+        if seen != name and access in (paths.MOVE, paths.UPDATE) and not os.path.lexists(name):
+            (shutil.copytree if os.path.isdir(seen) else shutil.copy2)(seen, name)
+        if _changes_something(name, access):
+            self.originals.record(name, access)
+        return path
+
+    def _is_done_already(self, name: str, seen: str, access: str) -> bool:
+        """Return whether a call would fail only because another copy has been through the same code."""
+        if access == paths.CREATE:  # not for a file, which may be a lock
+            return not os.path.lexists(seen) and (os.path.isdir(name) or os.path.islink(name))
+        if access == paths.REMOVE and paths.is_folder(name):
+            return bool(os.listdir(name)) and not self.names(name)
+        return access == paths.REMOVE and os.path.lexists(seen) and not os.path.lexists(name)
+
+    def _dummy(self, seen: str) -> str:
+        """Return a place of no consequence, on which a call succeeds as it would on ``seen``."""
+        place = f"{self._plan.scratch}/{os.urandom(8).hex()}"
+        if paths.is_folder(seen):
+            os.mkdir(place)
+        elif os.path.lexists(seen):
+            shutil.copyfile(os.devnull, place)
+        return place
+
+
+class QuestionFileView:
+    """All changes are private."""
+
+    def __init__(self, plan: ViewPlan) -> None:
+        self._plan = plan
+        self._overlay = plan.overlay()
+
+    def locate(self, path: str, access: str) -> str:
+        place = self._overlay.locate(path, access)
+        if self._overlay.holds(place) and (access == paths.LOAD or access not in paths.READING):
+            self._note(place, is_read=access == paths.LOAD)
+        return place
+
+    def names(self, path: str) -> list[str]:
+        return _overlay_names(self._overlay, path)
+
+    def _note(self, place: str, is_read: bool) -> None:
+        """Add to `ViewPlan.access_log`."""
+        if is_read and not os.path.isfile(place):
+            return
+        if os.path.exists(self._plan.start_marker) and not is_tracker_calling():
+            with open(self._plan.access_log, "a", encoding="utf-8") as log:
+                log.write(json.dumps([self._overlay.outer_name(place), is_read]) + "\n")
+
+
+class SweepFileView:
+    """Changes are private, except those of trackers and those in the copy's own folder."""
+
+    def __init__(self, plan: ViewPlan) -> None:
+        self._folder = plan.folder
+        self._overlay = plan.overlay()
+        self._in_place = RunFileView(plan)
+        self._tracker_paths: set[str] = set()  # those that are folders are still to be shown to the script
+
+    def locate(self, path: str, access: str) -> str:
+        name, place = self._overlay.find(path, access)
+        if paths.is_within(name, [self._folder]):
+            return self._in_place.locate(path, access)
+        if self._overlay.is_shared(name):
+            return place
+        if access != paths.ENTER and is_tracker_calling():
+            return self._for_tracker(path, place, access)
+        self._show_tracker_folders()
+        if access not in paths.READING and not os.path.lexists(name):
+            self._in_place.originals.record(name, paths.CREATE)  # a later run may make it, and a replay must not see it
+        return self._overlay.locate(path, access)
+
+    def names(self, path: str) -> list[str]:
+        name = self._overlay.find(path, paths.READ)[0]
+        if paths.is_within(name, [self._folder]) or (is_tracker_calling() and os.path.isdir(name)):
+            return self._in_place.names(name)
+        self._show_tracker_folders()
+        return _overlay_names(self._overlay, path)
+
+    def _show_tracker_folders(self) -> None:
+        for path in list(self._tracker_paths):
+            self._tracker_paths.discard(path)
+            if paths.is_folder(path):
+                os.makedirs(self._overlay.locate(path, paths.CREATE), exist_ok=True)
+
+    def _for_tracker(self, path: str, place: str, access: str) -> str:
+        """Return a real place. A tracker may still read what the script has saved, and both use the same folders."""
+        path = self._overlay.outer_name(path)
+        if access in paths.READING:
+            return place if os.path.isfile(place) else path
+        folder = os.path.dirname(path.rstrip("/"))
+        if os.path.isdir(self._overlay.locate(folder, paths.READ)):
+            os.makedirs(folder, exist_ok=True)
+        if access == paths.CREATE:
+            self._tracker_paths.add(_real_path(path, access))
+        self._tracker_paths.add(_real_path(folder, paths.READ))
+        return path
+
+
+def _real_path(path: str, access: str) -> str:
+    return paths.resolve(path, access, lambda part, default: default)[0]
+
+
+def _changes_something(name: str, access: str) -> bool:
+    """Return False for a call that will fail, and for a data set that is only opened as if it were to change."""
+    if not os.path.lexists(name):
+        return access not in (paths.REMOVE, paths.MOVE)
+    if access == paths.CREATE:
+        return False
+    if paths.is_folder(name):
+        return access in (paths.MOVE, paths.FILL) or (access in (paths.REMOVE, paths.REPLACE) and not os.listdir(name))
+    if access in (paths.UPDATE, paths.APPEND) and os.path.getsize(name) >= paths.DATASET_BYTES:
+        return False
+    return os.path.isfile(name) or os.path.islink(name)
+
+
+def _overlay_names(overlay: FileOverlay, path: str) -> list[str]:
+    """Return a folder's entries in the order of the real one: a script may read its shards in that order."""
+    place = overlay.locate(path, paths.READ)
+    names = os.listdir(place)
+    if overlay.holds(place):
+        with suppress(OSError):
+            positions = {name: position for position, name in enumerate(os.listdir(overlay.outer_name(place)))}
+            names.sort(key=lambda name: positions.get(name, len(positions)))
+    return names

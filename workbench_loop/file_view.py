@@ -1,0 +1,24 @@
+"""The client's contact with a copy's view of the files, which the workbench's ``sitecustomize`` installs."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+
+VARIABLE = "WORKBENCH_FILES"
+
+
+def is_view_busy() -> bool:
+    """Return whether this thread's present access to a file is the view's own, and not the script's."""
+    redirectors = getattr(sys.modules.get("workbench_files.install"), "redirectors", ())
+    return any(redirector.is_busy for redirector in redirectors)
+
+
+def install_view() -> None:
+    """Install the view late: under ``python -I``, or under a launcher that has set ``PYTHONPATH`` anew."""
+    if VARIABLE in os.environ and "workbench_files.install" not in sys.modules:
+        sys.path.append(json.loads(os.environ[VARIABLE])["code"])
+        from workbench_files.install import install  # type: ignore[import-not-found]
+
+        install()
