@@ -37,7 +37,7 @@ for step in learner.steps(16):
     np.save("sums.npy", sums)
     learner.step((grads**2).sum(), tokens=1)
 """
-SETTINGS = {"learners": 2, "fragments": 1, "sync_interval": 2}
+SETTINGS = {"learners": 2, "fragments": 1, "sync_interval": 3}
 
 
 @pytest.fixture
