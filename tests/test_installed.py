@@ -69,13 +69,13 @@ def test_every_imported_package_is_declared():
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Import):
                 modules |= {alias.name.partition(".")[0] for alias in node.names}
-            elif isinstance(node, ast.ImportFrom):
+            elif isinstance(node, ast.ImportFrom) and not node.level:
                 modules.add(str(node.module).partition(".")[0])
     providers = packages_distributions()
     stdlib = {*sys.stdlib_module_names, "annotationlib", "compression"}  # the last two since Python 3.14
     undeclared = {
         module
-        for module in modules - {"workbench", "workbench_loop", *stdlib}
+        for module in modules - {"workbench", "workbench_loop", "workbench_files", *stdlib}
         if declared.isdisjoint(map(canonicalize_name, providers.get(module, [module])))
     }
     assert undeclared == set()

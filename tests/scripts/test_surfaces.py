@@ -5,6 +5,7 @@ import shlex
 import shutil
 import sys
 from contextlib import closing
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -55,7 +56,10 @@ def foreign(trained, tmp_path, monkeypatch):
     monkeypatch.setattr("workbench.config.custom_code.sources._sources", {})
     monkeypatch.chdir(tmp_path)
     starts = (trained.parent / "starts").read_text()
+    launch = Mock()  # a question's copy could not add its letter
+    monkeypatch.setattr("workbench.training.script.process.ScriptProcess._launch", launch)
     yield shutil.copytree(trained, tmp_path / "run", symlinks=True)
+    launch.assert_not_called()
     assert (trained.parent / "starts").read_text() == starts
 
 

@@ -117,6 +117,7 @@ def test_a_script_must_not_load_its_last_state_or_be_edited(tmp_path, monkeypatc
     script = tmp_path / "train.py"
     script.write_text(RELOADING)
     run = wb.train_virtual(script=[sys.executable, "train.py"], method="diloco", learners=1, sync_interval=2, out="run")
+    shutil.rmtree(run.path / "script-start")  # as in a run of an earlier release
     with pytest.raises(ReplayDiffers, match="local step 2 "):
         wb.effect(run.path, outer_rate=0.1, pairs=1)
     (tmp_path / "last.npy").unlink()

@@ -1,17 +1,15 @@
 """Run a command that the kernel lets write only to given paths: with Landlock on Linux, and Seatbelt on macOS.
 
 Neither needs privileges, and both hold for all descendants. This guards against accidents, not against a hostile
-script. It runs as a file, with the paths as a JSON list and then the command.
+script. It runs as a file, with the paths, ``--`` and the command as its arguments.
 """
 
 from __future__ import annotations
 
 import ctypes
 import functools
-import json
 import os
 import struct
-import subprocess
 import sys
 from collections.abc import Sequence
 
@@ -32,6 +30,8 @@ TRUNCATE = 1 << 14
 @functools.cache
 def is_available() -> bool:
     if sys.platform == "darwin":  # it fails within another sandbox
+        import subprocess  # not at the top, since this file starts with every copy
+
         probe = _seatbelt_command(["/usr/bin/true"], ["/dev"])
         return os.path.exists(SANDBOX_EXEC) and subprocess.run(probe, capture_output=True).returncode == 0
     else:
@@ -43,7 +43,7 @@ def guarded(command: Sequence[str], writable: Sequence[str]) -> list[str]:
     if sys.platform == "darwin":
         return _seatbelt_command(command, writable)
     else:
-        return [sys.executable, "-I", "-S", __file__, json.dumps(writable), *command]
+        return [sys.executable, "-I", "-S", __file__, *writable, "--", *command]
 
 
 def _seatbelt_command(command: Sequence[str], writable: Sequence[str]) -> list[str]:
@@ -83,5 +83,6 @@ def _restrict(writable: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
-    _restrict(json.loads(sys.argv[1]))
-    os.execv(sys.argv[2], sys.argv[2:])
+    separator = sys.argv.index("--")
+    _restrict(sys.argv[1:separator])
+    os.execv(sys.argv[separator + 1], sys.argv[separator + 1 :])
