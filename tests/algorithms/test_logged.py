@@ -1,4 +1,4 @@
-"""What ``wb.log`` takes and refuses, eagerly and in traced code."""
+"""Values that ``wb.log`` takes and refuses, eagerly and in traced code."""
 
 import json
 

@@ -1,6 +1,7 @@
 """Every kind of part logs; the values reach the tape with their coordinates, and a replay checks them."""
 
 import os
+import sys
 
 import jax
 import jax.numpy as jnp
@@ -9,6 +10,7 @@ import optax
 import pytest
 
 import workbench as wb
+from workbench.algorithms.topologies.pairs import pairs
 from workbench.replay.machines import rerun_machines
 
 ODD_NAME = "größe/<b>"
@@ -80,7 +82,37 @@ def codec():
     return encode, decode
 
 
-# MORE
+def weights(steps, tokens, age, ctx):
+    wb.log(weighed=ctx.learner)
+    return tokens
+
+
+def trigger():
+    def summarize(drift, ctx):
+        wb.log(summarized=ctx.learner)
+        return 1.0
+
+    def should_merge(summaries, ctx, state=0):
+        wb.log(asked=state)
+        return state != 1, state + 1
+
+    return summarize, should_merge
+
+
+def topology(ctx):
+    wb.log(exchanged=ctx.fragment)
+    return pairs(ctx)
+
+
+def fold(local, update, ctx):
+    wb.log(folded=ctx.fragment + shift("folded"))
+    return update
+
+
+def policy(ctx):
+    if ctx.last_merge is not None:
+        wb.log(seen=ctx.logged["round"])
+    return {}
 
 
 def small(**settings):
@@ -90,7 +122,8 @@ def small(**settings):
 
 
 def all_parts():
-    return small(merge=merge, outer=outer, correct=correct, codec=codec, checkpoint_every=4)
+    in_machine = {"weights": weights, "trigger": trigger, "work": policy}
+    return small(merge=merge, outer=outer, correct=correct, codec=codec, fold=fold, **in_machine, checkpoint_every=4)
 
 
 @pytest.fixture(scope="module")
@@ -121,13 +154,28 @@ def test_values_of_steps_are_means_over_micro_batches(run):
 
 
 @pytest.mark.parametrize(
-    ("name", "per", "coordinate"), [("corrected", "contribution", "learner"), ("encoded", "contribution", "learner")]
+    ("name", "per", "coordinate"),
+    [
+        ("corrected", "contribution", "learner"),
+        ("encoded", "contribution", "learner"),
+        ("weighed", "contribution", "learner"),
+        ("summarized", "step", "learner"),
+        ("folded", "fold", "fragment"),
+        ("seen", "merge", "round"),
+    ],
 )
 def test_a_value_is_in_the_row_of_its_call(run, name, per, coordinate):
     logged = run.tape.wb.logged(name)
     assert set(logged["per"].values) == {per}
     assert logged.sizes["row"] >= run.merges
     np.testing.assert_array_equal(logged[name], logged[coordinate])
+
+
+def test_every_decision_of_the_trigger_has_a_row(run):
+    asked = run.tape.wb.logged(per="round")["asked"]
+    for fragment in (0, 1):
+        counts = np.unique(asked.sel(fragment=fragment))
+        assert counts.tolist() == list(range(len(counts))) and len(counts) > 3
 
 
 def test_the_validation_loss_by_domain_is_that_of_the_weights(run):
@@ -141,11 +189,11 @@ def test_the_validation_loss_by_domain_is_that_of_the_weights(run):
 
 def test_the_run_replays_from_its_start_and_from_a_checkpoint(run):
     wb.replay(run.path).verify()
-    assert wb.replay(run.path, since=10).bit_exact
+    assert wb.replay(run.path, since=8).bit_exact
     assert rerun_machines(run.path).equal
 
 
-@pytest.mark.parametrize("name", ["round", "drawn", "encoded", "validation_drawn"])
+@pytest.mark.parametrize("name", ["round", "drawn", "encoded", "folded", "validation_drawn"])
 def test_a_replay_finds_another_value(run, name, monkeypatch):
     monkeypatch.setenv("SHIFTED_VALUE", name)
     assert repr(name) in wb.replay(run.path).first_difference
@@ -167,6 +215,44 @@ def test_each_bad_line_has_one_warning_and_the_tape_is_whole(tmp_path, caplog):
     assert logged["good"].sum() == run.merges == 12
     with pytest.raises(wb.ConfigError):
         run.tape.wb.logged("text")
+
+
+def test_a_topology_logs_with_its_merge(tmp_path):
+    run = wb.train_virtual(small(method="noloco", topology=topology), out=tmp_path / "run")
+    np.testing.assert_array_equal(run.tape.wb.logged("exchanged")["exchanged"], run.tape["merges"]["fragment"])
+
+
+def failing(v, w, ctx):
+    wb.log(tried=ctx.round)
+    return w @ v * (np.nan if ctx.round == 4 else 1)
+
+
+def test_a_skipped_merge_keeps_its_values(tmp_path):
+    run = wb.train_virtual(small(merge=failing), out=tmp_path / "run")
+    assert run.tape.wb.logged(per="round")["tried"].values.tolist() == [4]
+
+
+SCRIPT = """
+import numpy as np, time, workbench_loop as wl
+params = {"w": np.ones(4, np.float32)}
+evaluate = lambda params: {"loss": params["w"][0], "twice": 2 * params["w"][0], "clock": time.time(), "top": np.inf}
+learner = wl.join(params, evaluate=evaluate)
+for _ in learner.steps(8):
+    params["w"] *= 0.9
+    learner.step(np.random.rand(), 1, n=learner.n, low=-np.inf)
+"""
+
+
+def test_the_metrics_of_a_script_are_logged(tmp_path):
+    (tmp_path / "train.py").write_text(SCRIPT)
+    command = [sys.executable, str(tmp_path / "train.py")]
+    run = wb.train_virtual(script=command, out=tmp_path / "run", learners=1, fragments=1, sync_interval=4)
+    evals = run.tape.wb.logged(per="eval")
+    steps = run.tape.wb.logged(per="step")
+    np.testing.assert_array_equal(evals["validation_twice"], 2 * run.tape["evals"]["loss"])
+    np.testing.assert_array_equal(steps["n"], steps["step"])
+    assert evals["validation_top"].min() == -steps["low"].max() == np.inf
+    wb.replay(run.path).verify()
 
 
 def test_only_a_new_custom_model_changes_the_numerics():

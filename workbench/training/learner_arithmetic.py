@@ -21,7 +21,7 @@ from workbench.algorithms.fragments import Fragmentation, due_fragment, offsets
 from workbench.algorithms.gathered_updates import repeat_merge
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.logged.collector import LogCollector
-from workbench.algorithms.logged.entries import LogEntry
+from workbench.algorithms.logged.entries import LogEntry, with_entries
 from workbench.algorithms.merging import read_only
 from workbench.algorithms.rng import sub_seed
 from workbench.algorithms.syncer_arithmetic import is_sound
@@ -150,6 +150,7 @@ class LearnerArithmetic:
         self._has_trigger = config.trigger != ALWAYS
         self._last_updates: dict[int, np.ndarray] = {}  # base minus the version before it, for a trigger
         self._fold_error = ""  # of a custom fold since the last step
+        self._logged: list[LogEntry] = []  # by folds and the trigger, for the next record of a step
 
     def close(self) -> None:
         """End the trainer's processes."""
@@ -295,7 +296,12 @@ class LearnerArithmetic:
             self.trainer.copy_to_host(self._layouts[due].names)
         self.keep_due(g)
         if due >= 0 and self._has_trigger:
-            result.measures.update(self._drift_metrics(due, g + 1, keeps_variables))
+            with LogCollector() as collector:
+                result.measures.update(self._drift_metrics(due, g + 1, keeps_variables))
+            self._logged += collector.entries
+        if self._logged:
+            result.measures.update(with_entries(result.measures, self._logged))
+            self._logged = []
         if self._fold_error:
             result.measures[FOLD_ERROR] = self._fold_error
             self._fold_error = ""
@@ -480,7 +486,9 @@ class LearnerArithmetic:
         memory = self._memories[p].pop(OF_FOLD, b"")
         if rule not in FOLDS:
             ctx = self._fold_context(p, g, version, reference_step)
-            folded, self._memories[p][OF_FOLD] = self._custom_fold(rule, base, ctx, memory)
+            with LogCollector() as collector:
+                folded, self._memories[p][OF_FOLD] = self._custom_fold(rule, base, ctx, memory)
+            self._logged += [{**entry, "fold": [p, version]} for entry in collector.entries]
             self._write(p, folded)
         elif rule == "overwrite":  # nothing of the learner's own is left in it
             self._write(p, base)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.faults.active import Corruptions
@@ -106,7 +106,8 @@ class EvaluationHistory:
         self.evaluated_at, self._evaluated_round = merges, state.rounds_done
         self.last_loss = scores.loss
         tokens = sum(size * merged for size, merged in zip(self._sizes, self.merged_tokens, strict=True))
-        detail: Detail = {"versions": list(state.versions), "seconds": 0.0, **scores.detail}
+        detail: Detail = {"versions": list(state.versions), "seconds": 0.0}
+        detail |= cast("Detail", scores.detail)
         self.process.record(
             world.now,
             Kind.EVALUATED,

@@ -25,12 +25,13 @@ from workbench.tape.coordinates import ATTRIBUTES
 logger = logging.getLogger(__name__)
 
 PER = ("merge", "contribution", "round", "fold", "step", "eval", "event")
-"""What a row can be, in the order of the rows."""
+"""Kinds of row, in their order."""
 _PER_KIND: dict[int, str] = {
     Kind.MERGED: "merge",
     Kind.FRAGMENT_CAPTURED: "contribution",
     Kind.GRACE_ENDED: "round",
     Kind.ROUND_SKIPPED: "round",
+    Kind.ROUND_ABORTED: "round",
     Kind.STEP_ENDED: "step",
     Kind.EVALUATED: "eval",
 }
@@ -126,7 +127,8 @@ def _entries(tables: Tables, checker: LogChecker) -> Iterator[tuple[_LoggedRow, 
         for entry in checker.accepted(entries_in(detail)):
             if "fold" in entry:  # a fold is recorded before it is computed, so the next step has its values
                 events = folds()[int(tables.events["process"][event]), *entry["fold"]]
-                fold_event = events[bisect_left(events, event) - 1]
+                earlier = bisect_left(events, event)
+                fold_event = events[earlier - 1] if earlier else event  # a failover may have lost its record
                 yield _LoggedRow(PER.index("fold"), False, fold_event, -1), entry
                 continue
             per = "contribution" if "learner" in entry else _PER_KIND.get(kind, "event")

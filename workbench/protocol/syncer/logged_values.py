@@ -23,7 +23,7 @@ from workbench.config.combinations import FIXED
 from workbench.protocol.records import Record
 
 if TYPE_CHECKING:
-    from workbench.protocol.syncer.state import SyncerCore, SyncerState
+    from workbench.protocol.syncer.state import Round, SyncerCore, SyncerState
 
 
 def latest(state: SyncerState) -> dict[str, Any]:
@@ -66,6 +66,27 @@ def recording(core: SyncerCore) -> Iterator[None]:
         finally:
             if collector.entries:
                 amend_last_record(core, collector.entries)
+
+
+@contextmanager
+def holding(round_: Round) -> Iterator[None]:
+    """Keep what is logged in this context in a round, for `release`."""
+    with LogCollector() as collector:
+        try:
+            yield
+        finally:
+            if collector.entries:
+                # A guard may have a merge repeated, and only the last calls count.
+                repeated = {entry["source"] for entry in collector.entries}
+                earlier = [entry for entry in round_.logged or () if entry["source"] not in repeated]
+                round_.logged = earlier + collector.entries
+
+
+def release(core: SyncerCore, round_: Round) -> None:
+    """Add what a round is `holding` to the record that was just made of it."""
+    if isinstance(round_.logged, list):
+        amend_last_record(core, round_.logged)
+        round_.logged = msgspec.UNSET
 
 
 def amend_last_record(core: SyncerCore, entries: list[LogEntry]) -> None:

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from typing import cast
 
 from workbench.algorithms.custom_parts import RuleFailed, discount_of, weighs_by_counts
+from workbench.algorithms.logged.collector import pass_on
+from workbench.algorithms.logged.entries import entries_in
 from workbench.algorithms.topology import TopologyContext, exchange_of
 from workbench.config.combinations import STAR
 from workbench.config.registry import read_part
@@ -19,6 +21,7 @@ from workbench.protocol.syncer import (
     early_pulls,
     guards,
     late_contributions,
+    logged_values,
     outer_rate,
     part_contexts,
     part_states,
@@ -49,7 +52,8 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
     version = state.versions[round_.p]
     learners = sorted(round_.here)  # a float sum depends on its order, which must not be that of arrival
     used = [round_.here[m] for m in learners]
-    weights, memories = weighing.weigh(core, round_)
+    with logged_values.holding(round_):
+        weights, memories = weighing.weigh(core, round_)
     if not learners:  # the quorum arrived, but all of it was refused
         refusals = [why for why in round_.left_out.values() if why in (*guards.REFUSED, CODEC)]
         skip(core, round_, refusals[-1] if refusals else "nonfinite")
@@ -58,7 +62,8 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
         skip(core, round_, "weights_zero", memories=memories)  # else a rule that begins with 0 would never get further
         return
     if round_.state != RoundState.MERGING:  # it is already if the cosine guard has the merge repeated
-        outer_rate.follow_schedule(core, round_)
+        with logged_values.holding(round_):
+            outer_rate.follow_schedule(core, round_)
         round_.state = RoundState.MERGING
         round_.merge_at = core.now
         round_.kept_bases = late_contributions.bases_to_keep(state, round_.p)
@@ -66,7 +71,8 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
     round_.options = _options(core, round_, used)
     if state.fixed.topology != STAR:
         key = f"topology/{round_.p}"
-        exchange, memories[key] = _exchange(core, round_, used, part_states.memory(state, key))
+        with logged_values.holding(round_):
+            exchange, memories[key] = _exchange(core, round_, used, part_states.memory(state, key))
         round_.options |= exchange
     round_.options |= part_states.changes(state, memories | trigger.memories(round_))
     settings = {
@@ -148,14 +154,14 @@ def merge_done(core: SyncerCore, done: MergeDone) -> Round | None:
     if round_ is None or round_.state != RoundState.MERGING:
         return None
     if done.trouble:
-        skip(core, round_, RULE, done.trouble)
+        _skip_computed(core, round_, done, RULE)
         return None
     # Cosines are measured by the merge itself, so this guard acts after it, and the rest is merged again.
     if guards.refuse_opposed(core, round_, done):
         _order(core, round_)
         return None
     if not done.finite:
-        skip(core, round_, "nonfinite")
+        _skip_computed(core, round_, done, "nonfinite")
         return None
     round_.state = RoundState.COMMITTING
     version = core.state.versions[round_.p] + 1
@@ -186,10 +192,18 @@ def merge_done(core: SyncerCore, done: MergeDone) -> Round | None:
         reason=round_.settings.merge,
         detail=detail | metrics,
     )
+    logged_values.release(core, round_)
     part_states.keep(core.state, detail)
     updates.note_difference(core.state, round_.p, version, metrics)
     outer_rate.log_scheduled(core, round_)
     return round_
+
+
+def _skip_computed(core: SyncerCore, round_: Round, done: MergeDone, reason: str) -> None:
+    """Skip a round whose merge is of no use. What its parts logged is kept, since it may show why."""
+    with logged_values.holding(round_):
+        pass_on(entries_in(done.measures))
+    skip(core, round_, reason, done.trouble)
 
 
 def _detail(core: SyncerCore, round_: Round, used: list[Contribution], done: MergeDone) -> Detail:
@@ -266,6 +280,7 @@ def skip(
     detail |= part_states.changes(core.state, memories or {})
     part_states.keep(core.state, detail)
     core.record(Kind.ROUND_SKIPPED, round=round_.t, fragment=round_.p, reason=reason, steps=1, detail=detail)
+    logged_values.release(core, round_)
     admission.count_left_out(core, round_)
     _close(core, round_)
     updates.notify(core, round_.t)
@@ -276,6 +291,7 @@ def decline(core: SyncerCore, round_: Round) -> None:
     core.state.declined += 1
     detail = part_states.changes(core.state, trigger.memories(round_))
     core.record(Kind.ROUND_SKIPPED, round=round_.t, fragment=round_.p, reason=DECLINED, steps=1, detail=detail)
+    logged_values.release(core, round_)
     part_states.keep(core.state, detail)
     _close(core, round_)
     updates.notify(core, round_.t)
@@ -284,6 +300,7 @@ def decline(core: SyncerCore, round_: Round) -> None:
 def abort(core: SyncerCore, round_: Round, reason: str) -> None:
     """Close a round that cannot be completed."""
     core.record(Kind.ROUND_ABORTED, round=round_.t, fragment=round_.p, reason=reason)
+    logged_values.release(core, round_)
     _close(core, round_)
     updates.notify(core, round_.t)
 

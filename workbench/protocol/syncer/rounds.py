@@ -12,7 +12,16 @@ from collections.abc import Callable, Mapping
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.protocol.messages import Pull
 from workbench.protocol.records import RULE, UNSET, Kind, process_of
-from workbench.protocol.syncer import admission, early_pulls, late_contributions, loop_end, merging, trigger, updates
+from workbench.protocol.syncer import (
+    admission,
+    early_pulls,
+    late_contributions,
+    logged_values,
+    loop_end,
+    merging,
+    trigger,
+    updates,
+)
 from workbench.protocol.syncer.state import (
     Contribution,
     Member,
@@ -147,7 +156,8 @@ def _from_grace(core: SyncerCore, round_: Round) -> bool:
         round_.not_fresh = sorted(not_fresh)
     admitted = core.roster.members(standings[READY], standings[BEHIND], not_fresh)
     try:
-        is_declined = trigger.declines(core, round_, admitted)
+        with logged_values.holding(round_):
+            is_declined = trigger.declines(core, round_, admitted)
     except RuleFailed as error:
         merging.skip(core, round_, RULE, str(error))
         return True
@@ -185,6 +195,7 @@ def _pull(core: SyncerCore, round_: Round, admitted: list[Member], over: bool) -
         reason="over" if over else "all_admitted",
         detail={"admitted": sorted(asked), "left_out": dict(round_.left_out)},
     )
+    logged_values.release(core, round_)
     for member in admitted:
         _send_pull(core, round_, member)
     renew_limits(core, round_)

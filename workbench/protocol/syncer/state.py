@@ -133,6 +133,7 @@ class Round(msgspec.Struct):
     not_fresh: list[int] | msgspec.UnsetType = msgspec.UNSET  # pulled although they ended no step in the window
     scheduled_rate: float | msgspec.UnsetType = msgspec.UNSET  # from MERGING on, if ``outer_rate`` is a schedule
     trigger_memory: bytes | msgspec.UnsetType = msgspec.UNSET  # packed state after the trigger's decision, if it is new
+    logged: list[LogEntry] | msgspec.UnsetType = msgspec.UNSET  # by its parts, until it has a record for them
 
 
 RECENT_STEPS = 50

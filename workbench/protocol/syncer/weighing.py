@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from workbench.algorithms.custom_parts import call_weights, weighs_by_counts, weight_rule
-from workbench.algorithms.logged.collector import LogCollector
+from workbench.algorithms.logged.collector import LogCollector, separate_call
 from workbench.config.registry import read_part
 from workbench.protocol.syncer import part_contexts, part_states
 from workbench.protocol.syncer.state import Round, SyncerCore
@@ -23,7 +23,8 @@ def weigh(core: SyncerCore, round_: Round) -> Weighed:
     weighed = Weighed([], {})
     version = core.state.versions[round_.p]
     for learner in sorted(round_.here):
-        weight, memory = _weight(core, round_, learner, version - round_.here[learner].base_version)
+        with separate_call(learner):
+            weight, memory = _weight(core, round_, learner, version - round_.here[learner].base_version)
         weighed.weights.append(weight)
         if memory or isinstance(core.state.part_states, dict):  # a rule without a state ends that of the one before
             weighed.memories[_key(round_, learner)] = memory

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from workbench.algorithms.logged.entries import with_entries, without_entries
+from workbench.algorithms.logged.entries import entries_in, with_entries, without_entries
 from workbench.errors import ConfigError
 from workbench.protocol.actions import Adopt, StartStep
 from workbench.protocol.learner.folding import counters_after, rule_of
@@ -350,7 +350,7 @@ class RecomputedLearner:
         self._c_steps = [c + 1 for c in self._c_steps]
         self._c_tokens = [c + done.tokens for c in self._c_tokens]
         self._count(r)
-        has_metrics = done.measures or FOLD_ERROR in d.get("measures", {})
+        has_metrics = done.measures or FOLD_ERROR in d.get("measures", {}) or entries_in(d)
         return {"value": done.loss, "detail": {"measures": done.measures} if has_metrics else {}}
 
     def on_update_folded(self, step: ProgramStep, r: Record) -> RecordColumns:
