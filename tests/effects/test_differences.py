@@ -9,7 +9,7 @@ import workbench as wb
 from workbench.effects.design import Design
 from workbench.effects.differences import differences
 from workbench.effects.result import Effect
-from workbench.effects.store import ArmCurve, ArmPoint
+from workbench.effects.store import ArmCurve, ArmMetric, ArmPoint
 
 DESIGN = Design("key", "the <kill>", True, fork_merge=10, last_merge=30, to_the_end=True, eval_every=5, fresh_steps={})
 
@@ -19,7 +19,8 @@ def arm(slope, tokens=100, merge_s=1.0, outcome="finished"):
     points = [
         ArmPoint(10 + n, n * merge_s, n * tokens, 3 * n, 4 * n, n, None if n % 5 else 3 - slope * n) for n in range(21)
     ]
-    return ArmCurve(outcome, "branch", "", points)
+    rise = ArmMetric([3 + slope * n for n in range(0, 21, 5)], is_validation=True)
+    return ArmCurve(outcome, "branch", "", points, logged={"<rise>": rise})
 
 
 def effect_of(*changed, design=DESIGN):
@@ -87,3 +88,16 @@ def test_the_band_ends_in_the_interval_of_the_cost_and_names_stay_text():
 def test_a_reduction_shows_as_a_dataset():
     mean = effect_of(arm(0.02), arm(0.03)).mean("pair")
     assert repr(mean) == xr.Dataset.__repr__(mean)
+
+
+def test_a_logged_value_is_higher_or_lower_and_never_better():
+    effect = effect_of(arm(0.020), arm(0.021), arm(0.022))
+    assert effect.on("<rise>").verdict == "higher"
+    assert effect.on("<rise>").interval == pytest.approx((0.22, 0.22 - 0.04968, 0.22 + 0.04968), abs=1e-4)
+    assert effect["logged_difference"].values[:, 0] == pytest.approx(-effect["loss_difference"].values)
+    assert "<rise>" in repr(effect) and "<rise>" not in effect._repr_html_()
+    assert effect_of(arm(0.02), arm(0.02)).on("<rise>").verdict == "undecided"
+    assert effect_of(arm(0.01), arm(0.01)).on("<rise>").verdict == "no_difference"
+    assert effect_of(arm(0.02), arm(0.021), arm(0.02, outcome="diverged")).on("<rise>").verdict == "unmeasured"
+    with pytest.raises(wb.ConfigError):
+        effect.on("fall")

@@ -70,6 +70,12 @@ class MergeContext(PartContext):
     layers: tuple[int, ...] = ()  # block of each tensor, from 0; -1 outside the blocks
     # (learner,): share of its last step that each learner had done by its deadline; 1 without one
     progress: np.ndarray = field(default_factory=lambda: np.ones(0))
+    _values: tuple[np.ndarray, ...] = field(default=(), repr=False)  # (n,) each: the contributions as decoded
+
+    @property
+    def outer_grads(self) -> np.ndarray:
+        """The v of all contributions before any correction, float32 (learner, n); computed at each use."""
+        return np.stack([base - values for base, values in zip(self.bases, self._values, strict=True)])
 
 
 def trial_context(size: int) -> EncodeContext:

@@ -154,6 +154,7 @@ def context_of(job: MergeJob, slot: str, index: int = -1) -> MergeContext:
         ages=read_only(np.array(job.ages)),
         steps=read_only(np.array(job.local_steps)),
         bases=job.anchors,
+        _values=job.values,
         params=job.theta,
         momentum=read_only(job.state[0]) if len(job.state) else None,
         momentum_decay=job.settings.outer_momentum,

@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.cli import options, output
+from workbench.config import to_toml
 from workbench.config.aliases import documented_key, each_setting, known_key
+from workbench.config.custom_code.sources import sources_in
 from workbench.config.keys import METHOD, parse
 from workbench.config.load import NAMED_BY, SCRIPT, TYPED
 from workbench.errors import ConfigError
@@ -30,7 +32,7 @@ def add_sweep(parser: options.Parser) -> None:
     parser.flag("file FILE", "TOML file of the sweep, or a study of the paper, such as paper/failures", Path)
     parser.flag("--seeds N", "number of seeds for each configuration (default: as in FILE, or 5)", int)
     parser.several("--between A,B", "say which of two values is better (default: rank all values)")
-    parser.flag("--by NAME", "metric by which configurations are compared (default: val_loss)", default="val_loss")
+    parser.flag("--by NAME", "metric or logged value by which to compare (default: val_loss)", default="val_loss")
     parser.flag(
         "--out FOLDER", "folder of the runs (runs/sweep; for a study runs/paper-NAME)", Path, Path("runs/sweep")
     )
@@ -97,7 +99,7 @@ def run_sweep(arguments: argparse.Namespace) -> int:
         ],
     }
     lines = [line for finding in without_repeats(shown) for line in output.finding_lines(finding)]
-    tables = [*_table(results), *_beside_the_paper(results)]
+    tables = [*_table(results, answers[0].variable if answers else arguments.by), *_beside_the_paper(results)]
     output.print_result(arguments.json, data, [*lines, *tables, *_next_commands(results)])
     # sweeps of learning rates go past the edge on purpose
     return 0 if results["outcome"].isin(["finished", "diverged"]).all() else 1
@@ -143,7 +145,9 @@ def _check_variable(arguments: argparse.Namespace, plan: SweepPlan) -> None:
     from workbench.analysis.run_sets.figures import VARIABLES
 
     allowed = [name for name, variable in VARIABLES.items() if variable.better]
-    if arguments.by not in allowed:
+    # Only training shows which names the user's code logs.
+    may_log = any(cell.config.script.command or sources_in(to_toml(cell.config)) for cell in plan.cells)
+    if arguments.by not in allowed and (arguments.by in VARIABLES or not may_log):
         raise ConfigError(f"--by {arguments.by} cannot decide a verdict; allowed: {', '.join(allowed)}")
     if arguments.between and arguments.by == "val_loss" and not any(cell.config.eval_every for cell in plan.cells):
         raise ConfigError("eval_every = 0 measures no validation loss; change it, or decide by another number (--by)")
@@ -185,14 +189,14 @@ def _only_pair(axes: list[SweepAxis]) -> list[tuple[str, tuple[Any, Any]]]:
     return [(varied[0].key, (first, second))]
 
 
-def _table(results: xr.Dataset) -> list[Any]:
+def _table(results: xr.Dataset, by: str = "") -> list[Any]:
     """Return the table, then a line for each row with failures: as a column they would not fit into 80 characters."""
     from workbench.sweeps.arms import PAPER
     from workbench.sweeps.table import summary_rows
 
     if PAPER in results.coords:  # the table beside the paper has these, and the names of arms need the room
         results = results.drop_vars([PAPER, "goodput", "time"])
-    heads, rows = summary_rows(results)
+    heads, rows = summary_rows(results, by)
     title = f"seeds: {results.sizes['seed']}; means of finished runs ± half of the 95 % interval"
     failures = []
     if heads[-1] == "failed":

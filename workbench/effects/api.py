@@ -81,7 +81,8 @@ def effect(
     Returns
     -------
     Effect
-        An `xarray.Dataset` with ``loss_difference`` (pair, merge), changed minus unchanged.
+        An `xarray.Dataset` with ``loss_difference`` (pair, merge), changed minus unchanged. Its method
+        ``on(name)`` gives the effect on a logged value.
 
     Raises
     ------

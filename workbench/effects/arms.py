@@ -18,6 +18,7 @@ from workbench.config.custom_code.loading import changed_variables, discard_inst
 from workbench.datasets.sampling import FreshData
 from workbench.effects.design import Design
 from workbench.effects.drafts import DraftWriter
+from workbench.effects.logged import ArmLog
 from workbench.effects.store import CHANGED, FINISHED, ArmCurve, ArmPoint
 from workbench.errors import ConfigError, ReplayDiffers
 from workbench.protocol.divergence import DIVERGED, STALLED, DivergenceDetector
@@ -181,6 +182,7 @@ class ArmTrainer:
             device_differences(parent.tape) + ([f"their past is {fork.approximation}"] if fork.approximation else []),
             start_digest=start_digest,
             unrestored=self._unrestored or "",
+            logged=observer.log.metrics(observer.points),
         )
 
 
@@ -218,6 +220,7 @@ class _ArmObserver:
         self._sums = ArmPoint()
         self._read = self._zero_ns = 0
         self.points: list[ArmPoint] = []
+        self.log = ArmLog()
         self.part_failures = 0
         records = plan.parent.records
         self._first_loss = next((record.value for record in records if record.kind == Kind.EVALUATED), 0.0)
@@ -259,6 +262,8 @@ class _ArmObserver:
         return DIVERGED if 0 < LOSS_GROWTH_MAX * untrained < last else FINISHED
 
     def _count(self, record: Record) -> None:
+        if self.points and record.kind != Kind.EVALUATED:
+            self.log.add(record.detail)
         if record.kind == Kind.STEP_ENDED:
             self._sums.tokens += record.tokens
         elif record.kind == Kind.MERGED:
@@ -287,5 +292,6 @@ class _ArmObserver:
         assert scores is not None, "a run without a validation set was refused"
         if math.isfinite(scores.loss):
             self.points[-1].loss = scores.loss
+            self.log.add_evaluation(self.points[-1].merges, scores.detail)
         else:
             self._has_diverged = True

@@ -12,6 +12,7 @@ import xarray as xr
 from workbench.analysis.interpolation import loss_at
 from workbench.analysis.tables import Array, variable
 from workbench.effects.design import Design
+from workbench.effects.logged import logged_differences
 from workbench.effects.store import ARMS, FINISHED, ArmCurve, ArmPoint, Pair
 from workbench.protocol.divergence import DIVERGED
 
@@ -103,7 +104,7 @@ def differences(design: Design, pairs: Mapping[int, Pair], unit: str) -> xr.Data
         "horizon": design.last_merge - design.fork_merge,
         "to_the_end": design.to_the_end,
     }
-    return xr.Dataset(variables, coords)
+    return xr.Dataset(variables, coords).assign(logged_differences([pairs[number] for number in sorted(pairs)], merges))
 
 
 def _of_pair(pair: Pair, merges: Array) -> dict[str, Any]:

@@ -13,18 +13,24 @@ from workbench import display
 from workbench.analysis.compare.gaps import Contender, TokenCurve, gap_between
 from workbench.analysis.compare.judge import LAST_LOSS, Criterion, Judge
 from workbench.analysis.compare.sides import Side, SideRun
+from workbench.analysis.metrics.logged_series import sorted_names
 from workbench.analysis.statistics import mean_interval
+from workbench.effects.metric_effect import NO_DIFFERENCE, UNDECIDED, MetricEffect, metric_effect
 from workbench.effects.store import ARMS, CHANGED, FINISHED, OUTDATED_MARK, UNCHANGED
 from workbench.protocol.divergence import FAILED
 from workbench.utils.caveat import Caveat
 from workbench.utils.finding import SavingCurve
 from workbench.utils.formatting import plural
 
-WORSE, BETTER, UNDECIDED, NO_DIFFERENCE, PENDING = "worse", "better", "undecided", "no_difference", "pending"
+WORSE = "worse"
+BETTER = "better"
+PENDING = "pending"
 """Verdicts on the changed arm, beside the outcomes ``diverged`` and ``stalled`` of either arm."""
 LEVEL = 0.95
 NOTICEABLE_TIME = 0.02
 """Share by which the arms' durations must differ for the sentence to say so."""
+METRICS_SHOWN = 4
+"""Most logged values whose effect is shown unasked."""
 CAVEAT = "caveat_"
 """Prefix of the attributes that hold caveats, before their code."""
 _READ = (
@@ -109,6 +115,15 @@ class Effect(xr.Dataset):
         mark = OUTDATED_MARK if f"{CAVEAT}outdated" in self.attrs else ""
         return "\n".join(mark + _line(row._trained) for row in self.rows)
 
+    def on(self, name: str) -> MetricEffect:
+        """Return the effect on a logged value, as its ``sentence``, ``verdict`` and ``interval``.
+
+        A validation metric is taken at the end of the arms, any other value as its mean since the fork.
+        """
+        answer = metric_effect(self._trained, name, self.level)
+        mark = OUTDATED_MARK if f"{CAVEAT}outdated" in self.attrs else ""
+        return answer._replace(sentence=mark + answer.sentence)
+
     @property
     def caveats(self) -> tuple[Caveat, ...]:
         """Assumptions and doubts, each with ``code`` and ``text``."""
@@ -135,7 +150,14 @@ class Effect(xr.Dataset):
     def __repr__(self) -> str:
         if not self._is_whole:
             return super().__repr__()
-        return "\n".join([self.sentence, *notes_on_level(self), *(f"caveat: {caveat.text}" for caveat in self.caveats)])
+        return "\n".join(
+            [
+                self.sentence,
+                *notes_on_logged(self),
+                *notes_on_level(self),
+                *(f"caveat: {caveat.text}" for caveat in self.caveats),
+            ]
+        )
 
     def _repr_html_(self) -> str:
         return display.html(self) if self._is_whole else super()._repr_html_()
@@ -147,6 +169,17 @@ def _line(effect: Effect) -> str:
     has_side_effects = "side_effects" in effect.coords and effect.verdict not in (PENDING, NO_DIFFERENCE)
     side_effects = effect["side_effects"].item() if has_side_effects else ""
     return f"{sentence[0].upper()}{sentence[1:]}. {side_effects}".rstrip()
+
+
+def notes_on_logged(effect: Effect) -> list[str]:
+    """Return a line for each of the first logged values of a single change. They are chosen by name, not by result."""
+    if "final_logged" not in effect or "change" in effect.dims or effect.verdict in (PENDING, *FAILED):
+        return []
+    names = sorted_names(np.atleast_1d(effect["metric"]).tolist())
+    lines = [effect.on(name).sentence for name in names[:METRICS_SHOWN]]
+    if len(names) > METRICS_SHOWN:
+        lines.append(f"effect.on(NAME) gives any of the {len(names):,} logged values.")
+    return lines
 
 
 def notes_on_level(effect: Effect) -> list[str]:

@@ -38,6 +38,13 @@ class ArmPoint(msgspec.Struct, array_like=True):
     loss: float | None = None  # validation loss [nat]; None where it was not evaluated, or is not finite
 
 
+class ArmMetric(msgspec.Struct):
+    """A logged scalar at each point of an arm that has a loss; None where it is missing or not finite."""
+
+    values: list[float | None]
+    is_validation: bool  # else each value is the mean since the fork
+
+
 class ArmCurve(msgspec.Struct, omit_defaults=True):
     """One arm from the fork on. Its ``outcome`` is ``finished``, ``diverged`` or ``stalled``."""
 
@@ -51,6 +58,7 @@ class ArmCurve(msgspec.Struct, omit_defaults=True):
     start_digest: str = ""  # of the weights with which its simulation began; earlier releases stored none
     inputs: dict[str, str] = {}  # as `workbench.training.validity` compares them
     unrestored: str = ""  # why a script's arm was trained from the start of the run, although its fork is late
+    logged: dict[str, ArmMetric] = {}  # earlier releases stored none
 
 
 Pair = dict[str, ArmCurve]

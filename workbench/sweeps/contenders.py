@@ -19,7 +19,9 @@ from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.run_sets.figures import number
 from workbench.analysis.run_sets.finding import RunSource
 from workbench.analysis.run_sets.grid import RUN, SEED
+from workbench.analysis.run_sets.logged import LOGGED_AS, judged_as
 from workbench.analysis.run_sets.reading import read_record
+from workbench.analysis.run_sets.records import RunRecord
 from workbench.analysis.run_sets.sweep_files import ARM, CHAOS
 from workbench.config.aliases import documented_key
 
@@ -42,17 +44,29 @@ def sides_along(
 def _runs_of(table: xr.Dataset, variable: str, sources: Mapping[str, RunSource]) -> list[SideRun]:
     column = table.variables[variable].transpose(SEED, ...)
     runs = [SideRun(index[0], float(value)) for index, value in np.ndenumerate(column.values)]
-    if variable not in OF_LOSS or RUN not in table or set(table[RUN].dims) != set(column.dims):
+    loss_variable = judged_as(table, variable)
+    if loss_variable not in OF_LOSS or RUN not in table or set(table[RUN].dims) != set(column.dims):
         return runs
     for run, name in zip(runs, table[RUN].transpose(*column.dims).values.ravel().tolist(), strict=True):
         if name and isinstance(name, str):  # NaN after Dataset.where
             source = sources.get(name, Path(name))
             record = read_record(source)
+            if LOGGED_AS in column.attrs:
+                record = _with_metric_as_loss(record, column.attrs[LOGGED_AS])
             # A folder may hold another run by now, and a caller may have changed the Dataset's losses.
-            if variable != LAST_LOSS or np.isclose(number(record.figures, variable), run.value, equal_nan=True):
+            if loss_variable != LAST_LOSS or np.isclose(number(record.figures, LAST_LOSS), run.value, equal_nan=True):
                 run.record = record
                 run.source = source
     return runs
+
+
+def _with_metric_as_loss(record: RunRecord, name: str) -> RunRecord:
+    """Return a record with a validation metric in the place of the loss, so that it is cut and checked alike."""
+    if name not in record.logged:
+        return record
+    metric = record.logged[name]
+    curve = {"loss" if column == "values" else column: values for column, values in metric["curve"].items()}
+    return record._replace(figures={**record.figures, LAST_LOSS: metric["summary"]}, curve=curve)
 
 
 def title_of(runs: xr.Dataset, key: str) -> str:

@@ -9,7 +9,9 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis.run_sets.figures import TEXTS, VARIABLES, attributes_of, number
+from workbench.analysis.run_sets.grid import RunLayout
 from workbench.analysis.run_sets.labels import coordinate
+from workbench.analysis.run_sets.logged import summaries_of
 from workbench.analysis.run_sets.run_length import too_few_steps
 from workbench.analysis.run_sets.sweep_files import (
     ARM,
@@ -75,7 +77,11 @@ def labelled(
         dataset["tokens"].attrs["ended_by"] = "until.tokens"
     for name, column in texts.items():
         dataset[name] = (dims, column.astype(str), {"long_name": TEXTS[name]})
-    return dataset
+    cells = np.full(shape, -1)
+    for position, cell in enumerate(runs):
+        cells[cell.place] = position
+    logged = [(result or {}).get("logged", {}) for _, result in runs.values()]
+    return dataset.assign(summaries_of(logged, RunLayout(tuple(dims), {dim: dataset[dim] for dim in dims}, cells)))
 
 
 def _too_short(config: RunConfig, result: Mapping[str, Any] | None) -> str:

@@ -7,6 +7,7 @@ import math
 import numpy as np
 import xarray as xr
 
+from workbench.analysis.run_sets.logged import logged_variables
 from workbench.analysis.run_sets.sweep_files import FINISHED
 from workbench.analysis.statistics import mean_interval
 from workbench.sweeps.arms import PAPER
@@ -26,11 +27,16 @@ COLUMNS = {
 """Head and format of the means beside the validation loss, by variable."""
 
 
-def summary_rows(sweep: xr.Dataset) -> tuple[list[str], list[list[str]]]:
-    """Return the heads, and a row for each combination: means over its finished seeds, and how the others failed."""
+def summary_rows(sweep: xr.Dataset, by: str = "") -> tuple[list[str], list[list[str]]]:
+    """Return the heads, and a row for each combination: means over its finished seeds, and how the others failed.
+
+    If the sweep is decided ``by`` a logged value, that follows the validation loss.
+    """
     dims = [str(dim) for dim in sweep["val_loss"].dims if dim != "seed"]
     tuned = {str(name): (str(name), "g") for name in sweep.data_vars if str(name).startswith(TUNED)}
     columns = {name: column for name, column in COLUMNS.items() if name in sweep} | tuned
+    if by in logged_variables(sweep).values():
+        columns = {by: (by, ".4g"), **columns}
     any_failed = bool((sweep["failure"] != "").any())
     rows = []
     for index in np.ndindex(*(sweep.sizes[dim] for dim in dims)):

@@ -20,6 +20,7 @@ import numpy as np
 from workbench.algorithms.digest import digest
 from workbench.analysis.run_sets.figures import VARIABLES
 from workbench.analysis.run_sets.labels import labels_of
+from workbench.analysis.run_sets.logged import without_curves
 from workbench.analysis.run_sets.reading import read_record, to_keep
 from workbench.analysis.run_sets.records import FAILURES, RunRecord, record_of
 from workbench.analysis.run_sets.sweep_files import (
@@ -427,8 +428,16 @@ def result_from(record: RunRecord) -> dict[str, Any]:
     """Return the result of a run that reached its end."""
     if record.outcome in FAILURES:
         return {"outcome": record.outcome, "lost": record.failure}
-    texts = {"validation_set": record.validation_set, "part_failures": record.part_failures}
-    return {**record.figures, **{name: text for name, text in texts.items() if text}, "too_short": record.too_short}
+    optional = {
+        "validation_set": record.validation_set,
+        "part_failures": record.part_failures,
+        "logged": without_curves(record.logged),
+    }
+    return {
+        **record.figures,
+        **{name: value for name, value in optional.items() if value},
+        "too_short": record.too_short,
+    }
 
 
 def faults_of(config: RunConfig, chaos: str) -> FaultPlan:

@@ -20,6 +20,7 @@ from workbench.analysis.run_sets.dataset import open_runs
 from workbench.analysis.run_sets.figures import MISNAMED
 from workbench.analysis.run_sets.finding import RunSource, runs_in
 from workbench.analysis.run_sets.grid import on_grid
+from workbench.analysis.run_sets.logged import LOGGED_AS, logged_variables
 from workbench.analysis.statistics import widened_level
 from workbench.config.aliases import documented_keys
 from workbench.errors import ConfigError
@@ -126,13 +127,14 @@ def verdict(
         From `workbench.sweep` or `workbench.open_runs`, or any with a dimension ``seed``.  Other settings are averaged
         over; choose from them with ``sweep.sel(learners=4)``.
     variable : str
-        Metric to compare, a variable of ``sweep``.
+        Metric to compare, a variable of ``sweep`` or the name of a logged value.
     between : tuple, optional
         Two values of one setting, as labels or as `workbench.sweep` takes them: functions, lists, ``"200ms"``.  By
         default the finding is about all values, and the numbers are those of the best and the next best. The
         intervals then hold for all pairs at once (Bonferroni).
     better : str
-        ``lower`` or ``higher``, if the variable has no attribute ``better``.
+        ``lower`` or ``higher``, if the variable has no attribute ``better``. Without it, a logged value gets its
+        difference and no winner.
     key : str
         The setting, if several have both values; without ``between``, by default the first that varies.
     level : float
@@ -154,7 +156,7 @@ def verdict(
     ± gives the 95 % interval over 3 paired seeds.
     """
     sources = {} if isinstance(sweep, xr.Dataset) else runs_in(sweep)
-    sweep, direction = _checked(list(sources.values()) or sweep, variable, better)
+    sweep, variable, direction = _checked(list(sources.values()) or sweep, variable, better)
     if not 0 < level < 1:
         raise ConfigError(f"level = {level!r:.60} is no coverage; allowed: between 0 and 1, as in 0.95")
     column = sweep[variable]
@@ -173,14 +175,16 @@ def verdict(
     return replace(setting.verdict(setting.contests[0]), finding=setting.finding())
 
 
-def _checked(sweep: Any, variable: str, better: str) -> tuple[xr.Dataset, str]:
-    """Return the runs on a grid with ``seed``, and the better direction of the variable."""
+def _checked(sweep: Any, variable: str, better: str) -> tuple[xr.Dataset, str, str]:
+    """Return the runs on a grid with ``seed``, the variable that a name means, and its better direction."""
     runs = on_grid(sweep if isinstance(sweep, xr.Dataset) else open_runs(sweep))
     if "seed" in runs.coords and not runs["seed"].dims:  # one seed was selected
         runs = runs.expand_dims("seed")
     known = [str(name) for name, array in runs.items() if "seed" in array.dims and array.dtype.kind in "fiub"]
     if variable not in known:
-        raise ConfigError(f"{variable!r} is not a number of this sweep; allowed: {', '.join(known)}")
+        variable = logged_variables(runs).get(variable, variable)
+    if variable not in known:
+        raise ConfigError(f"{variable!r} is not a number of this sweep; allowed: {', '.join(known):.600}")
     if variable in MISNAMED and (meant := MISNAMED[variable][1]) in known:
         logger.warning("%s holds %s, as in earlier releases; you may mean %s", variable, MISNAMED[variable][0], meant)
     for axis in (TARGET, *CURVES):
@@ -188,9 +192,17 @@ def _checked(sweep: Any, variable: str, better: str) -> tuple[xr.Dataset, str]:
             raise ConfigError(f"{variable} has a value for each {axis}; choose one, as in runs.sel({axis}=…)")
     runs = runs.squeeze([axis for axis in (TARGET, *CURVES) if axis in runs[variable].dims])
     direction = better or runs[variable].attrs.get("better", "")
-    if direction not in ("lower", "higher"):
+    if direction not in ("lower", "higher") and (direction or LOGGED_AS not in runs[variable].attrs):
         raise ConfigError(f"which {variable} is better? give better='lower' or better='higher'")
-    return runs, direction
+    # Each of hundreds of logged variables would be selected anew for every pair of sides.
+    others = [name for name, column in runs.variables.items() if LOGGED_AS in column.attrs and name != variable]
+    return runs.drop_vars(others), variable, direction
+
+
+def _figure_name(column: xr.DataArray) -> str:
+    if LOGGED_AS in column.attrs:
+        return str(column.attrs["long_name"]).removesuffix(" at the end")  # the judge may take an earlier point
+    return FIGURES.get(str(column.name), str(column.name))
 
 
 def _settings(column: xr.DataArray) -> list[str]:
@@ -222,7 +234,7 @@ class _SweptSetting:
         self._over = tuple(dim for dim in _settings(sweep[variable]) if dim != key and sweep.sizes[dim] > 1)
         self._unit = str(sweep[variable].attrs.get("units", ""))
         self._wording = Wording(
-            figure=FIGURES.get(variable, variable),
+            figure=_figure_name(sweep[variable]),
             unit="" if self._unit == "1" else self._unit,
             setting=title_of(sweep, key),
             remark=f"Results are averaged over {documented_keys(self._over)}." if self._over else "",
@@ -270,10 +282,10 @@ def verdicts(sweep: xr.Dataset, variable: str = "val_loss") -> list[Verdict]:
     return [setting.verdict(pair) for setting in settings for pair in setting.contests[:VERDICTS_MAX]]
 
 
-def judged_losses(sweep: xr.Dataset, key: str, reference: Any) -> xr.DataArray:
+def judged_losses(sweep: xr.Dataset, key: str, reference: Any, variable: str = LAST_LOSS) -> xr.DataArray:
     """Return the losses that a verdict sets against those of ``reference``, (key, seed); NaN if not comparable."""
-    sweep, _ = _checked(sweep, LAST_LOSS, "lower")
-    judge = _SweptSetting(sweep, key, Criterion(), {}, 0.0).judge
+    sweep, variable, _ = _checked(sweep, variable, "lower")
+    judge = _SweptSetting(sweep, key, Criterion(variable), {}, 0.0).judge
     losses = np.full((sweep.sizes[key], sweep.sizes["seed"]), np.nan)
     for row, (label, side) in zip(losses, judge.contenders.items(), strict=True):
         if label == reference or not judge.rule(reference, label).refusal:
@@ -282,7 +294,7 @@ def judged_losses(sweep: xr.Dataset, key: str, reference: Any) -> xr.DataArray:
 
 
 def _swept_settings(sweep: xr.Dataset, variable: str) -> list[_SweptSetting]:
-    sweep, direction = _checked(sweep, variable, "lower" if variable == "val_loss" else "")
+    sweep, variable, direction = _checked(sweep, variable, "lower" if variable == "val_loss" else "")
     keys = [key for key in _settings(sweep[variable]) if sweep.sizes[key] > 1]
     criterion = Criterion(variable, direction, LEVEL, _pairs(sweep[variable], keys))
     return [_SweptSetting(sweep, key, criterion, {}, _own_margin(sweep, variable)) for key in keys]

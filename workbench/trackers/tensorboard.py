@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import time
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -12,7 +13,8 @@ from typing import Any
 
 import msgspec
 
-from workbench.protocol.records import SYNCER, Kind, Record, label_of
+from workbench.algorithms.logged.scalars import ScalarReader
+from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, label_of
 from workbench.tape.journal.tail import JournalTail, place_digest
 from workbench.tape.run_folder import RunFolder
 from workbench.utils.files import read_toml, write_private
@@ -68,6 +70,7 @@ class ScalarWriter:
         suffix = f".{len(earlier.sizes):06d}" if earlier else ""  # names have only whole seconds
         self._file = EventsWriter(str(folder.resolve() / "events"), suffix)
         self._start_s = start_s
+        self._reader = ScalarReader()
         self.merge_steps = earlier.merge_steps if earlier else MergeSteps()
 
     def write(self, records: Iterable[Record]) -> None:
@@ -75,12 +78,22 @@ class ScalarWriter:
         from tensorboardX.proto.event_pb2 import Event
 
         for record in records:
-            for step, scalars in self._scalars(record):
+            for step, scalars in self._with_logged(record):
                 event = Event(wall_time=self._start_s + record.time_ns / 1e9, step=step)
                 for tag, value in scalars.items():
                     event.summary.value.add(tag=tag, simple_value=value)
                 self._file.write_event(event)
         self._file.flush()
+
+    def _with_logged(self, record: Record) -> Iterator[tuple[int, dict[str, float]]]:
+        """Yield the record's scalars with its logged values; those of a merge's contributions are averaged."""
+        step, scalars = next(self._scalars(record), (self.merge_steps.steps[-1], {}))
+        learner = f"/{label_of(record.process)}" if record.process >= FIRST_LEARNER else ""
+        logged = defaultdict(list)
+        for name, value in self._reader.of_detail(record.detail):
+            logged[f"logged/{name}{learner}"].append(value)
+        if scalars or logged:
+            yield step, scalars | {tag: sum(values) / len(values) for tag, values in logged.items()}
 
     def _scalars(self, record: Record) -> Iterator[tuple[int, dict[str, float]]]:
         detail, merge_steps = record.detail, self.merge_steps

@@ -10,7 +10,7 @@ import xarray as xr
 
 from workbench.analysis.statistics import mean_interval
 from workbench.analysis.tables import Array
-from workbench.effects.result import Effect, notes_on_level
+from workbench.effects.result import Effect, notes_on_level, notes_on_logged
 from workbench.errors import ConfigError
 from workbench.utils.formatting import plural
 from workbench.views import markup
@@ -74,6 +74,7 @@ def effect_card(effect: Effect) -> str:
     parts.append(
         markup.html('<img style="max-width:100%" alt="{}" src="data:image/svg+xml;base64,{}">', ALT_TEXT, source)
     )
+    parts += map(markup.paragraph, notes_on_logged(effect))
     parts += map(markup.note, notes_on_level(effect))
     parts += [markup.note(f"caveat: {caveat.text}") for caveat in effect.caveats]
     parts.append(

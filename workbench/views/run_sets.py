@@ -13,6 +13,7 @@ from workbench.analysis.run_sets.curves import CURVES, TARGET
 from workbench.analysis.run_sets.dataset import open_runs
 from workbench.analysis.run_sets.grid import RUN, SEED, on_grid
 from workbench.analysis.run_sets.labels import are_numbers
+from workbench.analysis.run_sets.logged import SUFFIXES, judged_as
 from workbench.analysis.statistics import mean_interval
 from workbench.analysis.tables import Array
 from workbench.config.aliases import documented_key
@@ -42,30 +43,35 @@ def by_setting(runs: xr.Dataset, apart: tuple[str, ...]) -> Iterator[tuple[str, 
         yield plain_name(", ".join(labels)), cell
 
 
-def loss_of_runs(runs: xr.Dataset, x: str, x_label: str, style: FigureStyle, colour_by: str = "") -> hv.Overlay:
+def loss_of_runs(
+    runs: xr.Dataset, x: str, x_label: str, style: FigureStyle, colour_by: str = "", logged: str = ""
+) -> hv.Overlay:
     """Draw the mean validation loss of each setting in a band from its lowest to its highest seed.
 
     A line ends with its shortest seed: beyond that the mean would jump. Failed runs are left out, and counted.
     With ``colour_by`` the colour tells that setting's value, and the dashes tell the others.
+    The variable ``logged`` is drawn in place of the loss.
     """
     if x not in CURVES:
         raise ConfigError(f"x = {x!r}; allowed for many runs: {', '.join(CURVES)}")
     runs = runs if CURVES[x] in runs else open_runs(runs)
-    if x not in runs[CURVES[x]].dims:
+    name = logged + SUFFIXES[x] if logged else CURVES[x]
+    title = plain_name(logged) or "validation loss"
+    if x not in runs[name].dims:
         raise ConfigError(f"one {x} is selected, which leaves no curve to draw; wb.views.effect draws such values")
-    points, apart = runs[x].values, tuple(str(dim) for dim in runs[CURVES[x]].dims if dim not in (SEED, x))
+    points, apart = runs[x].values, tuple(str(dim) for dim in runs[name].dims if dim not in (SEED, x))
     lines = {}
     for number, (label, cell) in enumerate(by_setting(runs, apart)):
-        seeds = np.atleast_2d(cell[CURVES[x]].transpose(..., x).values)
+        seeds = np.atleast_2d(cell[name].transpose(..., x).values)
         curves = seeds[np.isfinite(seeds).any(1)]
         shared = np.isfinite(curves).all(0)
         count = f"n={len(curves)}" if len(curves) == len(seeds) else f"n={len(curves)} of {len(seeds)}"
-        label = label or "validation loss"
+        label = label or title
         if len(curves):
             lines[number] = (f"{label} ({count})" if len(seeds) > 1 else label, points[shared], curves[:, shared])
     values = np.concatenate([[], *(curves.ravel() for *_, curves in lines.values())])
-    unit = runs[CURVES[x]].attrs.get("units", "nats")
-    axes = axis(x, x_label, points, room=0.02), axis("loss", f"validation loss [{unit}]", values)
+    unit = runs[name].attrs.get("units", "nats")
+    axes = axis(x, x_label, points, room=0.02), axis("loss", title if logged else f"{title} [{unit}]", values)
     layers: list[hv.Element] = []
     for number, (label, at, curves) in lines.items():
         colour, dash = line_colour(style.theme, number), line_dash(style.theme, number)
@@ -137,8 +143,8 @@ def paired_differences(runs: xr.Dataset, variable: str, over: str, reference: An
     elif reference is None:
         reference = column[over].values[0]
     means = column.mean([dim for dim in column.dims if dim not in (over, SEED)], skipna=False)
-    if variable == "val_loss":
-        means = judged_losses(runs, over, reference)
+    if judged_as(runs, variable) == "val_loss":
+        means = judged_losses(runs, over, reference, variable)
     differences = means - means.sel({over: reference}, drop=True)
     return xr.Dataset({variable: differences.assign_attrs(column.attrs, long_name="difference")}), reference
 
@@ -171,7 +177,11 @@ def _over_setting(
     intervals = {label: np.array([interval(seeds) for seeds in values]) for label, values in series.items()}
     title, unit = column.attrs.get("long_name", variable), column.attrs.get("units", "1")
     shown = np.concatenate([values.ravel() for values in (*series.values(), *intervals.values())])
-    up = axis(variable, title if unit == "1" else f"{title} [{unit}]", shown)
+    up = axis(
+        variable if variable.isidentifier() else "value",
+        plain_name(title if unit == "1" else f"{title} [{unit}]"),
+        shown,
+    )
     across, places, options = _setting_axis(key, labels)
     layers: list[hv.Element] = []
     for number, (label, values) in enumerate(series.items()):
@@ -184,7 +194,7 @@ def _over_setting(
         ends = np.array([across.low, across.high])
         layers.insert(0, line(ends, np.zeros(2), (across, up), "", "#888888", width=1, line_dash="dashed"))
     drawn = layers if np.isfinite(shown).any() else []
-    empty = f"no run has a {variable}"
+    empty = f"no run has a {plain_name(variable)}"
     return chart(drawn, style, heading, (across, up), empty=empty, legend=len(series) > 1, more=options)
 
 

@@ -17,6 +17,7 @@ from workbench.analysis.compare.settings import SCRIPT_FILES, SEEDS, WITHIN
 from workbench.analysis.run_sets.curves import COSTS, CURVES
 from workbench.analysis.run_sets.grid import DERIVED, INCIDENTAL, SWEPT
 from workbench.analysis.run_sets.labels import renamed_settings
+from workbench.analysis.run_sets.logged import LOGGED_AS, SUFFIXES, judged_as
 from workbench.analysis.run_sets.records import FAILURES, MISSING
 from workbench.analysis.run_sets.sweep_files import CHAOS, FINISHED
 from workbench.analysis.statistics import ConfidenceInterval
@@ -68,7 +69,8 @@ def caveats_of(sweep: xr.Dataset, variable: str, key: str, values: Mapping[str, 
     caveats = [*no_effect(sides, variable, key), *_confounded(sides, key)]
     if variable in OF_LOSS and key in LEARNING_RATES:
         caveats += _best_at_edge(sweep, key, "")
-    elif variable in OF_LOSS and key not in (WITHOUT, ADDED, "clock"):  # nobody tunes for one fault
+    elif judged_as(sweep, variable) in OF_LOSS and key not in (*LEARNING_RATES, WITHOUT, ADDED, "clock"):
+        # Nobody tunes for one fault.
         chosen = [rate for rate in LEARNING_RATES if _chosen_per_side(sweep, rate, key)]
         caveats += tuning_caveats(sides, chosen)
     return in_order(*caveats)
@@ -79,9 +81,14 @@ def caveats_between(sides: Sides, variable: str) -> Iterator[Caveat]:
     yield from _left_out(sides, variable)
     yield from _part_failures(sides)
     yield from _emulated(sides)
-    if variable not in ("tokens", *AT_EQUAL_PLACES):
-        yield from _unequal_tokens(sides)
-    if variable in OF_LOSS:
+    table = next(iter(sides.values()))
+    if variable not in ("tokens", *AT_EQUAL_PLACES) and not variable.endswith(tuple(SUFFIXES.values())):
+        for caveat in _unequal_tokens(sides):
+            yield caveat
+            if LOGGED_AS in table[variable].attrs and judged_as(table, variable) not in OF_LOSS:
+                text = f"{variable} is a mean over each whole run; {variable}_by_tokens compares them at one point"
+                yield Caveat("uncut", text)
+    if judged_as(table, variable) in OF_LOSS:
         yield from _other_inputs(sides, variable)
         yield from _too_short(sides)
 

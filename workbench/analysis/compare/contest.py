@@ -15,6 +15,7 @@ from workbench.analysis.compare.findings import change_finding
 from workbench.analysis.compare.injected_faults import with_injected_faults
 from workbench.analysis.compare.judge import LAST_LOSS, Criterion, Judge
 from workbench.analysis.compare.point import TOKENS
+from workbench.analysis.compare.probes import with_probes
 from workbench.analysis.compare.settings import NAMES_ONLY, SEEDS, differing, methods_of, naming
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.metrics.validation import efficiencies_of
@@ -86,7 +87,8 @@ def what_if_finding(parent: xr.DataTree, children: Sequence[xr.DataTree], answer
     judge = what_if_judge(parent, children)
     finding = change_finding(judge, (changed or "with the change", unchanged), unit_of(parent))
     assumed = [caveat for caveat in answer.caveats if caveat not in judge.rule(1, 0).caveats]
-    return finding._replace(caveats=(*assumed, *finding.caveats))
+    finding = finding._replace(caveats=(*assumed, *finding.caveats))
+    return with_probes(finding, parent, children, answer.equal_weights)
 
 
 def _changed(settings: Sequence[dict[str, Any] | None]) -> list[str]:

@@ -27,6 +27,7 @@ PROVISOS = {
 ONE_SEED = "With only one seed, a small difference may be seed noise."
 CUT_SHORT = "The shortest run ends at that point; the learning rate of the others may have decayed less by then."
 FROM_CURVES = "Tokens to reach a loss are read from the curves, which the learning rate schedule shapes."
+NO_DIRECTION = "No side is called better, since it is not known whether lower or higher is."
 DETAILS_MAX = 4
 """Most pairs whose numbers a finding gives."""
 NOTICEABLE = 0.05
@@ -57,6 +58,8 @@ def ranking(judge: Judge, wording: Wording, labels: Sequence[Any] = ()) -> Findi
     won = [gap for gap in gaps if gap.is_won(better)]
     undecided = [gap for gap in gaps if not (gap.is_won(better) or best.failed or gap.second.failed)]
     tied = [gap for gap in undecided if gap.seeds > 1]
+    if not better and any(gap.seeds for gap in gaps):
+        return _unranked(judge, wording, gaps, caveats)
     if won or tied:
         # To tie with the best is not yet to be ahead of what the best is ahead of.
         all_lead = all(judge.rule(tie.second.label, win.second.label).gap.is_won(better) for tie in tied for win in won)
@@ -112,6 +115,18 @@ def ranking(judge: Judge, wording: Wording, labels: Sequence[Any] = ()) -> Findi
             if gap.tokens_saved
         ),
     )
+
+
+def _unranked(judge: Judge, wording: Wording, gaps: Sequence[Gap], caveats: Sequence[Caveat]) -> Finding:
+    """Return how the highest side differs from the others, in a figure whose better direction is unknown."""
+    measured = sorted((gap for gap in gaps if gap.seeds), key=lambda gap: not gap.is_won("higher"))
+    gap = measured[0]
+    code = next((caveat.code for caveat in caveats if caveat.code in PROVISOS), "")
+    proviso = f" ({PROVISOS[code]})" if code else ""
+    claim = f"{wording.setting} {_detail(gap, wording, _where(judge) + proviso)}".lstrip()
+    remarks = (_basis(measured, judge), CUT_SHORT if judge.point else "", wording.remark, NO_DIRECTION)
+    details = tuple(_detail(other, wording) for other in measured[1:DETAILS_MAX])
+    return Finding(claim, details, " ".join(filter(None, remarks)), unstated(caveats), proviso=code)
 
 
 def change_finding(judge: Judge, conditions: tuple[str, str], unit: str) -> Finding:
@@ -182,7 +197,7 @@ def _failure(judge: Judge, side: Contender) -> str:
 
 def _where(judge: Judge) -> str:
     if judge.point is None:
-        return " at the end" if judge.criterion.variable == LAST_LOSS else ""
+        return " at the end" if judge.judged_as == LAST_LOSS else ""
     axis, place = judge.point
     return f" at {place:,.0f} tokens" if axis == TOKENS else f" at {axis} = {place:g}"
 
@@ -268,10 +283,10 @@ def _clauses(gap: Gap, wording: Wording) -> Iterator[str]:
     yield from _side_effects(gap)
 
 
-def _detail(gap: Gap, wording: Wording) -> str:
+def _detail(gap: Gap, wording: Wording, where: str = "") -> str:
     has_failures = bool(gap.first.failed or gap.second.failed)
     survivors = " in the seeds that did not fail" * has_failures
-    pair = _sentence_case(f"{gap.first.name} against {gap.second.name}{survivors}")
+    pair = _sentence_case(f"{gap.first.name} against {gap.second.name}{survivors}{where}")
     needed = gap.seeds_needed() if _is_tie(gap) and not has_failures else None
     more = ""
     if needed:

@@ -18,6 +18,7 @@ from workbench.analysis.compare.settings import LEVEL
 from workbench.analysis.compare.sides import Side
 from workbench.analysis.run_sets.curves import COSTS, CURVES
 from workbench.analysis.run_sets.grid import RUN
+from workbench.analysis.run_sets.logged import judged_as
 from workbench.analysis.statistics import UNKNOWN, mean_difference, widened_level
 from workbench.utils.caveat import NOT_COMPARABLE, Caveat
 
@@ -28,7 +29,7 @@ AXIS_OF = {variable: axis for variables in (CURVES, COSTS) for axis, variable in
 class Criterion(NamedTuple):
     """The standard by which sides are judged.
 
-    variable, better: a variable of their tables, and whether ``lower`` or ``higher`` is better
+    variable, better: a variable of their tables, and whether ``lower`` or ``higher`` is better; "" if that is unknown
     level, pairs: coverage with which the intervals of so many pairs hold together
     axis: along which runs of different lengths are cut
     setting_caveats: those of the way in which the settings of two sides were chosen, such as an untuned rate
@@ -59,7 +60,8 @@ class Judge:
     def __init__(self, sides: Sequence[Side], criterion: Criterion) -> None:
         self.sides = {side.label: side for side in sides}
         self.criterion = criterion
-        self.point = common_point(sides, criterion.axis) if criterion.variable == LAST_LOSS else None
+        self.judged_as = judged_as(sides[0].table, criterion.variable) if sides else criterion.variable
+        self.point = common_point(sides, criterion.axis) if self.judged_as == LAST_LOSS else None
         self.contenders = {side.label: self._contender(side) for side in sides}
         self._rulings: dict[tuple[Any, Any], Ruling] = {}
 
@@ -90,9 +92,13 @@ class Judge:
         gap = self._gap(first, second)
         caveats = [*caveats_between({side.name: side.table for side in (first, second)}, variable)]
         caveats += self.criterion.setting_caveats(first, second)
-        if variable in OF_LOSS:
+        if self.judged_as in OF_LOSS:
             caveats += dict.fromkeys(self._run_caveats(first, second))
-        if variable == LAST_LOSS and "unequal_tokens" in dict(caveats) and any(map(_lacks_folders, (first, second))):
+        if (
+            self.judged_as == LAST_LOSS
+            and "unequal_tokens" in dict(caveats)
+            and any(map(_lacks_folders, (first, second)))
+        ):
             text = "the runs' folders are not found from here, so they are compared at their ends, with unequal tokens"
             caveats.append(Caveat("uncut", text))
         if self.point and gap.seeds:
@@ -131,7 +137,7 @@ class Judge:
         tapes = [related_tapes(*runs) for runs in run_pairs(first, second)]
         fork_tokens = max((fork_place(pair[0], pair[1], TOKENS) for pair in tapes if pair), default=-math.inf)
         gap = gap_between(mine, theirs, paired=paired, level=level, fork_tokens=fork_tokens)
-        if self.criterion.variable not in OF_LOSS or not gap.seeds:
+        if self.judged_as not in OF_LOSS or not gap.seeds:
             return gap
         if paired and all(math.isclose(mine.values[seed], theirs.values[seed], rel_tol=NEGLIGIBLE) for seed in common):
             zeros = [0.0] * gap.seeds
@@ -149,7 +155,7 @@ class Judge:
                 "the configurations have different seeds, and the validation batches of data.custom depend on the "
                 "seed; give them the same seeds, or let the function ignore the seed where learner is -1",
             )
-        variable = self.criterion.variable
+        variable = self.judged_as
         for run, other in run_pairs(first, second):
             yield from start_caveats(run, other)
             yield from loop_caveats(run, other)

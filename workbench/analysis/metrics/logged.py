@@ -100,6 +100,19 @@ def logged(source: TableSource, *names: str, per: str | None = None) -> xr.Datas
     return result.assign_attrs(refused=refusals) if refusals else result
 
 
+def placed_entries(tables: Tables) -> tuple[list[LogEntry], dict[str, Array]]:
+    """Return accepted entries in journal order and their coordinates (entry,), without the NaN of a dense table."""
+    # A comparison may have replaced the run's evaluations by those on another validation set.
+    evaluated = set(tables["evals"]["event"].tolist())
+    placed = [
+        (row, entry)
+        for row, entry in _entries(tables, LogChecker())
+        if PER[row.per] != "eval" or row.event in evaluated
+    ]
+    coords = _coordinates(tables, [row for row, _ in placed]) if placed else {}
+    return [entry for _, entry in placed], {name: values for name, (_, values, _) in coords.items()}
+
+
 def _columns(tables: Tables) -> tuple[dict[str, _Column], list[str]]:
     """Return the entries by the name of their variable, and the messages about those that were refused."""
     checker = LogChecker()

@@ -1,4 +1,4 @@
-"""The validation loss of several runs on common axes, and what each needed to reach a loss."""
+"""The validation loss and logged values of several runs on common axes, and what each needed to reach a loss."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import xarray as xr
 from workbench.analysis.interpolation import loss_at
 from workbench.analysis.metrics.validation import LADDER, MEANINGS, TENTHS, first_reach
 from workbench.analysis.run_sets.grid import RunLayout
+from workbench.analysis.run_sets.logged import logged_curves, places_of
 from workbench.analysis.run_sets.records import RunRecord
 from workbench.analysis.tables import Array, variable
 
@@ -21,7 +22,7 @@ COSTS = {"tokens_processed": "tokens_to_loss", "time_s": "time_to_loss"}
 """The variable of each cost of reaching a loss."""
 TITLES = {"tokens_processed": ("tokens processed", "1"), "time_s": ("training time", "s")}
 POINTS_MAX = 500
-"""Most points of an axis."""
+"""Most evaluations on an axis."""
 
 
 def curves_of(records: Sequence[RunRecord], layout: RunLayout, reach: Sequence[float] | None, unit: str) -> xr.Dataset:
@@ -29,10 +30,11 @@ def curves_of(records: Sequence[RunRecord], layout: RunLayout, reach: Sequence[f
     losses = [np.array(record.curve.get("loss", ()), float) for record in records]
     targets = np.array(_passed(losses) if reach is None else sorted(set(reach), reverse=True), float)
     curves = xr.Dataset(coords={TARGET: variable(TARGET, targets, f"validation loss to reach [{unit}]")})
+    logged = [record.logged for record in records]
     for axis, (title, axis_unit) in TITLES.items():
         places = [np.array(record.curve.get(axis, ()), float) for record in records]
         runs = list(zip(places, losses, strict=True))
-        points = _common_points(places)
+        points = np.union1d(_common_points(places), places_of(logged, axis))
         curves.coords[axis] = (axis, points, {"units": axis_unit, "long_name": title, "comment": MEANINGS[axis]})
         curves[CURVES[axis]] = (
             (*layout.dims, axis),
@@ -45,6 +47,7 @@ def curves_of(records: Sequence[RunRecord], layout: RunLayout, reach: Sequence[f
             layout.spread(costs, np.full(len(targets), np.nan)),
             {"units": axis_unit, "long_name": f"{title} to reach the loss", "better": "lower"},
         )
+        curves.update(logged_curves(logged, layout, axis, points))
     return curves
 
 

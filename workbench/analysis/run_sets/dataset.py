@@ -20,6 +20,7 @@ from workbench.analysis.run_sets.curves import curves_of
 from workbench.analysis.run_sets.figures import MISNAMED, TEXTS, VARIABLES, attributes_of, number
 from workbench.analysis.run_sets.finding import RunSource, folder_in, runs_in
 from workbench.analysis.run_sets.grid import RUN, SWEPT, RunLayout, layout_of, rows_of
+from workbench.analysis.run_sets.logged import summaries_of
 from workbench.analysis.run_sets.padded_tables import TABLES, padded, table_of
 from workbench.analysis.run_sets.reading import read_record
 from workbench.analysis.run_sets.records import MISSING, UNREADABLE, RunRecord, differences_of_inputs, record_of
@@ -63,7 +64,8 @@ def open_runs(source: Any, *, reach: float | Iterable[float] | None = None, tabl
     xarray.Dataset
         Final figures such as ``val_loss``, ``tokens`` and ``goodput``; ``loss_by_tokens`` along ``tokens_processed``
         and ``loss_by_time`` along ``time_s`` [s]; ``tokens_to_loss`` and ``time_to_loss`` [s] along ``target_loss``,
-        NaN where it was not reached; the folder of each ``run``.
+        NaN where it was not reached; the folder of each ``run``. Each logged scalar adds ``NAME``, ``NAME_by_tokens``
+        and ``NAME_by_time``; ``NAME`` is the last value of a validation metric, and else the mean over the run.
 
     Raises
     ------
@@ -222,7 +224,7 @@ def _results(
         if name not in layout.coords:
             column = layout.spread([row[name] for row in rows], empty.get(name, ""))
             variables[name] = (layout.dims, column, {"long_name": about})
-    return xr.Dataset(variables, layout.coords)
+    return xr.Dataset(variables | summaries_of([record.logged for record in records], layout), layout.coords)
 
 
 def _untrained(sweep: xr.Dataset) -> set[str]:
@@ -236,15 +238,18 @@ def _with_results_of_sweep(results: xr.Dataset, sweep: xr.Dataset) -> xr.Dataset
     """Add what only the sweep knows: how it tuned, and the figures of runs whose folders are gone."""
     dims = set(results["outcome"].dims)
     is_gone = results["outcome"].isin([MISSING, UNREADABLE]) & ~results[RUN].isin(["", *_untrained(sweep)])
-    combined = results.assign_attrs(sweep.attrs)
+    is_any_gone = bool(is_gone.any())
+    columns = {}
     for name, column in sweep.data_vars.items():
         if name in MISNAMED or not set(column.dims) <= dims:
             continue
         if name not in results or name in ("untuned", "at_edge", "no_effect"):
-            combined[name] = column
+            columns[name] = column
         elif name != "failure":
             attrs = column.attrs | results[name].attrs
-            combined[name] = results[name].where(~is_gone, column).assign_attrs(attrs)
+            known = results[name].where(~is_gone, column) if is_any_gone else results[name]
+            columns[name] = known.assign_attrs(attrs)
+    combined = results.assign(columns).assign_attrs(sweep.attrs)
     has_lost_curve = is_gone & (combined["outcome"] == FINISHED)
     failure = results["failure"].where(~is_gone, sweep.get("failure", ""))
     failure = failure.where(~has_lost_curve, "its curves are unknown: the folder does not open")

@@ -15,6 +15,7 @@ from workbench.analysis.compare.settings import settings_of
 from workbench.analysis.metrics.incidents import functions_failed
 from workbench.analysis.metrics.validation import efficiency_of
 from workbench.analysis.run_sets.figures import VARIABLES, numbers_of
+from workbench.analysis.run_sets.logged import LoggedMetric, metrics_of
 from workbench.analysis.run_sets.run_length import still_falling, too_few_steps
 from workbench.analysis.run_sets.sweep_files import CHAOS, CRASHED, FINISHED
 from workbench.analysis.run_summary import CUT_OFF, STOPPED
@@ -45,6 +46,7 @@ class RunRecord(NamedTuple):
     validation_set: digest of the validation set
     too_short: why the run is too short for a verdict; "" if it is not
     part_failures: where and how often a merge rule or another part failed, a line each
+    logged: what parts, loss or script have logged; empty if the run failed
     """
 
     outcome: str
@@ -59,10 +61,11 @@ class RunRecord(NamedTuple):
     learning_rates: Sequence[str] = ()
     emulated: Sequence[str] = ()
     part_failures: str = ""
+    logged: Mapping[str, LoggedMetric] = {}
 
     def failed(self, outcome: str, failure: str) -> RunRecord:
         """Return the record without its numbers."""
-        return self._replace(outcome=outcome, failure=failure, figures={}, curve={}, too_short="")
+        return self._replace(outcome=outcome, failure=failure, figures={}, curve={}, too_short="", logged={})
 
 
 def record_of(tape: xr.DataTree, tables: Tables | None = None) -> RunRecord:
@@ -83,6 +86,7 @@ def record_of(tape: xr.DataTree, tables: Tables | None = None) -> RunRecord:
         validation_set=validation_set.digest if validation_set else "",
         too_short=still_falling(curve["tokens_processed"], curve["loss"]),
         part_failures="\n".join(f"{row['place']}: {row['times']:,}" for row in functions_failed(tables)),
+        logged=metrics_of(tables),
     )
     if (settings := settings_of(tape, tables.config, tables)) is not None:
         config, steps = tables.config, int(tables["steps"]["g"].max(initial=0))

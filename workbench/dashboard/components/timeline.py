@@ -22,7 +22,8 @@ class Timeline(pn.custom.JSComponent):
     on_message: gets what the user changed, one or several of: ``cursor_s`` with ``event`` (the merge or fault that it
       snapped to, or None) and ``end`` (False while it is dragged or plays); ``view``; ``learner``; ``selection``;
       ``what_if``; ``step`` with ``forward`` (to a merge that is not in the data); ``ask``, ``cancel`` and
-      ``offered`` (each an incident of "What if not?"); ``subject_s`` (a time that a live view should include)
+      ``offered`` (each an incident of "What if not?"); ``subject_s`` (a time that a live view should include);
+      ``logged`` (the name of the value whose line is needed)
     data: a `TimelineData`; replacing it keeps cursor and zoom
     what_ifs, what_if: each a `WhatIfLine`, and the name of the one that is shown
     effects: each an `EffectTrack`, which replaces the one that the data have for its incident

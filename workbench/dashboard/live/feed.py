@@ -60,6 +60,7 @@ class LiveTimelineFeed:
         self.on_learner: Callable[[int], None] = lambda learner: None
         self.on_moved: Callable[[], None] = lambda: None
         self.problem = ""
+        self._logged = ""
         self._following, self._cursor_s = True, 0.0
         self._view: Window | None = None
         self._tape: xr.DataTree | None = None
@@ -74,6 +75,10 @@ class LiveTimelineFeed:
             self.on_moved()
         if isinstance(learner := message.get("learner"), int):
             self.on_learner(learner)
+        if isinstance(logged := message.get("logged"), str):
+            self._logged = logged
+            self._asked = None
+            self.on_moved()
         if not message.keys() & {"view", "cursor_s"}:
             return
         self._following = bool(message.get("following"))
@@ -114,7 +119,7 @@ class LiveTimelineFeed:
             self._show_past(self._view, now_s)
             return
         if window[0] < window[1]:
-            self.timeline.data = live_tracks(history, window, now_s, self._notes(), explained)
+            self.timeline.data = live_tracks(history, window, now_s, self._notes(), explained, self._logged)
 
     def _update_effects(self) -> None:
         merges = self._watcher.history.merge_events
@@ -159,7 +164,9 @@ class LiveTimelineFeed:
             tape = open_tape(self._watcher.run.path)
         known = [learner for learner in learners if learner in tape.wb.learners]
         limits = {"merges_max": MERGES_MAX, "steps_max": 4000, "explained": EXPLAINED_ON_TAPE}
-        return tape, timeline_data(tape, *_with_margins(view), learners=known, around_s=cursor_s, **limits)
+        return tape, timeline_data(
+            tape, *_with_margins(view), learners=known, around_s=cursor_s, logged=self._logged, **limits
+        )
 
     def _on_read(self, reading: Future[tuple[xr.DataTree, TimelineData]]) -> None:
         self._is_reading, self.problem = False, ""

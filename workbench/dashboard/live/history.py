@@ -10,6 +10,7 @@ from workbench.analysis.metrics.rounds import FEWEST
 from workbench.analysis.statistics import ConfidenceInterval, trend
 from workbench.dashboard.components.event_text import NOTABLE
 from workbench.dashboard.live.effects import PERIOD_S, ChangeEffect, PeriodStats
+from workbench.dashboard.live.logged import RecentValues
 from workbench.dashboard.live.loss_curve import LossOverview, StepLog, ValidationLog
 from workbench.dashboard.live.merge_log import MERGES_KEPT, MergeLog, MergeStats, stats_of
 from workbench.dashboard.live.spans import SPANS_KEPT, FaultSpanTracker
@@ -39,6 +40,7 @@ class RunHistory:
         self.records = self.tokens_processed = 0
         self.steps, self.overview, self.validation = StepLog(), LossOverview(), ValidationLog()
         self.merges, self.faults, self.goodput = MergeLog(learners), FaultSpanTracker(), GoodputTracker()
+        self.logged = RecentValues()
         self.events: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.merge_events: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.changes: deque[ChangeEffect] = deque(maxlen=CHANGES_KEPT)
@@ -53,6 +55,7 @@ class RunHistory:
         """Take the next record of the journal."""
         self.records += 1
         self.goodput.note(record)
+        self.logged.add(record, self._evaluated_s(record) if record.kind == Kind.EVALUATED else record.time_ns / 1e9)
         if record.kind == Kind.STEP_ENDED:
             end_s = record.detail["end_ns"] / 1e9
             self.steps.add(learner_of(record.process), record.detail["start_ns"] / 1e9, end_s, record.value)

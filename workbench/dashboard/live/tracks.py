@@ -9,6 +9,7 @@ from itertools import groupby
 import numpy as np
 
 from workbench.analysis.merge_reasons import FAULT_PHRASES
+from workbench.analysis.metrics.logged_series import sorted_names
 from workbench.analysis.tables import Array
 from workbench.dashboard.live.history import RunHistory
 from workbench.dashboard.live.loss_curve import END, START, binned_means
@@ -19,6 +20,7 @@ from workbench.protocol.records import SYNCER, learner_of
 from workbench.views import tape_text
 from workbench.views.status import fault_name
 from workbench.views.timeline.explanation import LINES_MAX
+from workbench.views.timeline.logged import logged_lines
 from workbench.views.timeline.model import (
     HEAT_MAP_FROM,
     SYNCER_LANE,
@@ -47,7 +49,12 @@ Window = tuple[float, float]
 
 
 def live_tracks(
-    history: RunHistory, window: Window, now_s: float, notes: Mapping[int, str], explained: int = MERGES_MAX
+    history: RunHistory,
+    window: Window,
+    now_s: float,
+    notes: Mapping[int, str],
+    explained: int = MERGES_MAX,
+    logged: str = "",
 ) -> TimelineData:
     """Return what the timeline draws of a running run; times are seconds from the start of training.
 
@@ -59,6 +66,8 @@ def live_tracks(
         A word beside each learner's name, such as its state, in the order of the lanes.
     explained
         Number of the newest merges in the window that get their reasons.
+    logged
+        Name of the logged value that is shown; by default the first.
     """
     origin_s = history.began_s or 0.0
     low_s, high_s = window[0] + origin_s, window[1] + origin_s
@@ -85,6 +94,9 @@ def live_tracks(
         "learners": sorted(history.merges.members.union(notes)),
         "loss": _line(*losses, origin_s),
         "validation": _line(validation[:, 0], validation[:, 1], origin_s),
+        "logged": logged_lines(
+            sorted_names(history.logged.points), lambda name: history.logged.series(name, origin_s), window, logged
+        ),
         "merges": track,
         "lanes": _lanes(history, drawn, (low_s, high_s), notes),
         "thinned": thinned,

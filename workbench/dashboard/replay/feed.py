@@ -32,6 +32,7 @@ class TimelineFeed:
 
     span_s: the whole run
     usual_width_s: width of the first view
+    logged: name of the logged value that is shown
     """
 
     def __init__(self, recording: Recording) -> None:
@@ -40,7 +41,8 @@ class TimelineFeed:
         merges = len(recording.series("merge"))
         self.usual_width_s = self.span_s[1] * (1.0 if merges <= WHOLE_UP_TO else MERGES_SHOWN / merges)
         self._data: TimelineData | None = None
-        self._made_for = "", ""
+        self.logged = ""
+        self._made_for = "", "", ""
 
     def view_around(self, time_s: float, width_s: float) -> View:
         width_s = min(width_s, self.span_s[1])
@@ -54,7 +56,8 @@ class TimelineFeed:
     def changes(self, at: PageAddress, cursor_s: float, view: View) -> dict[str, Any]:
         """Return the parameters of the `Timeline` for an address. This blocks; one thread calls it at a time."""
         changes: dict[str, Any] = {"focus": self._focus(at, cursor_s), "cone": at.deep > 0}
-        if (at.lanes, at.axis) != self._made_for or not self._holds(view):
+        logged = self.logged
+        if (at.lanes, at.axis, logged) != self._made_for or not self._holds(view):
             recording, width_s = self._recording, view[1] - view[0]
             self._data = timeline_data(
                 recording.tape,
@@ -63,8 +66,9 @@ class TimelineFeed:
                 learners=choice_in(at.lanes).rows(recording.tape.wb.learners),
                 explained=EXPLAINED if recording.count <= LONG_EVENTS else EXPLAINED_OF_LONG,
                 around_s=cursor_s,
+                logged=logged,
             )
-            self._made_for = at.lanes, at.axis
+            self._made_for = at.lanes, at.axis, logged
             changes |= {"data": self._data, "axis": self._axis(at.axis, self._data["window"])}
         return changes
 
@@ -72,7 +76,9 @@ class TimelineFeed:
         if self._data is None:
             return False
         (start_s, end_s), margin_s = self._data["window"], 1e-6
-        is_coarse = self._data["thinned"] or any("busy" in lane for lane in self._data["lanes"])
+        is_coarse = (
+            self._data["thinned"] or "logged" in self._data or any("busy" in lane for lane in self._data["lanes"])
+        )
         if is_coarse and end_s - start_s > THINNED_UP_TO * (view[1] - view[0]):
             return False
         return start_s - margin_s <= view[0] and view[1] <= end_s + margin_s

@@ -254,6 +254,9 @@ class ReplayView:
                 self._write_address(replace=set(changes) == {"wide"})
         if "step" in message:
             self._step(str(message["step"]), bool(message.get("forward")))
+        if "logged" in message:
+            self._feed.logged = str(message["logged"])
+            self._changed()
         if "what_if" in message:
             self.timeline.what_if = str(message["what_if"])
         self.effects.on_message(message)

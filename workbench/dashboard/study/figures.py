@@ -8,7 +8,7 @@ import numpy as np
 import xarray as xr
 from bokeh.core.properties import value
 
-from workbench.analysis.run_sets.curves import CURVES
+from workbench.analysis.run_sets.logged import SUFFIXES
 from workbench.dashboard.study.reading import RECORDED, WHAT_IF
 from workbench.dashboard.study.results import SETTING_NAMES, readable
 from workbench.views.curves import X_LABELS
@@ -40,7 +40,8 @@ def study_figures(runs: xr.Dataset, choice: FigureChoice) -> dict[str, Any]:
     texts = [dim for dim in runs["val_loss"].dims if runs[dim].dtype.kind in "UO"]
     runs = runs.assign_coords({dim: [readable(str(label)) for label in runs[dim].values] for dim in texts})
     style = FigureStyle.of(None, HEIGHT, choice.theme)
-    figures = {"curves": loss_of_runs(runs, choice.x, X_LABELS[choice.x], style, colour_by=choice.over)}
+    logged = choice.variable if choice.variable + SUFFIXES[choice.x] in runs else ""
+    figures = {"curves": loss_of_runs(runs, choice.x, X_LABELS[choice.x], style, choice.over, logged)}
     if choice.over and np.isfinite(runs[choice.variable]).any():
         options: dict[str, Any] = {"over": choice.over, "height": HEIGHT, "theme": choice.theme}
         reference = RECORDED if choice.over == WHAT_IF else None
@@ -48,10 +49,10 @@ def study_figures(runs: xr.Dataset, choice: FigureChoice) -> dict[str, Any]:
         figures["differences"] = differences_of_runs(runs, choice.variable, choice.over, style, reference)
         figures["savings"] = savings_of_runs(runs, choice.over, style)
     drawn = {name: _compact(rendered(figure), choice.over) for name, figure in figures.items()}
-    drawn["curves"].title.text = "Loss by setting"
+    drawn["curves"].title.text = "Logged value by setting" if logged else "Loss by setting"
     if "effect" in drawn:
         drawn["effect"].title.text = f"Effect of {SETTING_NAMES.get(choice.over, choice.over).removesuffix(' [s]')}"
-    _zoom_to_the_end(drawn["curves"], runs[CURVES[choice.x]], choice.x)
+    _zoom_to_the_end(drawn["curves"], runs[(logged or "loss") + SUFFIXES[choice.x]], choice.x)
     return drawn
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.analysis.compare.findings import unstated
+from workbench.analysis.run_sets.logged import logged_variables
 from workbench.config.aliases import documented_key
 from workbench.dashboard.components import style
 from workbench.dashboard.components.callbacks import Timer
@@ -80,6 +81,7 @@ class StudyView:
         self._stop = style.button("stop the sweep", lambda _: self._cancel(), rank="danger", width=130, visible=False)
         self._follow_ups: dict[str, FollowUp] = {}
         self._refusal = style.pane("", visible=False)
+        self._variable = select("result", VARIABLES, self._choice.variable, 190, partial(self._choose, "variable"))
         self._over = select("setting", {"": ""}, "", 190, partial(self._choose, "over"))
         self._figures = {name: DescribedFigure(name) for name in CAPTIONS}
         self._figure_card = self._make_figure_card()
@@ -89,7 +91,7 @@ class StudyView:
 
     def _make_figure_card(self) -> Any:
         selects = [
-            select("result", VARIABLES, self._choice.variable, 190, partial(self._choose, "variable")),
+            self._variable,
             self._over,
             select("curves over", AXES, self._choice.x, 150, partial(self._choose, "x")),
         ]
@@ -214,6 +216,10 @@ class StudyView:
             self._choice = self._choice._replace(over=results.settings[0])
             options = {SETTING_NAMES.get(key, documented_key(key)): key for key in results.settings}
             self._over.param.update(options=options, value=self._choice.over)
+        logged = {f"{name} (logged)": variable for name, variable in logged_variables(results.runs).items()}
+        self._variable.options = VARIABLES | logged
+        if self._choice.variable not in results.runs:  # its runs are being trained anew
+            self._variable.value = "val_loss"
         self._over.visible = len(results.settings) > 1
         self._figure_card.visible = bool(results.answers) or bool(groups)
         self._draw()

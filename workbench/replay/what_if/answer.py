@@ -14,7 +14,16 @@ from workbench.replay.starting_point import FROM_THE_START
 from workbench.replay.what_if.assumptions import assumptions
 from workbench.replay.what_if.changes import ARITHMETIC, SCHEDULE, fault_words
 from workbench.replay.what_if.plan import NO_INPUTS, RECOMPUTE, SIMULATE, WhatIfPlan, route_of
-from workbench.replay.what_if.result import RunWriter, WhatIf, calibrated, header_of, numbers_of, unlike, words_of
+from workbench.replay.what_if.result import (
+    RunWriter,
+    WhatIf,
+    calibrated,
+    have_equal_weights,
+    header_of,
+    numbers_of,
+    unlike,
+    words_of,
+)
 from workbench.replay.what_if.routes import MergeCallback, program_of, reach_fork
 from workbench.replay.what_if.side_effects import side_effects_of
 from workbench.replay.what_if.simulation import run_to_end
@@ -179,6 +188,7 @@ class _Children:
             route=plan.route,
             reason=plan.reason,
             recomputed_parent=recomputed_parent,
+            equal_weights=all(have_equal_weights(baseline, tape) for tape in tapes),
         )
         if not plan.is_changed:
             return answer

@@ -106,6 +106,8 @@ class WhatIf:
         On another kind of device: the parent as it was computed there, whose numbers ``parent`` then has.
     finding : Finding or None
         What the change did to the validation loss, in words; None if nothing was changed.
+    equal_weights : bool
+        Whether all children have the parent's global weights after every merge, as after adding a probe.
     """
 
     kind: str
@@ -135,6 +137,7 @@ class WhatIf:
     reason: str = ""
     recomputed_parent: Path | None = None
     finding: Finding | None = None
+    equal_weights: bool = False
 
     @property
     def exact(self) -> bool:
@@ -172,6 +175,7 @@ class WhatIf:
             "route": self.route,
             "reason": self.reason,
             "exact": self.exact,
+            "equal_weights": self.equal_weights,
             "recomputed_parent": None if self.recomputed_parent is None else str(self.recomputed_parent),
             "seeds": self.seeds,
             "seeds_asked": self.seeds_asked,
@@ -218,6 +222,13 @@ def numbers_of(tape: xr.DataTree) -> dict[str, Any]:
     """Return loss, merged tokens, participation, goodput, merges and training time."""
     summary: Mapping[str, Any] = tape.wb.summary()
     return {name: summary[name] for name in NUMBERS}
+
+
+def have_equal_weights(parent: xr.DataTree, child: xr.DataTree) -> bool:
+    """Return whether two runs start from the same weights, and all their merges give the same bits."""
+    return parent.attrs.get("initial_digest") == child.attrs.get("initial_digest") and all(
+        parent["merges"][name].variable.equals(child["merges"][name].variable) for name in ("fragment", "digest")
+    )
 
 
 def words_of(record: Record, event: int, began_ns: int) -> str:

@@ -19,6 +19,12 @@ class TrackLine(TypedDict):
     y: list[float | None]
 
 
+class LoggedLine(TrackLine):
+    """A logged value; the line is empty if it was not asked for."""
+
+    name: str
+
+
 class AbsenceText(TypedDict):
     """The sentence that says why a learner is not in a merge."""
 
@@ -147,6 +153,7 @@ class TimelineData(TypedDict):
     span: the whole run, which ``overview`` (training loss), ``faults``, ``changes`` and ``effects`` cover
     window: the part that the other tracks cover
     loss, validation: training and validation loss
+    logged: each value that the run logged, in the order of the menu
     thinned: how the window was thinned; "" if it is complete
     untold: why this tape cannot explain merges; "" if it can
     """
@@ -158,6 +165,7 @@ class TimelineData(TypedDict):
     overview: NotRequired[TrackLine]
     loss: NotRequired[TrackLine]
     validation: NotRequired[TrackLine]
+    logged: NotRequired[list[LoggedLine]]
     merges: NotRequired[MergeTrack]
     faults: NotRequired[list[FaultSpan]]
     changes: NotRequired[list[SettingChange]]

@@ -47,7 +47,7 @@ const completed = data => {
   const lengths = data.lanes.flatMap(({ start = [], end }) => start.map((time, at) => end[at] - time)).sort((a, b) => a - b);
   return {
     stepSeconds: lengths[lengths.length >> 1] ?? 0,
-    window: data.span, overview: data.loss || none, loss: none, validation: none, faults: [], changes: [], effects: [], ...data,
+    window: data.span, overview: data.loss || none, loss: none, validation: none, faults: [], changes: [], effects: [], logged: [], ...data,
     merges: { number: [], t: [], count: [], event: [], opened: [], quorum: [], missing: [], staleness: [], why: [], ...data.merges },
   };
 };
@@ -63,6 +63,7 @@ const layoutOf = ({ data, subjects, live }) => {
   let top = AXIS_HEIGHT;
   const next = height => ({ top: (top += height) - height, height, bottom: top });
   Object.assign(layout, hasEffect ? { loss: next(108), effect: next(116) } : { loss: next(count > 8 ? 124 : 156) });
+  if (data.logged.length) layout.logged = next(96);
   Object.assign(layout, { staleness: next(54), count: next(54) });
   layout.lanes.set(SYNCER, next(38));
   for (const lane of data.lanes) layout.lanes.set(lane.learner, next(laneHeight));

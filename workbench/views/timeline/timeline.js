@@ -7,7 +7,7 @@ const HINT = "Drag the cursor to a merge or a fault. ← → step by merge. Ctrl
 function createTimeline(host, { report = null, pageKeys = false } = {}) {
   const state = {
     data: null, cursor_s: null, view: null, learner: -1, selection: null, playing: false, speed: 1, focus: null, axis: null,
-    what_ifs: [], what_if: "", effects: [], subjects: [], subject: "", can_ask: false, live: false, following: true, cone: true,
+    what_ifs: [], what_if: "", effects: [], subjects: [], subject: "", logged: "", can_ask: false, live: false, following: true, cone: true,
   };
   const timeline = { state }, parts = buildElements(host, timeline);
   const bounds = () => report ? state.data.span : state.data.window;
@@ -72,6 +72,7 @@ function createTimeline(host, { report = null, pageKeys = false } = {}) {
   };
   timeline.ask = ({ incident }) => { timeline.showSubject(incident); changed({ ask: incident }); };
   timeline.hideWhatIf = () => changed({ what_if: state.what_if = "" });
+  timeline.showLogged = name => changed({ logged: state.logged = name });
   timeline.cancel = ({ incident }) => changed({ cancel: incident });
   const updateSubjects = () => {
     const chosen = () => state.subjects.find(each => each.incident === state.subject);
@@ -196,6 +197,7 @@ function buildElements(host, timeline) {
     title: element("h2"), subtitle: element("p", "tl-quiet"), reasons: element("div", "why"), shares: element("div", "tl-shares"),
     hide: buttonOf("Hide the what-if", "Hide the what-if", () => timeline.hideWhatIf(), "tl-ask"),
     answer: element("div", "tl-answer"), side: element("div", "tl-side"), hint: element("p", "tl-hint", HINT), shown: {},
+    logged: buildLoggedMenu(timeline),
   };
   parts.speed.append(...SPEEDS.map(speed => new Option(speed + "×", speed, false, speed === 1)));
   parts.speed.setAttribute("aria-label", "speed");
@@ -206,7 +208,7 @@ function buildElements(host, timeline) {
   parts.answer.setAttribute("role", "status");
   const zoom = element("div", "tl-group", button("−", "zoom out", "further"), button("+", "zoom in", "closer"), button("all", "show all", "whole"));
   const steps = element("div", "tl-group", button("‹", "previous merge", "previous"), button("›", "next merge", "next"));
-  parts.main = element("div", "tl-main", element("div", "tl-bar", parts.play, parts.speed, parts.overview, zoom), parts.tracks, parts.legend);
+  parts.main = element("div", "tl-main", element("div", "tl-bar", parts.play, parts.speed, parts.overview, zoom), parts.tracks, parts.logged, parts.legend);
   parts.main.tabIndex = -1;
   const head = element("div", "tl-head", parts.title, steps, parts.subtitle);
   const column = element("div", "tl-column", head, parts.reasons, buildEffectCard(parts, timeline), parts.answer, parts.hide, parts.shares, parts.side, parts.hint);
@@ -246,6 +248,7 @@ function showScene(parts, scene) {
   fill("legend", [!scene.cone, data.thinned, data.faults.length, data.lanes.map(lane => !lane.dropped?.length)], () => legendOf(scene));
   parts.hide.hidden = !(whatIf && scene.can_ask);
   showEffectCard(parts, scene, fill);
+  showLoggedMenu(parts, scene, fill);
   const [sign, word] = scene.playing ? ["❚❚", "pause"] : ["▶", "play"];
   fill("play", [scene.live, word], () => [scene.live ? "now" : `${sign}\u2002${word}`]);
   parts.play.setAttribute("aria-label", parts.play.title = scene.live ? "now: follow the run" : word);

@@ -203,6 +203,6 @@ const drawCursor = (paint, { palette, layout, view, cursor_s, following }) => {
 const drawTracks = (canvas, scene) => {
   const paint = painterOf(canvas, scene.layout.height, scene.view, GUTTER, RIGHT);
   paint.box(0, 0, paint.width, scene.layout.height, scene.palette.ground);  // a saved image has no page behind it
-  const layers = [drawAxis, drawBands, drawLoss, drawEffect, drawStaleness, drawCount, drawSyncer, drawLanes, drawFaults, drawArrows];
+  const layers = [drawAxis, drawBands, drawLoss, drawEffect, drawLogged, drawStaleness, drawCount, drawSyncer, drawLanes, drawFaults, drawArrows];
   for (const draw of [...layers, drawChanges, drawCursor]) draw(paint, scene);
 };

@@ -11,6 +11,7 @@ import xarray as xr
 from workbench.analysis import spans
 from workbench.analysis.metrics.faults import fault_spans
 from workbench.analysis.metrics.incidents import settings_changed
+from workbench.analysis.metrics.logged_series import logged_series
 from workbench.analysis.metrics.participation import first_opened_ns
 from workbench.analysis.metrics.validation import merges_behind
 from workbench.analysis.presence import presences
@@ -24,6 +25,7 @@ from workbench.views import tape_text
 from workbench.views.status import fault_name
 from workbench.views.timeline.effects import stored_effects
 from workbench.views.timeline.explanation import explain_merge
+from workbench.views.timeline.logged import logged_lines
 from workbench.views.timeline.model import (
     HEAT_MAP_FROM,
     SYNCER_LANE,
@@ -61,6 +63,7 @@ def timeline_data(
     steps_max: int = 12_000,
     explained: int = 200,
     around_s: float | None = None,
+    logged: str | None = None,
 ) -> TimelineData:
     """Return what a timeline draws of a part of a run, with the effects that are stored in its folder.
 
@@ -80,6 +83,8 @@ def timeline_data(
         Most merges that get their reasons; those that lack a learner come first.
     around_s : float, optional
         Explain the merges nearest to this time; by default they are spread over the window.
+    logged : str, optional
+        The only logged value that gets its points, "" for the first. By default all share a fixed number of points.
     """
     tables = tables_of(tape)
     span = run_span(tables)
@@ -104,7 +109,7 @@ def timeline_data(
         thinned.append(thinned_merges_text(len(rows), len(inside)))
     if steps > steps_max:
         thinned.append(f"{steps:,} steps as the share of time in steps")
-    return {
+    data: TimelineData = {
         "span": span,
         "window": window,
         "learners": list(tape.wb.learners),
@@ -119,6 +124,9 @@ def timeline_data(
         "thinned": "; ".join(thinned),
         "untold": untold,
     }
+    if series := logged_series(tables):
+        data["logged"] = logged_lines(list(series), series.__getitem__, window, logged)
+    return data
 
 
 def what_if_line(tape: xr.DataTree, name: str, verdict: str, caveats: Iterable[str] = ()) -> WhatIfLine:
