@@ -19,6 +19,8 @@ from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoint_files import read_manifest, read_part, stored_state_bytes, write_checkpoint
 from workbench.training.script.side_state import stored_counters
 from workbench.training.script.start import description_path, load_description, save_description
+from workbench.training.script.startup.workbench_files import paths
+from workbench.training.script.startup.workbench_files.originals import OriginalFiles
 from workbench.training.states import state_digest
 from workbench.training.validity import ARITHMETIC, CONFIG, DATA, DEVICES, changed_inputs
 from workbench.virtual.train import resume_virtual
@@ -126,3 +128,11 @@ def test_a_description_in_format_1_asks_for_the_first_client_also_when_it_is_sav
     description_path(tmp_path).parent.mkdir(parents=True)
     save_description(tmp_path, description)
     assert load_description(tmp_path).plan(learners=2) == description.plan(learners=2) == CopyPlan(FIRST_REVISION, 2)
+
+
+def test_the_changed_files_of_a_script_in_format_1_keep_their_originals(tmp_path):
+    shutil.copy(SAMPLES / "script-changes-1.jsonl", tmp_path / "changes-1.jsonl")
+    originals = OriginalFiles(str(tmp_path))
+    assert originals.outermost_paths() == ["/project/last.npz", "/project/out"]
+    assert originals.changes()[0][1:3] == (paths.REPLACE, "L1")
+    assert originals.original("/project/last.npz") == str(tmp_path / "files/project/last.npz")
