@@ -91,6 +91,7 @@ def pytorch():
     import torch.distributed.checkpoint as dcp
     from torch.utils.tensorboard import SummaryWriter
 
+    torch.optim.SGD([torch.zeros(1)]).step()  # imports the compiler, which inspects functions of os
     with SummaryWriter("logs") as writer:
         writer.add_scalar("loss", 1.0)
     for path in ("logs/model.pt", Path("last.txt").absolute()):

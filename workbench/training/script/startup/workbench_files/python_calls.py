@@ -10,7 +10,7 @@ import posix
 import shutil
 import sys
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import partial, wraps
 from typing import Any
 
 from . import paths
@@ -58,12 +58,13 @@ def hide_overlay(redirector: PathRedirector) -> None:
     """Work in the overlay, where native code finds relative paths, but tell the script the usual names."""
     abspath = os.path.abspath
 
+    @wraps(abspath)
     def outer_abspath(path: Any) -> Any:
         absolute = abspath(path)
         return redirector.outer_name(absolute) if isinstance(absolute, str) and not redirector.is_busy else absolute
 
     _replace(os, "getcwd", lambda: redirector.outer_name(posix.getcwd()))
-    _replace(os.path, "abspath", outer_abspath)
+    vars(os.path)["abspath"] = outer_abspath  # a plain function, as the settings of PyTorch's compiler require
     os.chdir(os.getcwd())
 
 
