@@ -62,7 +62,8 @@ class DealtLoader:
         with session.refusing():
             while not session.is_over:
                 if self._stream is None:
-                    position = (session.progress.own_step - 1) * session.progress.shape.accumulation
+                    steps_read = session.progress.loop.steps_read + session.progress.own_step - 1
+                    position = steps_read * session.progress.shape.accumulation
                     self._stream = self._opened().stream(position)
                 yield session.progress.count_batch(next(self._stream), self)
 
@@ -83,7 +84,7 @@ class DealtLoader:
             while not session.is_over and (is_endless or progress.due_epoch == progress.epoch):
                 if number < 0 or not progress.batches_taken:
                     # Steps beyond the loop's length read on into a further pass.
-                    due_pass, step = divmod(progress.global_step, progress.epoch_steps)
+                    due_pass, step = divmod(progress.data_step, progress.epoch_steps)
                     if is_spent_by_reading and number not in (-1, due_pass):
                         break
                     goes_on = due_pass == number and step > last_step

@@ -51,6 +51,14 @@ class CarriedState:
         own["epoch_rates"] = sorted(self._epoch_rates.items())
         return {"optimizer": description, **own, "carried": self._describe_own(leaves)}, leaves
 
+    def describe_objects(self) -> tuple[Any, list[np.ndarray]]:
+        """Return the state of the objects of ``carry=`` for JSON, and the leaves that it refers to."""
+        leaves: list[np.ndarray] = []
+        return _encode(self._object_states(), leaves), leaves
+
+    def _object_states(self) -> list[Any]:
+        return [each if isinstance(each, dict) else each.state_dict() for each in self._objects]
+
     def copy(self) -> tuple[Any, list[np.ndarray]]:
         """Return the result of `describe` in arrays that no step changes."""
         description, leaves = self.describe()
@@ -120,8 +128,7 @@ class CarriedState:
 
     def _describe_own(self, leaves: list[np.ndarray]) -> Any:
         counters = {name: self._state.read(name, ALL_ROWS) for name in self._counters}
-        states = [each if isinstance(each, dict) else each.state_dict() for each in self._objects]
-        return _encode([counters, states], leaves)
+        return _encode([counters, self._object_states()], leaves)
 
     def _restore_own(self, description: Any, leaves: list[np.ndarray]) -> None:
         counters, states = _decode(description, leaves)

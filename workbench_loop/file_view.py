@@ -15,6 +15,11 @@ def is_view_busy() -> bool:
     return any(redirector.is_busy for redirector in redirectors)
 
 
+def loaded_paths() -> list[str]:
+    """Return the absolute paths of the last files that the script has read, also through libraries in native code."""
+    return list(dict.fromkeys(getattr(sys.modules.get("workbench_files.redirection"), "recent_loads", ())))
+
+
 def install_view() -> None:
     """Install the view late: under ``python -I``, or under a launcher that has set ``PYTHONPATH`` anew."""
     if VARIABLE in os.environ and "workbench_files.install" not in sys.modules:

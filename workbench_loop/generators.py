@@ -55,7 +55,7 @@ class DataSeeds:
         self._torch_state = torch.get_rng_state() if is_seeded else None
         self.run_seed = 0
         self.fresh_seed: int | None = None  # set while an effect asks for other batches than the run's
-        self.fresh_step = 1  # local step from which it does
+        self.fresh_step = 1  # local step from which it does, plus those that a resumed trainer has behind it
 
     def fresh_order(self, count: int, *purpose: str | int) -> list[int]:
         """Return the order in which to read ``count`` of a learner's batches: as they come, unless data is fresh."""

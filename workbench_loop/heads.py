@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Literal, TypedDict
+from typing import Any, Literal, TypedDict
 
 MessageKind = Literal[
     "step",
@@ -49,6 +49,7 @@ class JoinedKeys(TypedDict, total=False):
     wire: int  # `wire.VERSION`
     revision: int  # `plan.REVISION`; the first revision lacks it, and the next two
     dtypes: dict[str, str]  # of merged tensors that are not float32
+    start: dict[str, Any]  # fields of `plan.StartState`, from the third revision on
     carries: bool  # whether join got carry=
     splits: list[int]  # checksums of the script's subsets of data
     overlaps: bool  # whether it can copy params to the host during a step
@@ -74,6 +75,7 @@ class ReplyKeys(TypedDict, total=False):
     nonfinite: dict[str, float]  # the metrics that are NaN or infinite, if any
     batch_digest: str | None  # of the first steps only
     shape: dict[str, int]  # fields of `plan.LoopShape`
+    loop: dict[str, int]  # fields of `plan.LoopStart`, from the third revision on
     cadences: list[int | None]
     changed: list[str]  # local tensors that the steps have changed
     sets_rates: bool

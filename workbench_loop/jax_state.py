@@ -145,6 +145,9 @@ class PytreeState:
                 self._cadences[place] = int(self._opt_state[place]) - int(self._fresh[place])
         return float(np.ravel(self._opt_state[self._rates[0]])[0]) if self._rates else None
 
+    def schedule_starts(self) -> list[int]:
+        return [int(self._fresh[place]) for place in self._cadences]
+
     def cadences(self) -> list[int | None]:
         return list(self._cadences.values())
 

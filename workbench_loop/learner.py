@@ -21,9 +21,10 @@ from workbench_loop import wire
 from workbench_loop.batches import EPOCHS, STEPS, ScriptBatches
 from workbench_loop.breaks import noticing_break
 from workbench_loop.numpy_state import NumpyState, is_numpy_state
-from workbench_loop.plan import CopyPlan
+from workbench_loop.plan import CopyPlan, LoopStart
 from workbench_loop.sampling import batch_indices
 from workbench_loop.session import RunSession, as_number, learner_index, rank_and_ranks
+from workbench_loop.start_check import nothing_left
 from workbench_loop.state import LoopRefusal, ScriptState, is_train_state
 
 _sessions: list[RunSession] = []
@@ -40,7 +41,7 @@ class Learner:
     n
         Number of this learner's next step, from 1. It survives a kill, so it is the position in the data.
     global_step
-        Step of the whole run, from 0, for schedules. It jumps at a rejoin.
+        Step of the whole run, for schedules: from 0, or as the range of `steps` counts. It jumps at a rejoin.
     seed
         Seed of the next step, below 2**32; it differs by learner, rank and ``n``.
     rate_scale
@@ -60,6 +61,7 @@ class Learner:
         self._steps_made = 0
         self._state_taken = False
         self._loop = ""
+        self._step_numbers = LoopStart()
         self._batches: ScriptBatches | None = None
         if session is not None:
             self._wait_for_step(session)
@@ -71,10 +73,10 @@ class Learner:
         self._state_taken = True
         return self._state if self._session is None else self._session.state.current()
 
-    def steps(self, alone: int) -> Iterator[int]:
-        """Yield the global step until the run is over; without a run, ``range(alone)``.
+    def steps(self, alone: int | range) -> Iterator[int]:
+        """Yield the global step until the run is over; without a run, ``range(alone)`` or that range.
 
-        The run has so many steps too, unless its length is set.
+        The run has so many steps too, unless its length is set. A script that resumes passes ``range(done, total)``.
         """
         if self._session is not None and self._loop == EPOCHS:
             message = (
@@ -84,12 +86,16 @@ class Learner:
         self._loop = STEPS
         return noticing_break(self._steps(alone), sys._getframe(1), self._on_break)
 
-    def _steps(self, alone: int) -> Iterator[int]:
+    def _steps(self, alone: int | range) -> Iterator[int]:
         if self._session is None:
-            yield from takewhile(lambda _: not self.over, range(alone))
+            if isinstance(alone, range):
+                self._step_numbers = LoopStart(alone.start, alone.step)
+                self.global_step = alone.start
+            yield from takewhile(lambda _: not self.over, alone if isinstance(alone, range) else range(alone))
             return
-        self._session.begin_loop()
-        self._session.progress.declare(steps=int(alone) if alone and 0 < alone < math.inf else 0)
+        _begin_loop(self._session, alone, STEPS)
+        self._step_numbers = self._session.progress.loop
+        self.global_step = self._step_numbers.number(self._session.progress.step)
         while not self.over:
             steps_made = self._steps_made
             yield self.global_step
@@ -111,12 +117,9 @@ class Learner:
         if session is None:
             yield from takewhile(lambda _: not self.over, epochs)
             return
-        session.begin_loop()
+        _begin_loop(session, alone, EPOCHS)
         with session.refusing():
-            if not epochs:
-                raise LoopRefusal("bad_argument", f"learner.epochs needs at least one epoch, and got {alone}")
-            session.progress.declare(epochs=len(epochs))
-            yield from (epochs.start + epochs.step * epoch for epoch in session.epochs())
+            yield from map(session.progress.loop.number, session.epochs())
 
     def batches(self, loader: Iterable[Any], length: int | None = None) -> Any:
         """Return a loader of this learner's share of the batches; without a run, of all.
@@ -166,7 +169,9 @@ class Learner:
         session = self._session
         self._steps_made += 1
         if session is None:
-            self.n, self.global_step, self.seed = self.n + 1, self.global_step + 1, self.seed + 1
+            self.n += 1
+            self.global_step += self._step_numbers.stride
+            self.seed += 1
             self._state = self._state if state is None else state
             return self._state
         with session.refusing():
@@ -230,7 +235,9 @@ class Learner:
         if order is None:
             self.over = True
             return
-        self.index, self.n, self.global_step = order["learner"], order["n"], session.progress.step
+        self.index = order["learner"]
+        self.n = order["n"]
+        self.global_step = self._step_numbers.number(session.progress.step)
         self.seed, self.rate_scale = order["seed"], order["rate_scale"]
         self._learners, self._run_seed = order["learners"], order["run_seed"]
 
@@ -299,6 +306,23 @@ def open_session() -> RunSession:
     if not _sessions:
         _sessions.append(RunSession(os.environ.pop(wire.ADDRESS_VARIABLE)))  # the script's children run alone
     return _sessions[0]
+
+
+def _begin_loop(session: RunSession, alone: int | range, unit: str) -> None:
+    """Declare a loop over `STEPS` or `EPOCHS`. Only a count of steps may be 0 or infinite, for an unknown length."""
+    session.begin_loop()
+    numbers = _as_range(alone)
+    session.progress.declare_loop(LoopStart(numbers.start, numbers.step), **{unit: len(numbers)})
+    with session.refusing():
+        session.start.check_loop(alone, unit)
+        if not getattr(session.progress.shape, unit) and (unit == EPOCHS or isinstance(alone, range)):
+            raise nothing_left(f"learner.{unit}({alone})")
+
+
+def _as_range(alone: int | range) -> range:
+    if isinstance(alone, range):
+        return alone
+    return range(int(alone) if alone and 0 < alone < math.inf else 0)
 
 
 def _state_of(model: Any, optimizer: Any, scheduler: Any, scaler: Any, plan: CopyPlan) -> ScriptState:

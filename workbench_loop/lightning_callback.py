@@ -12,7 +12,8 @@ from workbench_loop.batches import DealtLoader
 from workbench_loop.carried import warn_unless_carried
 from workbench_loop.learner import Learner, folder, join, open_session
 from workbench_loop.notices import warn
-from workbench_loop.plan import given_plan
+from workbench_loop.plan import LoopStart, given_plan
+from workbench_loop.start_check import nothing_left
 from workbench_loop.state import LoopRefusal
 from workbench_loop.torch_state import TorchState
 from workbench_loop.torch_tensors import is_instance_of
@@ -53,7 +54,7 @@ class LightningBatches:
     def __iter__(self) -> Iterator[Any]:
         progress, fit_loop = open_session().progress, self._trainer.fit_loop
         for batch in self.dealt:
-            first = progress.global_step % progress.epoch_steps * progress.shape.accumulation
+            first = progress.data_step % progress.epoch_steps * progress.shape.accumulation
             position = first + progress.batches_taken - 1
             fit_loop.epoch_loop.batch_progress.current.ready = fit_loop._data_fetcher.fetched = position
             yield batch
@@ -90,13 +91,13 @@ class LightningHooks:
         for callback in trainer.early_stopping_callbacks:  # no hook lies between its decision and the last checkpoint
             warn_unless_carried(callback, self._options["carry"])
             callback._run_early_stopping_check = partial(self._check_early_stopping, callback._run_early_stopping_check)
-        session, steps = open_session(), trainer.estimated_stepping_batches
+        session = open_session()
         session.progress.declare(
-            steps=steps if math.isfinite(steps) else 0,
             batches=self._loader_length,
             share=trainer.num_training_batches,
             accumulation=trainer.accumulate_grad_batches,
         )
+        _declare_loop(trainer, module, has_epochs=self._loader_length > 0)
         self.learner = join(
             module,
             trainer.optimizers,
@@ -155,15 +156,16 @@ class LightningHooks:
     def _set_step(self) -> None:
         """Set ``trainer.global_step``. It stays below ``max_steps`` until the run is over."""
         trainer, loop = self._trainer, self._trainer.fit_loop.epoch_loop
+        progress = open_session().progress
         trainer.should_stop = trainer.should_stop or self.learner.over
         if self.learner.over:  # only this copy saves where the script says
             trainer.fit_loop.min_epochs, loop.min_steps = 0, None
             for callback, dirpath in self._checkpoint_folders:
                 callback.dirpath = dirpath
                 callback._last_global_step_saved = 0
-            step = open_session().progress.final_step
+            step = progress.loop.number(progress.final_step)
         else:
-            step = _below(self.learner.global_step, trainer.max_steps)
+            step = _below(progress.loop.number(progress.step), trainer.max_steps)
         loop.automatic_optimization.optim_progress.optimizer.step.total.completed = step
         loop.manual_optimization.optim_step_progress.total.completed = step * len(trainer.optimizers)
 
@@ -181,12 +183,51 @@ class LightningHooks:
         return float(trainer.callback_metrics[names[0]])
 
 
+def _declare_loop(trainer: Any, module: Any, has_epochs: bool) -> None:
+    """Begin at the step and in the epoch of the checkpoint from which the Trainer has resumed, if any."""
+    progress = open_session().progress
+    done = trainer.global_step // (1 if module.automatic_optimization else max(len(trainer.optimizers), 1))
+    if not done:
+        steps = trainer.estimated_stepping_batches
+        progress.declare_loop(LoopStart(), steps=steps if math.isfinite(steps) else 0)
+        return
+    steps_read = _steps_read(trainer, progress.epoch_steps) if has_epochs else 0  # a stream begins anew, as alone
+    steps_left = [trainer.max_steps - done] if trainer.max_steps > 0 else []
+    if trainer.max_epochs > 0:
+        steps_left.append(trainer.max_epochs * progress.epoch_steps - steps_read)
+        has_step_schedule = any(config.interval == "step" for config in trainer.lr_scheduler_configs)
+        if has_step_schedule and steps_read != done and progress.plan.loop is None:
+            _refuse(
+                f"an epoch has {progress.epoch_steps} steps in this run and had another number in {trainer.ckpt_path}, "
+                "so the schedule would not end with the last epoch; give the Trainer max_steps in place of max_epochs"
+            )
+    if min(steps_left, default=1) < 1 and progress.plan.loop is None:
+        open_session().refuse(nothing_left(f"the Trainer, at step {done},"))
+    progress.declare_loop(LoopStart(done, steps_read=steps_read), steps=min(steps_left, default=0))
+    # Each copy enters its epoch as a joiner does. Lightning would first finish that of the checkpoint.
+    epochs = trainer.fit_loop.epoch_progress.total
+    epochs.ready = epochs.started = epochs.completed = epochs.processed
+    epoch_loop = trainer.fit_loop.epoch_loop
+    for loop in (trainer.fit_loop, epoch_loop, epoch_loop.val_loop):
+        loop._restarting = False
+        if hasattr(loop, "on_iteration_done"):
+            loop.on_iteration_done()
+
+
+def _steps_read(trainer: Any, epoch_steps: int) -> int:
+    """Return a resumed Trainer's place in its epochs, in steps of this run."""
+    epochs = trainer.fit_loop.epoch_progress
+    batches = trainer.fit_loop.epoch_loop.batch_progress
+    # Whether the epoch of the last batch is counted depends on the hook that saved the checkpoint.
+    epoch = epochs.current.processed - (epochs.total.processed == epochs.total.started)
+    steps = epoch_steps if batches.is_last_batch else batches.current.ready // trainer.accumulate_grad_batches
+    return epoch * epoch_steps + min(steps, epoch_steps)
+
+
 def _check(trainer: Any, module: Any) -> None:
     for name, reason in REFUSED_CALLBACKS.items():
         if any(is_instance_of(callback, name) for callback in trainer.callbacks):
             _refuse(f"the callback {name} cannot be used in a run: {reason}")
-    if trainer.global_step:
-        _refuse("ckpt_path cannot be used in a run, which has checkpoints of its own")
     if not module.automatic_optimization and trainer.max_steps > 0 and len(trainer.optimizers) > 1:
         _refuse("max_steps counts the steps of each optimiser; give the Trainer max_epochs instead")
 

@@ -103,6 +103,9 @@ class NnxState:
     def observe_step(self, progress: LoopProgress) -> float | None:
         return self._pytrees.observe_step(progress)
 
+    def schedule_starts(self) -> list[int]:
+        return self._pytrees.schedule_starts()
+
     def cadences(self) -> list[int | None]:
         return self._pytrees.cadences()
 

@@ -95,6 +95,9 @@ class NumpyState:
     def observe_step(self, progress: LoopProgress) -> float | None:
         return None
 
+    def schedule_starts(self) -> list[int]:
+        return []
+
     def cadences(self) -> list[int | None]:
         return []
 

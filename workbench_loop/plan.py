@@ -48,6 +48,37 @@ class LoopShape:
 
 
 @dataclass(frozen=True)
+class LoopStart:
+    """Place in a script's loop at which the run begins.
+
+    The script numbers its steps or epochs from ``first`` on, ``stride`` apart. A resumed trainer has the batches of
+    ``steps_read`` steps behind it.
+    """
+
+    first: int = 0
+    stride: int = 1
+    steps_read: int = 0
+
+    def number(self, count: int) -> int:
+        """Return the script's number for the step or epoch that follows ``count`` of the run's."""
+        return self.first + self.stride * count
+
+
+@dataclass(frozen=True)
+class StartState:
+    """State that a copy has made or loaded before ``join``, beside its weights.
+
+    ``moments`` is a digest of the arrays of its opt_state, and ``others`` one of the rest and of the carried objects.
+    ``schedules`` has the steps that each schedule has made, and ``files`` the digests of checkpoints by path.
+    """
+
+    moments: str
+    others: str
+    schedules: list[int]
+    files: dict[str, str]
+
+
+@dataclass(frozen=True)
 class CopyPlan:
     """Instructions for one copy.
 
@@ -55,7 +86,8 @@ class CopyPlan:
     loop. ``cadences`` are the steps of each scheduler in one update. Of the tensors that change without a gradient,
     ``statistics`` are merged, and ``counters`` travel with the opt_state. ``sets_rates`` says that the script changes
     a learning rate by hand, and ``is_recurrent`` that its model takes a state from one batch to the next.
-    With ``has_splits`` a copy reports its subsets of data.
+    With ``has_splits`` a copy reports its subsets of data. It takes the first copy's place in the ``loop``, and must
+    have its ``start``.
     """
 
     revision: int = REVISION
@@ -69,14 +101,12 @@ class CopyPlan:
     sets_rates: bool = False
     is_recurrent: bool = False
     has_splits: bool = False
+    loop: LoopStart | None = None
+    start: StartState | None = None
 
     @property
     def observes(self) -> bool:
         return self.revision > FIRST_REVISION
-
-    @property
-    def owns_start(self) -> bool:
-        return self.revision > SECOND_REVISION
 
     @property
     def keeps_rank_states(self) -> bool:
@@ -103,4 +133,7 @@ def given_plan() -> CopyPlan:
     if not path:
         return CopyPlan(FIRST_REVISION)
     values = json.loads(Path(path).read_text(encoding="utf-8"))
-    return CopyPlan(**{**values, "shape": LoopShape(**values["shape"])})
+    for name, kind in (("shape", LoopShape), ("loop", LoopStart), ("start", StartState)):
+        if values.get(name):
+            values[name] = kind(**values[name])
+    return CopyPlan(**values)

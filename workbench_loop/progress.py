@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from workbench_loop.plan import CopyPlan
+from workbench_loop.plan import CopyPlan, LoopStart
 from workbench_loop.state import LoopRefusal
 
 UNEVEN_STEPS_MAX = 3
@@ -19,10 +19,12 @@ class LoopProgress:
     ``batches_taken`` counts the dealt batches of the present step, of which ``batch`` is the last.
     ``state_epoch`` is the epoch to which the carried state belongs; a peer's may be older than the global step.
     ``stopped_at`` is the global step at which this copy has left its loop early.
+    Steps count from the run's beginning, and ``loop`` turns them into the script's own numbers.
     """
 
     def __init__(self, plan: CopyPlan) -> None:
         self.plan, self.shape = plan, plan.shape
+        self.loop = plan.loop or LoopStart()
         self.global_step, self.own_step, self.rate_scale = 0, 1, 1.0
         self.steps_made = self.epoch = self.epochs_entered = self.batches_taken = 0
         self.batch: Any = None
@@ -35,6 +37,23 @@ class LoopProgress:
     def declare(self, **lengths: int) -> None:
         """Note fields of the `LoopShape`."""
         self.shape = replace(self.shape, **lengths)
+
+    def declare_loop(self, loop: LoopStart, **length: int) -> None:
+        """Note where the loop begins, and its ``steps`` or ``epochs``, unless the first copy's began elsewhere."""
+        was_in_trial = self.plan.loop is not None and all(getattr(self.plan.shape, unit) for unit in length)
+        if not was_in_trial or loop.first == self.loop.first:
+            self.loop = loop
+            self.declare(**length)
+
+    @property
+    def data_step(self) -> int:
+        """Steps whose batches lie before those of the global step."""
+        return self.loop.steps_read + self.global_step
+
+    @property
+    def first_epoch(self) -> int:
+        """Epoch in which the run begins; above 0 only for a resumed trainer."""
+        return self.loop.steps_read // self.epoch_steps if self.epoch_steps else 0
 
     @property
     def epoch_steps(self) -> int:
@@ -57,7 +76,9 @@ class LoopProgress:
     @property
     def due_epoch(self) -> int:
         """Epoch of `step`. A trial stays in the first, since the code between epochs validates and saves."""
-        return 0 if self.plan.is_trial or not self.epoch_steps else self.step // self.epoch_steps
+        if self.plan.is_trial or not self.epoch_steps:
+            return self.first_epoch
+        return (self.loop.steps_read + self.step) // self.epoch_steps
 
     @property
     def schedule_step(self) -> int:

@@ -30,6 +30,7 @@ from workbench_loop.rate_variables import RateVariables
 from workbench_loop.rehearsal import Rehearsal
 from workbench_loop.reloads import watch_reloads
 from workbench_loop.sampling import sub_seed
+from workbench_loop.start_check import StartCheck
 from workbench_loop.state import ALL_ROWS, LoopRefusal, ScriptState, pack_opt_state, split_rows, unpack_opt_state
 
 logger = logging.getLogger(__name__)
@@ -112,6 +113,7 @@ class RunSession:
         self.progress.steps_scheduler = self.plan.is_trial and provenance.mentions(sources, provenance.STEPS_SCHEDULER)
         self._rates = RateVariables(sources if self.plan.is_trial or self.plan.sets_rates else {})
         self._carried, self._carries = CarriedState(state, self.progress, self._rates, carry), bool(carry)
+        self.start = StartCheck(self.plan, state, self._carried, self._ranks)
         travelling = [*carry, *(state.current() if state.in_place else ())]
         self._lost = LostState(sources if self.plan.observes else {}, self._rates, travelling)
         self._local = LocalTensors(
@@ -124,6 +126,7 @@ class RunSession:
                 "wire": wire.VERSION,
                 "revision": min(REVISION, self.plan.revision),
                 "dtypes": {name: dtype for name, dtype in state.dtypes.items() if dtype != "float32"},
+                "start": asdict(self.start.own),
                 "carries": bool(carry),
                 "splits": provenance.split_digests() if self.plan.is_trial or self.plan.has_splits else [],
                 "overlaps": overlap.can_overlap(state),
@@ -221,13 +224,14 @@ class RunSession:
             head = order.head
             self._write(order.params)
             if head["kind"] == "step":
+                self.start.before_step()
                 self._step_order, self.progress.own_step = head, head["n"]
                 self._begin_copies(head)
                 order_seed = head.get("order_seed", head["run_seed"])
                 # No share is left for an added learner, so it reads in another order.
                 self.data_seeds.run_seed = order_seed + head["learner"] // head["learners"]
                 self.data_seeds.fresh_seed = None if order_seed == head["run_seed"] else head["run_seed"]
-                self.data_seeds.fresh_step = head.get("fresh_step", 1)
+                self.data_seeds.fresh_step = self.progress.loop.steps_read + head.get("fresh_step", 1)
                 self.progress.global_step, self.progress.rate_scale = head["global_step"], head["rate_scale"]
                 self.state.move_schedules(self.progress)
                 if self.progress.steps_made:
@@ -330,6 +334,7 @@ class RunSession:
             done["shape"], done["cadences"] = asdict(self.progress.shape), self.state.cadences()
             done["sets_rates"] = bool(self._rates) or provenance.mentions(self._sources, provenance.SETS_GROUP_RATE)
             done["is_recurrent"] = getattr(self.state, "is_recurrent", False)
+            done["loop"] = asdict(self.progress.loop)
             done["follows_run"] = self._follows_run()
             self._reply({**done, "changed": self._local.changed()})
         elif kind == "finish":
@@ -350,6 +355,7 @@ class RunSession:
 
     def _restore_state(self, arrays: Sequence[np.ndarray]) -> None:
         description, leaves = unpack_opt_state(arrays)
+        self.start.has_own_state = description is None
         require_rank_count(description, self._rank_count)
         self._carried.restore(*state_of_rank(description, leaves, self._rank))
 

@@ -80,6 +80,9 @@ class ScriptState(Protocol):
     def observe_step(self, progress: LoopProgress) -> float | None:
         """Check the step that has ended; return its learning rate, if that can be seen."""
 
+    def schedule_starts(self) -> list[int]:
+        """Return the steps that each schedule had made at ``join``."""
+
     def cadences(self) -> list[int | None]:
         """Return how far each schedule moves in one update; None where the steps so far do not tell."""
 

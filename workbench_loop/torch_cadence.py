@@ -29,6 +29,7 @@ class ObservedSchedule:
         self._epoch_cadence = epoch_cadence
         self._name = type(scheduler).__name__
         self._rates = GlobalStepSchedule(scheduler)
+        self.start = self._rates.start
         self._calls = self._calls_before_step = self._skipped_calls = self._epochs_entered = 0
         self._rate_scale = 1.0
         self._applied = (0, 1.0)
@@ -55,11 +56,13 @@ class ObservedSchedule:
     def move(self, progress: LoopProgress) -> None:
         """Set the rates for the step or the epoch that begins."""
         if self._interval_epochs:
-            self._skipped_calls = progress.due_epoch // self._interval_epochs
+            made_before = self.start if progress.loop.steps_read else 0
+            self._skipped_calls = progress.due_epoch // self._interval_epochs - made_before
         elif self.cadence == NEVER_STEPPED:
             self._skipped_calls = progress.schedule_step
         elif self.cadence == 0:
-            self._skipped_calls = self._epoch_cadence * (progress.epoch - max(progress.epochs_entered - 1, 0))
+            epochs = max(progress.epoch - progress.first_epoch, 0)
+            self._skipped_calls = self._epoch_cadence * (epochs - max(progress.epochs_entered - 1, 0))
         elif self.cadence is not None:
             self._skipped_calls = self.cadence * (progress.schedule_step - progress.steps_made)
         self._rate_scale = progress.rate_scale

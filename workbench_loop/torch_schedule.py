@@ -21,7 +21,7 @@ class GlobalStepSchedule:
     """Sets the param groups of a scheduler's optimiser to their values at one of its steps.
 
     That step jumps at a rejoin and may repeat, but most schedulers compute a rate from the one before. So a private
-    copy of the scheduler goes through all steps.
+    copy of the scheduler goes through all steps. They count from ``start``, where the scheduler was at ``join``.
     """
 
     def __init__(self, scheduler: Any) -> None:
@@ -31,7 +31,9 @@ class GlobalStepSchedule:
         if not (hasattr(scheduler, "optimizer") and hasattr(scheduler, "get_last_lr")):
             raise LoopRefusal("scheduler_type", f"scheduler= needs one of torch.optim.lr_scheduler, and got a {kind}")
         self._scheduler = scheduler
-        self._last_step = getattr(scheduler, "total_steps", math.inf) - 1  # OneCycleLR raises after it
+        self.start = _steps_made(scheduler)
+        # OneCycleLR raises after its last step.
+        self._last_step = max(getattr(scheduler, "total_steps", math.inf) - 1 - self.start, 0)
         self._first = _detached_copy(scheduler)
         self._start_again()
 
@@ -63,8 +65,14 @@ class GlobalStepSchedule:
             if isinstance(group["lr"], torch.Tensor):  # a compiled step holds this tensor
                 learning_rate = group["lr"].fill_(learning_rate)
             group.update(values, lr=learning_rate)
-        self._scheduler.last_epoch = step
+        self._scheduler.last_epoch = self.start + step
         self._scheduler._last_lr = [group["lr"] for group in groups]  # for the script's own log
+
+
+def _steps_made(scheduler: Any) -> int:
+    """Return a scheduler's count of steps; a ChainedScheduler leaves that to its members."""
+    counter = scheduler if hasattr(scheduler, "last_epoch") else getattr(scheduler, "_schedulers", [None])[0]
+    return max(int(getattr(counter, "last_epoch", 0)), 0)
 
 
 def _detached_copy(scheduler: Any) -> Any:

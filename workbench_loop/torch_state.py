@@ -203,6 +203,9 @@ class TorchState:
                     "state and rate; give join all optimisers, and change their param_groups instead of making new ones"
                 )
 
+    def schedule_starts(self) -> list[int]:
+        return [schedule.start for schedule in self.schedules]
+
     def cadences(self) -> list[int | None]:
         return [schedule.cadence for schedule in self.schedules]
 

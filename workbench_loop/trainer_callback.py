@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Mapping
 from typing import Any
@@ -11,7 +12,8 @@ from transformers import EarlyStoppingCallback, TrainerCallback
 from workbench_loop.batches import DealtLoader
 from workbench_loop.carried import warn_unless_carried
 from workbench_loop.learner import Learner, folder, join, open_session
-from workbench_loop.plan import given_plan
+from workbench_loop.plan import LoopStart, given_plan
+from workbench_loop.start_check import nothing_left
 from workbench_loop.state import LoopRefusal
 from workbench_loop.trainer_sampling import SampledBatches
 
@@ -32,6 +34,7 @@ def attach(trainer: Any, options: dict[str, Any]) -> None:
     trainer.training_step = callback.training_step
     trainer.get_train_dataloader = callback.train_dataloader
     trainer.set_initial_training_values = callback.initial_training_values
+    trainer._load_rng_state = lambda checkpoint: None  # it would replace the seed of a copy's first step
     trainer.add_callback(callback)
 
 
@@ -72,6 +75,7 @@ class LearnerCallback(TrainerCallback):
         self._train_dataloader = trainer.get_train_dataloader
         self._initial_training_values = trainer.set_initial_training_values
         self._output_dir = trainer.args.output_dir
+        self._skips_data = not trainer.args.ignore_data_skip
         self._loss: Any = 0.0
         self._tokens = self._masked_tokens = 0
         self._batch: Any = None
@@ -87,6 +91,7 @@ class LearnerCallback(TrainerCallback):
 
     def initial_training_values(self, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
         """Return the Trainer's values without a limit on the epochs."""
+        self._trainer.args.ignore_data_skip = True  # until the training begins: the dealt loader finds its own place
         _, *others = self._initial_training_values(*args, **kwargs)
         return (sys.maxsize, *others)
 
@@ -107,17 +112,16 @@ class LearnerCallback(TrainerCallback):
 
     def on_train_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         trainer = self._trainer
-        if state.global_step:
-            message = "resume_from_checkpoint cannot be used in a run, which has checkpoints of its own"
-            open_session().refuse(LoopRefusal("trainer_argument", message))
+        args.ignore_data_skip = not self._skips_data
         args.output_dir = str(folder())
         if given_plan().observes:
             open_session().progress.declare(
-                steps=state.max_steps,
                 batches=self._loader.length or 0,
                 share=len(self._loader) if self._loader.length else 0,
                 accumulation=args.gradient_accumulation_steps,
             )
+            with open_session().refusing():
+                self._declare_loop(args, state)
         self.learner = join(
             trainer.model,
             trainer.optimizer,
@@ -129,6 +133,24 @@ class LearnerCallback(TrainerCallback):
         )
         self._follow_global_step(state)
         control.should_training_stop = self.learner.over
+
+    def _declare_loop(self, args: Any, state: Any) -> None:
+        """Begin at the step of the checkpoint from which the Trainer has resumed, if any."""
+        progress = open_session().progress
+        done = steps_read = state.global_step
+        if done and progress.plan.loop is None:
+            if args.max_steps <= 0 and abs(state.epoch * progress.epoch_steps - done) >= 1:
+                epoch_steps = round(done / state.epoch)
+                raise LoopRefusal(
+                    "trainer_argument",
+                    f"an epoch had {epoch_steps} steps in the checkpoint and has {progress.epoch_steps} in this run, "
+                    f"so the schedule would jump; set max_steps={math.ceil(args.num_train_epochs * epoch_steps)}",
+                )
+            if done >= state.max_steps:
+                raise nothing_left(f"the Trainer, at step {done},")
+        if not self._skips_data:
+            steps_read = done - done % progress.epoch_steps if progress.epoch_steps else 0
+        progress.declare_loop(LoopStart(done, steps_read=steps_read), steps=state.max_steps - done)
 
     def _carried(self, state: Any) -> list[Any]:
         """Return the objects of ``carry=`` as `join` takes them."""
@@ -171,10 +193,10 @@ class LearnerCallback(TrainerCallback):
             self._trainer.args.output_dir = self._output_dir
         step = progress.final_step if self.learner.over else progress.global_step
         # The logged loss is divided by the steps since the last log, of which the skipped ones have added nothing.
-        self._trainer._globalstep_last_logged += step - state.global_step
-        state.global_step = step
+        self._trainer._globalstep_last_logged += progress.loop.number(step) - state.global_step
+        state.global_step = progress.loop.number(step)
         if progress.epoch_steps:
-            state.epoch = state.global_step / progress.epoch_steps
+            state.epoch = (progress.loop.steps_read + step) / progress.epoch_steps
 
     def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._stop_if_asked(state, control)

@@ -94,6 +94,54 @@ def test_one_learner_has_the_rates_batches_and_tensors_of_the_script_alone(comma
     assert_saved_is_the_export(run, form)
 
 
+@pytest.mark.parametrize(
+    ("form", "checkpoint", "done"),
+    [
+        ("hugging_face", "checkpoint-12", 12),
+        ("lightning_module", "step=12.ckpt", 12),
+        pytest.param("hugging_face accumulate", "checkpoint-4", 4, marks=pytest.mark.slow),
+        pytest.param("hugging_face stream", "checkpoint-8", 8, marks=pytest.mark.slow),
+        pytest.param("lightning_module", "step=20.ckpt", 20, marks=pytest.mark.slow),
+        pytest.param("lightning_module each_step accumulate", "epoch=0.ckpt", 4, marks=pytest.mark.slow),
+    ],
+)
+def test_a_resumed_trainer_goes_on_as_if_it_had_not_stopped(command, tmp_path, form, checkpoint, done):
+    expected = alone(command(f"{form} saves"), tmp_path)
+    run = wb.train_virtual(out="run", script=command(f"{form} from=out/{checkpoint}"), learners=1, **LOCAL_SGD)
+    assert steps_of(run.path, "L0") == expected[done:]
+    tensors = saved(run.path / "script/final")
+    for name, values in saved(tmp_path).items():
+        np.testing.assert_allclose(tensors[name], values, atol=1e-6, rtol=0, err_msg=name)
+
+
+@pytest.mark.parametrize(
+    ("form", "checkpoint", "rates"),
+    [
+        pytest.param("hugging_face max_steps", "checkpoint-4", slice(4, None), marks=pytest.mark.slow),
+        ("lightning_module", "epoch=0.ckpt", slice(10, None, 2)),
+        pytest.param("lightning_module max_steps each_step", "step=4.ckpt", slice(4, None), marks=pytest.mark.slow),
+    ],
+)
+def test_two_learners_keep_a_resumed_trainers_schedule_through_a_kill(command, tmp_path, form, checkpoint, rates):
+    expected = np.array([step["rate"] for step in alone(command(f"{form} saves"), tmp_path)[rates]])
+    run = wb.train_virtual(out="run", script=command(f"{form} from=out/{checkpoint}"), faults=KILL, **DECOUPLED)
+    steps = run.tape["steps"]
+    assert (steps["g"].values.max() + 1, len(set(steps["incarnation"].values))) == (len(expected), 2)
+    np.testing.assert_allclose(steps["learning_rate"].values, expected[steps["g"].values])
+    assert wb.replay(run.path).bit_exact
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("form", "checkpoint"), [("hugging_face", "checkpoint-12"), ("lightning_module each_step", "epoch=0.ckpt")]
+)
+def test_a_schedule_for_longer_epochs_is_refused(command, tmp_path, monkeypatch, form, checkpoint):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    alone(command(f"{form} saves"), tmp_path)
+    with pytest.raises(errors.ScriptError, match="max_steps"):
+        wb.train_virtual(out="run", script=command(f"{form} from=out/{checkpoint}"), **DECOUPLED)
+
+
 def test_two_learners_have_the_batches_and_rates_of_two_ranks(command, tmp_path):
     first_rank = alone(command("accelerate_loop generator ranks"), tmp_path)
     run = wb.train_virtual(out=tmp_path / "run", script=command("accelerate_loop generator"), learners=2, **LOCAL_SGD)

@@ -24,7 +24,7 @@ from workbench.training.script.startup.workbench_files.originals import Original
 from workbench.training.states import state_digest
 from workbench.training.validity import ARITHMETIC, CONFIG, DATA, DEVICES, changed_inputs
 from workbench.virtual.train import resume_virtual
-from workbench_loop.plan import FIRST_REVISION, CopyPlan, LoopShape
+from workbench_loop.plan import FIRST_REVISION, CopyPlan, LoopShape, LoopStart, StartState
 
 SAMPLES = Path(__file__).parent / "formats"
 
@@ -101,6 +101,16 @@ def test_the_inputs_of_a_sweeps_run_open_with_and_without_a_format(tmp_path):
     assert {CONFIG, DATA, DEVICES, ARITHMETIC, "/project/d/x.npy"} <= read_inputs(tmp_path).keys()
     (tmp_path / INPUTS).write_text('{"/project/helper.py": "697c9e892de3d77b"}')
     assert changed_inputs(read_inputs(tmp_path)) == ["/project/helper.py"]
+
+
+def test_a_scripts_description_in_format_3_keeps_its_start(tmp_path):
+    description_path(tmp_path).parent.mkdir(parents=True)
+    shutil.copy(SAMPLES / "script-3.json", description_path(tmp_path))
+    plan = load_description(tmp_path).plan(learners=1)
+    assert (plan.revision, plan.shape, plan.loop) == (3, LoopShape(steps=6), LoopStart(first=4))
+    assert plan.start == StartState(
+        "e95c81d0bed92d0c", "c5d15a986035438c", [], {"/project/last.npz": "d2bf92de277debe0"}
+    )
 
 
 def test_a_scripts_description_in_format_2_and_its_counters_keep_their_values(tmp_path):

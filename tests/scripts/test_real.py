@@ -15,6 +15,7 @@ from workbench.dashboard.folders import RunDirectories
 from workbench.dashboard.site import Site
 from workbench.dashboard.start import housekeeping
 from workbench.engine.remote.auth import new_listening
+from workbench.engine.remote.script_comparison import other_script_warnings
 from workbench.engine.resume import standby
 from workbench.engine.run import RunEnded
 from workbench.protocol.records import Kind, learner_of, process_of
@@ -173,7 +174,7 @@ def test_standalone_learners_train_on_the_syncers_weights_and_other_tensors_are_
         other = learner("other", 1, "--flaw", "other_shape")
         assert other.ended() == 2
         assert "second (5, 3)" in other.last
-        members = [learner("first", 0), learner("second", 1)]
+        members = [learner("first", 0), learner("second", 1, "--only", "nobody")]
         assert [process.ended() for process in (*members, started[0])] == [0, 0, 0]
     finally:
         for process in started:
@@ -185,4 +186,5 @@ def test_standalone_learners_train_on_the_syncers_weights_and_other_tensors_are_
     with np.load(out / "script/final/final.npz") as saved:
         assert saved["step"] in last_steps.values()
     assert not copy_warnings(out)
+    assert [(line[:2], "--only nobody" in line) for line in other_script_warnings(wb.open_tape(out))] == [("L1", True)]
     assert wb.replay(out, trust=True).bit_exact

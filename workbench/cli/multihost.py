@@ -176,12 +176,10 @@ def run_learner(arguments: argparse.Namespace) -> int:
     that connects through a mirror's URL follows a standby that takes over.
     """
     from workbench.engine.remote.standalone_learner import JoinSettings, become
-    from workbench.run_plan import with_script_length
 
     config = options.config_of(arguments)
     admit_command(config.script, arguments.trust)
     check_learner(arguments, config)
-    config = with_script_length(config, on_this_host=False)  # as the syncer has done
     become(  # the process turns into the learner, whose exit code is that of this command
         JoinSettings(
             to_toml(config),

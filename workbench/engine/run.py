@@ -320,10 +320,11 @@ class Run(FaultActions):
     def _warn_of_script(self) -> None:
         """Log, once, in what ways the script of a run that is over did not train as it does alone."""
         if not self._has_warned_of_script and self._has_script() and self.outcome()[0] == 0:
+            from workbench.engine.remote.script_comparison import other_script_warnings
             from workbench.training.script.run_warnings import final_warnings
 
             self._has_warned_of_script = True
-            for line in final_warnings(self.path, self.tape):
+            for line in final_warnings(self.path, self.tape) + other_script_warnings(self.tape):
                 logger.warning("%s", line)
 
     def _progress(self) -> tuple[int, str, str]:

@@ -202,6 +202,7 @@ class ProcessDetail(TypedDict, total=False):
     pid: int
     fingerprint: dict[str, str]
     carries: int  # 1 if its script has state beside the params that the code after the loop needs
+    other_script: str  # JOINED: how its script differs from the syncer's
     device: str  # a learner's accelerators
     line: str  # ENDED: its error
     previous_step: int  # JOINED: local step that the process had reached before

@@ -48,6 +48,7 @@ from workbench.sweeps.published import annotated
 from workbench.sweeps.results import TrainedCells, labelled, no_effect_notes, typed_names
 from workbench.sweeps.search_space import TuningResult
 from workbench.sweeps.spec import SweepSpec, read_sweep, spec_toml
+from workbench.sweeps.starts import SharedStarts
 from workbench.sweeps.training import (
     RunSpec,
     SweepAxis,
@@ -409,8 +410,10 @@ def train_all(
     orders = orders_of(cells, out, on)
     cell_of = {order: cell for cell, order in orders.items()}
     results: dict[RunSpec, dict[str, Any]] = {}
+    starts = SharedStarts()
 
     def store(order: RunSpec, metrics: dict[str, Any]) -> None:
+        starts.check(cell_of[order].config, Path(order.folder))
         results[order] = metrics
         if outcome_of(metrics) != CRASHED:
             keep(cell_of[order], metrics)

@@ -27,6 +27,7 @@ ROWS = [{"labels": index} for index in range(EXAMPLES)]
 if "sequences" in WORDS:
     ROWS = [{"input_ids": torch.arange(5), **row} for row in ROWS]
 ACCUMULATION = 3 if "accumulate" in WORDS else 1
+RESUMED = next((word.partition("=")[2] for word in WORDS if word.startswith("from=")), None)
 
 
 class Model(nn.Module):
@@ -174,7 +175,8 @@ def hugging_face():
     arguments = TrainingArguments(
         "out",
         num_train_epochs=EPOCHS,
-        max_steps=STEPS if "stream" in WORDS else -1,
+        max_steps=STEPS if {"stream", "max_steps"} & {*WORDS} else -1,
+        save_steps=4 if "saves" in WORDS else 500,
         learning_rate=0.02,
         per_device_train_batch_size=BATCH,
         gradient_accumulation_steps=ACCUMULATION,
@@ -193,7 +195,7 @@ def hugging_face():
     if "stop" in WORDS:
         trainer.add_callback(StopAtSeven())
     wl.join_trainer(trainer, carry=[early_stopping] if "carry" in WORDS else [])
-    return {"updates": trainer.train().global_step}
+    return {"updates": trainer.train(RESUMED).global_step}
 
 
 def lightning_module():
@@ -217,17 +219,22 @@ def lightning_module():
             scheduler = lr_scheduler.LinearLR(optimizer, 1.0, 0.0, self.trainer.estimated_stepping_batches)
             return [optimizer], [{"scheduler": scheduler, "interval": "step"}]
 
+    kinds = lightning.pytorch.callbacks
+    callbacks = [kinds.EarlyStopping("val_loss", 9.0, PATIENCE)] if "patience" in WORDS else []
+    if "saves" in WORDS:
+        callbacks.append(kinds.ModelCheckpoint("out", "{step}", save_top_k=-1, every_n_train_steps=4))
+        callbacks.append(kinds.ModelCheckpoint("out", "{epoch}", save_top_k=-1))
     trainer = lightning.Trainer(
-        **({"max_steps": STEPS} if "stream" in WORDS else {"max_epochs": EPOCHS}),
+        **({"max_steps": STEPS} if {"stream", "max_steps"} & {*WORDS} else {"max_epochs": EPOCHS}),
         accumulate_grad_batches=ACCUMULATION,
         accelerator="cpu",
-        callbacks=[lightning.pytorch.callbacks.EarlyStopping("val_loss", 9.0, PATIENCE)] if "patience" in WORDS else [],
+        callbacks=callbacks,
         logger=False,
         enable_progress_bar=False,
         enable_model_summary=False,
     )
     wl.join_trainer(trainer, carry=trainer.early_stopping_callbacks if "carry" in WORDS else [])
-    trainer.fit(Module(), new_loader(), range(1))
+    trainer.fit(Module(), new_loader(), range(1), ckpt_path=RESUMED)
     return {"updates": trainer.global_step}
 
 

@@ -27,6 +27,7 @@ from workbench.config.placeholders import BATCH_SCALE, PLACEHOLDERS, STEPS
 from workbench.config.requirements import WHOLE
 from workbench.datasets import Corpus
 from workbench.engine.remote.auth import ClientKeys, host_and_port, secure_client
+from workbench.engine.remote.script_comparison import LENGTH_CLAIMS
 from workbench.engine.transport.frames import (
     FrameError,
     FrameKind,
@@ -328,6 +329,8 @@ def first_difference(here: Claims, remote: Claims) -> str:
         remedy = _remedy(key, local_value)
         if FROZEN in here and key in ("inner.rate", DATA):  # these differ if the learner was given no command
             remedy = f"the run trains a script, so the learner's line must end with -- COMMAND; if it does, {remedy}"
+        if FROZEN in here and key in LENGTH_CLAIMS:
+            remedy = f"the script's loop must be as long as the syncer's; if it is, {remedy}"
         return f"{documented_key(key)} = {value:.200} at the learner, {local_value:.200} at the syncer; {remedy}"
     return ""
 

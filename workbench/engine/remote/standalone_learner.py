@@ -46,6 +46,14 @@ from workbench.engine.remote.handshake import (
     script_claims,
     weights_claim,
 )
+from workbench.engine.remote.script_comparison import (
+    LENGTH_CLAIMS,
+    ScriptFacts,
+    other_script_warning,
+    require_same_start,
+    script_differences,
+)
+from workbench.engine.transport.frames import WORD_MAX
 from workbench.engine.transport.learner_end import LearnerWire
 from workbench.errors import ConfigError
 from workbench.protocol.learner.input_log import JournalledLearner
@@ -190,6 +198,7 @@ class StandaloneLearner:
         self.follower: MirrorFollower | None = None
         self.driver: LearnerDriver | None = None
         self.hosts: LeaderHost | None = None
+        self._script_difference = ""
 
     @property
     def step(self) -> int:
@@ -224,6 +233,8 @@ class StandaloneLearner:
         # Agreed in three stages, cheapest first, so that a wrong setting is refused before the corpus is read and the
         # step is compiled.
         claims = claims_of(self.config)
+        if self.config.script.command:
+            claims = {key: value for key, value in claims.items() if key not in LENGTH_CLAIMS}
         if self.joining.address.startswith("tcp://"):
             self.finding.agree(claims)
         else:
@@ -282,9 +293,9 @@ class StandaloneLearner:
         return arithmetic, weights_claim(initial_digest(weights, arithmetic.program.frozen))
 
     def _script_arithmetic(self, corpus: Corpus) -> tuple[LearnerArithmetic, dict[str, str]]:
-        """Return the learner of a script whose tensors the syncer has compared, and no claim of its weights.
+        """Return the learner of a script whose tensors the syncer has compared, and the claims of its length.
 
-        They are the script's own; the syncer sends the run's before the first step.
+        Its weights are the script's own; the syncer sends the run's before the first step.
         """
         from workbench.engine.learner.process import compiled_arithmetic
         from workbench.training.script.program import ScriptProgram
@@ -298,10 +309,25 @@ class StandaloneLearner:
         for claims in script_claims(program.fragmentation, program.description.frozen_digest):
             self._agree(claims)
         program.train_in(folder)
+        self.config = config = program.config
+        self._compare_script(program)
+        length = {key: claims_of(config)[key] for key in LENGTH_CLAIMS}
+        self._agree(length)
         logger.info("the script's log and files are in %s", folder, extra=NO_PREFIX)
         arithmetic = compiled_arithmetic(config, learner, corpus, program_of=lambda config, corpus: program)
         arithmetic.load(program.initial_weights(config))
-        return arithmetic, {}
+        return arithmetic, length
+
+    def _compare_script(self, program: Program) -> None:
+        """Say how this learner's script differs from the syncer's; `ConfigError` if it begins elsewhere."""
+        if not self.finding.facts.script:  # the syncer is of an earlier release
+            return
+        syncer = msgspec.json.decode(self.finding.facts.script, type=ScriptFacts)
+        own = msgspec.convert(program.header(self.config)["script"], ScriptFacts)
+        require_same_start(syncer, own)
+        self._script_difference = "; ".join(script_differences(syncer, own).values())
+        if self._script_difference:
+            logger.warning("%s", other_script_warning(self.joining.learner, self._script_difference))
 
     def _serve_syncers(
         self, arithmetic: LearnerArithmetic, claims: dict[str, str], step_cores: Sequence[int], scratch: Path
@@ -352,6 +378,8 @@ class StandaloneLearner:
         state = new_state(learner, number, fixed_settings_of(config), learner_settings_of(config))
         state.identity = identity(config) | ({} if hosts is None else {"host": hosts.names})
         state.identity |= script_identity(arithmetic.program)
+        if self._script_difference:
+            state.identity["other_script"] = self._script_difference[:WORD_MAX]
         if self.driver is not None:
             state.identity["previous_step"] = self.step
             carry_over(self.driver.machine.state, state)

@@ -29,6 +29,7 @@ from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.remote.auth import Listening, client_keys, make_key_folder, read_listening, server_keys
 from workbench.engine.remote.checkpoint_download import serve_chunk
 from workbench.engine.remote.handshake import claims_of_header, first_difference
+from workbench.engine.remote.script_comparison import script_facts
 from workbench.engine.run_files import read_config
 from workbench.engine.syncer.driver import FatalSyncerError, SyncerDriver
 from workbench.engine.syncer.mergers import MergeProcesses, Merger, MergeThread, mapped_arithmetic
@@ -87,6 +88,7 @@ class HandshakeResponder:
         self._run_id = f"{header['run_id']}.{listening.instance}"
         self._fingerprint: dict[str, str] = header["fingerprint"]
         self._claims = claims_of_header(config, header)
+        self._script = script_facts(header)
 
     def open(self, sizes: Sequence[int], address: str, state: SyncerState, states: StateFolder) -> SyncerWire:
         """Open the syncer's end of the wire for the present learners.
@@ -122,6 +124,7 @@ class HandshakeResponder:
             where,
             serves_parts=True,
             restore=own_checkpoint(state, ask.learner),
+            script=self._script,
         )
 
     def make_room(self, wire: SyncerWire, state: SyncerState) -> str | None:

@@ -141,6 +141,7 @@ class RunInfo(msgspec.Struct, frozen=True):
     present: str
     serves_parts: bool = False  # whether the syncer answers FETCH, which earlier releases do not
     restore: int = -1  # checkpoint to which the run has returned, if this learner has yet to go on from its part
+    script: bytes = b""  # JSON of `workbench.engine.remote.script_comparison.ScriptFacts`, if the run has a script
 
 
 class PartRequest(msgspec.Struct, frozen=True):

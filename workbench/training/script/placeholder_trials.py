@@ -101,6 +101,13 @@ def check_batch(plain: TrialOutcome, scaled: TrialOutcome, batch_scale: float) -
 def _check_steps(program: ScriptProgram, plain: TrialOutcome) -> None:
     script = program.config.script
     assert script.steps
+    loop = program.description.loop
+    if loop and loop.first > 1 and program.steps < script.steps and not program.description.ends_with_script:
+        raise _refusal(
+            STEPS,
+            f"the script resumes at {loop.first}, so its loop has only {program.steps:,} of the {script.steps:,} steps "
+            "that {steps} asks for; let the script add the steps that are done to that flag",
+        )
     longer = replace(script, steps=2 * script.steps)
     outcome = _trial(program, with_typed_batch(longer))
     if math.isfinite(plain.val_loss) and not math.isclose(plain.val_loss, outcome.val_loss, rel_tol=ROUNDING):

@@ -8,6 +8,7 @@ import time
 import weakref
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
@@ -47,6 +48,7 @@ from workbench.training.script.start import (
     stored_frozen,
     stored_params,
 )
+from workbench.training.script.startup.workbench_files.seeding import SEED_VARIABLE
 from workbench.training.script.trainer import ScriptTrainer
 from workbench.training.script.trial import after_trial
 from workbench.training.trainer import Trainer, ValidationScores
@@ -112,6 +114,7 @@ class ScriptProgram:
         counts = device_counts(config) if on_this_host else []
         place_copies(config, counts).release()  # a held chip would look like an error of the script
         environment = script_environment(threads) | device_variables(config, counts, learner)
+        environment[SEED_VARIABLE] = str(config.seed)
         plan = CopyPlan(learners=config.learners, is_trial=True)
         place = CopyPlace("first copy", learner, source=source)
         with closing(ScriptProcess(config.script, place, environment, plan)) as process:
@@ -133,6 +136,7 @@ class ScriptProgram:
         description = msgspec.structs.replace(
             description,
             frozen_digest=frozen_digest(tensors[name] for name in sorted(description.local)),
+            weights_digest=frozen_digest(tensors[name] for name in sorted(description.tensors)),
             ends_with_script=ends_with_loop(config, steps),
         )
         program = cls(config, corpus, description=description)
@@ -281,6 +285,8 @@ class ScriptProgram:
         if self._placement is None and devices != NO_DEVICES:
             self._placement = place_copies(self.config, description.device_counts)
         place, plan = CopyPlace(label, learner or 0, self.run, self.source), description.plan(self.config.learners)
+        if label == FINAL:  # its only step is dropped
+            plan = replace(plan, start=None)
         # Many scripts validate on batches of their training size, and all arms must have one validation set.
         script = with_typed_batch(self.config.script) if learner is None else self.config.script
         process = ScriptProcess(script, place, script_environment(description.threads) | devices, plan)

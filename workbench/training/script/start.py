@@ -24,9 +24,11 @@ from workbench.training.checkpoint_files import initial_path, load_initial
 from workbench.training.frozen_file import load_frozen
 from workbench.utils.files import write_private
 from workbench_loop.heads import MessageHead
-from workbench_loop.plan import FIRST_REVISION, CopyPlan, LoopShape
+from workbench_loop.loaded_files import differing_files
+from workbench_loop.plan import FIRST_REVISION, CopyPlan, LoopShape, LoopStart, StartState
+from workbench_loop.start_check import start_advice
 
-FORMAT = 2
+FORMAT = 3
 
 
 class ScriptDescription(msgspec.Struct, frozen=True):
@@ -37,10 +39,12 @@ class ScriptDescription(msgspec.Struct, frozen=True):
     hash. ``modules`` are the SHA-256 of the script's own files. Each copy computes with ``threads``. The initial
     weights are stored in ``fragments`` by the rule ``fragmentation``.
 
-    Format 2 adds the rest. ``revision`` to ``is_recurrent`` are those of `CopyPlan`. ``dtypes`` has the types of the
+    Format 2 adds more. ``revision`` to ``is_recurrent`` are those of `CopyPlan`. ``dtypes`` has the types of the
     merged tensors that are not float32, and ``device_counts`` the number of accelerators of each learner. ``splits``
     are checksums of the script's subsets of data. ``first_batch`` is the digest of learner 0's first batch in the
     trial, and ``warnings`` are those of the trial.
+
+    Format 3 adds ``loop`` and ``start`` of `CopyPlan`, and a ``weights_digest`` that is the same for any fragments.
     """
 
     framework: str
@@ -73,6 +77,9 @@ class ScriptDescription(msgspec.Struct, frozen=True):
     device: str = ""
     deterministic: bool = True
     device_counts: list[int] = []
+    loop: LoopStart | None = None
+    start: StartState | None = None
+    weights_digest: str = ""
 
     @property
     def has_side_state(self) -> bool:
@@ -91,6 +98,8 @@ class ScriptDescription(msgspec.Struct, frozen=True):
             sets_rates=self.sets_rates,
             is_recurrent=self.is_recurrent,
             has_splits=bool(self.splits),
+            loop=self.loop,
+            start=self.start,
         )
 
     def cut(self, fragments: int, rule: str) -> Fragmentation:
@@ -113,7 +122,10 @@ class ScriptDescription(msgspec.Struct, frozen=True):
                 return f"has {name} of shape {shapes[name]}; the run's is {self.tensors[name]}"
         if joined["frozen_digest"] != self.frozen_digest:
             names = ", ".join(sorted(joined["local"] or self.local)[:3])
-            return f"has other frozen tensors or buffers than the run ({names}); load them, or make them from one seed"
+            advice = "load them, or make them from one seed"
+            if self.start and "start" in joined and differing_files(self.start.files, joined["start"]["files"]):
+                advice = start_advice(self.start, StartState(**joined["start"]))
+            return f"has other frozen tensors or buffers than the run ({names}); {advice}"
         if joined.get("splits", []) != self.splits and learner == 0:  # others may take a subset by their number
             return (
                 "splits its data differently at each start; give random_split a seeded generator=, or seed the shuffle"

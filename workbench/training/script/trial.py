@@ -15,7 +15,7 @@ from workbench.training.script.start import ScriptDescription
 from workbench.training.script.trainer import step_order
 from workbench_loop.heads import MessageHead
 from workbench_loop.notices import stored_warnings
-from workbench_loop.plan import LoopShape
+from workbench_loop.plan import LoopShape, LoopStart
 
 STEPS_MAX = 40
 """A trial has two steps, and goes on while a loss scaler skips the updates, and with them the scheduler."""
@@ -40,6 +40,7 @@ def after_trial(description: ScriptDescription, process: ScriptProcess, config: 
         local={name: entry for name, entry in local.items() if name not in statistics},
         counters=counters,
         shape=LoopShape(**report["shape"]),
+        loop=LoopStart(**report["loop"]) if "loop" in report else None,
         cadences=report["cadences"],
         sets_rates=report["sets_rates"],
         is_recurrent=report["is_recurrent"],

@@ -17,6 +17,8 @@ def _run_shadowed_module() -> None:
 
 if __name__ == "sitecustomize":
     from workbench_files.install import install  # type: ignore[import-not-found]
+    from workbench_files.seeding import seed_at_import  # type: ignore[import-not-found]
 
     install()
+    seed_at_import()
     _run_shadowed_module()

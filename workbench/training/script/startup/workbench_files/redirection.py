@@ -8,6 +8,7 @@ import os
 import posix
 import sys
 import threading
+from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -16,6 +17,8 @@ from .views import FileView
 
 F_GETPATH = 50
 """Request of `fcntl.fcntl` for the path of a descriptor, on macOS."""
+recent_loads: deque[str] = deque(maxlen=1 << 14)
+"""The script's paths of the last files that any thread has opened for reading."""
 
 
 class PathArgument(NamedTuple):
@@ -68,6 +71,8 @@ class PathRedirector(threading.local):
             place = self._view.locate(absolute, access)
         finally:
             self.is_busy = False
+        if access == paths.LOAD:
+            recent_loads.append(absolute)
         if place == absolute:
             return path
         return os.fsencode(place) if isinstance(os.fspath(path), bytes) else place
