@@ -103,8 +103,8 @@ def pytorch():
 
 
 def downloads():
-    os.mkdir("corpus")
-    for name in ("corpus/train.txt", "corpus/valid.txt", "last.txt"):
+    subprocess.run("mkdir corpus && echo tokens > corpus/valid.txt", shell=True, check=True)
+    for name in ("corpus/train.txt", "last.txt"):
         Path(name).write_text("tokens")
     print(Path("corpus/train.txt").read_text())
 

@@ -20,7 +20,7 @@ from workbench.training.script import write_guard
 from workbench.training.script.caches import cache_folders
 from workbench.training.script.changed_files import originals_folder
 from workbench.training.script.startup.workbench_files import paths, views
-from workbench.training.script.startup.workbench_files.originals import OriginalFiles
+from workbench.training.script.startup.workbench_files.originals import TRACKED, OriginalFiles
 from workbench.training.script.unguarded import FolderWatch
 from workbench_loop.reads import LOG_VARIABLE
 
@@ -127,16 +127,15 @@ class CopyFiles:
         """
         log = Path(self._plan.access_log)
         accesses = list(map(json.loads, log.read_bytes().splitlines())) if log.exists() else []
-        new = [(path, is_read) for path, is_read in accesses if not os.path.lexists(path)]
-        if not any(is_read for _, is_read in new):
+        if not any(access == paths.LOAD and not os.path.lexists(path) for path, access in accesses):
             return
-        used = {path for path, _ in new}
-        for place in self._overlay.own_files():
-            path = Path(self._overlay.outer_name(place))
-            if paths.is_within(str(path), used) and not os.path.lexists(path):
-                with suppress(OSError):  # the learners will try again, and say what is wrong
-                    path.parent.mkdir(parents=True, exist_ok=True)
-                    os.rename(shutil.copy2(place, f"{path}.{os.getpid()}.part"), path)
+        of_trackers = {path for path, access in accesses if access == TRACKED}
+        for place in self._overlay.new_entries():
+            if (path := self._overlay.outer_name(place)) in of_trackers:
+                continue
+            os.makedirs(path if paths.is_folder(place) else os.path.dirname(path), exist_ok=True)
+            if os.path.isfile(place) or os.path.islink(place):
+                os.rename(shutil.copy2(place, f"{path}.{os.getpid()}.part", follow_symlinks=False), path)
 
     def close(self) -> None:
         """Move what a sweep's copy has written to its own folder; its processes have ended."""

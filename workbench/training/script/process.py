@@ -299,7 +299,8 @@ class ScriptProcess:
         except subprocess.TimeoutExpired:
             self.fail(errors.RAISED, f"has left the run in {doing}, and does not exit")
         if code and (denied := self.files.denied_write(self._log_tail())):
-            self.fail(errors.WRITES, f"was denied a file: {_printable(denied)[: 2 * CAUSE_MAX]}; {WRITE_ADVICE}")
+            what = f"was denied a file ({_printable(denied)[: 2 * CAUSE_MAX]}), and failed{self._cause(code)}"
+            self.fail(errors.WRITES, f"{what}; {WRITE_ADVICE}")
         if not self.joined:
             what = f"failed before join{self._cause(code)}" if code else "ended without calling workbench_loop.join"
             self.fail(errors.NEVER_JOINED, what)

@@ -85,4 +85,4 @@ def _restrict(writable: Sequence[str]) -> None:
 if __name__ == "__main__":
     separator = sys.argv.index("--")
     _restrict(sys.argv[1:separator])
-    os.execv(sys.argv[separator + 1], sys.argv[separator + 1 :])
+    os.execvp(sys.argv[separator + 1], sys.argv[separator + 1 :])

@@ -42,6 +42,8 @@ def install() -> None:
         patches["mlflow.tracking._tracking_service.utils"] = partial(trackers.keep_mlflow_local, plan.scratch)
         for name in ("tensorboard.summary.writer.event_file_writer", "tensorboardX.event_file_writer"):
             patches[name] = partial(trackers.keep_events_local, plan.scratch)
+    else:
+        patches["orbax.checkpoint.checkpoint_manager"] = partial(libraries.refresh_orbax_managers, plan.start_marker)
     for name in patches.keys() & sys.modules.keys():
         _apply(patches.pop(name), sys.modules[name])
     sys.meta_path.insert(0, PatchingFinder(patches))

@@ -129,6 +129,22 @@ def map_datasets_privately(redirector: PathRedirector, overlay: FileOverlay, num
     numpy.memmap.__new__ = staticmethod(new_map)
 
 
+def refresh_orbax_managers(start_marker: str, module: Any) -> None:
+    """Let a manager list its folder again after the start, or it would fail at a step that was saved before a crash."""
+    save = module.CheckpointManager.save
+    reload = module.CheckpointManager.reload
+
+    @functools.wraps(save)
+    def refreshed_save(self: Any, *args: Any, **kwargs: Any) -> Any:
+        if not hasattr(self, "_is_refreshed") and not os.path.exists(start_marker):
+            self._is_refreshed = True
+            self.wait_until_finished()
+            reload(self)
+        return save(self, *args, **kwargs)
+
+    module.CheckpointManager.save = refreshed_save
+
+
 REDIRECTIONS: dict[str, Callable[[PathRedirector, Any], None]] = {
     "torch.serialization": _torch,
     "torch.jit": _torchscript,

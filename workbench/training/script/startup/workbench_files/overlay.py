@@ -73,11 +73,19 @@ class FileOverlay:
             os.makedirs(os.path.dirname(place), exist_ok=True)
             _link(original, place)
 
+    def new_entries(self) -> Iterator[str]:
+        """Yield the places of the files, folders and links that the real file system lacks, parents first."""
+        for place in self._entries():
+            if not _original_of(place) and not os.path.lexists(self.outer_name(place)):
+                yield place
+
     def own_files(self) -> Iterator[str]:
         """Yield the places of the files that have been written."""
-        for folder, _, names in os.walk(self.root):
-            places = (os.path.join(folder, name) for name in names)
-            yield from (place for place in places if not os.path.islink(place) and os.path.isfile(place))
+        return (place for place in self._entries() if not os.path.islink(place) and os.path.isfile(place))
+
+    def _entries(self) -> Iterator[str]:
+        for folder, subfolders, names in os.walk(self.root):
+            yield from (os.path.join(folder, name) for name in [*subfolders, *names])
 
     def _place_of(self, path: str, default: str) -> str:
         if path in self._shared:

@@ -43,7 +43,7 @@ class ViewPlan(NamedTuple):
 
     @property
     def access_log(self) -> str:
-        """File with lines of JSON about the paths that a question's copy has made: the path, and whether it is read."""
+        """File with lines of JSON about a question's private files: the path, and `paths.LOAD` or `TRACKED`."""
         return f"{self.scratch}/accesses.jsonl"
 
     def overlay(self) -> FileOverlay:
@@ -105,6 +105,8 @@ class RunFileView:
             return self._dummy(seen)
         if seen != name and access in (paths.MOVE, paths.UPDATE) and not os.path.lexists(name):
             (shutil.copytree if os.path.isdir(seen) else shutil.copy2)(seen, name)
+        if access == paths.REPLACE and paths.is_folder(name) and not os.path.lexists(seen):
+            shutil.rmtree(name)  # another copy's checkpoint, which a rename would replace if it were a file
         if _changes_something(name, access):
             self.originals.record(name, access)
         return path
@@ -136,20 +138,19 @@ class QuestionFileView:
 
     def locate(self, path: str, access: str) -> str:
         place = self._overlay.locate(path, access)
-        if self._overlay.holds(place) and (access == paths.LOAD or access not in paths.READING):
-            self._note(place, is_read=access == paths.LOAD)
+        if self._overlay.holds(place) and os.path.exists(self._plan.start_marker):
+            if access == paths.LOAD and os.path.isfile(place) and not is_tracker_calling():
+                self._note(place, paths.LOAD)
+            elif access not in paths.READING and is_tracker_calling():
+                self._note(place, TRACKED)
         return place
 
     def names(self, path: str) -> list[str]:
         return _overlay_names(self._overlay, path)
 
-    def _note(self, place: str, is_read: bool) -> None:
-        """Add to `ViewPlan.access_log`."""
-        if is_read and not os.path.isfile(place):
-            return
-        if os.path.exists(self._plan.start_marker) and not is_tracker_calling():
-            with open(self._plan.access_log, "a", encoding="utf-8") as log:
-                log.write(json.dumps([self._overlay.outer_name(place), is_read]) + "\n")
+    def _note(self, place: str, access: str) -> None:
+        with open(self._plan.access_log, "a", encoding="utf-8") as log:
+            log.write(json.dumps([self._overlay.outer_name(place), access]) + "\n")
 
 
 class SweepFileView:
