@@ -13,6 +13,7 @@ import pytest
 import workbench as wb
 from tests.loop_client.fake_run import require_package
 from tests.reference_libraries import PYTHON
+from workbench.engine import runtime_folder
 from workbench.training.checkpoint_files import initial_path
 from workbench.training.script import errors, write_guard
 from workbench.training.script.changed_files import path_of_others, shared_files
@@ -175,6 +176,14 @@ def test_a_program_that_would_overwrite_a_file_in_the_trial_is_refused_or_named(
         assert Path("last.txt").read_text() == "last.txt"
     else:
         assert "last.txt" in caplog.text
+
+
+def test_the_start_of_another_run_leaves_the_folder_of_an_old_copy(tmp_path, monkeypatch):
+    made = Path(scratch_folder())
+    scratch = Path(shutil.move(made, tmp_path))
+    os.utime(scratch, (0, 0))
+    monkeypatch.setattr(runtime_folder, "roots", lambda: [tmp_path])
+    assert runtime_folder.RuntimeFolder.sweep() == []
 
 
 def test_a_question_reaches_no_server_of_a_tracker(monkeypatch):

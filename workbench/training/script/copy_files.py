@@ -25,9 +25,11 @@ from workbench.training.script.unguarded import FolderWatch
 from workbench_loop.reads import LOG_VARIABLE
 
 STARTUP_PATH = Path(__file__).resolve().with_name("startup")
+TEMPORARY_PREFIX = "wl-"
+"""Not that of runtime folders: any run that starts removes those that are a minute old and have no owner."""
 SCRATCH_ROOT_MAX = 50
 """Longest folder for the scratch folder, in which multiprocessing makes sockets of at most 103 bytes [bytes]."""
-ANONYMOUS = re.compile(r"tmp\w{8}|wb-|workbench-|pymp-|torchelastic_")
+ANONYMOUS = re.compile(r"tmp\w{8}|w[bl]-|workbench-|pymp-|torchelastic_")
 """Start of the names of temporary files that no script asks for."""
 _DENIED = re.compile(r"^.*(?:Permission denied|Operation not permitted|cannot be opened).*$", re.MULTILINE)
 
@@ -36,7 +38,7 @@ def scratch_folder() -> str:
     """Make a temporary folder with a short path without links."""
     root = os.path.realpath(tempfile.gettempdir())
     is_short = len(os.fsencode(root)) <= SCRATCH_ROOT_MAX
-    return os.path.realpath(tempfile.mkdtemp(prefix="wb-", dir=root if is_short else "/tmp"))
+    return os.path.realpath(tempfile.mkdtemp(prefix=TEMPORARY_PREFIX, dir=root if is_short else "/tmp"))
 
 
 class CopyFiles:

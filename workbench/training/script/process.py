@@ -28,7 +28,7 @@ from workbench.config.script_folder import present_path
 from workbench.config.script_trust import require_trusted
 from workbench.training.script import errors, reaper
 from workbench.training.script.changed_files import path_of_others
-from workbench.training.script.copy_files import STARTUP_PATH, CopyFiles, scratch_folder
+from workbench.training.script.copy_files import STARTUP_PATH, TEMPORARY_PREFIX, CopyFiles, scratch_folder
 from workbench.utils.files import private
 from workbench_loop import preemption, wire
 from workbench_loop.heads import MessageHead
@@ -177,7 +177,10 @@ class ScriptProcess:
     def _start(self, environment: dict[str, str], plan: CopyPlan) -> None:
         self.folder = folder = self._make_folder_and_log()
         root = None if len(os.fsencode(tempfile.gettempdir())) <= SOCKET_ROOT_MAX else "/tmp"
-        with tempfile.TemporaryDirectory(prefix="wb-", dir=root) as sockets, socket.socket(socket.AF_UNIX) as listener:
+        with (
+            tempfile.TemporaryDirectory(prefix=TEMPORARY_PREFIX, dir=root) as sockets,
+            socket.socket(socket.AF_UNIX) as listener,
+        ):
             address = os.path.join(sockets, "loop")
             listener.bind(address)
             listener.listen()
