@@ -170,7 +170,7 @@ MEANINGS = {
     "tokens_merged": "tokens that entered a merge",
     "tokens_overwritten": "tokens trained after the capture of a merged contribution, then replaced by a fold",
     "tokens_not_merged": "tokens replaced by a fold without having been merged",
-    "tokens_blended": "tokens partly kept by a fold that blends",
+    "tokens_blended": "tokens partly kept by a fold that blends, or left to a custom fold",
     "tokens_lost": "tokens lost when a learner died, was removed or adopted another state",
     "tokens_rolled_back": "tokens trained after the checkpoint that the run rolled back to",
     "tokens_local": "tokens that are still only in a learner's own params",

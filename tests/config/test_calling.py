@@ -20,6 +20,7 @@ from workbench.config.calling import ARGUMENTS, call, can_call
         ("topologies", lambda facts: (facts, facts), (("ctx", "ctx"), None)),
         ("topologies", lambda state: state, ("ctx", None)),
         ("topologies", lambda state, ctx: (ctx, state), ("ctx", "state")),
+        ("triggers", lambda state: True, (True, "state")),
         ("triggers", lambda state: (True, state), (True, "state")),
     ],
 )

@@ -34,6 +34,7 @@ def test_the_examples_train_and_replay(names: dict[str, Any]) -> None:
     small = {"learners": 3, "rounds": 20, "period": 4, "fragments": 2, "eval_every": 0, "quorum": 3}
     own = {"merge": names["trimmed"], "model": names["net"], "data": names["waves"], "merge.trim": 0.34}
     own |= {"outer": names["adam"], "weights": names["recent"], "codec": names["signs"], "correct": names["decayed"]}
+    own |= {"fold": names["sparta"]}
     run = live(build(asked({**small, **own})))
     merged = [record.reason for record in run.records if record.kind == Kind.MERGED]
     assert len(merged) == 20 and all(reason.startswith("trimmed(trim=0.34)@") for reason in merged)
@@ -52,6 +53,13 @@ def test_the_topology_the_trigger_and_the_work_policy_train_and_replay(names: di
     assert 3 < sum(record.kind == Kind.MERGED for record in run.records) < 20
     assert {1, 2} <= {record.detail["accumulation"] for record in run.records if record.kind == Kind.STEP_ENDED}
     assert replayed(run).verify().final_digest == run.digest
+
+
+def test_the_sync_interval_grows(names: dict[str, Any]) -> None:
+    small = {"learners": 3, "rounds": 10, "period": 4, "fragments": 1, "eval_every": 0}
+    own = {"model": names["net"], "data": names["waves"], "trigger": names["growing_interval"]}
+    run = live(build(asked({**small, **own})))
+    assert [record.round for record in run.records if record.kind == Kind.MERGED] == [4, 12, 24, 40]
 
 
 def test_the_metric_reads_a_tape(names: dict[str, Any]) -> None:

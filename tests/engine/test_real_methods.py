@@ -30,10 +30,30 @@ def controller(ctx, state=0):
     return {"quorum": len(ctx.learners), "outer_momentum": momentum}, state + 1
 
 
+def fading(local, update, ctx, state=0):
+    return update + (local - update) / (2 + state + ctx.step), state + 1
+
+
+def by_seniority(steps, tokens, age, ctx, state=0):
+    return len(ctx.names) + state + ctx.elapsed, state + 1
+
+
+def every_other():
+    calls = 0
+
+    def summarize(drift):
+        nonlocal calls
+        calls += 1
+        return calls
+
+    return summarize, lambda summaries, state=True: (state, not state)
+
+
 QUICK = {
     "gossip, trigger and work": {
         "method": "adloco",
         "work.eta": 10.0,
+        "fold": fading,
         "trigger": "variance(threshold=1e-6)",
         "outer_learning_rate": lambda count: 0.25 + 0.25 / (1 + count),
     },
@@ -41,6 +61,7 @@ QUICK = {
 }
 """Runs that together use gradient payloads and all three slots."""
 VARIANTS = {
+    "states": {"fold": fading, "weights": by_seniority, "trigger": every_other},
     "steered": {"work": controller, "outer_learning_rate": optax.cosine_decay_schedule(0.7, 1000)},
     "optimal deadlines": {"method": "adel_fl", "work": "optimal_deadlines", "merge.correction": "all_learners"},
     "chosen layers": {"method": "factored_gossip", "topology": "factored_layers(layers='embedding 0')"},

@@ -17,6 +17,7 @@ If they declare the argument ``ctx``, ``encode`` gets an `EncodeContext` and ``d
 from __future__ import annotations
 
 import functools
+import logging
 import struct
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -24,13 +25,16 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.context import EncodeContext, TensorContext, trial_context
-from workbench.algorithms.custom_parts import RuleFailed, memory_of, packed, running, vector_of
+from workbench.algorithms.custom_parts import RuleFailed, memory_of, packed, running, unpack, vector_of
+from workbench.algorithms.factory_variables import FactoryVariables
 from workbench.algorithms.jit import flush_to_zero
 from workbench.algorithms.logged.collector import LogCollector, setting_up
 from workbench.algorithms.norms import norm
 from workbench.config.calling import STATE, Arguments, binding_of, call
 from workbench.config.registry import function_of, members, read_part, where
 from workbench.errors import ConfigError
+
+logger = logging.getLogger(__name__)
 
 
 def elements(payload: Any, dtype: np.dtype[Any], base: np.ndarray | None) -> np.ndarray:
@@ -182,7 +186,15 @@ def load_custom(value: str, key: str = "codec") -> None:
         raise
     except Exception as error:
         raise ConfigError(f"{where(FOLDER, part, error)} is not a codec: {type(error).__name__}: {error}") from error
+    variables = FactoryVariables(_functions_of(value).encode)
     _try_floats(value, key)
+    if part.digest and (changed := variables.changed()):
+        logger.warning(
+            "%s changes %s, a variable outside its state; learners in virtual time share that and restarts lose it, "
+            "so keep it in the state unless it is only a cache",
+            part.name,
+            next(iter(unpack(changed))),
+        )
 
 
 def _try_floats(value: str, key: str) -> None:

@@ -131,5 +131,6 @@ def call(
     result = function(*inputs, *(values[name] for name in binding.positional), **keywords, **(options or {}))
     if binding.takes(STATE) and type(result) is tuple and len(result) == 2:
         return result
-    # A state that began as a default, such as a dict, may have been changed in place.
-    return result, absent if binding.first_state is None else values[STATE]
+    # A result alone keeps the state. In the oldest kinds it ends one without a default, as it did in stored runs.
+    keeps_state = binding.takes(STATE) and (arguments.following != STATE or binding.first_state is not None)
+    return result, values[STATE] if keeps_state else absent

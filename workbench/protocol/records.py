@@ -66,7 +66,7 @@ class Kind(IntEnum):
     STATE_ADOPTED = 0
     STEP_ENDED = 1  # step, global_step (used by the schedule), steps=1, tokens, value=loss
     # fragment, round, version, base_version (before), step (after which local step), global_step, steps and tokens (the
-    # interval it ends), value=alpha, reason=rule; cause=UPDATE_SENT
+    # interval it ends), value=alpha or `UNKNOWN_ALPHA`, reason=rule; cause=UPDATE_SENT
     UPDATE_FOLDED = 2
     # fragment, round, base_version, step (captured after), steps, tokens, reason=codec, digest, value=||v - v'|| /
     # ||v|| of the difference v and its decoded form v' (0 for f32 and bf16); cause=PULL_SENT

@@ -64,10 +64,8 @@ def run_banner(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> Ru
         advice = "Learners train on; one that has died is started again, one that is stopped goes on with SIGCONT."
         return RunBanner("◌ syncer silent", True, f"The syncer is {silence}.", advice)
     if failed := status.get("rule_failed"):
-        advice = (
-            "Its rounds are skipped; learners train on with the weights of the last merge. Correct the rule and set it."
-        )
-        return RunBanner("● live", True, f"Merges fail: {failed}", advice)
+        advice = "Learners train on, but its rounds may be skipped. Correct the part and set it."
+        return RunBanner("● live", True, f"A custom part fails: {failed}", advice)
     message = alerts_text(watcher.alerts)
     return RunBanner("● live", bool(message), f"{message[:1].upper()}{message[1:]}." if message else "")
 

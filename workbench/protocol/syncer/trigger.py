@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import msgspec
 
 from workbench.algorithms.custom_parts import RuleFailed
+from workbench.algorithms.rng import sub_seed
 from workbench.algorithms.trigger import SUMMARY, SUMMARY_ERROR, SUMMARY_OF, decision_of, reads_drift
 from workbench.config.combinations import ALWAYS
 from workbench.protocol.records import Record
@@ -42,7 +45,8 @@ def declines(core: SyncerCore, round_: Round, admitted: list[Member]) -> bool:
     value = state.fixed.trigger
     if not (summaries and all(summaries)) and reads_drift(value):  # an empty one stands for a drift that is not finite
         return False
-    ctx = part_contexts.of_round(core, round_, "trigger")
+    seed = sub_seed(state.fixed.seed, "trigger", round_.p, round_.t)  # by round, since a declined one keeps the version
+    ctx = replace(part_contexts.of_round(core, round_, "trigger"), seed=seed)
     before = part_states.memory(state, _key(round_))
     merges, memory = decision_of(value, summaries, ctx, before, state.flags.keeps_trigger_variables)
     round_.trigger_memory = msgspec.UNSET if memory == before else memory
