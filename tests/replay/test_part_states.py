@@ -8,6 +8,7 @@ import pytest
 
 import workbench as wb
 from tests.replay.runs import SECOND, config_of, live, replayed
+from workbench.algorithms.codecs import load_codec
 from workbench.algorithms.context import trial_context
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.part_state import keeps_state
@@ -18,6 +19,7 @@ from workbench.config import RunConfig
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind, failure_of, process_of
 from workbench.replay.machines import Rerun, rerun_machines
+from workbench.replay.what_if.changes import changes_of
 from workbench.tape.ledger.incremental import Ledger
 
 ROUNDS = 24
@@ -136,6 +138,30 @@ def test_a_triggers_variables_are_state_and_die_with_their_learner(config, tmp_p
         return [state for _, state in summaries]
 
     assert counts(0).count(1) == 1 and counts(1).count(1) > 1
+
+
+def test_a_stale_contribution_is_discounted_and_counts_once(config):
+    def halved(steps, tokens, age, state=1):
+        return state * 0.5**age, state + 1
+
+    run = live(config.set(method="async_local_sgd").set(rounds=9, weights=halved))
+    details = [r.detail for r in run.records if r.kind == Kind.MERGED and r.detail["learners"] == [1]]
+    assert [detail.get("fresh_weights", detail["weights"]) for detail in details] == [[1], [2], [3]]
+    assert details[-1]["scale"] == details[-1]["weights"][0] / 3 < 1
+
+
+def test_a_longer_run_tells_its_parts_another_progress_from_the_start(config):
+    parents = [config, config.set(merge=counting_rule)]
+    assert [changes_of(parent, {"rounds": 2 * ROUNDS}).from_start for parent in parents] == [False, True]
+
+
+def test_a_codec_that_changes_its_factory_is_named(caplog):
+    def tallying():
+        sizes = []
+        return (lambda v: sizes.append(v.size) or v.tobytes()), (lambda data, n: data.view(np.float32))
+
+    load_codec(RunConfig(codec=tallying).codec)
+    assert [record.args for record in caplog.records] == [("tallying", "sizes")]
 
 
 def test_older_rules_keep_no_variables():

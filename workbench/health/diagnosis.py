@@ -8,6 +8,7 @@ from typing import Any
 
 from workbench.config import RunConfig
 from workbench.config.budgets import has_total, horizon_of
+from workbench.config.registry import own_names
 from workbench.config.requirements import ALWAYS
 from workbench.health.bandwidth import EXCHANGE_SHARE_MAX, LinkLoad, changes_that_fit, has_regular_traffic
 from workbench.health.changes import Changes, allowed, longer_interval
@@ -153,7 +154,7 @@ def _changes_that_admit(window: MeasuredWindow, work: LearnerWork, cause: str, l
     # Keeping the steps of an exchange pays for a far learner, but not where all lose alike (docs/results/findings.md).
     if cause == OVERWRITTEN:
         changes |= longer_interval(values, round(work.exchange_s / window.step_s / EXCHANGE_SHARE_MAX))
-    elif round_trip_steps > EXCHANGE_SHARE_MAX * values["period"]:
+    elif round_trip_steps > EXCHANGE_SHARE_MAX * values["period"] and not own_names(values["fold"]):
         changes |= allowed(values, {"fold": "delay_corrected"})
     return changes
 
