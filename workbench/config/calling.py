@@ -1,4 +1,4 @@
-"""How every kind of part is called (docs/reference/custom-parts.md).
+"""The calling convention of every kind of part (docs/reference/custom-parts.md).
 
 A function gets the inputs of its kind first. If it names ``ctx`` or ``state`` among its parameters, it gets those too.
 One with ``state`` returns (result, state). Its first state is the parameter's default, or else None.

@@ -1,4 +1,4 @@
-"""What a learner tells the parts that it calls."""
+"""Contexts for the parts that a learner calls."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the syncer's machine tells the parts that it calls."""
+"""Contexts for the parts that the syncer's machine calls."""
 
 from __future__ import annotations
 
