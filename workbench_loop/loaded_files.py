@@ -49,7 +49,7 @@ def differing_files(first: Mapping[str, str], other: Mapping[str, str]) -> list[
 
 
 def files_text(paths: Iterable[str]) -> str:
-    paths = list(paths)
+    paths = sorted(paths, key=lambda path: path.endswith((".bin", ".pkl", ".tar")))  # these are often data
     rest = f" and {len(paths) - NAMED_MAX} more" if len(paths) > NAMED_MAX else ""
     return ", ".join(paths[:NAMED_MAX]) + rest
 

@@ -71,7 +71,7 @@ class StartCheck:
         # Some scripts step a new scheduler once before their loop.
         is_resumed = self._has_loaded_moments or max(self.own.schedules, default=0) > 1
         if self._plan.is_trial and is_resumed and not isinstance(alone, range):
-            source = f" from {files_text(self.own.files)}" if self.own.files else ""
+            source = f" (it has read {files_text(self.own.files)})" if self.own.files else ""
             warn(
                 f"the script has resumed{source}, but learner.{unit}({alone}) counts from 0 again; to go on where it "
                 f"stopped, write learner.{unit}(range(done, {alone})), and to begin anew, range(0, {alone})"

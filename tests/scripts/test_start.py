@@ -88,7 +88,7 @@ def test_a_restarted_copy_counts_its_epochs_once():
 def test_a_resumed_script_that_counts_from_0_is_told():
     assert not first_copy("count 10").description.warnings
     save(4)
-    assert ["last.npz" in line for line in first_copy("count 10").description.warnings] == [True]
+    assert [f" {Path.cwd()}/last.npz" in line for line in first_copy("count 10").description.warnings] == [True]
 
 
 def test_a_copy_that_has_loaded_another_checkpoint_takes_the_runs_place_or_is_refused():

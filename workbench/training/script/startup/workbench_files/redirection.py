@@ -72,7 +72,7 @@ class PathRedirector(threading.local):
         finally:
             self.is_busy = False
         if access == paths.LOAD:
-            recent_loads.append(absolute)
+            recent_loads.append(self.outer_name(absolute))
         if place == absolute:
             return path
         return os.fsencode(place) if isinstance(os.fspath(path), bytes) else place
