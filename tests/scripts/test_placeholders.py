@@ -13,6 +13,7 @@ import workbench as wb
 from workbench.config import ScriptConfig, from_toml, load, to_toml
 from workbench.config.placeholders import BATCH_SCALE, STEPS, expanded_command
 from workbench.config.sync_interval import with_rare_hand_overs
+from workbench.config.validate import idle_in
 from workbench.engine.remote.handshake import claims_of, first_difference
 from workbench.replay.what_if.changes import changes_of
 from workbench.sweeps.conditions import under_conditions
@@ -64,6 +65,7 @@ def test_data_parallel_has_the_batch_of_all_learners():
     config = load(script=COMMAND, learners=4, rounds=120)
     joint = from_toml(to_toml(config.set(method="data_parallel")))
     assert (joint.method, joint.learners, joint.script.batch_scale) == ("data_parallel", 1, 4)
+    assert not idle_in(joint, "real")
     assert joint.set(learners=3).script.batch_scale == 3
     assert joint.set(method="decoupled") == config
     assert with_rare_hand_overs(joint, ())[0].period > 1

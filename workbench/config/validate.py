@@ -313,7 +313,7 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
     setting = SETTINGS[key]
     if setting.clock not in ("", clock):
         return f"--clock {clock}"
-    if values.get("script.command") and why_ignored(key):
+    if values.get("script.command") and why_ignored(key) and not (key == "data.streams" and is_joint(values)):
         return "a training script"
     if key in SCHEDULE_KEYS and has_own_learning_rate(values["inner.optimizer"]):
         return "an inner.optimizer that has its own learning rate"
