@@ -37,7 +37,7 @@ LIMIT = "startup_limit_s"
 
 
 class TrialOutcome(NamedTuple):
-    """What a copy did from the run's initial weights.
+    """Measurements of a copy that has trained from the run's initial weights.
 
     tokens, losses: of each step
     update_norm: distance that the trainable params moved in all steps

@@ -194,7 +194,9 @@ class ScriptProgram:
         """Return a copy for a further trial. One that ``is_late`` may begin at any step, as a joining learner does."""
         description = self.description
         learners = self.config.learners
-        plan = description.plan(learners) if is_late else CopyPlan(learners=learners, is_trial=True)
+        plan = CopyPlan(learners=learners, is_trial=True)
+        if is_late:  # with another command, its scheduler need not begin as the first copy's did
+            plan = replace(description.plan(learners), start=None)
         devices = device_variables(self.config, description.device_counts, 0)
         return ScriptProcess(script, CopyPlace("trial"), script_environment(description.threads) | devices, plan)
 
