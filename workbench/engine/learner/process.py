@@ -168,7 +168,14 @@ class LearnerProcess:
         step_cores = child.move_aside(arguments["beside"])
         sizes = list(arithmetic.fragmentation.sizes)
         wire = LearnerWire(
-            arguments["run_id"], sizes, self.learner, number, self.address, keys=keys, states=checkpoint_dir / STATES
+            arguments["run_id"],
+            sizes,
+            self.learner,
+            number,
+            self.address,
+            keys=keys,
+            states=checkpoint_dir / STATES,
+            recycles=bool(self.config.script.command),  # the built-in trainer's step needs that memory
         )
         downloader = None
         if keys is not None:

@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 import zmq
 
+from workbench.algorithms.jit import aligned
 from workbench.engine.remote.auth import ClientKeys, secure_client
 from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.engine.transport.frames import (
@@ -51,6 +52,7 @@ from workbench.engine.transport.transfers import BufferPool, ChannelFull, PeerUn
 from workbench.protocol.events import BytesArrived
 from workbench.protocol.messages import BULK, CONTROL, Fragment, LearnerMessage, PeerState, StateCopy, SyncerMessage
 from workbench.training.disk_arrays import join_on_disk
+from workbench.training.script.buffers import RecycledBuffers
 
 KEY_REFUSED = (
     "the syncer's key check refused this process: its public key is not on the syncer's list, "
@@ -167,6 +169,7 @@ class LearnerWire:
     ``sizes`` are the parameters of each fragment, ``address`` is `SyncerWire.address`: a runtime folder, or
     ``tcp://HOST:PORT`` (`ConfigError` if it is neither). Up to ``slots`` captures may be on their way at once in mapped
     memory; more than these travel in chunks. On one machine ``states`` is the same folder as the syncer's.
+    With ``recycles``, an update from mapped memory is copied into the buffer of one that nobody holds any more.
 
     ``refusal`` is the syncer's reason for refusing this process, empty again once it accepts it. ``refused`` counts
     dropped frames by reason.
@@ -183,6 +186,7 @@ class LearnerWire:
         slots: int = 6,
         keys: ClientKeys | None = None,
         states: Path | None = None,
+        recycles: bool = False,
     ) -> None:
         self._addresses = endpoints(address)
         self._folder = None if "://" in address else Path(address)
@@ -195,6 +199,7 @@ class LearnerWire:
         self.refused: Counter[str] = Counter()
         self._payloads = ReceivedPayloads()
         self._pool = BufferPool(reuses=False)  # an update lives on as the base of its fragment
+        self._recycled = RecycledBuffers() if recycles else None
         self._opened: list[int] = []
         self._closed: list[int] = []
         self._waits = WaitSet()
@@ -333,13 +338,10 @@ class LearnerWire:
             return self._payloads.keep(state_view(self._state_folder, descriptor), lambda: None)
         if message.nbytes:  # the file has whole versions only
             raise FrameError("reference")
-        buffer = self._pool.take(4 * self._sizes[message.fragment])
-        try:
-            self._updates.read(self._attempt.committed, message.fragment, descriptor, buffer.view(np.float32))
-        except FrameError:
-            self._pool.give(buffer)
-            raise
-        return self._payloads.keep(buffer.view(np.float32), lambda: self._pool.give(buffer))
+        size = self._sizes[message.fragment]
+        theta = aligned((size,)) if self._recycled is None else self._recycled.take(size)
+        self._updates.read(self._attempt.committed, message.fragment, descriptor, theta)
+        return self._payloads.keep(theta.view(), lambda: None)
 
     def payload(self, handle: int) -> np.ndarray:
         """Return the payload of an UPDATE: float32 (size,), read-only, 64-byte aligned; of one with ``nbytes``

@@ -1,4 +1,4 @@
-"""Memory for a script's captured fragments, which is used again once nothing refers to it."""
+"""Memory for a script's captured and received fragments, which is used again once nothing refers to it."""
 
 from __future__ import annotations
 
