@@ -306,7 +306,8 @@ class SuspendedScript:
 
 
 def _stored(tensors: Mapping[str, np.ndarray]) -> dict[str, np.ndarray]:
-    return dict(zip(tensors, move_to_disk(list(tensors.values())), strict=True))
+    copies = [np.array(values) for values in tensors.values()]  # views of shared memory would pass for a file's
+    return dict(zip(tensors, move_to_disk(copies), strict=True))
 
 
 def step_order(
