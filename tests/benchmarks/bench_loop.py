@@ -53,8 +53,6 @@ class LoggedStep(NamedTuple):
 
     began_s: float
     ended_s: float
-    learner: float
-    step: float
     tokens: float
     step_cpu_s: float
     client_cpu_s: float
@@ -67,7 +65,7 @@ Stretch = list[list[LoggedStep]]
 class RunningSide(NamedTuple):
     """The learners under the workbench or under torchft."""
 
-    log: Path
+    logs: list[Path]
     turns: Path
     is_running: Callable[[], bool]
 
@@ -75,12 +73,7 @@ class RunningSide(NamedTuple):
         """Wait until each learner has made so many steps, and return all."""
         limit_s = time.monotonic() + LIMIT_S
         while True:
-            steps: Stretch = [[] for _ in range(LEARNERS)]
-            for line in self.log.read_text().split("\n")[:-1]:
-                step = LoggedStep(*map(float, line.split()))
-                if step.step == 0:  # any earlier steps were a trial's
-                    steps[int(step.learner)].clear()
-                steps[int(step.learner)].append(step)
+            steps = list(map(_read_log, self.logs))
             if min(map(len, steps)) >= count:
                 return steps
             assert self.is_running() and time.monotonic() < limit_s, f"only {list(map(len, steps))} steps"
@@ -91,6 +84,11 @@ class RunningSide(NamedTuple):
         os.truncate(self.turns, number + 1)
         first = number * PERIOD + PERIOD // 2
         return [steps[first:] for steps in self.steps(first + PERIOD)]
+
+
+def _read_log(log: Path) -> list[LoggedStep]:
+    whole_lines = log.read_text().split("\n")[:-1] if log.exists() else []
+    return [LoggedStep(*map(float, line.split())) for line in whole_lines]
 
 
 def run() -> list[Row]:
@@ -148,16 +146,15 @@ def _started(launcher: Launcher, arguments: list[str], takes_turns: bool) -> Ite
     if not python:
         raise SystemExit("set TORCHFT_PYTHON or WORKBENCH_REFERENCE_PYTHON to an interpreter with torch and torchft")
     with tempfile.TemporaryDirectory() as folder:
-        log = Path(folder, "steps")
+        logs = [Path(folder, f"steps-{learner}") for learner in range(LEARNERS)]
         turns = Path(folder, "turns")
-        log.touch()
         turns.touch()
-        command = [python, str(SCRIPT), *arguments, *FLAGS, "--log", str(log)]
+        command = [python, str(SCRIPT), *arguments, *FLAGS, "--log", folder]
         if takes_turns:
             command += ["--turns", str(turns)]
         with launcher(command, Path(folder)) as is_running:
             try:
-                yield RunningSide(log, turns, is_running)
+                yield RunningSide(logs, turns, is_running)
             finally:
                 os.truncate(turns, PERIODS_MAX)  # a run stops only between two steps
 

@@ -38,7 +38,7 @@ parser.add_argument("--steps", type=int, default=30)
 parser.add_argument("--same-data", action="store_true", help="all learners read the batches of the first")
 parser.add_argument("--straggler", action="store_true", help="learner 1 runs at half speed")
 parser.add_argument("--save", help="file for the final weights")
-parser.add_argument("--log", help="file that gets a line for each step")
+parser.add_argument("--log", help="folder in which each learner's file gets a line for each step")
 parser.add_argument("--turns", help="file with a byte for each period whose middle the learners may pass")
 parser.add_argument("--replica", nargs=2, metavar=("NUMBER", "LIGHTHOUSE"))
 args = parser.parse_args()
@@ -82,10 +82,10 @@ def await_turn(step):
     return time.time()
 
 
-def log(learner, step, began_s, step_cpu_s=0.0, client_cpu_s=0.0):
+def log(learner, began_s, step_cpu_s=0.0, client_cpu_s=0.0):
     if args.log:
-        with open(args.log, "a") as file:
-            print(began_s, time.time(), learner, step, BATCH * CONTEXT, step_cpu_s, client_cpu_s, file=file)
+        with open(Path(args.log, f"steps-{learner}"), "a") as file:
+            print(began_s, time.time(), BATCH * CONTEXT, step_cpu_s, client_cpu_s, file=file)
 
 
 def save(model):
@@ -102,7 +102,7 @@ def under_workbench():
         loss = train_step(model, optimizer, step, learner.index)
         stepped = time.process_time()
         learner.step(loss, tokens=BATCH * CONTEXT)
-        log(learner.index, step, began_s, stepped - began, time.process_time() - stepped)
+        log(learner.index, began_s, stepped - began, time.process_time() - stepped)
     save(model)
 
 
@@ -179,7 +179,7 @@ def torchft_replica(number, lighthouse):
             began_s = await_turn(step)
             seed_as_a_run(number, step)
             train_step(model, optimizer, step, number)
-            log(number, step, began_s)
+            log(number, began_s)
     if number == 0:
         save(model)
     os._exit(0)  # its servers' threads would wait for the other replica
