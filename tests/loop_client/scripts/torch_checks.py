@@ -242,8 +242,7 @@ def check_fresh_data_has_another_order_for_each_seed_and_the_same_in_a_joiner():
     assert read(1, True) == read(1, False) and set(read(1, True)) < set(range(1, 40, 2))
     assert len({read(seed, True) for seed in (None, 1, 2)}) == 3
 
-
-def check_a_held_batch_outlasts_its_buffer_and_takes_only_its_slice():
+    # A stream's batch outlasts its buffer, and takes only its own slice along.
     buffer = torch.arange(1000)
     held = HeldBatch((buffer[:2], {"targets": buffer[2:4]}))
     buffer.zero_()
