@@ -1,4 +1,4 @@
-"""What a what-if measured that its parent did not, and whether it left the weights as they were."""
+"""The finding of a what-if that logs values which its parent lacks."""
 
 from __future__ import annotations
 

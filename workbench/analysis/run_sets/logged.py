@@ -39,7 +39,7 @@ class LoggedMetric(TypedDict):
 
 
 RunMetrics = Mapping[str, LoggedMetric]
-"""What one run logged, by name."""
+"""The logged values of one run, by name."""
 
 
 def metrics_of(tables: Tables) -> dict[str, LoggedMetric]:

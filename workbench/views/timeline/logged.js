@@ -10,9 +10,13 @@ const drawLogged = (paint, scene) => {
   const line = loggedOf(scene);
   const reading = readingAt(line, scene.cursor_s);
   const range = valueRange([line], view);
-  drawLabel(paint, palette, track, "logged", reading ? significantText(reading.value) : "", reading?.date);
+  drawLabel(paint, palette, track, "logged", "");
+  if (reading) {  // between the two ticks, which may be as wide as it
+    paint.text(significantText(reading.value), 12, track.top + 52, palette.quiet, { size: 12 });
+    paint.text(reading.date, 12, track.top + 67, palette.quiet, { size: 10 });
+  }
   if (!range) return;
-  const y = value => track.bottom - 8 - (track.height - 42) * (value - range[0]) / (range[1] - range[0]);
+  const y = value => track.bottom - 8 - (track.height - 46) * (value - range[0]) / (range[1] - range[0]);
   for (const end of range) paint.text(significantText(end), paint.left - 6, y(end), palette.quiet, { size: 10, align: "right" });
   paint.clipped(track.top, track.height, () => {
     drawEvaluations(paint, pointsOf(paint, line, y), palette.text);
