@@ -36,7 +36,7 @@ def summary_rows(sweep: xr.Dataset, by: str = "") -> tuple[list[str], list[list[
     tuned = {str(name): (str(name), "g") for name in sweep.data_vars if str(name).startswith(TUNED)}
     columns = {name: column for name, column in COLUMNS.items() if name in sweep} | tuned
     if by in logged_variables(sweep).values():
-        columns = {by: (by, ".4g"), **columns}
+        columns = {by: (by, ".4g"), "tokens": COLUMNS["tokens"], **tuned}  # a terminal has no room for all
     any_failed = bool((sweep["failure"] != "").any())
     rows = []
     for index in np.ndindex(*(sweep.sizes[dim] for dim in dims)):

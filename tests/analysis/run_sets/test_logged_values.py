@@ -38,7 +38,7 @@ def points(seed, learner, n):
     return np.random.default_rng([learner + 1, n]).standard_normal((8, 2), np.float32)
 
 
-def probe(v, state, ctx):
+def probe(v, ctx):
     np.testing.assert_array_equal(v, ctx.outer_grads[ctx.index])
     wb.log(norm=np.linalg.norm(v), goodput=7, **{ODD_NAME: ctx.version})
     return v
