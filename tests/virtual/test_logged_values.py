@@ -199,6 +199,18 @@ def test_a_replay_finds_another_value(run, name, monkeypatch):
     assert repr(name) in wb.replay(run.path).first_difference
 
 
+def test_a_what_if_from_a_checkpoint_keeps_the_values_of_earlier_folds(tmp_path):
+    config = all_parts().set(work="fixed", trigger="always", weights="tokens")
+    parent = wb.train_virtual(config, out=tmp_path / "parent", faults=FAULTS)
+    wb.what_if(parent.path, {"weights": weights}, from_round=20, out=tmp_path / "child")
+    assert (
+        wb.open_tape(tmp_path / "child")
+        .wb.logged("folded")["folded"]
+        .variable.equals(parent.tape.wb.logged("folded")["folded"].variable)
+    )
+    wb.replay(tmp_path / "child").verify()
+
+
 def careless(v, w, state, ctx):
     wb.log(text="high", good=1)
     wb.log(growing=np.ones(ctx.version))

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 import numpy as np
 
 from workbench.algorithms.corruption import AFTER_CODEC
-from workbench.algorithms.logged.entries import entries_in, without_entries
+from workbench.algorithms.logged.entries import LogEntry, entries_in, without_entries
 from workbench.algorithms.trigger import HAS_VARIABLES, SUMMARY, SUMMARY_ERROR, SUMMARY_OF
 from workbench.config import RunConfig
 from workbench.protocol.records import FOLD_ERROR, LOOP_END, RENEWED, Kind, Record, adopts_autosave, learner_of
@@ -94,6 +94,11 @@ def compare_step(findings: DifferenceLog, step: ProgramStep, done: StepResult) -
         findings.losses(step, PLACE, done.loss)
 
 
+def _of_common_folds(entries: Sequence[LogEntry], others: Sequence[LogEntry]) -> list[LogEntry]:
+    folds = [other.get("fold") for other in others]
+    return [entry for entry in entries if "fold" not in entry or entry["fold"] in folds]
+
+
 class ReplayPeers(Protocol):
     """Syncer and other learners, as a learner sees them; see `workbench.replay.syncer.ReplayedSyncer`."""
 
@@ -128,7 +133,7 @@ class ReplayedLearner:
         self.n = self.steps = self.captures = 0
         self._epoch = -1 if syncer.first_event else 0  # from a checkpoint on, the local step before is unknown
         self._without_last_update: set[int] = set()  # fragments
-        self._lacks_earlier_folds = False  # whose logged values the next step's record has
+        self._follows_checkpoint = False  # whether the next step is the first after one
         self.rate_scale = 1.0
         self._copies = ReplayedCaptures()
 
@@ -156,7 +161,7 @@ class ReplayedLearner:
         is_from_files = self._epoch < 0 and step.record.kind == Kind.RESTORED
         # The process went on with the last update of each fragment, which a trigger may read. No checkpoint holds it.
         self._without_last_update = set(range(self.config.fragments)) if is_from_files else set()
-        self._lacks_earlier_folds = is_from_files
+        self._follows_checkpoint = is_from_files
         self._epoch = epoch
         self.n = n
         self.rate_scale = 1.0  # a new process starts with the run's first settings, and records any later ones
@@ -194,6 +199,7 @@ class ReplayedLearner:
 
     def on_state_copied(self, step: ProgramStep, r: Record) -> None:
         """Keep the learner's state if another process takes it."""
+        self._follows_checkpoint |= r.kind == Kind.SNAPSHOT_RECORDED
         if self.syncer.states.wants(r):
             data = state_bytes(self.executor, step, self._copies)
             waiting = self._copies.before(step.event)
@@ -223,10 +229,10 @@ class ReplayedLearner:
     def _compare_logged(self, step: ProgramStep, done: StepResult) -> None:
         recorded = entries_in(step.record.detail)
         computed = entries_in(done.measures)
-        if self._lacks_earlier_folds:
-            repeated_folds = [None, *(entry.get("fold") for entry in computed)]
-            recorded = [entry for entry in recorded if entry.get("fold") in repeated_folds]
-            self._lacks_earlier_folds = False
+        if self._follows_checkpoint:  # whoever began there, this replay or a what-if, lacks the folds before it
+            recorded = _of_common_folds(recorded, computed)
+            computed = _of_common_folds(computed, recorded)
+            self._follows_checkpoint = False
         is_older_script = self.config.script.command and not recorded  # its metrics are only among the measures
         if not is_older_script and not self._lacks_last_update(done.measures):
             self.findings.logged(step, PLACE, recorded, computed)

@@ -150,7 +150,7 @@ class LearnerArithmetic:
         self._has_trigger = config.trigger != ALWAYS
         self._last_updates: dict[int, np.ndarray] = {}  # base minus the version before it, for a trigger
         self._fold_error = ""  # of a custom fold since the last step
-        self._logged: list[LogEntry] = []  # by folds and the trigger, for the next record of a step
+        self.logged: list[LogEntry] = []  # by folds and the trigger, for the next record of a step
 
     def close(self) -> None:
         """End the trainer's processes."""
@@ -298,10 +298,10 @@ class LearnerArithmetic:
         if due >= 0 and self._has_trigger:
             with LogCollector() as collector:
                 result.measures.update(self._drift_metrics(due, g + 1, keeps_variables))
-            self._logged += collector.entries
-        if self._logged:
-            result.measures.update(with_entries(result.measures, self._logged))
-            self._logged = []
+            self.logged += collector.entries
+        if self.logged:
+            result.measures.update(with_entries(result.measures, self.logged))
+            self.logged = []
         if self._fold_error:
             result.measures[FOLD_ERROR] = self._fold_error
             self._fold_error = ""
@@ -488,7 +488,7 @@ class LearnerArithmetic:
             ctx = self._fold_context(p, g, version, reference_step)
             with LogCollector() as collector:
                 folded, self._memories[p][OF_FOLD] = self._custom_fold(rule, base, ctx, memory)
-            self._logged += [{**entry, "fold": [p, version]} for entry in collector.entries]
+            self.logged += [{**entry, "fold": [p, version]} for entry in collector.entries]
             self._write(p, folded)
         elif rule == "overwrite":  # nothing of the learner's own is left in it
             self._write(p, base)

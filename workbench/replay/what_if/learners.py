@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from workbench.algorithms.logged.entries import entries_in, with_entries, without_entries
+from workbench.algorithms.logged.entries import LogEntry, entries_in, with_entries, without_entries
 from workbench.errors import ConfigError
 from workbench.protocol.actions import Adopt, StartStep
 from workbench.protocol.learner.folding import counters_after, rule_of
@@ -326,7 +326,20 @@ class RecomputedLearner:
         names = ("round", "step", "base_version", "total_tokens", "decided", "taken")
         for p, copies in facts["captures"].items():
             self._copies[int(p)] = [ReplayedCapture(-1, *(copy[name] for name in names)) for copy in copies]
+        self._numbers.learners[self.learner].logged = self._logged_by_earlier_folds()
         return {"digest": digest}
+
+    def _logged_by_earlier_folds(self) -> list[LogEntry]:
+        """Return the values in the next step's record whose folds came before the checkpoint, which lacks them."""
+        repeated: list[list[int]] = []
+        for record in (step.record for step in self._steps[self._at :] if isinstance(step, ProgramStep)):
+            if record.kind == Kind.UPDATE_FOLDED:
+                repeated.append([record.fragment, record.version])
+            elif record.kind == Kind.STEP_ENDED:
+                return [
+                    entry for entry in entries_in(record.detail) if "fold" in entry and entry["fold"] not in repeated
+                ]
+        return []
 
     def on_state_copied(self, step: ProgramStep, r: Record) -> None:
         """Keep the learner's state for a peer or a checkpoint."""
