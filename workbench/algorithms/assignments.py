@@ -20,7 +20,16 @@ from workbench.algorithms.context import PartContext
 from workbench.algorithms.custom_parts import RuleFailed, call_part, for_journal
 from workbench.config.aliases import documented_key, known_key, with_known_keys
 from workbench.config.budgets import NO_LIMIT
-from workbench.config.keys import SETTINGS, live_value, require_live, resolve_options, slot_of, with_options
+from workbench.config.keys import (
+    INT_MAX,
+    SETTINGS,
+    live_value,
+    require_live,
+    resolve_options,
+    shown,
+    slot_of,
+    with_options,
+)
 from workbench.config.registry import read_part, where
 from workbench.errors import ConfigError
 
@@ -180,6 +189,8 @@ def _scalar(key: str, value: Any) -> Any:
     require_live(key)
     if getattr(value, "shape", None) == ():
         value = value.item()
+    if isinstance(value, int) and abs(value) > INT_MAX:
+        raise ConfigError(f"{documented_key(key)} = {shown(value)} is too large", code="out_of_range", key=key)
     if not isinstance(value, int | float | str | None):
         line = f"{documented_key(key)} is of type {type(value).__name__}; allowed from a policy: a number or a text"
         raise ConfigError(line, code="wrong_type", key=key)

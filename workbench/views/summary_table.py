@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from workbench.config.aliases import documented_key
 from workbench.config.budgets import has_total
 from workbench.protocol.divergence import FAILED
 from workbench.utils import formatting
@@ -327,7 +328,10 @@ def _exchanges(exchanges: Report) -> Iterator[SummaryRow]:
         changes = plural(sum(row["times"] for row in steered), "change")
         last = {row["key"]: row["last"] for row in steered}
         rounded = {key: f"{value:.4g}" if isinstance(value, float) else value for key, value in last.items()}
-        yield SummaryRow("policy", changes, "of settings", (f"the last to {tape_text.values(rounded)}",))
+        idle = [
+            f"{documented_key(row['key'])} has no effect with {row['idle_with']}" for row in steered if row["idle_with"]
+        ]
+        yield SummaryRow("policy", changes, "of settings", (f"the last to {tape_text.values(rounded)}", *idle))
     if exchanges["sequences"] and len(set(exchanges["sequences"])) > 1:
         yield SummaryRow("batch", "{} to {}".format(*exchanges["sequences"]), "sequences a step")
     if exchanges["steps_cut_off"]:

@@ -1,6 +1,7 @@
 """Topologies, triggers and work policies under the explorer's random faults and all of its invariants."""
 
 import msgspec
+import numpy as np
 import pytest
 
 from workbench.algorithms import rng
@@ -55,3 +56,22 @@ def test_no_invariant_breaks(count):
         assert not any(record.kind == Kind.SETTING_REFUSED and "line" in record.detail for record in world.records)
         seen |= {key for record in world.records for key in (record.reason, *record.detail)}
     assert seen >= {DECLINED, "mixing", "link_bytes", "assignments", "progress", "time_factor"}
+
+
+def restless(ctx, state=0):
+    generator = np.random.default_rng(ctx.key)
+    settings = {
+        "quorum": generator.integers(len(ctx.learners)) + 1,
+        "grace": generator.choice(["none", "fixed", "adaptive"]),
+        "outer_learning_rate": 1 / (1 + state),
+    }
+    return settings, state + 1
+
+
+@pytest.mark.parametrize("count", [4, pytest.param(80, marks=pytest.mark.slow)])
+def test_no_invariant_breaks_under_a_policy_that_changes_settings_at_every_call(count):
+    for seed in range(count):
+        schedule = draw(seed)
+        schedule = msgspec.structs.replace(schedule, config=schedule.config | {"work": restless})
+        world, _ = fuzzer.build(schedule)
+        assert not fuzzer.play(world, schedule), seed

@@ -261,7 +261,10 @@ def tuning_caveats(sides: Sides, chosen: Collection[str] = ()) -> Iterator[Cavea
     if untuned := documented_keys(sorted(rates - {*chosen, UNKNOWN_OUTER})):
         texts.append(f"not tuned for each configuration: {untuned}; a sweep with tune=True (--tune) does that")
     if UNKNOWN_OUTER in rates:
-        texts.append("an outer optimiser was not tuned, because it has no float option named learning_rate, lr or rate")
+        texts.append(
+            "an outer optimiser was not tuned, because it has no float option named learning_rate, lr or rate, "
+            "nor a schedule with one named peak"
+        )
     if texts:
         yield Caveat("untuned", "; ".join(texts))
     for value, side in sides.items():

@@ -12,6 +12,8 @@ from workbench.analysis.tables import Array, Tables, TableSource, dataset, or_no
 from workbench.config import flatten
 from workbench.config.combinations import ALWAYS, FIXED, STAR, has_rows
 from workbench.config.emulation import emulated
+from workbench.config.keys import SETTINGS
+from workbench.config.validate import idle_beside
 from workbench.protocol.records import DECLINED, Kind
 from workbench.protocol.traffic import Traffic
 from workbench.tape.causality.rollbacks import is_undone
@@ -127,14 +129,26 @@ def consensus(source: TableSource) -> xr.Dataset:
 
 
 def steered_settings(tables: Tables) -> list[dict[str, Any]]:
-    """Return each ``key`` that the work policy has changed, how many ``times``, and its ``last`` value from it."""
+    """Return each ``key`` that the work policy has changed, how many ``times``, and its ``last`` value from it.
+
+    ``idle_with`` is the setting that has kept the key from having an effect throughout the run, or else empty.
+    """
     rows: dict[str, dict[str, Any]] = {}
     for event, detail in tables.details_of(Kind.SETTING_CHANGED).items():
         if "assignments" in detail and not is_undone(event, tables.rollbacks):
             for key, value in detail["values"].items():
                 row = rows.setdefault(key, {"key": key, "times": 0})
                 row.update(times=row["times"] + 1, last=value)
-    return list(rows.values())
+    return [row | {"idle_with": _idle_with(tables, key)} for key, row in rows.items()]
+
+
+def _idle_with(tables: Tables, key: str) -> str:
+    if key not in SETTINGS:
+        return ""
+    changed = {other for _, values in tables.details_with(Kind.SETTING_CHANGED, "values") for other in values}
+    if changed.intersection(SETTINGS[key].acts_with[:1]):
+        return ""
+    return idle_beside(key, flatten(tables.config), SETTINGS[key].clock)
 
 
 def report(source: TableSource) -> dict[str, Any]:
