@@ -45,6 +45,7 @@ class Fields(Component):
     problems, notes: texts below a field: its error; the reason that it has no effect
     action, more: text of the button, "" for none; name of the part with the folded fields
     primary: whether the button is the one next step of its screen
+    names_edited: whether a message lists under ``edited`` the keys of the fields that the user has changed
     again: counter; when it rises, all fields return to ``values``
     """
 
@@ -56,6 +57,7 @@ class Fields(Component):
     action = param.String(default="")
     primary = param.Boolean(default=False)
     more = param.String(default="more")
+    names_edited = param.Boolean(default=False)
     again = param.Integer(default=0)
 
 

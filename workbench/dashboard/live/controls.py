@@ -8,6 +8,7 @@ from typing import Any
 import panel as pn
 
 from workbench.config.keys import flatten
+from workbench.config.requirements import FIXED
 from workbench.config.script_limits import why_ignored
 from workbench.dashboard.components import style
 from workbench.dashboard.components.fault_form import FaultForm, StormForm
@@ -48,6 +49,7 @@ class SettingsForm:
     ) -> None:
         self._send = send
         self._in_force = dict(settings)
+        self._edited: set[str] = set()  # fields that a policy's changes must leave alone
         self._all = {**(config or {}), **settings}
         order = [key for key in FIRST if key in settings] + [key for key in settings if key not in FIRST]
         if self._all.get("script.command"):
@@ -55,6 +57,7 @@ class SettingsForm:
         texts = {key: text_of(settings[key]) for key in order}
         form_fields = [field_of(key, texts[key], folded=key not in FIRST) for key in order]
         self.fields = Fields(fields=form_fields, values=texts, action="apply", primary=True, more="all settings")
+        self.fields.names_edited = self._all.get("work", FIXED) != FIXED
         self.fields.on_message = self.on_message
         self._note({})
 
@@ -62,7 +65,10 @@ class SettingsForm:
         if settings == self._in_force:
             return
         self._in_force.update(settings)
-        self.fields.values = {key: text_of(self._in_force[key]) for key in self.fields.values}
+        self.fields.values = {
+            key: shown if key in self._edited else text_of(self._in_force[key])
+            for key, shown in self.fields.values.items()
+        }
         self._note({})
 
     def _note(self, values: dict[str, Any]) -> None:
@@ -72,6 +78,10 @@ class SettingsForm:
     def on_message(self, message: dict[str, Any]) -> None:
         texts = {key: str(text) for key, text in dict(message.get("values", {})).items() if key in self._in_force}
         changed = {key: text for key, text in texts.items() if text != text_of(self._in_force[key])}
+        if "edited" in message:
+            # A field may lag behind the policy. To send its value would take the key from the policy for good.
+            changed = {key: text for key, text in texts.items() if key in message["edited"]}
+            self._edited = set() if message.get("go") else set(changed)
         values, problems = typed(changed)
         self.fields.problems = problems
         self._note(values)

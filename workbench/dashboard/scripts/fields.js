@@ -13,7 +13,8 @@ export function render({ model, el }) {
     clearTimeout(waiting);
     const now = values();
     if (!pressed && Object.keys(now).every(key => now[key] === known[key])) return;
-    model.send_msg({ values: now, ...(pressed ? { go: true } : {}) });
+    const edited = Object.keys(now).filter(key => now[key] !== shown[key]);
+    model.send_msg({ values: now, ...(model.names_edited ? { edited } : {}), ...(pressed ? { go: true } : {}) });
     Object.assign(known, now);
   };
   const mark = () => {
