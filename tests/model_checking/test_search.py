@@ -15,6 +15,7 @@ from workbench.protocol.learner import folding
 from workbench.protocol.learner import machine as learner
 from workbench.protocol.learner import state as learner_state
 from workbench.protocol.syncer import arrivals, merging, restart, rounds
+from workbench.protocol.syncer import machine as syncer_machine
 
 JOINING, GRACE_AND_TIME, GRACE, MERGING, RESTARTED, LOCK_STEP = DEFAULT
 ROUND_STATES = ("OPEN", "READY", "GRACE", "PULLING", "MERGING", "COMMITTING")
@@ -51,10 +52,10 @@ def test_invariants_hold_in_a_million_states() -> None:
 BUGS: dict[str, tuple[Root, ModuleType, str, str, str]] = {
     "UPDATE before commit": (
         MERGING,
-        merging,
-        "    core.out.append(Commit(round_.t, round_.p, version))\n",
-        "    core.state.versions[round_.p] = version; updates.broadcast(core, round_.p, core.now); "
-        "core.out.append(Commit(round_.t, round_.p, version))\n",
+        syncer_machine,
+        "core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p] + 1))\n",
+        "core.state.versions[round_.p] += 1; updates.broadcast(core, round_.p, core.now); "
+        "core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p]))\n",
         "5: UPDATE before its commit",
     ),
     "counters not reset on fold": (

@@ -155,12 +155,14 @@ class IllegalSetting(RuleFailed):
         return failure
 
 
-def call_policy(policy: str, ctx: WorkContext, memory: bytes = b"") -> PolicyResult:
+def call_policy(policy: str, ctx: WorkContext, memory: bytes = b"", may_steer: bool = True) -> PolicyResult:
     """Call a work policy; `RuleFailed` for an error, or for a setting or an assignment that no run can follow."""
     part = read_part(policy)
     result, memory = call_part(FOLDER, part, (), ctx, memory)
     wishes = dict(result) if isinstance(result, Mapping) else {ASSIGNMENTS: result}
     try:
+        if not may_steer and not (isinstance(result, list | tuple) and len(result) == len(ctx.learners)):
+            raise ValueError(f"expected a list with an assignment for each of {len(ctx.learners)} learners")
         assignments = _assignments(wishes.pop(ASSIGNMENTS, None), ctx)
         settings = _settings(wishes, ctx)
         if assignments != list(ctx.assignments) and (settings.get("global_batch") or ctx.settings.get("global_batch")):

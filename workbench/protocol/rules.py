@@ -157,6 +157,8 @@ class RuleFlags:
         self.waits_for_encoding: Final = revision >= HEALTHY_WORK
         """A PULL that the quorum needs does not count as lost while its learner is busy encoding."""
 
+        self.policies_steer: Final = revision >= STATEFUL_PARTS
+        """A policy may return settings or None. Otherwise anything but assignments is its failure."""
         self.records_progress: Final = revision >= STATEFUL_PARTS
         """The record of a merge with a custom part holds the global step and the share of the run that it was told."""
         self.keeps_trigger_variables: Final = revision >= STATEFUL_PARTS

@@ -12,6 +12,7 @@ from workbench.protocol.learner import boundary, folding, state_copy
 from workbench.protocol.learner import machine as learner
 from workbench.protocol.syncer import admission, arrivals, checkpoints, guards, merging, restart, rounds, updates
 from workbench.protocol.syncer import machine as syncer
+from workbench.protocol.syncer import machine as syncer_machine
 from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.random_schedules import draw
 
@@ -53,10 +54,10 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
         "    pass\n",
     ),
     "UPDATE before commit": (
-        merging,
-        "    core.out.append(Commit(round_.t, round_.p, version))\n",
-        "    core.state.versions[round_.p] = version; updates.broadcast(core, round_.p, core.now); "
-        "core.out.append(Commit(round_.t, round_.p, version))\n",
+        syncer_machine,
+        "core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p] + 1))\n",
+        "core.state.versions[round_.p] += 1; updates.broadcast(core, round_.p, core.now); "
+        "core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p]))\n",
     ),
     "fragment of an old incarnation taken": (
         arrivals,

@@ -97,7 +97,7 @@ def _decide(core: SyncerCore, ctx: WorkContext) -> PolicyDecision:
     view = _view(state)
     try:
         with logged_values.recording(core):
-            result = call_policy(state.fixed.work, ctx, part_states.memory(state, FOLDER))
+            result = call_policy(state.fixed.work, ctx, part_states.memory(state, FOLDER), state.flags.policies_steer)
     except RuleFailed as error:
         return PolicyDecision(failure=error)
     wanted = {key: value for key, value in result.settings.items() if not overlaps(key, view.taken)}
