@@ -10,7 +10,17 @@ import pytest
 from tests.virtual.fuzz.bug_injection import planted
 from workbench.protocol.learner import boundary, folding, state_copy
 from workbench.protocol.learner import machine as learner
-from workbench.protocol.syncer import admission, arrivals, checkpoints, guards, merging, restart, rounds, updates
+from workbench.protocol.syncer import (
+    admission,
+    arrivals,
+    checkpoints,
+    guards,
+    merging,
+    restart,
+    rounds,
+    updates,
+    weighing,
+)
 from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer import machine as syncer_machine
 from workbench.virtual.fuzz import fuzzer
@@ -76,9 +86,9 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
         "    if False:\n",
     ),
     "weights divided by M instead of the contributors": (
-        merging,
-        "    weights = [weigh(c.steps, c.tokens, version - c.base_version) for c in used]\n",
-        "    weights = [weigh(c.steps, c.tokens, version - c.base_version) / state.fixed.learners for c in used]\n",
+        weighing,
+        "weighed.weights.append(weight)",
+        "weighed.weights.append(weight / core.state.fixed.learners)",
     ),
     "restart repeats a recorded n": (
         restart,
@@ -87,7 +97,7 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "setting read at merge instead of at OPEN": (
         merging,
-        '        "outer_rate": round_.settings.outer_rate,\n'
+        '        "outer_rate": outer_rate.of(round_),\n'
         '        "outer_momentum": round_.settings.outer_momentum,\n'
         '        "anchor"',
         '        "outer_rate": state.book.merge.outer_rate,\n'
