@@ -102,6 +102,19 @@ def pytorch():
     print(params["w"].sum().item())
 
 
+def workers():
+    from multiprocessing import resource_sharer
+    from multiprocessing.connection import Client, Listener
+
+    tempfile.tempdir = "/tmp"  # as if it had been looked up before the view was installed
+    with open("last.txt") as file:
+        print(os.read(resource_sharer.DupFd(file.fileno()).detach(), 100))
+    folder = "long" * 20
+    os.mkdir(folder)
+    with Listener(f"{folder}/socket"), Client(f"{folder}/socket"):
+        print(os.listdir(folder))
+
+
 def downloads():
     subprocess.run("mkdir corpus && echo tokens > corpus/valid.txt", shell=True, check=True)
     for name in ("corpus/train.txt", "last.txt"):

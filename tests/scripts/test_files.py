@@ -81,7 +81,7 @@ def in_copy(command, project, label="L0", variables=None, then=CopyFiles.close, 
 
 
 @pytest.mark.parametrize("has_guard", [True, False])
-@pytest.mark.parametrize("name", ["saves", "edits", "cleans"])
+@pytest.mark.parametrize("name", ["saves", "edits", "cleans", "workers"])
 def test_a_question_sees_what_the_script_alone_does_and_changes_nothing(project, name, has_guard, monkeypatch):
     if not has_guard:
         monkeypatch.setattr(write_guard, "is_available", lambda: False)

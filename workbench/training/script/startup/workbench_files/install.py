@@ -36,6 +36,7 @@ def install() -> None:
     }
     if plan.kind != views.RUN:
         hide_overlay(redirector)
+        patches["socket"] = partial(libraries.redirect_unix_sockets, redirector, plan.scratch)
         patches["numpy"] = partial(libraries.map_datasets_privately, redirector, plan.overlay())
     if plan.kind == views.QUESTION:
         patches["wandb"] = trackers.disable_wandb

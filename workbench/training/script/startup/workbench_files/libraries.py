@@ -5,7 +5,9 @@ from __future__ import annotations
 import functools
 import os
 import sys
+import zlib
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from . import paths
@@ -13,6 +15,8 @@ from .overlay import FileOverlay
 from .redirection import BuiltinLike, PathArgument, PathRedirector
 
 FILE_URL = "file://"
+SOCKET_PATH_MAX = 103
+"""Longest address of a Unix socket on macOS; Linux allows four more [bytes]."""
 
 
 def _torch(redirector: PathRedirector, serialization: Any) -> None:
@@ -112,6 +116,37 @@ def _sqlite(redirector: PathRedirector, sqlite: Any) -> None:
 
 def _subprocess(redirector: PathRedirector, subprocess: Any) -> None:
     subprocess.Popen.__init__ = redirector.wrap(subprocess.Popen.__init__, PathArgument(10, "cwd", paths.ENTER))
+
+
+def redirect_unix_sockets(redirector: PathRedirector, scratch: str, socket: Any) -> None:
+    """Let a socket lie in a private folder, like that through which the workers of a ``DataLoader`` send batches."""
+
+    def redirect(name: str, access: str) -> None:
+        native = getattr(socket.socket, name)
+
+        @functools.wraps(native)
+        def redirected(self: Any, address: Any) -> Any:
+            is_named = self.family == socket.AF_UNIX and redirector.applies_to(address)
+            if is_named and not os.fsdecode(address).startswith("\0"):  # an abstract socket has no file
+                address = _short_address(os.fsdecode(redirector.locate(address, access)), scratch)
+            return native(self, address)
+
+        setattr(socket.socket, name, redirected)
+
+    redirect("bind", paths.CREATE)
+    redirect("connect", paths.READ)
+    redirect("connect_ex", paths.READ)
+
+
+def _short_address(place: str, scratch: str) -> str:
+    """Return the place of a socket, through a link in ``scratch`` if it is too long for an address."""
+    if len(os.fsencode(place)) <= SOCKET_PATH_MAX or not os.path.isabs(place):
+        return place
+    folder, name = os.path.split(place)
+    link = f"{scratch}/{zlib.crc32(os.fsencode(folder)):08x}"
+    with suppress(FileExistsError):
+        os.symlink(folder, link)
+    return f"{link}/{name}"
 
 
 def map_datasets_privately(redirector: PathRedirector, overlay: FileOverlay, numpy: Any) -> None:
