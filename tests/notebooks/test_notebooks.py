@@ -19,6 +19,8 @@ import nbformat
 import pytest
 from nbclient import NotebookClient
 
+from tests.notebooks.ideas import IDEAS
+
 NOTEBOOKS = sorted((Path(__file__).parents[2] / "notebooks").glob("*.ipynb"))
 LIMIT_S = 90.0
 """Time limit of a notebook on two free cores [s]; the guard against hangs is ten times that."""
@@ -35,9 +37,9 @@ ANSWERS = {
     "09_convex_methods": ("LoCoDL, k = 2 is within 0.005 after 0.01 MB", "tau = 0.1 is within 0.005 never"),
     "10_paper_studies": ("Parity of no grace and ", "goodput 84 %, score 54.4"),
 }
-REAL = ("00_quickstart", "05_custom_parts")
+REAL = ("00_quickstart",)
 """Notebooks that start real processes."""
-STUDIES = ("02_grace_window", "03_merge_rules", "04_stale_work", "10_paper_studies")
+STUDIES = ("02_grace_window", "03_merge_rules", "04_stale_work", "05_custom_parts", "10_paper_studies")
 """Notebooks whose answers take many runs. CI executes them with `FEWER_RUNS`, and `make test-slow` as they are."""
 FEWER_RUNS = {
     "seeds=3": "seeds=2",
@@ -48,6 +50,25 @@ FEWER_RUNS = {
     "rounds=12, total_steps=240": "total_steps=12",  # after the line above: a study has one length
     ".set(far)": ".set(far, rounds=24)",
 }
+IDEA_SETUP = """
+import jax, numpy as np, optax
+import workbench as wb
+from tests.engine.real_runs import tiny
+faults = [dict(kind="kill", learner=1, at_s=2, down_s=1), dict(kind="delay", learner=2, at_s=1, for_s=3, delay_s=0.3)]
+base = tiny(4, rounds=30, fragments=2, period=4, eval_every=10, checkpoint_every=8)
+arms = {}
+"""
+IDEA_TRIAL = """
+arms[name] = settings
+run = wb.resume(wb.train_virtual(base.set(settings), f"{out}/{name}", faults), snapshot=1)
+assert wb.replay(run).verify().bit_exact, name
+logged = run.tape.wb.logged()
+merges = run.tape["merges"].to_dataset()
+"""
+IDEA_SWEEP = """
+results = wb.sweep(arms=arms, seeds=1, config=base, chaos="mtbf=8s,kinds=kill", out=f"{out}/sweep")
+assert np.isfinite(results["val_loss"]).sum() == 7
+"""
 ONE_WORKER = "import pytest, tests.one_worker\ntests.one_worker.use_one_worker(pytest.MonkeyPatch())"
 
 
@@ -98,6 +119,7 @@ def test_notebook_uses_only_the_public_api(notebook: Path) -> None:
         "pandas",
         "jax",
         "jax.numpy",
+        "optax",
         "pydoc_data.topics",
         "tokenizers",
         *sys.stdlib_module_names,
@@ -115,10 +137,23 @@ def test_notebook_runs_to_its_end_and_answers_its_question(name: str, kernel: tu
     assert [words for words in ANSWERS[name] if words not in output] == []
 
 
-@pytest.mark.parametrize(("name", "answers"), list(zip(STUDIES, (1, 2, 2, 1), strict=True)))
+@pytest.mark.parametrize(("name", "answers"), list(zip(STUDIES, (1, 2, 2, 1, 1), strict=True)))
 def test_a_study_with_fewer_runs_reaches_its_verdicts(name, answers, kernel):
     output = execute(name, kernel, FEWER_RUNS)
     assert len(re.findall("ahead of|within seed noise|by the end|stale_gain", output)) >= answers
+
+
+@pytest.mark.timeout(12 * LIMIT_S)
+def test_ideas_of_ten_lines_survive_a_kill_and_a_resume_and_replay_and_enter_a_sweep(kernel, tmp_path):
+    client, _ = kernel
+    sources = ["%reset -f", f"out = {str(tmp_path)!r}", IDEA_SETUP]
+    for name, (cell, check) in IDEAS.items():
+        assert len(cell.strip().splitlines()) <= 10
+        sources += [f"name = {name!r}", cell, IDEA_TRIAL, f"assert {check}"]
+    sources.append(IDEA_SWEEP)
+    client.nb = nbformat.v4.new_notebook(cells=list(map(nbformat.v4.new_code_cell, sources)))
+    for index, code_cell in enumerate(client.nb.cells):
+        client.execute_cell(code_cell, index)
 
 
 def execute(name: str, kernel: tuple[NotebookClient, Path], replacements: dict[str, str]) -> str:
