@@ -70,6 +70,7 @@ MUTATIONS: dict[tuple[Kind, str], Mutation] = {
     (Kind.STEP_ENDED, "detail.accumulation"): Mutation(lambda value: value - 1),
     (Kind.UPDATE_FOLDED, "version"): Mutation(lambda value: value - 1, LATER, merged_twice),
     (Kind.UPDATE_FOLDED, "reason"): Mutation(word("blend", "overwrite"), LATER, lambda r: r.reason == "blend"),
+    (Kind.UPDATE_FOLDED, "global_step"): Mutation(more, LATER, lambda r: "fold_by_step" in r.reason),
     (Kind.UPDATE_FOLDED, "value"): Mutation(more, LATER, lambda r: r.reason == "blend"),
     (Kind.UPDATE_FOLDED, "detail.reference"): Mutation(
         lambda value: -1, LATER, lambda r: r.detail["reference"] >= 0 and r.reason == "delay_corrected"
@@ -104,6 +105,10 @@ MUTATIONS: dict[tuple[Kind, str], Mutation] = {
 CASES = [(kind, column) for kind, columns in COLUMNS_READ.items() for column in (*ALWAYS_READ, *columns)]
 
 
+def fold_by_step(local, update, ctx):
+    return update + (local - update) / (1 + ctx.step)
+
+
 @pytest.fixture(scope="module")
 def run(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Live:
     """Few steps, but every rule that a column could matter for."""
@@ -118,7 +123,11 @@ def run(corpus_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Live:
         virtual=VirtualConfig(merge_s=0.05),
         recovery="peer",
     )
-    changes: Changes = [(0.9, {"inner.rate": 5e-3}), (1.3, {"fold": "delay_corrected"})]
+    changes: Changes = [
+        (0.9, {"inner.rate": 5e-3}),
+        (1.3, {"fold": "delay_corrected"}),
+        (3.5, {"fold": config.set(fold=fold_by_step).fold}),
+    ]
     faults = [
         Fault("nan", int(0.95 * SECOND), learner=0, count=1),
         Fault("scale", SECOND, learner=1, factor=0.5, persistent=True),

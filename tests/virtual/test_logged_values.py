@@ -83,7 +83,7 @@ def codec():
 
 
 def weights(steps, tokens, age, ctx):
-    wb.log(weighed=ctx.learner)
+    wb.log(weighed=ctx.learner + shift("weighed"))
     return tokens
 
 
@@ -193,7 +193,7 @@ def test_the_run_replays_from_its_start_and_from_a_checkpoint(run):
     assert rerun_machines(run.path).equal
 
 
-@pytest.mark.parametrize("name", ["round", "drawn", "encoded", "folded", "validation_drawn"])
+@pytest.mark.parametrize("name", ["round", "drawn", "encoded", "folded", "validation_drawn", "weighed"])
 def test_a_replay_finds_another_value(run, name, monkeypatch):
     monkeypatch.setenv("SHIFTED_VALUE", name)
     assert repr(name) in wb.replay(run.path).first_difference

@@ -644,7 +644,13 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "written": "on_written",
         "why_given_up": "protocol.syncer.checkpoint_notices.why_given_up",
     },
-    "protocol.syncer.machine": {"End": "protocol.messages.End", "Finish": "protocol.actions.Finish"},
+    "protocol.syncer.machine": {
+        "End": "protocol.messages.End",
+        "Finish": "protocol.actions.Finish",
+        "ConfigError": "errors.ConfigError",
+        "refusal_of": "protocol.syncer.revisions.refusal_of",
+        "send_settings": "protocol.syncer.learner_settings.send_settings",
+    },
     "protocol.syncer.membership": {"joined": "on_join", "progressed": "on_metadata", "disconnected": "on_disconnect"},
     "protocol.syncer.restart": {"Recovered": "RecoveredSyncer", "Restoring": "RecoveryState"},
     "protocol.syncer.status": {

@@ -44,7 +44,7 @@ _TRIGGERED: Requirements = {
     "pace": (("steps",), "it decides about rounds at fixed steps"),
     "inner.payload": (("params",), "learners without an optimiser do not drift"),
 }
-_ASSIGNED: Requirements = {"global_batch": ((0,), "both set the learners' batches")}
+ASSIGNED: Requirements = {"global_batch": ((0,), "both set the learners' batches")}
 
 
 def batch_unit(values: Mapping[str, Any]) -> int:
@@ -59,7 +59,7 @@ def check_combinations(values: Mapping[str, Any], learners: int) -> None:
     if values["trigger"] != ALWAYS:
         require(values, "trigger", _TRIGGERED)
     if values["work"] != FIXED and not read_part(values["work"]).digest:  # a custom one is judged by what it returns
-        require(values, "work", _ASSIGNED)
+        require(values, "work", ASSIGNED)
     for method in METHODS.values():
         if method.check is not None:
             method.check(values, learners)

@@ -59,7 +59,8 @@ def completed(given: Mapping[str, Any]) -> dict[str, Any]:
         if given.get("model.kind") == "gpt2" and not given.get("data.eos_token"):
             given = {**given, "data.eos_token": NO_EOS}  # earlier releases accepted a tokenizer without one
     if given.get("model.own"):
-        given = {"model.numerics": NUMERICS_WITH_METRICS, **given}
+        # It comes last, so that a refusal names the key that the user gave.
+        given = {**given, "model.numerics": given.get("model.numerics", NUMERICS_WITH_METRICS)}
     if given.get("model.kind") != "vit" or given.get("data.own"):
         return with_tokenizer(given)
     more: dict[str, Any] = {"data.source": "digits", "data.holdout_every": 5, "eval_batches": 45}

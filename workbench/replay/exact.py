@@ -33,6 +33,7 @@ from workbench.replay.environment import (
 from workbench.replay.evaluations import logged_evaluations
 from workbench.replay.execution import Execution, Progress, Replay
 from workbench.replay.extent import Extent, Extents, Upto, checked_merge, limits, past_of
+from workbench.replay.machine_values import compare_machine_values
 from workbench.replay.parallel import ParallelReplay, workers_that_fit
 from workbench.replay.program import Programs, ProgramStep, read_programs
 from workbench.replay.report import Difference, ReplayDiffers, ReplayReport, report_of, tensors_by_name
@@ -167,6 +168,8 @@ class Replayed:
         Weights of earlier merges that are kept.
     shortcuts : Shortcuts, optional
         Of a run that has checkpoints.
+    is_whole : bool
+        Whether the report covers the whole tape. It then includes the values that the state machines logged.
 
     Attributes
     ----------
@@ -195,7 +198,9 @@ class Replayed:
         progress: Progress | None = None,
         kept_bytes: int = KEPT_BYTES,
         shortcuts: Shortcuts | None = None,
+        is_whole: bool = False,
     ) -> None:
+        self._is_whole = is_whole
         self._tape, self._make, self._order, self._progress = tape, build_execution, order, progress
         self._kept_bytes, self._shortcuts = kept_bytes, shortcuts
         # Without checkpoints every result needs this one, so a tape that cannot be read is refused at once.
@@ -215,6 +220,8 @@ class Replayed:
             execution = self._main.execution
             execution.evaluations = logged_evaluations(self._tape)
             execution.run(self._order, partial(self._done, self._main))
+            if self._is_whole:
+                compare_machine_values(execution.here, self._tape)
             self._report = report_of(execution, environment_differences(self._tape))
             self._final_approximation = self._check.mark(execution.findings)
             self.close()
@@ -423,7 +430,10 @@ def replay(
     shortcuts = Shortcuts(extents, build_execution) if extents.checkpoints else None
     if shortcuts is not None:
         extents.check_ends()
-    return Replayed(tape, lambda: build_execution(extents.of_report()), order, progress, kept_bytes, shortcuts)
+    is_whole = since is None and upto is None
+    return Replayed(
+        tape, lambda: build_execution(extents.of_report()), order, progress, kept_bytes, shortcuts, is_whole
+    )
 
 
 def opened(

@@ -16,6 +16,7 @@ import msgspec
 import xarray as xr
 
 from workbench.algorithms.fragments import FragmentLayout
+from workbench.algorithms.logged.entries import values_in
 from workbench.config import RunConfig, from_toml
 from workbench.config.custom_code.loading import discard_instances
 from workbench.protocol.actions import Action, Append, Send
@@ -281,6 +282,12 @@ class Rerun(SyncerRerun):
 def _difference(event: int, recorded: Record, recomputed: Record) -> str:
     column = first_unlike(recorded, recomputed)
     on_tape, here = getattr(recorded, column), getattr(recomputed, column)
+    logged_here = values_in(recomputed.detail)
+    for name, value in values_in(recorded.detail).items():
+        if column == "detail" and repr(value) != repr(logged_here.get(name)):
+            column = f"logged value {name!r}"
+            on_tape = value
+            here = logged_here.get(name)
     return f"event {event}: {_name(recorded)}: {column} is {on_tape!r} on the tape, {here!r} here"
 
 

@@ -36,7 +36,7 @@ class Difference(NamedTuple):
     process: str
     round: int  # -1 where the event has none, like the fragment
     fragment: int
-    place: str  # tape (records out of order or contradictory), start, learner, wire, merge or evaluation
+    place: str  # tape (records out of order or contradictory), start, learner, wire, merge, evaluation or protocol
     what: str  # name of the value, or a whole sentence without values
     recorded: str
     computed: str

@@ -11,7 +11,10 @@ from workbench.faults.kinds import FaultPlan
 from workbench.faults.scenario import fault_of
 from workbench.protocol.events import SettingsRequested
 from workbench.protocol.records import Kind, failure_of
-from workbench.protocol.settings import SECOND
+from workbench.protocol.rules import STATEFUL_PARTS
+from workbench.protocol.settings import SECOND, fixed_settings_of, settings_book_of
+from workbench.protocol.syncer.machine import new_state
+from workbench.protocol.syncer.revisions import refusal_of
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
@@ -96,6 +99,13 @@ def test_only_assignments_are_refused_where_others_size_the_batch(settings):
     with pytest.raises(ConfigError) as refusal:
         try_coordination(flatten(load(work=more_work, **settings)))
     assert refusal.value.key == "work"
+
+
+@pytest.mark.parametrize(("rules", "is_refused"), [(STATEFUL_PARTS - 1, True), (STATEFUL_PARTS, False)])
+def test_a_run_under_earlier_rules_still_refuses_a_global_batch_beside_any_policy(rules, is_refused):
+    config = CONFIG.set(work=decay)
+    state = new_state(fixed_settings_of(config), settings_book_of(config), rules)
+    assert (refusal_of(state, {"global_batch": 96}) is not None) == is_refused
 
 
 def test_a_schedule_from_a_file_has_options_and_counts_overlapping_merges(tmp_path):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from workbench.config.combinations import ASSIGNED, FIXED
+from workbench.config.requirements import require
 from workbench.errors import ConfigError
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind
@@ -36,6 +38,8 @@ def refusal_of(state: SyncerState, values: dict[str, Any]) -> ConfigError | None
     try:
         _check_rules(state, values)
         checked = state.book.check(values, state.fixed, len(guards.expected_learners(state)))
+        if state.fixed.work != FIXED and not state.flags.policies_steer:  # every policy assigned batches then
+            require({**state.book.in_force(), **checked, "work": state.fixed.work}, "work", ASSIGNED)
         if checked.get("global_batch") and state.assignments:
             line = "global_batch cannot be set, since the work policy has given the learners batches of their own"
             raise ConfigError(line, code="conflict", key="global_batch")
