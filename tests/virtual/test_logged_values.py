@@ -10,7 +10,10 @@ import optax
 import pytest
 
 import workbench as wb
+from workbench.algorithms import buffer_size
 from workbench.algorithms.topologies.pairs import pairs
+from workbench.analysis.reports import overview
+from workbench.protocol.records import UNKNOWN_ALPHA, Kind, failure_of
 from workbench.replay.machines import rerun_machines
 
 ODD_NAME = "größe/<b>"
@@ -105,7 +108,7 @@ def topology(ctx):
 
 
 def fold(local, update, ctx):
-    wb.log(folded=ctx.fragment + shift("folded"))
+    wb.log(folded=ctx.fragment + shift("folded"), delay=-1 if ctx.sent is None else ctx.delay)
     return update
 
 
@@ -169,6 +172,58 @@ def test_a_value_is_in_the_row_of_its_call(run, name, per, coordinate):
     assert set(logged["per"].values) == {per}
     assert logged.sizes["row"] >= run.merges
     np.testing.assert_array_equal(logged[name], logged[coordinate])
+
+
+def test_every_fold_has_its_values_or_is_counted_as_missing(tmp_path):
+    run = wb.train_virtual(small(fold=fold, sync_interval=2, overlap=1), tmp_path / "run", FAULTS)
+    logged = run.tape.wb.logged("delay")
+    records = list(run.tape.wb.records())
+    folds = [r for r in records if r.kind == Kind.UPDATE_FOLDED and r.value == UNKNOWN_ALPHA]
+    assert logged.sizes["row"] + logged.attrs["missing_folds"] == len(folds)
+    references = np.array([records[event].detail["reference"] for event in logged["event"].values])
+    np.testing.assert_array_equal(logged["delay"], np.where(references < 0, -1, logged["step"] - references))
+
+
+def test_a_trigger_sees_losses_and_logged_values_over_a_restart(tmp_path):
+    def by_loss(ctx):
+        wb.log(loss=ctx.loss, seen=ctx.logged["again"])
+        return ctx.loss > 0
+
+    run = wb.train_virtual(small(trigger=by_loss, learners=1), tmp_path / "run", FAULTS[1:])
+    logged = run.tape.wb.logged(per="round")
+    assert set(logged["loss"].values) <= set(run.tape["steps"]["loss"].values.tolist())
+    np.testing.assert_allclose(logged["seen"], logged["loss"], rtol=1e-6)
+    assert rerun_machines(run.path).equal
+
+
+def test_a_policy_is_held_to_the_memory_of_the_machine_that_trained(tmp_path, monkeypatch):
+    config = small(learners=4, work=lambda ctx: {"max_staleness": 1 + ctx.merges // 4}, checkpoint_every=4)
+    with monkeypatch.context() as patch:
+        patch.setattr(buffer_size, "physical_memory", lambda: buffer_size.buffer_bytes(2, learners=4, params=8))
+        run = wb.train_virtual(config, tmp_path / "run", FAULTS)
+    records = list(run.tape.wb.records())
+    assert [r.detail["values"] for r in records if r.kind == Kind.SETTING_CHANGED][-1] == {"max_staleness": 2}
+    assert len(list(filter(failure_of, records))) == 1
+    assert rerun_machines(run.path).equal
+
+
+def test_the_work_that_a_custom_fold_may_keep_is_not_called_lost(tmp_path):
+    config = small(**{"virtual.delay_s": 0.12})
+    runs = [wb.train_virtual(config, tmp_path / name, fold=rule) for name, rule in (("a", fold), ("b", "overwrite"))]
+    rows = [overview(run.tape)["incidents"]["lost_work"] for run in runs]
+    assert [{row.get("has_custom_fold") for row in of_run} for of_run in rows] == [{True}, {None}]
+    assert "custom_fold" in dict(wb.verdict(wb.open_runs(runs), "merged_share").caveats)
+
+
+def test_a_state_may_have_the_learners_of_the_context_as_keys(tmp_path):
+    def counting(v, w, ctx, state):
+        counts = state or {}
+        counts |= {learner: counts.get(learner, 0) + 1 for learner in ctx.learners}
+        wb.log(counts=counts)
+        return w @ v, counts
+
+    tape = wb.train_virtual(small(merge=counting), tmp_path / "run").tape
+    assert tape.wb.logged("counts")["counts"][-2:].sum() == tape["merges"]["included"].sum()
 
 
 def test_every_decision_of_the_trigger_has_a_row(run):

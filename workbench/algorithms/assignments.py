@@ -10,14 +10,15 @@ from __future__ import annotations
 import math
 import operator
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from statistics import median
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.algorithms.context import PartContext
+from workbench.algorithms.context import NotLogged, SteeringContext
 from workbench.algorithms.custom_parts import RuleFailed, call_part, for_journal
+from workbench.algorithms.part_errors import expecting
 from workbench.config.aliases import documented_key, known_key, with_known_keys
 from workbench.config.budgets import NO_LIMIT
 from workbench.config.keys import (
@@ -102,7 +103,7 @@ class LiveSettings(Mapping[str, Any]):
 
 
 @dataclass(frozen=True, kw_only=True)
-class WorkContext(PartContext):
+class WorkContext(SteeringContext):
     """Read-only facts about the run and its connected learners; sequences are in the order of ``learners``."""
 
     learners: tuple[int, ...]  # ids, ascending
@@ -118,10 +119,6 @@ class WorkContext(PartContext):
     last_merge: LastMerge | None  # None if the call follows no merge
     rounds: int = NO_LIMIT  # ``rounds``: the merges of the whole run, unless a budget ends it earlier
     scripted: bool = False  # whether a training script makes the steps
-    settings: Mapping[str, Any] = field(default_factory=dict)  # the live ones in force, with the options of their parts
-    logged: Mapping[str, Any] = field(default_factory=dict)  # the latest value of each name so far
-    loss: float = math.nan  # mean over the learners' last steps
-    validation_loss: float = math.nan  # of the latest evaluation
 
     @property
     def median_step_s(self) -> float:
@@ -158,7 +155,17 @@ class IllegalSetting(RuleFailed):
 def call_policy(policy: str, ctx: WorkContext, memory: bytes = b"", may_steer: bool = True) -> PolicyResult:
     """Call a work policy; `RuleFailed` for an error, or for a setting or an assignment that no run can follow."""
     part = read_part(policy)
-    result, memory = call_part(FOLDER, part, (), ctx, memory)
+
+    def is_too_early(error: BaseException | None) -> bool:
+        return may_steer and ctx.last_merge is None and _needs_merge(error)
+
+    try:
+        with expecting(is_too_early):
+            result, memory = call_part(FOLDER, part, (), ctx, memory)
+    except RuleFailed as error:
+        if not is_too_early(error.__cause__):
+            raise
+        result = None
     wishes = dict(result) if isinstance(result, Mapping) else {ASSIGNMENTS: result}
     try:
         if not may_steer and not (isinstance(result, list | tuple) and len(result) == len(ctx.learners)):
@@ -172,6 +179,13 @@ def call_policy(policy: str, ctx: WorkContext, memory: bytes = b"", may_steer: b
     except (TypeError, ValueError) as error:
         raise RuleFailed(f"{where(FOLDER, part)}: {error}") from error
     return PolicyResult(assignments, settings, for_journal(FOLDER, part, memory))
+
+
+def _needs_merge(error: BaseException | None) -> bool:
+    """Return whether a policy has read what a join lacks. If it is mistaken instead, it also fails after a merge."""
+    if isinstance(error, AttributeError):
+        return error.obj is None and any(error.name == column.name for column in fields(LastMerge))
+    return isinstance(error, NotLogged)
 
 
 def _settings(wishes: Mapping[Any, Any], ctx: WorkContext) -> dict[str, Any]:

@@ -78,6 +78,27 @@ class MergeContext(PartContext):
         return np.stack([base - values for base, values in zip(self.bases, self._values, strict=True)])
 
 
+class NotLogged(KeyError):
+    """A part has asked for a name that has no value so far."""
+
+
+class LatestValues(dict[str, Any]):
+    """The newest logged value of each name."""
+
+    def __missing__(self, name: str) -> Any:
+        raise NotLogged(name)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SteeringContext(PartContext):
+    """Read-only facts about the run so far, for a trigger's decision or a work policy."""
+
+    settings: Mapping[str, Any] = field(default_factory=dict)  # the live ones in force, with the options of their parts
+    logged: Mapping[str, Any] = field(default_factory=LatestValues)
+    loss: float = math.nan  # mean over the learners' last steps
+    validation_loss: float = math.nan  # of the latest evaluation
+
+
 def trial_context(size: int) -> EncodeContext:
     """Return the context for trying a codec outside a run: one matrix of ``size`` elements, as square as possible."""
     rows = max(rows for rows in range(1, math.isqrt(size) + 1) if size % rows == 0) if size else 1

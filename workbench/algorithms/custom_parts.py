@@ -87,9 +87,16 @@ def _plain(tagged: list[Any]) -> Any:
     if kind == "array":
         return np.frombuffer(more[1], np.dtype(value)).reshape(more[0]).copy()
     if kind == "dict":
-        return {_plain(key): _plain(item) for key, item in value}
+        return {_hashable(_plain(key)): _plain(item) for key, item in value}
     items = [_plain(item) for item in value]
     return tuple(items) if kind == "tuple" else items
+
+
+def _hashable(key: Any) -> Any:
+    """Return the key of a dict; a numpy scalar, such as an element of ``ctx.learners``, was packed as an array."""
+    if isinstance(key, tuple):
+        return tuple(map(_hashable, key))
+    return key[()] if isinstance(key, np.ndarray) else key
 
 
 def joined(first: bytes, second: bytes, mark: bytes = _BOTH) -> bytes:

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 
 from workbench.algorithms.assignments import Assignment, LiveSettings, WorkContext, call_policy
-from workbench.algorithms.context import TensorContext, trial_context
+from workbench.algorithms.context import NotLogged, SteeringContext, TensorContext, trial_context
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.outer_schedule import fragment_schedule_note, scheduled_rate
 from workbench.algorithms.topology import TopologyContext, exchange_of
@@ -38,7 +38,7 @@ def try_coordination(settings: Mapping[str, Any]) -> None:
             try:
                 trial(settings)
             except RuleFailed as error:
-                if not _may_need_model(settings[key], error):
+                if not (isinstance(error.__cause__, NotLogged) or _may_need_model(settings[key], error)):
                     raise ConfigError(str(error), key=key) from error
 
 
@@ -74,17 +74,18 @@ def _try_topology(settings: Mapping[str, Any]) -> None:
 def _try_trigger(settings: Mapping[str, Any]) -> None:
     value = settings["trigger"]
     common = trial_context(DRIFT_SIZE)
+    steering = SteeringContext(**vars(common), settings=_live_settings(settings), loss=1.0)
     if not reads_drift(value):
-        decision_of(value, [], common, decision_of(value, [], common)[1])
+        decision_of(value, [], steering, decision_of(value, [], steering)[1])
         return
     drift = np.linspace(-1, 1, DRIFT_SIZE, dtype=np.float32)
     of_learner = of_syncer = b""
     for last_update in (None, drift):
         ctx = DriftContext(**vars(common), last_update=last_update)
         summary, of_learner = summary_of(value, drift, ctx, of_learner)
-        _, of_syncer = decision_of(value, [summary] * 2, common, of_syncer)
+        _, of_syncer = decision_of(value, [summary] * 2, steering, of_syncer)
     part = read_part(value)
-    if part.digest and (variable := lost_variable(value, drift, ctx)):
+    if part.digest and (variable := lost_variable(value, drift, ctx, steering)):
         logger.warning(
             "%s changes %s, which begins anew at each call because no state can hold it; keep numbers, arrays, lists "
             "or dicts, and draw random numbers from ctx.key",
@@ -93,12 +94,16 @@ def _try_trigger(settings: Mapping[str, Any]) -> None:
         )
 
 
-def try_work(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Try learners before their first step, and after it; return the settings that the policy begins with."""
-    count = settings["learners"]
+def _live_settings(settings: Mapping[str, Any]) -> LiveSettings:
     live = {key: settings[key] for key in live_keys()}
     for slot in [key for key in live if SETTINGS[key].slot]:
         live |= options_of(slot, live[slot])
+    return LiveSettings(live)
+
+
+def try_work(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Try learners before their first step, and after it; return the settings that the policy begins with."""
+    count = settings["learners"]
     for step_s in (math.nan, 1.0):
         ctx = WorkContext(
             **vars(TensorContext((), (), ())),
@@ -117,13 +122,7 @@ def try_work(settings: Mapping[str, Any]) -> dict[str, Any]:
             last_merge=None,
             rounds=settings["rounds"],
             scripted=bool(settings["script.command"]),
-            settings=LiveSettings(live),
+            settings=_live_settings(settings),
         )
-        try:
-            result = call_policy(settings["work"], ctx)
-        except RuleFailed as error:
-            if isinstance(error.__cause__, AttributeError | KeyError):
-                hint = "when learners join, ctx.last_merge is None, and ctx.logged is empty at first"
-                raise RuleFailed(f"{error} ({hint})") from error
-            raise
+        result = call_policy(settings["work"], ctx)
     return result.settings

@@ -4,16 +4,30 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 
 _queues: dict[int, deque[BaseException]] = {}
+_is_expected: ContextVar[Callable[[BaseException], bool]] = ContextVar("is_expected", default=lambda error: False)
 
 
 def note_error(error: BaseException) -> None:
     """Pass an error to whoever is `keeping_last_error`; nobody else should hold on to the arrays in its frames."""
+    if _is_expected.get()(error):
+        return
     for queue in list(_queues.values()):
         queue.append(error)
+
+
+@contextmanager
+def expecting(is_expected: Callable[[BaseException], bool]) -> Iterator[None]:
+    """Keep the errors that the caller handles from taking the place of a real one."""
+    token = _is_expected.set(is_expected)
+    try:
+        yield
+    finally:
+        _is_expected.reset(token)
 
 
 @contextmanager

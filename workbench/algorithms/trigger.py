@@ -115,11 +115,11 @@ def has_variables(memory: bytes) -> bool:
     return bool(parted(memory)[1])
 
 
-def lost_variable(value: str, drift: np.ndarray, ctx: DriftContext) -> str:
+def lost_variable(value: str, drift: np.ndarray, drift_ctx: DriftContext, decision_ctx: PartContext) -> str:
     """Return a variable of the factory that a trial call changes and that no state can hold; empty without one."""
     part = read_part(value)
-    summaries = [np.array(summary_of(value, drift, ctx)[0])] * 2
-    for half, argument in ((_SUMMARIZE, drift), (_SHOULD_MERGE, summaries)):
+    summaries = [np.array(summary_of(value, drift, drift_ctx)[0])] * 2
+    for half, argument, ctx in ((_SUMMARIZE, drift, drift_ctx), (_SHOULD_MERGE, summaries, decision_ctx)):
         with running(FOLDER, part) as factory, np.errstate(all="ignore"):
             called = _function_of(factory, part, half)
             variables = FactoryVariables(called)

@@ -238,6 +238,7 @@ def print_summary(out: Path, code: int, more: dict[str, Any], as_json: bool, str
     from workbench.analysis.metrics.incidents import dropouts, dropouts_text
     from workbench.analysis.run_summary import summary
     from workbench.analysis.tables import config_of, tables_of
+    from workbench.engine.part_warnings import variable_warnings
     from workbench.engine.remote.script_comparison import other_script_warnings
     from workbench.tape import open_tape
     from workbench.training.script.run_warnings import final_warnings
@@ -249,7 +250,7 @@ def print_summary(out: Path, code: int, more: dict[str, Any], as_json: bool, str
         results["dropped_out"] = gone
     output.print_result(as_json, results, shown(tape, results))
     if tape.attrs.get("clock") != "virtual":  # a virtual run has logged them itself
-        for warning in final_warnings(out, tape) + other_script_warnings(tape):
+        for warning in final_warnings(out, tape) + other_script_warnings(tape) + variable_warnings(out):
             print(f"workbench: {warning}", file=sys.stderr)
     if gone:
         print(f"workbench: {dropouts_text(gone)}", file=sys.stderr)

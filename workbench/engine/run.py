@@ -17,6 +17,7 @@ from workbench.config.load import asked, from_toml
 from workbench.engine import control
 from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.engine.fault_actions import FaultActions, ProcessTarget, number_of
+from workbench.engine.part_warnings import variable_warnings
 from workbench.engine.processes import child
 from workbench.engine.run_files import CONTROL_FILE
 from workbench.errors import ConfigError
@@ -308,6 +309,7 @@ class Run(FaultActions):
             time.sleep(POLL_EVERY_S)
         self._reap()
         self._warn_of_script()
+        self._warn_of_refusals(variable_warnings(self.path))
         log_notes(logger, [read_checkpoint_failure(self.path)], logging.WARNING)
         code, line = self.outcome()
         if code != 0 or rounds is not None:

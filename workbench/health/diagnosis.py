@@ -82,7 +82,7 @@ def diagnose(window: MeasuredWindow, learner: int, values: Mapping[str, Any], pa
         changes |= _changes_that_admit(window, work, cause, load.under(changes))
     if cause == NARROW_LINK and work.is_starting and not changes and load.utilisation <= 1:
         cause = FIRST_WEIGHTS
-    return {
+    row: LostWork = {
         "learner": learner,
         "cause": cause,
         "merged_share": work.merged_share,
@@ -93,6 +93,7 @@ def diagnose(window: MeasuredWindow, learner: int, values: Mapping[str, Any], pa
         "slowdown": slowdown,
         "settings": changes,
     }
+    return {**row, "has_custom_fold": True} if own_names(values["fold"]) else row
 
 
 def unreachable(learner: int, values: Mapping[str, Any]) -> LostWork:

@@ -84,6 +84,8 @@ def _note_of(rows: Sequence[LostWork]) -> HealthNote:
     subject = learners_text(learners)
     if worst["merged_share"] > diagnosis.STARVED_SHARE:  # it waits, or its work is merged late
         subject += " is held up" if len(rows) == 1 else " are held up"
+    elif worst.get("has_custom_fold"):
+        subject += f" may lose up to {lost} of the work (less whatever the custom fold keeps)"
     else:
         subject += f" loses {lost} of its work" if len(rows) == 1 else f" lose up to {lost} of their work"
     if "first_s" in worst:

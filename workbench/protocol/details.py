@@ -193,6 +193,7 @@ class SyncerStartDetail(TypedDict, total=False):
 
     rules: int  # revision of the protocol's rules; absent: 0
     cut: CheckpointCut  # where a resume goes back to
+    staleness_ceiling: int  # largest ``max_staleness`` that a policy may set, if memory limits that
 
 
 class ProcessDetail(TypedDict, total=False):

@@ -159,6 +159,8 @@ class RuleFlags:
 
         self.policies_steer: Final = revision >= STATEFUL_PARTS
         """A policy may return settings or None. Otherwise anything but assignments is its failure."""
+        self.triggers_see_losses: Final = revision >= STATEFUL_PARTS
+        """The syncer keeps the latest losses and logged values for a custom trigger."""
         self.records_progress: Final = revision >= STATEFUL_PARTS
         """The record of a merge with a custom part holds the global step and the share of the run that it was told."""
         self.keeps_trigger_variables: Final = revision >= STATEFUL_PARTS

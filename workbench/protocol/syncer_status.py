@@ -35,6 +35,8 @@ class LostWork(TypedDict):
     merged_share: float
     settings: dict[str, Any]  # that would help, by key
 
+    has_custom_fold: NotRequired[bool]  # which may keep the unmerged work, so that the share is a lower bound
+
     # unknown of an unreachable learner
     bytes_per_s: NotRequired[float | None]  # of its link; None if that is too fast to measure
     is_upper_bound: NotRequired[bool]  # whether no payload got through in time, so that the link may be slower still

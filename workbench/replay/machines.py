@@ -130,7 +130,8 @@ class SyncerRerun:
                 uncommitted, aborted = recovered.uncommitted, recovered.aborted
             self.incarnation += 1
             self.number = 0
-            self.started(r.time_ns, self.machine.start(r.time_ns, r.reason, uncommitted, cut, aborted))
+            ceiling = r.detail.get("staleness_ceiling")
+            self.started(r.time_ns, self.machine.start(r.time_ns, r.reason, uncommitted, cut, aborted, ceiling))
 
     def restored(self, event: int, cut: CheckpointCut | None) -> tuple[CheckpointCut | None, restart.RecoveredSyncer]:
         """Return the syncer that starts at an event, and the cut to which it returns."""

@@ -45,7 +45,8 @@ def _runs_of(table: xr.Dataset, variable: str, sources: Mapping[str, RunSource])
     column = table.variables[variable].transpose(SEED, ...)
     runs = [SideRun(index[0], float(value)) for index, value in np.ndenumerate(column.values)]
     loss_variable = judged_as(table, variable)
-    if loss_variable not in OF_LOSS or RUN not in table or set(table[RUN].dims) != set(column.dims):
+    needs_records = loss_variable in OF_LOSS or variable == "merged_share"
+    if not needs_records or RUN not in table or set(table[RUN].dims) != set(column.dims):
         return runs
     for run, name in zip(runs, table[RUN].transpose(*column.dims).values.ravel().tolist(), strict=True):
         if name and isinstance(name, str):  # NaN after Dataset.where

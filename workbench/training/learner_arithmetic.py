@@ -509,7 +509,8 @@ class LearnerArithmetic:
             raise LookupError(f"fragment {p} has no base; a process takes in its first update by an overwrite")
         sent = None if reference_step is None else read_only(self._reference(p, base, reference_step))
         common = self._context(p, sub_seed(self.config.seed, "fold", p, version), g, version)
-        return FoldContext(**vars(common), base=read_only(base), sent=sent)
+        delay = None if reference_step is None else self._n - reference_step
+        return FoldContext(**vars(common), base=read_only(base), sent=sent, delay=delay)
 
     def _custom_fold(self, rule: str, update: np.ndarray, ctx: FoldContext, memory: bytes) -> tuple[np.ndarray, bytes]:
         """Return the next fragment (size,) and the fold's packed state; after its error, the update and the old state.

@@ -32,6 +32,8 @@ OF_COMPARISONS = {
     "their learning rates may have decayed unequally.",
     "uncut": "The runs have unequal tokens, and cannot be cut at one point because their folders are not found, "
     "or because a logged value is a mean over each whole run.",
+    "custom_fold": "The merged share of a configuration is a lower bound, since it lacks what its "
+    "[custom fold](custom-parts.md#folds) has kept for later merges.",
     "no_effect": "Another setting switches this one off, or all results are identical.",
     "too_short": "The warmup took over half of a run's steps, or each fragment was merged under 10 times. Or the "
     "loss still fell by over 10 % in the last quarter of the tokens.",

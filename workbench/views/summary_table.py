@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from workbench.config.aliases import documented_key
 from workbench.config.budgets import has_total
 from workbench.protocol.divergence import FAILED
+from workbench.tape.ledger.book import CUSTOM_FOLD
 from workbench.utils import formatting
 from workbench.utils.formatting import median_p95_max, percent, plural, seconds
 from workbench.views import tape_text
@@ -60,7 +61,10 @@ QUANTITIES = {
     "epochs": Quantity("epochs", spec=",.3f"),
     "merges": Quantity("merges", "Merges done, and the length of the run."),
     "merged_share": Quantity(
-        "merged share", "Tokens processed by all learners, and the share of them that entered a merge.", ".1%"
+        "merged share",
+        "Tokens processed by all learners, and the share of them that entered a merge. "
+        "What a blend or a custom fold keeps for a later merge is not counted.",
+        ".1%",
     ),
     "goodput": Quantity(
         "goodput",
@@ -226,6 +230,8 @@ def _merged_share(ledger: Report, learners: Sequence[Report]) -> SummaryRow:
     if len(shares) > 1:
         share, learner = min(shares)
         details = (f"lowest: {label(learner)} with {percent(share)}",)
+    if unknown := sum(row["share"] for row in ledger["reasons"] if row["reason"] == CUSTOM_FOLD):
+        details += (f"the custom fold may have kept {percent(unknown)} more",)
     caption = "; ".join([f"of {ledger['processed']:,.0f} tokens", *details])
     return SummaryRow("merged_share", percent(ledger["shares"]["merged"]), "of the tokens processed", details, caption)
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from heapq import heapify
 from typing import TYPE_CHECKING, Any
 
+from workbench.algorithms.buffer_size import staleness_ceiling
 from workbench.faults.kinds import SCENARIO, Fault
 from workbench.faults.plan import RemainingPlan
 from workbench.protocol import events as ev
@@ -15,6 +16,7 @@ from workbench.protocol.learner import state_copy
 from workbench.protocol.records import Kind
 from workbench.protocol.settings import learner_settings_of
 from workbench.protocol.syncer import guards, membership, restart
+from workbench.protocol.syncer.guards import expected_learners
 from workbench.protocol.syncer.state import SyncerState
 from workbench.supervisor import events as supervisor_events
 from workbench.supervisor.events import FirstStartDue, ProcessEnded, ProcessStarted, RunResumed, StartDue
@@ -77,7 +79,8 @@ def start_syncer(
     """Start the syncer's machine, and send it the others' records."""
     process = world.syncer
     process.started = True
-    world.do_all(process, process.machine.start(world.now, reason, uncommitted, cut, aborted))
+    ceiling = staleness_ceiling(len(expected_learners(process.machine.state)), process.machine.num_params)
+    world.do_all(process, process.machine.start(world.now, reason, uncommitted, cut, aborted, ceiling))
     world.schedule_wake(process)
     for auxiliary in (world.supervisor_records, world.evaluations.process):
         world.report(auxiliary)

@@ -5,6 +5,7 @@ import optax
 import pytest
 
 from workbench.algorithms.dry_run import part_notes, try_coordination
+from workbench.algorithms.part_errors import keeping_last_error
 from workbench.config import ConfigError, RunConfig, flatten, from_toml, load, to_toml
 from workbench.config.learning_rates import needed_tuning
 from workbench.faults.kinds import FaultPlan
@@ -133,3 +134,23 @@ def test_parts_that_act_otherwise_than_they_seem_are_noted():
     scheduled = optax.sgd(optax.linear_schedule(0.7, 0.0, 30))
     assert [notes(outer=scheduled), notes(outer=scheduled, fragments=1), notes(outer=optax.adam(0.1))] == [1, 0, 0]
     assert [notes(work=decay), notes(work=decay, outer="sgd")] == [0, 1]
+
+
+def test_a_policy_need_not_test_for_a_join():
+    def plain(ctx, state=0):
+        return {"outer_lr": len(ctx.last_merge.ages) / (4 + state)}, state + 1
+
+    def careful(ctx, state=0):
+        return {} if ctx.last_merge is None else plain(ctx, state)
+
+    try_coordination(flatten(CONFIG.set(work=plain)))
+    faults = [{"kind": "kill", "learner": 1, "at_s": 2.0, "down_s": 0.2}]
+    with keeping_last_error() as errors:
+        records = run(faults, work=plain)
+    assert not errors and not any(map(failure_of, records))
+    assert details(records, "outer_rate") == details(run(faults, work=careful), "outer_rate")
+
+
+def test_a_name_that_is_never_logged_fails_after_a_merge():
+    (line,) = filter(None, map(failure_of, run(work=lambda ctx: {"outer_lr": ctx.logged["nosie"]})))
+    assert "nosie" in line

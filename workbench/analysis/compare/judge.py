@@ -20,6 +20,7 @@ from workbench.analysis.run_sets.curves import COSTS, CURVES
 from workbench.analysis.run_sets.grid import RUN
 from workbench.analysis.run_sets.logged import judged_as
 from workbench.analysis.statistics import UNKNOWN, mean_difference, widened_level
+from workbench.config.custom_code.sources import own_names
 from workbench.utils.caveat import NOT_COMPARABLE, Caveat
 
 LAST_LOSS = "val_loss"
@@ -92,6 +93,11 @@ class Judge:
         gap = self._gap(first, second)
         caveats = [*caveats_between({side.name: side.table for side in (first, second)}, variable)]
         caveats += self.criterion.setting_caveats(first, second)
+        if variable == "merged_share":
+            caveats += [
+                Caveat("custom_fold", f"the merged share of {side.name} lacks whatever its custom fold has kept")
+                for side in filter(_has_custom_fold, (first, second))
+            ]
         if self.judged_as in OF_LOSS:
             caveats += dict.fromkeys(self._run_caveats(first, second))
         if (
@@ -127,6 +133,8 @@ class Judge:
         figures: list[Any] = [side.table.get(name, ()) for name in ("merged_share", "time", "tokens")]
         if self.point:  # the merged share is known only of whole runs
             figures = [(), *([run.record.curve[axis][-1] for run in side.runs] for axis in ("time_s", TOKENS))]
+        if _has_custom_fold(side):
+            figures[0] = ()
         return Contender(side.label, side.name, values, curves, failed, *map(_mean, figures))
 
     def _gap(self, first: Side, second: Side) -> Gap:
@@ -170,6 +178,11 @@ class Judge:
             if place <= (fork := fork_place(tapes[0], tapes[1], axis)):
                 advice = "the shorter one ends there" if self.point else "choose a later place, or a lower target_loss"
                 yield Caveat(BEFORE_FORK, f"up to {axis} = {fork:,.10g} the two are one run; {advice}")
+
+
+def _has_custom_fold(side: Side) -> bool:
+    """Return whether the merged share of a side is only a lower bound."""
+    return any(own_names(str((run.record.settings or {}).get("fold", ""))) for run in side.runs)
 
 
 def _lacks_folders(side: Side) -> bool:

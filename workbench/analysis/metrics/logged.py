@@ -18,9 +18,10 @@ from workbench.algorithms.row_blocks import whole_name
 from workbench.analysis.metrics.validation import merged_s, merges_behind, merges_done, processed_at_merges
 from workbench.analysis.tables import Array, Tables, TableSource, has_kept_weights, tables_of, variable
 from workbench.errors import ConfigError
-from workbench.protocol.records import FIRST_LEARNER, Kind
+from workbench.protocol.records import FIRST_LEARNER, UNKNOWN_ALPHA, Kind
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.coordinates import ATTRIBUTES
+from workbench.utils.formatting import plural
 
 logger = logging.getLogger(__name__)
 
@@ -75,6 +76,7 @@ def logged(source: TableSource, *names: str, per: str | None = None) -> xr.Datas
         Variables (row, ...), NaN in a row that did not log them. Rows are grouped by ``per``, then in journal order.
         A dict adds the dimension ``tensor`` or ``NAME_key``, and an array ``NAME_dim_0`` and so on. Names of an
         evaluation start with ``validation_``. The attribute ``refused`` has the messages about bad values, if any.
+        ``missing_folds`` counts the folds whose values are not on the tape, since no step followed them.
 
     Raises
     ------
@@ -97,7 +99,29 @@ def logged(source: TableSource, *names: str, per: str | None = None) -> xr.Datas
     rows = sorted({row for column in chosen.values() for row, _ in column})
     tensors = source.attrs.get("manifest", ()) if isinstance(source, xr.DataTree) else ()
     result = _variables(chosen, rows, tensors).assign_coords(_coordinates(tables, rows))
+    folds = {row.event for row in rows if PER[row.per] == "fold"}
+    if folds and (missing := len(_folds_without_step(tables) - folds)):  # a process that rejoins keeps its values
+        logger.info("no values of %s, after which a learner made no further step", plural(missing, "fold"))
+        result.attrs["missing_folds"] = missing
     return result.assign_attrs(refused=refusals) if refusals else result
+
+
+def _folds_without_step(tables: Tables) -> set[int]:
+    """Return the events of the custom folds after the last step of their incarnation."""
+    events = tables.events_of(Kind.UPDATE_FOLDED, Kind.STEP_ENDED)
+    columns = [tables.events[name][events].tolist() for name in ("kind", "process", "incarnation", "value")]
+    waiting: dict[tuple[int, int], list[int]] = defaultdict(list)
+    for event, kind, process, incarnation, alpha in zip(events.tolist(), *columns, strict=True):
+        if kind == Kind.STEP_ENDED:
+            waiting[process, incarnation].clear()
+        elif alpha == UNKNOWN_ALPHA:
+            waiting[process, incarnation].append(event)
+    return {event for folds in waiting.values() for event in folds}
+
+
+def refusals_of(source: TableSource) -> list[str]:
+    """Return a message for each line of a part that logged a bad value."""
+    return LogChecker().new_refusals(tables_of(source).details.mentioning(LOGGED).values())
 
 
 def placed_entries(tables: Tables) -> tuple[list[LogEntry], dict[str, Array]]:

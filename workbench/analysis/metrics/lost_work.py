@@ -16,7 +16,7 @@ from workbench.health.changes import Changes
 from workbench.health.window import MeasuredWindow
 from workbench.protocol.records import Kind, learner_of
 from workbench.protocol.syncer_status import LongRounds, LostWork
-from workbench.tape.ledger.book import BLENDED, MERGED, NOT_MERGED, OVERWRITTEN
+from workbench.tape.ledger.book import BLENDED, CUSTOM_FOLD, MERGED, NOT_MERGED, OVERWRITTEN
 
 
 def _windows(tables: Tables) -> Iterator[tuple[MergeSpan, MeasuredWindow]]:
@@ -57,10 +57,11 @@ def _starved_by_ledger(tables: Tables, named: set[int]) -> Iterator[LostWork]:
         if learner in named or not settled or (share := account["fates"][MERGED] / settled) > diagnosis.STARVED_SHARE:
             continue
         row = _diagnosis_at(tables, merges // 2, learner)
-        if row is not None and row["merged_share"] <= diagnosis.STARVED_SHARE:
-            yield {**row, "merged_share": share}
-        else:
-            yield {"learner": learner, "cause": diagnosis.UNKNOWN, "merged_share": share, "settings": {}}
+        if row is None or row["merged_share"] > diagnosis.STARVED_SHARE:
+            row = {"learner": learner, "cause": diagnosis.UNKNOWN, "merged_share": share, "settings": {}}
+        if ledger_of(tables).by_reason().get(BLENDED, {}).get(CUSTOM_FOLD):
+            row["has_custom_fold"] = True
+        yield {**row, "merged_share": share}
 
 
 def _diagnosis_at(tables: Tables, merge: int, learner: int) -> LostWork | None:

@@ -21,6 +21,7 @@ from workbench.algorithms.time_limit import limit_calls
 from workbench.config import RunConfig
 from workbench.datasets import Corpus, corpus_of
 from workbench.engine.learner.driver import LearnerDriver
+from workbench.engine.part_warnings import note_changed_variables
 from workbench.engine.processes import child
 from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.remote.auth import client_keys
@@ -65,7 +66,10 @@ EXIT_CODE = 1
 def main(link: ProcessLink[FromLearner, ToLearner], arguments: ProcessArguments) -> int:
     """Train as ``arguments["learner"]``, its process number ``arguments["number"]``."""
     try:
-        return LearnerProcess(link, arguments).run()
+        process = LearnerProcess(link, arguments)
+        code = process.run()
+        note_changed_variables(process.run_folder)
+        return code
     except ScriptError as error:
         link.send({"failed": str(error), "script_error": error.code})
         logger.error("%s", error, extra=NO_PREFIX)

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from workbench.algorithms.buffer_size import staleness_ceiling
 from workbench.algorithms.codecs import CODECS
 from workbench.algorithms.gathered_updates import payload_for
 from workbench.algorithms.recent_differences import RecentDifferences
@@ -30,6 +31,7 @@ from workbench.protocol.messages import CopyCancelled, Fragment, LoggedInput, Up
 from workbench.protocol.records import SYNCER, Record
 from workbench.protocol.same_data import SAME_DATA, SameDataDetector
 from workbench.protocol.settings import PROGRESS_REPORTS
+from workbench.protocol.syncer.guards import expected_learners
 from workbench.protocol.syncer.late_contributions import requested_codec
 from workbench.protocol.syncer.machine import SyncerMachine
 from workbench.protocol.syncer.status import StatusTracker
@@ -149,7 +151,8 @@ class SyncerDriver:
         aborted: Sequence[tuple[int, int]] = (),
     ) -> None:
         """Carry out the first actions of this process."""
-        self._do_all(self.machine.start(self.now(), reason, uncommitted, cut, aborted))
+        ceiling = staleness_ceiling(len(expected_learners(self.machine.state)), self.machine.num_params)
+        self._do_all(self.machine.start(self.now(), reason, uncommitted, cut, aborted, ceiling))
         self._drain()
 
     def turn(self, most_ms: float = POLL_MAX_MS) -> None:

@@ -29,6 +29,7 @@ from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, DecodedContrib
 from workbench.config import RunConfig, registry
 from workbench.config.combinations import has_rows
 from workbench.config.requirements import ALL_GATHER
+from workbench.engine.part_warnings import note_changed_variables
 from workbench.engine.processes import child
 from workbench.engine.syncer.merger_messages import FromMerger, ToMerger
 from workbench.engine.transport.blocks import BlockDescriptor, BlockError, BlockReader, BlockWriter
@@ -300,6 +301,7 @@ def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime:
     """Carry out what the syncer orders, in its order, until it closes the connection."""
     child.name_process(f"wb-merge-{number}")
     link: ProcessLink[FromMerger, ToMerger] = ProcessLink(sock)
+    merges = 0
     for request in child.orders(link):
         if "look" in request:
             message = msgspec.convert(request["look"], Fragment)
@@ -312,6 +314,9 @@ def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime:
             order = msgspec.convert(request["merge"], Merge)
             _trust(run, *map(str, order.settings.values()))
             link.send({"merged": merger.merging(order)()})
+            merges += 1
+            if merges.bit_count() == 1:  # this process is killed at the end, so it checks at growing intervals
+                note_changed_variables(run)
         elif "commit" in request:
             merger.commit(request["commit"], request["version"])
         elif "release" in request:

@@ -25,6 +25,7 @@ from workbench.config.checkpoint_schedule import autosave_interval_s
 from workbench.config.script_limits import check_changes
 from workbench.config.validate import idle_notes
 from workbench.engine.mirror.supervision import is_mirrored
+from workbench.engine.part_warnings import note_changed_variables
 from workbench.engine.processes.arguments import ProcessArguments
 from workbench.engine.remote.auth import Listening, client_keys, make_key_folder, read_listening, server_keys
 from workbench.engine.remote.checkpoint_download import serve_chunk
@@ -156,7 +157,9 @@ def main(link: ProcessLink[FromSyncer, ToSyncer], arguments: ProcessArguments) -
     """Serve the run ``arguments["run"]`` until it is over."""
     try:
         process = SyncerProcess(link, RunFolder(Path(arguments["run"])), Path(arguments["runtime"]), arguments)
-        return process.run()
+        code = process.run()
+        note_changed_variables(process.folder.path)
+        return code
     except (ConfigError, FatalSyncerError, TapeError, OSError) as error:
         line = str(error)
         if is_full(error):

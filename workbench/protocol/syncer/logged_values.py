@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import msgspec
 
+from workbench.algorithms.context import LatestValues
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import (
     NAMES_MAX,
@@ -26,14 +27,14 @@ if TYPE_CHECKING:
     from workbench.protocol.syncer.state import Round, SyncerCore, SyncerState
 
 
-def latest(state: SyncerState) -> dict[str, Any]:
+def latest(state: SyncerState) -> LatestValues:
     """Return the newest value of each name in the journal, of any process; a dict has the newest of each key."""
-    return {name: value_of(entry) for name, entry in (state.logged or {}).items()}
+    return LatestValues({name: value_of(entry) for name, entry in (state.logged or {}).items()})
 
 
 def note(state: SyncerState, records: Iterable[Record]) -> None:
-    """Keep the values in new records, if the run has a policy that could read them."""
-    if state.fixed.work == FIXED:
+    """Keep the values in new records, if the run has a policy or a trigger that could read them."""
+    if state.fixed.work == FIXED and state.policy_view is msgspec.UNSET:
         return
     for record in records:
         for entry in entries_in(record.detail):

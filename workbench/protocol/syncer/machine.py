@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from workbench.algorithms.fragments import FragmentLayout
+from workbench.config.combinations import FIXED
 from workbench.protocol import events as ev
 from workbench.protocol.actions import Action, Commit
 from workbench.protocol.details import CheckpointCut
@@ -88,6 +89,11 @@ class SyncerMachine:
         """Latest time at which the machine wants `Woken` [ns]."""
         return self.core.state.wake_at
 
+    @property
+    def num_params(self) -> int:
+        """Parameters of all fragments; 0 in a simulation without a model."""
+        return sum(layout.size for layout in self.core.layouts)
+
     def start(
         self,
         now: int,
@@ -95,12 +101,14 @@ class SyncerMachine:
         uncommitted: Sequence[tuple[int, int, int]] = (),
         cut: CheckpointCut | None = None,
         aborted: Sequence[tuple[int, int]] = (),
+        staleness_ceiling: int | None = None,
     ) -> list[Action]:
         """Return the first actions of a process.
 
         ``reason`` is ``new``, ``restart`` (during the run) or ``resume`` (after its end or loss). ``uncommitted`` and
         ``aborted`` are as in `restart.RecoveredSyncer`, ``cut`` is the checkpoint to which a resume returned, from
-        `restart.cut_of`.
+        `restart.cut_of`. ``staleness_ceiling`` is the largest ``max_staleness`` that the host's memory allows. It is
+        recorded, so that a replay on another host refuses the same values of a policy.
         """
         core = self._begin(now)
         state = core.state
@@ -109,6 +117,9 @@ class SyncerMachine:
         detail = detail_of(state.rules)
         if cut is not None:
             detail["cut"] = cut
+        if staleness_ceiling is not None and state.fixed.work != FIXED and state.flags.policies_steer:
+            detail["staleness_ceiling"] = staleness_ceiling
+            state.staleness_ceiling = staleness_ceiling
         core.record(Kind.SYNCER_STARTED, reason=reason, detail=detail)
         if reason == "resume":
             state.finished = False  # it may have been shut down gracefully

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-from workbench.algorithms.context import PartContext
+import math
+
+from workbench.algorithms.assignments import LiveSettings
+from workbench.algorithms.context import PartContext, SteeringContext
 from workbench.algorithms.rng import sub_seed
 from workbench.protocol.records import UNSET
+from workbench.protocol.syncer import logged_values
+from workbench.protocol.syncer.policy_view import PolicyView
 from workbench.protocol.syncer.state import Round, SyncerCore
 
 
@@ -35,6 +40,19 @@ def of_round(core: SyncerCore, round_: Round, slot: str, learner: int = -1) -> P
         step=global_step(core, round_.t),
         version=version,
         elapsed=elapsed(core, state.rounds_done),
+    )
+
+
+def for_steering(core: SyncerCore, shared: PartContext) -> SteeringContext:
+    """Return a context that also has the settings in force, and the latest losses and logged values."""
+    state = core.state
+    view = state.policy_view or PolicyView()
+    return SteeringContext(
+        **vars(shared),
+        settings=LiveSettings(state.book.in_force()),
+        logged=logged_values.latest(state),
+        loss=view.loss([member.learner for member in state.members.values() if member.connected]),
+        validation_loss=math.nan if view.validation_loss is None else view.validation_loss,
     )
 
 

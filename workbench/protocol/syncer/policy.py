@@ -13,7 +13,6 @@ from workbench.algorithms.assignments import (
     Assignment,
     IllegalSetting,
     LastMerge,
-    LiveSettings,
     WorkContext,
     call_policy,
 )
@@ -22,6 +21,7 @@ from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.rng import sub_seed
 from workbench.config.aliases import documented_keys
 from workbench.config.combinations import FIXED, allows_deadlines
+from workbench.errors import ConfigError
 from workbench.protocol.events import MergeDone
 from workbench.protocol.syncer import logged_values, part_contexts, part_states, revisions
 from workbench.protocol.syncer.learner_settings import assignment_of
@@ -102,7 +102,7 @@ def _decide(core: SyncerCore, ctx: WorkContext) -> PolicyDecision:
         return PolicyDecision(failure=error)
     wanted = {key: value for key, value in result.settings.items() if not overlaps(key, view.taken)}
     values = _changed(state, wanted)
-    if values and (refusal := revisions.refusal_of(state, values)):
+    if values and (refusal := revisions.refusal_of(state, values) or _memory_refusal(state, values)):
         return PolicyDecision(failure=IllegalSetting.of(state.fixed.work, refusal))
     # A call that returns no state keeps it: many policies return early when a learner joins.
     if result.memory and (states := part_states.changes(state, {FOLDER: result.memory})):
@@ -114,6 +114,17 @@ def _decide(core: SyncerCore, ctx: WorkContext) -> PolicyDecision:
         values=values,
         new_keys=[key for key in result.settings if key not in view.steered],
     )
+
+
+def _memory_refusal(state: SyncerState, values: dict[str, Any]) -> ConfigError | None:
+    ceiling = state.staleness_ceiling
+    if not isinstance(ceiling, int) or values.get("max_staleness", 0) <= ceiling:
+        return None
+    line = (
+        f"max_staleness = {values['max_staleness']} may need more memory for late contributions than the syncer's "
+        f"machine has; allowed: up to {ceiling}"
+    )
+    return ConfigError(line, code="out_of_range", key="max_staleness")
 
 
 def _changed(state: SyncerState, values: dict[str, Any]) -> dict[str, Any]:
@@ -131,12 +142,12 @@ def _context(core: SyncerCore, shared: PartContext, last_merge: LastMerge | None
     state = core.state
     fixed = state.fixed
     settings = state.book.learner
-    view = _view(state)
     learners = tuple(member.learner for member in state.members.values() if member.connected)
     sequence_s = [median(state.members[learner].recent_sequence_s or [math.nan]) for learner in learners]
     merges = state.merges + (last_merge is not None)  # that merge is not committed yet
+    shared = replace(shared, elapsed=part_contexts.elapsed(core, merges + state.declined))
     return WorkContext(
-        **vars(replace(shared, elapsed=part_contexts.elapsed(core, merges + state.declined))),
+        **vars(part_contexts.for_steering(core, shared)),
         learners=learners,
         assignments=tuple(assignment_of(state, learner) for learner in learners),
         step_s=tuple(seconds * settings.batch * settings.accumulation for seconds in sequence_s),
@@ -149,8 +160,4 @@ def _context(core: SyncerCore, shared: PartContext, last_merge: LastMerge | None
         last_merge=last_merge,
         rounds=fixed.rounds,
         scripted=fixed.scripted,
-        settings=LiveSettings(state.book.in_force()),
-        logged=logged_values.latest(state),
-        loss=view.loss(learners),
-        validation_loss=math.nan if view.validation_loss is None else view.validation_loss,
     )

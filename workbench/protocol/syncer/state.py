@@ -352,9 +352,10 @@ class SyncerState(msgspec.Struct):
     gathered_bytes: dict[int, tuple[int, dict[int, int]]] | msgspec.UnsetType = msgspec.UNSET
     # Learners whose autosave is newer than their checkpoint, each with its last local step before the resume.
     autosaved: dict[int, int] | msgspec.UnsetType = msgspec.UNSET
-    logged: dict[str, LogEntry] | msgspec.UnsetType = msgspec.UNSET  # newest by name, under a work policy
+    logged: dict[str, LogEntry] | msgspec.UnsetType = msgspec.UNSET  # newest by name, for a policy or a trigger
+    staleness_ceiling: int | msgspec.UnsetType = msgspec.UNSET  # see `SyncerMachine.start`
     part_states: dict[str, str] | msgspec.UnsetType = msgspec.UNSET  # see `workbench.protocol.syncer.part_states`
-    policy_view: PolicyView | msgspec.UnsetType = msgspec.UNSET  # only under a custom work policy
+    policy_view: PolicyView | msgspec.UnsetType = msgspec.UNSET  # only under a custom work policy or trigger
 
     @property
     def flags(self) -> RuleFlags:
@@ -374,9 +375,10 @@ class SyncerState(msgspec.Struct):
         return self.members[learner]
 
     def show_policy(self, records: Sequence[Record]) -> None:
-        """Let a custom work policy know of the journal's next records."""
+        """Let a custom work policy or trigger know of the journal's next records."""
         if self.policy_view is msgspec.UNSET:
-            if not read_part(self.fixed.work).digest:
+            has_trigger = read_part(self.fixed.trigger).digest and self.flags.triggers_see_losses
+            if not (has_trigger or read_part(self.fixed.work).digest):
                 return
             self.policy_view = PolicyView()
         for record in records:

@@ -46,7 +46,7 @@ def declines(core: SyncerCore, round_: Round, admitted: list[Member]) -> bool:
     if not (summaries and all(summaries)) and reads_drift(value):  # an empty one stands for a drift that is not finite
         return False
     seed = sub_seed(state.fixed.seed, "trigger", round_.p, round_.t)  # by round, since a declined one keeps the version
-    ctx = replace(part_contexts.of_round(core, round_, "trigger"), seed=seed)
+    ctx = part_contexts.for_steering(core, replace(part_contexts.of_round(core, round_, "trigger"), seed=seed))
     before = part_states.memory(state, _key(round_))
     merges, memory = decision_of(value, summaries, ctx, before, state.flags.keeps_trigger_variables)
     round_.trigger_memory = msgspec.UNSET if memory == before else memory

@@ -266,7 +266,10 @@ class _MachineFollower:
         states.sent = 0
         revision = recovered.state.book.revision
         states.learner_settings = {at: settings for at, settings in states.learner_settings.items() if at <= revision}
-        actions = self._syncer.start(started.time_ns, started.reason, recovered.uncommitted, cut, recovered.aborted)
+        ceiling = started.detail.get("staleness_ceiling")
+        actions = self._syncer.start(
+            started.time_ns, started.reason, recovered.uncommitted, cut, recovered.aborted, ceiling
+        )
         self._note_actions(started.time_ns, actions)
 
     def _note_actions(self, now: int, actions: list[Action]) -> None:

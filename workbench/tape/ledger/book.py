@@ -24,11 +24,12 @@ CLOSED_FATES = (MERGED, OVERWRITTEN, NOT_MERGED, BLENDED, LOST, ROLLED_BACK)
 """Fates that an event assigns; tokens without one are local."""
 
 NOT_READY = "not_ready"
+CUSTOM_FOLD = "custom"
 
 
 def blend_key(alpha: float) -> float | str:
     """Return the key of blended tokens: the alpha of their fold, which a custom fold does not have."""
-    return "custom" if alpha == UNKNOWN_ALPHA else alpha
+    return CUSTOM_FOLD if alpha == UNKNOWN_ALPHA else alpha
 
 
 @dataclass
