@@ -9,8 +9,11 @@ import pytest
 
 import workbench as wb
 from tests.loop_client.fake_run import write_script
+from workbench.config import from_toml, load, to_toml
+from workbench.config.checkpoint_schedule import late_checkpoints
 from workbench.effects import arms
 from workbench.effects.store import read_pairs
+from workbench.sweeps.training import base_of
 from workbench.training.script.process import ScriptProcess
 
 pytestmark = pytest.mark.usefixtures("one_worker")
@@ -87,23 +90,27 @@ def cost_of_kill(run, pairs):
 
 
 @pytest.mark.parametrize(
-    ("source", "checkpoint_every"),
-    [(PREFETCHING, 19), pytest.param(EPOCHS, 0, marks=pytest.mark.slow)],
-    ids=["stream", "epochs"],
+    "source", [PREFETCHING, pytest.param(EPOCHS, marks=pytest.mark.slow)], ids=["stream", "epochs"]
 )
-def test_a_late_effect_trains_little_more_than_the_steps_after_its_fork(
-    tmp_path, monkeypatch, orders, source, checkpoint_every
-):
-    run = train(tmp_path, source, checkpoint_every=checkpoint_every)
+def test_a_late_effect_trains_little_more_than_the_steps_after_its_fork(tmp_path, monkeypatch, orders, source):
+    run = train(tmp_path, source)
     orders.clear()
     points, caveats = cost_of_kill(run, pairs=2)
     assert not caveats & {"from_the_start", "same_data", "unequal_fork"}
     steps_after = sum(arm[-1].tokens for arm in points.values())
-    steps_before = 0 if checkpoint_every else 2 * 160  # without a checkpoint, once for all arms
-    assert steps_after < orders["step"] - steps_before <= 1.5 * steps_after
+    assert steps_after < orders["step"] <= 1.5 * steps_after
     monkeypatch.setattr(arms, "EARLY_FORK_SHARE", math.inf)
     from_start, _ = cost_of_kill(run, pairs=1)
     assert all(points[arm] == from_start[arm] for arm in from_start)
+
+
+def test_checkpoints_halve_the_rest_of_a_scripts_run_unless_it_is_short_swept_old_or_has_its_own():
+    settings = {"script": ["python"], "fragments": 2, "sync_interval": 4, "rounds": 160}
+    config = load(**settings)
+    assert late_checkpoints(from_toml(to_toml(config))) == (80, 120, 140, 150)
+    released = from_toml(to_toml(config).replace("\ncheckpoints = 4", ""))
+    own_schedules = config.set(checkpoint_every=7), load(**settings, checkpoint_every=0)
+    assert not any(map(late_checkpoints, (config.set(rounds=40), base_of(config, {}), released, *own_schedules)))
 
 
 def test_state_that_acts_long_after_the_fork_sends_the_arms_to_the_start(tmp_path):

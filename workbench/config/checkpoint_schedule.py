@@ -1,16 +1,19 @@
-"""The checkpoints that small presets count in merges, so that a what-if can start near its fork.
+"""The checkpoints that small presets and scripts count in merges, so that a what-if can start near its fork.
 
 No user asked for these. So they replace no timed checkpoint, and runs that are made by the hundred go without them.
 """
 
 from __future__ import annotations
 
+from workbench.config.budgets import has_total, horizon_of
 from workbench.config.keys import flatten
 from workbench.config.methods import current_method, user_count
 from workbench.config.presets import PRESETS
 from workbench.config.schema import RunConfig
 
 CHECKPOINT_EVERY = "snapshot_every"
+SCRIPT_STEPS_MIN = 100
+"""Length from which the run of a script saves checkpoints for effects [global steps]."""
 
 
 def preset_interval(config: RunConfig) -> int:
@@ -23,6 +26,20 @@ def has_preset_checkpoints(config: RunConfig) -> bool:
     values = flatten(config)
     count = user_count(CHECKPOINT_EVERY, values, current_method(values, config.chosen_method))
     return 0 < preset_interval(config) == count.merges
+
+
+def late_checkpoints(config: RunConfig) -> tuple[int, ...]:
+    """Return the merges after which the run of a script saves a checkpoint, unless it has a schedule of its own.
+
+    Each halves the rest of the run. So the way from a checkpoint to a fork is no longer than one arm of an effect.
+    """
+    if not config.script.command or config.snapshot_every or config.snapshot_every_s:
+        return ()
+    if not has_total(config.rounds) or horizon_of(config) < SCRIPT_STEPS_MIN:
+        return ()
+    remaining = (config.rounds // 2**halvings for halvings in range(1, config.script.checkpoints + 1))
+    # The last merge of each fragment comes after the loop.
+    return tuple(config.rounds - merges for merges in remaining if merges > config.fragments)
 
 
 def autosave_interval_s(config: RunConfig) -> float:

@@ -20,7 +20,8 @@ DIGITS_SIDE = 8
 SCALED, PATCH = 32, 4
 """Side to which images of a folder are scaled, and side of a patch [pixels]."""
 
-SCRIPT_DEFAULTS = {"start_limit_s": 600.0, "inner.rate": 1.0, "rounds": 10**9}
+SCRIPT_CHECKPOINTS = "script.checkpoints"
+SCRIPT_DEFAULTS = {"start_limit_s": 600.0, "inner.rate": 1.0, "rounds": 10**9, SCRIPT_CHECKPOINTS: 4}
 """Defaults of a run with a script: each learner starts an interpreter, and the rate is a factor on the script's own.
 
 The highest ``rounds`` stands for no limit, until the script's trial has shown its length.
@@ -51,6 +52,8 @@ def completed(given: Mapping[str, Any]) -> dict[str, Any]:
     {'data.source': 'digits', 'data.holdout_every': 5, 'eval_batches': 45, 'model.context': 16, 'model.kind': 'vit'}
     """
     if given.get("script.command"):
+        if "snapshot_every" in given:  # also in a stored configuration, which leaves a 0 out
+            given = {SCRIPT_CHECKPOINTS: 0, **given}
         return {**SCRIPT_DEFAULTS, **given}
     if given.get("data.path") and "data.source" not in given:
         given = {**given, "data.source": "path", "data.path": join_paths(given["data.path"])}

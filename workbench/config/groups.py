@@ -521,6 +521,13 @@ class ScriptConfig:
         1e7,
         acts_with=SCRIPTED,
     )
+    checkpoints: int = setting(
+        0,
+        "checkpoints for late effects, after 1/2, 3/4, ... of the merges; with a script 4, but not in a sweep",
+        0,
+        16,
+        acts_with=SCRIPTED,
+    )
     batch_scale: float = setting(
         1.0,
         "factor on the N of {batch:N} in the command, which data_parallel and keep_global_batch set; 0: it stays text",

@@ -19,6 +19,7 @@ from workbench.config.chosen_method import ChosenMethod
 from workbench.config.data_paths import missing_paths
 from workbench.config.derived import (
     HUB,
+    SCRIPT_CHECKPOINTS,
     SCRIPT_DEFAULTS,
     completed,
     implied_changes,
@@ -308,7 +309,7 @@ def to_toml(config: RunConfig) -> str:
     return settings_toml(config) + chosen_method_toml(current_method(flatten(config), config.chosen_method))
 
 
-_WRITTEN_IF_SET = ("update_codec", "inner.delay_per", "inner.schedule_by")
+_WRITTEN_IF_SET = ("update_codec", "inner.delay_per", "inner.schedule_by", SCRIPT_CHECKPOINTS)
 """Keys that are left out at their defaults, since the digests and cache keys of such runs are older than they."""
 
 
@@ -389,6 +390,8 @@ def starting_point(config: RunConfig) -> RunConfig:
         changes["model.attention"] = XLA  # the default of earlier releases, and here the same as today's
     if base.snapshot_every and not config.snapshot_every:
         changes[CHECKPOINT_EVERY] = 0  # as in the presets of earlier releases, and in sweeps
+    if not config.script.checkpoints:
+        changes.pop(SCRIPT_CHECKPOINTS, None)  # likewise
     return replace(base, changes) if changes else base
 
 

@@ -9,6 +9,7 @@ import msgspec
 
 from workbench.algorithms.fragments import due_fragment, next_due, offsets
 from workbench.config import RunConfig, flatten
+from workbench.config.checkpoint_schedule import late_checkpoints
 from workbench.config.combinations import ALWAYS, FIXED, STAR, WHOLE, batch_unit, check_combinations
 from workbench.config.keys import (
     SETTINGS,
@@ -123,6 +124,7 @@ class FixedSettings(msgspec.Struct, gc=False, frozen=True):
     awaits_all: bool | msgspec.UnsetType = msgspec.UNSET  # likewise; unset for false, as in stored states
     # Tokens that advance the learning rate schedule by a step; unset, as in stored histories, if it follows the steps.
     schedule_step_tokens: int | msgspec.UnsetType = msgspec.UNSET
+    late_checkpoints: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET  # see the function of that name
 
     @property
     def fragments(self) -> int:
@@ -205,6 +207,7 @@ def fixed_settings_of(config: RunConfig) -> FixedSettings:
         admits_at_step=(config.eligibility, config.pace) == ("step", "steps"),
         captures_when_due=captures_when_due(config),
         schedule_step_tokens=step_tokens(config) if config.inner.schedule_by == "tokens" else msgspec.UNSET,
+        late_checkpoints=late_checkpoints(config) or msgspec.UNSET,
         awaits_all=awaits_all(config) or msgspec.UNSET,
     )
 

@@ -41,6 +41,7 @@ from workbench.config.aliases import documented_key, known_key
 from workbench.config.budgets import check_length
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
 from workbench.config.chosen_method import DEFAULT_METHOD
+from workbench.config.derived import SCRIPT_CHECKPOINTS
 from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
 from workbench.config.load import TYPED, asked, settings_toml
 from workbench.config.methods import METHODS, NO_LIMIT, is_whole, method_of
@@ -120,6 +121,8 @@ def base_of(
     options = _options_of_swept_parts(fixed, axes) | options_of_arms_parts(fixed, arms)
     shared = {key: value for key, value in fixed.items() if key not in options}
     base = load(**shared) if config is None else config.set(asked(shared))
+    if base.script.checkpoints and SCRIPT_CHECKPOINTS not in asked(shared):
+        base = base.set({SCRIPT_CHECKPOINTS: 0})
     if has_preset_checkpoints(base) and CHECKPOINT_EVERY not in asked(shared):
         return base.set({CHECKPOINT_EVERY: 0})  # they would take many times the space of the tapes
     return base

@@ -24,6 +24,7 @@ from workbench.analysis.tables import RunLike, Tables, config_of, opened, or_non
 from workbench.config import RunConfig
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
 from workbench.config.combinations import FIXED
+from workbench.config.derived import SCRIPT_CHECKPOINTS
 from workbench.config.emulation import emulated
 from workbench.config.keys import COMMAND
 from workbench.config.load import flatten
@@ -142,6 +143,7 @@ def _as_compared(config: RunConfig) -> dict[str, Any]:
     """Return the settings with a script's command as text; without one they lack its keys, as stored records do."""
     if config.script.command:
         unused = PLACEHOLDERS.keys() - placeholder_keys(config.script.command)
+        unused.add(SCRIPT_CHECKPOINTS)  # nobody chooses it, and baselines and sweeps have none
         settings = {key: value for key, value in flatten(config).items() if key not in unused}
         return settings | {COMMAND: command_text(config.script)}
     return {key: value for key, value in flatten(config).items() if not key.startswith("script.")}
@@ -454,5 +456,6 @@ def baseline(run: RunLike) -> RunConfig:
             "rounds": steps,
             "eval_every": max(1, round(every)) if config.eval_every else 0,
             CHECKPOINT_EVERY: 0 if has_preset_checkpoints(config) else config.snapshot_every,  # it has no preset
+            SCRIPT_CHECKPOINTS: 0,
         }
     )

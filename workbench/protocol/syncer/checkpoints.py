@@ -50,6 +50,8 @@ def is_due(core: SyncerCore) -> bool:
     since = state.rounds_done - state.snapshot_merges
     by_merges = 0 < fixed.snapshot_every_merges <= since
     by_time = 0 < fixed.snapshot_every_ns <= core.now - state.snapshot_at
+    if fixed.late_checkpoints:
+        by_merges = any(state.snapshot_merges < merges <= state.rounds_done for merges in fixed.late_checkpoints)
     return by_merges or by_time
 
 
