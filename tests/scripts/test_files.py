@@ -164,18 +164,28 @@ def test_a_script_that_resumes_restarts_and_replays_from_the_runs_start(project,
     assert contents(project) == before
 
 
-def test_a_program_that_would_overwrite_a_file_in_the_trial_is_refused_or_named(project, tmp_path, monkeypatch, caplog):
+@pytest.mark.parametrize("has_guard", [True, False])
+def test_a_script_whose_shell_overwrites_a_file_trains_and_its_replay_is_refused(project, monkeypatch, has_guard):
+    if not has_guard:
+        monkeypatch.setattr(write_guard, "is_available", lambda: False)
     monkeypatch.chdir(project)
     Path("train.py").write_text(RESUMES)
-    script = [sys.executable, "train.py", "echo > last.txt; false"]
-    with pytest.raises(errors.ScriptError) as raised:
-        wb.train_virtual(out=tmp_path / "run", script=script, **SETTINGS)
-    if write_guard.is_available():
-        assert raised.value.code == errors.WRITES
-        assert "last.txt" in str(raised.value)
-        assert Path("last.txt").read_text() == "last.txt"
-    else:
-        assert "last.txt" in caplog.text
+    script = [sys.executable, "train.py", f"echo $$ > {project}/last.txt"]
+    run = wb.train_virtual(out=project.parents[1] / "run", script=script, **SETTINGS)
+    assert "begins with 2.0\n" in (run.path / "logs/script-L0.log").read_text()
+    before = contents(project)
+    with pytest.raises(errors.ScriptError, match=r"last\.txt") as raised:
+        wb.replay(run.path)
+    assert raised.value.code == errors.WRITES
+    assert contents(project) == before
+
+
+def test_a_script_whose_shell_needs_a_folder_that_python_has_made_trains(project, tmp_path, monkeypatch):
+    monkeypatch.chdir(project)
+    Path("train.py").write_text(f"import os; os.makedirs('new', exist_ok=True){RESUMES}")
+    script = [sys.executable, "train.py", f"cp last.txt {project}/new/copy.txt"]
+    wb.train_virtual(out=tmp_path / "run", script=script, **SETTINGS)
+    assert Path("new/copy.txt").read_text() == "last.txt"
 
 
 def test_the_start_of_another_run_leaves_the_folder_of_an_old_copy(tmp_path, monkeypatch):

@@ -125,7 +125,8 @@ def _beside_a_script(file: dict[str, Any], typed: Mapping[str, Any]) -> dict[str
         refuse_ignored(() if is_whole(source) else source)
     if not is_whole(file) or file.get(COMMAND):
         return file
-    return file | {key: value for key, value in SCRIPT_DEFAULTS.items() if file.get(key) == SETTINGS[key].default}
+    unchosen = (key for key in SCRIPT_DEFAULTS if file.get(key) in (None, SETTINGS[key].default))
+    return file | {key: SCRIPT_DEFAULTS[key] for key in unchosen}
 
 
 def _base_of(values: Mapping[str, Any]) -> dict[str, Any]:

@@ -18,6 +18,7 @@ from workbench.replay.program import METHODS, ProgramStep, starts_process
 from workbench.replay.report import UNFIT, DifferenceLog
 from workbench.replay.syncer import CopiedState, StateStore
 from workbench.training.learner_arithmetic import LearnerArithmetic, StepResult
+from workbench.training.script.errors import WRITES, ScriptError
 from workbench.training.trainer import Program
 
 PLACE = "learner"
@@ -151,6 +152,8 @@ class ReplayedLearner:
         try:
             getattr(self, METHODS[r.kind])(step, r)
         except UNFIT as error:
+            if isinstance(error, ScriptError) and error.code == WRITES:
+                raise  # a refusal, which says nothing about the tape
             raise self.findings.impossible(step, PLACE, error) from error
 
     def _begin(self, step: ProgramStep, n: int) -> LearnerArithmetic:

@@ -15,10 +15,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from workbench.config.script_folder import present_path, working_folder
-from workbench.training.checkpoint_files import initial_path
 from workbench.training.script import write_guard
 from workbench.training.script.caches import cache_folders
 from workbench.training.script.changed_files import originals_folder
+from workbench.training.script.protection import FileProtection
 from workbench.training.script.startup.workbench_files import paths, views
 from workbench.training.script.startup.workbench_files.originals import TRACKED, OriginalFiles
 from workbench.training.script.unguarded import FolderWatch
@@ -31,7 +31,12 @@ SCRATCH_ROOT_MAX = 50
 """Longest folder for the scratch folder, in which multiprocessing makes sockets of at most 103 bytes [bytes]."""
 ANONYMOUS = re.compile(r"tmp\w{8}|w[bl]-|workbench-|pymp-|torchelastic_")
 """Start of the names of temporary files that no script asks for."""
-_DENIED = re.compile(r"^.*(?:Permission denied|Operation not permitted|cannot be opened).*$", re.MULTILINE)
+_DENIED = re.compile(r"^.*(?:Permission denied|Operation not permitted|cannot be opened|cross-device).*$", re.MULTILINE)
+_ABSOLUTE_PATH = re.compile(r"""(?<![\w.])/[^\s'"`\u2019:,)]+|(?<=['"\u2018])/[^'"\u2019]+""")
+_MISSING = re.compile(
+    r"(?im)^(?!FileNotFoundError).*(?:no such file|nonexistent|not exist|not found|(?:not|n't|to) (?:open|create)).*$"
+)
+"""A complaint about a path, but not that of Python, which has the view."""
 
 
 def scratch_folder() -> str:
@@ -45,7 +50,8 @@ class CopyFiles:
     """The view of the copy ``label``, whose own files go to ``folder`` and whose output goes to ``log``.
 
     ``cwd`` is the script's recorded working folder, and ``scratch`` a `scratch_folder`. A copy without a ``run``
-    answers a question about the run in ``source``, or makes the trial. `environment` adds to the given variables.
+    answers a question about the run in ``source``, or makes the trial, which may have less ``protection``.
+    The script's ``arguments`` may name further files. `environment` adds to the given variables.
     """
 
     def __init__(
@@ -59,6 +65,8 @@ class CopyFiles:
         log: Path,
         run: Path | None = None,
         source: Path | None = None,
+        arguments: Sequence[str] = (),
+        protection: FileProtection = FileProtection.FULL,
     ) -> None:
         self.cwd = os.path.realpath(working_folder(cwd))
         # Only a sweep records the inputs of its runs, and these must not change one another's.
@@ -67,6 +75,10 @@ class CopyFiles:
         caches = cache_folders(environment, self.cwd)
         logs = map(os.path.realpath, filter(None, [str(log), environment.get(LOG_VARIABLE)]))
         originals = "" if run is None else str(originals_folder(run))
+        if protection is FileProtection.NONE:
+            kind = views.RUN
+            originals = f"{scratch}/originals"
+        self._is_protected = run is None and protection is FileProtection.FULL
         shared = [scratch, *logs, *caches.values()]
         self._plan = views.ViewPlan(kind, label, scratch, str(folder.resolve()), originals, shared, str(STARTUP_PATH))
         self._overlay = self._plan.overlay()
@@ -82,13 +94,13 @@ class CopyFiles:
             self.environment["TMPDIR"] = self._make_temporary_folder()
             # Native code could not find, or not make, the parents of a cache that does not exist yet.
             self.environment |= {name: f"{scratch}/{name}" for name, path in caches.items() if not os.path.isdir(path)}
-        if kind == views.QUESTION:
+        if run is None:
             self.environment |= {"WANDB_MODE": "disabled", "PYTHONDONTWRITEBYTECODE": "1"}
-            if source is not None:
-                self._show_start(source, cwd)
-        self._watch = FolderWatch(self.cwd) if kind == views.QUESTION and not self.is_guarded else None
-        if self._watch is not None and source is not None and initial_path(source).exists():
-            self._watch.copy_outputs(self._overlay, initial_path(source).stat().st_mtime)
+        if kind == views.QUESTION and source is not None:
+            self._show_start(source, cwd)
+        self._watch = FolderWatch(self.cwd, arguments) if self._is_protected and not self.is_guarded else None
+        if self._watch is not None and source is not None:
+            self._watch.protect_outputs(self._overlay, source)
 
     @property
     def keeps_outputs(self) -> bool:
@@ -97,7 +109,7 @@ class CopyFiles:
 
     @property
     def is_guarded(self) -> bool:
-        return self._plan.kind == views.QUESTION and write_guard.is_available()
+        return self._is_protected and write_guard.is_available()
 
     def guarded(self, command: list[str]) -> list[str]:
         """Return a command that, in a question, cannot write past the view."""
@@ -117,10 +129,23 @@ class CopyFiles:
             self._is_starting = False
             Path(self._plan.start_marker).unlink(missing_ok=True)
 
-    def denied_write(self, output: str) -> str:
-        """Return the last line of a failed copy's output that may come from the guard, or ""."""
-        lines = _DENIED.findall(output) if self.is_guarded else []
-        return lines[-1].replace(self._overlay.root, "").strip() if lines else ""
+    def obstacle(self, output: str) -> tuple[str, FileProtection] | None:
+        """Return the line of a failed copy's output that points at the protection, and one that is not in its way."""
+        if self._plan.kind == views.RUN:
+            return None
+        for line in reversed(_MISSING.findall(output)):
+            if any(map(self._is_hidden, _ABSOLUTE_PATH.findall(line))):
+                return line.strip(), FileProtection.NONE
+        if self.is_guarded and (lines := _DENIED.findall(output)):
+            return lines[-1].replace(self._overlay.root, "").strip(), FileProtection.PYTHON_ONLY
+        return None
+
+    def _is_hidden(self, path: str) -> bool:
+        """Return whether only the copy's Python can have found an absolute path, or the folder of it."""
+        names = path, os.path.dirname(path)
+        return any(
+            not os.path.lexists(name) and os.path.lexists(self._overlay.find(name, paths.READ)[1]) for name in names
+        )
 
     def keep_prepared_data(self) -> None:
         """Give the new files of a copy that waits in ``join`` their real places, if it has read any of them again.

@@ -14,7 +14,7 @@ DIFFERS = "script_differs"
 REFUSED = "script_refused"
 """The client refused what the script does."""
 WRITES = "script_writes"
-"""In a question or the trial, native code tried to change a file of the user's."""
+"""Native code or another program needs the user's real files, which a question must not change."""
 
 
 class ScriptError(ConfigError):

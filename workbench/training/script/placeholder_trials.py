@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from statistics import median
 from typing import NamedTuple
 
@@ -19,6 +20,7 @@ from workbench.config.placeholders import AS_TEXT, BATCH_SCALE, STEPS, takes_bat
 from workbench.config.script_limits import rate_is_ignored
 from workbench.errors import ConfigError
 from workbench.training.script.program import EVALUATION_SEED, ScriptProgram
+from workbench.training.script.protection import FileProtection, with_most_protection
 from workbench.training.script.trainer import step_order
 from workbench.training.trainer import Program
 from workbench_loop.heads import MessageHead
@@ -131,10 +133,16 @@ def _check_steps(program: ScriptProgram, plain: TrialOutcome) -> None:
 
 def _trial(program: ScriptProgram, script: ScriptConfig, rate_scale: float = 1.0, first_step: int = 0) -> TrialOutcome:
     """Let a new copy make `TRIAL_STEPS` from the initial weights, beginning at the global step ``first_step``."""
+    return with_most_protection(partial(_measure, program, script, rate_scale, first_step), program.trial_protection)
+
+
+def _measure(
+    program: ScriptProgram, script: ScriptConfig, rate_scale: float, first_step: int, protection: FileProtection
+) -> TrialOutcome:
     config = program.config
     params = tensors_by_name(program.fragmentation, program.initial_weights(config))
     params = {name: values for name, values in params.items() if name not in program.description.statistics}
-    with closing(program.trial_copy(script, is_late=first_step > 0)) as process:
+    with closing(program.trial_copy(script, is_late=first_step > 0, protection=protection)) as process:
         process.ask({"kind": "read", "read": []}, params, limit=LIMIT)
         val_loss = math.nan
         # Evaluation may advance the script's own generators, so all trials of a command have it, or none.

@@ -29,6 +29,7 @@ from workbench.config.script_trust import require_trusted
 from workbench.training.script import errors, reaper
 from workbench.training.script.changed_files import path_of_others
 from workbench.training.script.copy_files import STARTUP_PATH, TEMPORARY_PREFIX, CopyFiles, scratch_folder
+from workbench.training.script.protection import FileProtection, FilesNeeded
 from workbench.utils.files import private
 from workbench_loop import preemption, wire
 from workbench_loop.heads import MessageHead
@@ -44,7 +45,7 @@ LOG_TAIL_BYTES = 1 << 16
 CAUSE_MAX = 200
 LOOPS = "learner.steps(n), or learner.epochs(n) and learner.batches(loader)"
 WRITE_ADVICE = (
-    "a trial, replay or what-if must not change your files, so let native code and other programs write to "
+    "a replay, what-if or sweep must not change your files, so let native code and other programs write to "
     "wl.folder(), which is {folder} in the command"
 )
 SOCKET_ROOT_MAX = 80
@@ -57,13 +58,14 @@ class CopyPlace(NamedTuple):
     """``label`` of a copy, the ``learner`` that it takes itself for, and the folder of its run.
 
     Without a ``run``, its own folder and its log are temporary; the log of a failure stays. Such a copy changes no file
-    of the user's, and sees those with which the run in ``source`` began.
+    of the user's, and sees those with which the run in ``source`` began. Only a trial has less ``protection``.
     """
 
     label: str
     learner: int = 0
     run: Path | None = None
     source: Path | None = None
+    protection: FileProtection = FileProtection.FULL
 
     @property
     def folder(self) -> Path:
@@ -169,10 +171,16 @@ class ScriptProcess:
 
     def fail(self, code: str, what: str) -> NoReturn:
         """End the copy, keep its log, and raise an error that says ``what`` the script did."""
+        self._fail_with(errors.ScriptError(self._message(what), code=code))
+
+    def _message(self, what: str) -> str:
+        return f"the script ({self.place.label}) {what}; its log: {self._log}"
+
+    def _fail_with(self, error: errors.ScriptError) -> NoReturn:
         self._log_removal.pop_all()
         self.close()
-        self._failure = errors.ScriptError(f"the script ({self.place.label}) {what}; its log: {self._log}", code=code)
-        raise self._failure
+        self._failure = error
+        raise error
 
     def _start(self, environment: dict[str, str], plan: CopyPlan) -> None:
         self.folder = folder = self._make_folder_and_log()
@@ -231,6 +239,8 @@ class ScriptProcess:
             log=self._log,
             run=self.place.run,
             source=self.place.source,
+            arguments=command[1:],
+            protection=self.place.protection,
         )
         self._cleanup.callback(files.close)
         notice_file = os.path.join(scratch, "notice")
@@ -301,9 +311,14 @@ class ScriptProcess:
             code = self._reaper.wait(EXIT_LIMIT_S)
         except subprocess.TimeoutExpired:
             self.fail(errors.RAISED, f"has left the run in {doing}, and does not exit")
-        if code and (denied := self.files.denied_write(self._log_tail())):
-            what = f"was denied a file ({_printable(denied)[: 2 * CAUSE_MAX]}), and failed{self._cause(code)}"
-            self.fail(errors.WRITES, f"{what}; {WRITE_ADVICE}")
+        if code and (obstacle := self.files.obstacle(self._log_tail())):
+            line, protection = obstacle
+            line = _printable(line)[: 2 * CAUSE_MAX]
+            what = f"was denied a file ({line}), and failed{self._cause(code)}; {WRITE_ADVICE}"
+            needed = FilesNeeded(self._message(what), code=errors.WRITES)
+            needed.line = line
+            needed.protection = protection
+            self._fail_with(needed)
         if not self.joined:
             what = f"failed before join{self._cause(code)}" if code else "ended without calling workbench_loop.join"
             self.fail(errors.NEVER_JOINED, what)

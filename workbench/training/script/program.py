@@ -37,6 +37,7 @@ from workbench.training.script.environment import script_environment
 from workbench.training.script.length import awaits_length, ending_after, ends_with_loop, length_warning
 from workbench.training.script.metrics import logged_by
 from workbench.training.script.process import CopyPlace, ScriptProcess
+from workbench.training.script.protection import FileProtection, with_most_protection
 from workbench.training.script.side_state import checkpointed_opt_state, has_weights, save_counters
 from workbench.training.script.start import (
     ScriptDescription,
@@ -73,6 +74,7 @@ class ScriptProgram:
     """
 
     concurrent_steps = 0
+    trial_protection = FileProtection.FULL
     fresh_data: FreshData | None = None
 
     def __init__(
@@ -116,20 +118,25 @@ class ScriptProgram:
         environment = script_environment(threads) | device_variables(config, counts, learner)
         environment[SEED_VARIABLE] = str(config.seed)
         plan = CopyPlan(learners=config.learners, is_trial=True)
-        place = CopyPlace("first copy", learner, source=source)
-        with closing(ScriptProcess(config.script, place, environment, plan)) as process:
-            if begins_run:
-                process.files.keep_prepared_data()
-            ours = {"threads": threads, "fragments": config.fragments, "fragmentation": config.fragmentation}
-            description = msgspec.convert(process.joined | ours | {"device_counts": counts}, ScriptDescription)
-            check_abilities(config, evaluates=description.evaluates, reads_rate_scale=description.reads_rate_scale)
-            tensors = _tensors(process, {"kind": "read", "read": list(description.tensors)})
-            tensors |= _tensors(process, {"kind": "read_local"})
-            if description.revision > FIRST_REVISION:
-                description = after_trial(description, process, config)
-            for name in description.tensors:
-                if not np.isfinite(tensors[name]).all():
-                    process.fail(errors.REFUSED, f"begins with NaN or infinity in {name}")
+
+        def trial(protection: FileProtection) -> tuple[ScriptDescription, dict[str, np.ndarray], FileProtection]:
+            place = CopyPlace("first copy", learner, source=source, protection=protection)
+            with closing(ScriptProcess(config.script, place, environment, plan)) as process:
+                if begins_run:
+                    process.files.keep_prepared_data()
+                ours = {"threads": threads, "fragments": config.fragments, "fragmentation": config.fragmentation}
+                description = msgspec.convert(process.joined | ours | {"device_counts": counts}, ScriptDescription)
+                check_abilities(config, evaluates=description.evaluates, reads_rate_scale=description.reads_rate_scale)
+                tensors = _tensors(process, {"kind": "read", "read": list(description.tensors)})
+                tensors |= _tensors(process, {"kind": "read_local"})
+                if description.revision > FIRST_REVISION:
+                    description = after_trial(description, process, config)
+                for name in description.tensors:
+                    if not np.isfinite(tensors[name]).all():
+                        process.fail(errors.REFUSED, f"begins with NaN or infinity in {name}")
+            return description, tensors, protection
+
+        description, tensors, protection = with_most_protection(trial, FileProtection.FULL)
         steps = description.shape.total_steps(config.learners)
         if awaits_length(config):
             config = ending_after(config, steps)
@@ -140,6 +147,7 @@ class ScriptProgram:
             ends_with_script=ends_with_loop(config, steps),
         )
         program = cls(config, corpus, description=description)
+        program.trial_protection = protection
         program._params = {name: tensors[name].astype(np.float32, copy=False) for name in description.tensors}
         program.frozen = {name: tensors[name] for name in description.local}
         return program
@@ -190,7 +198,7 @@ class ScriptProgram:
         validation_set = ValidationSet(f"{digest(identity):016x}", 0, 0, 0)
         return {"script": script, "yardstick": validation_set._asdict() if self.evaluates else None}
 
-    def trial_copy(self, script: ScriptConfig, is_late: bool) -> ScriptProcess:
+    def trial_copy(self, script: ScriptConfig, is_late: bool, protection: FileProtection) -> ScriptProcess:
         """Return a copy for a further trial. One that ``is_late`` may begin at any step, as a joining learner does."""
         description = self.description
         learners = self.config.learners
@@ -198,7 +206,9 @@ class ScriptProgram:
         if is_late:  # with another command, its scheduler need not begin as the first copy's did
             plan = replace(description.plan(learners), start=None)
         devices = device_variables(self.config, description.device_counts, 0)
-        return ScriptProcess(script, CopyPlace("trial"), script_environment(description.threads) | devices, plan)
+        self.trial_protection = protection
+        place = CopyPlace("trial", protection=protection)
+        return ScriptProcess(script, place, script_environment(description.threads) | devices, plan)
 
     def keep_start(self, run: Path) -> None:
         config = self.config

@@ -6,7 +6,7 @@ stdin however its writer ends, SIGKILL included. A process group would not do: `
 its own.
 
 If the writer is killed and the ``tracking_file`` exists, the script gets time to finish its trackers. The folder
-``scratch`` is removed at the end. Either may be "".
+``scratch`` is then removed too; a living writer may still look into it. Either may be "".
 """
 
 from __future__ import annotations
@@ -39,6 +39,8 @@ def main() -> int:
     order = json.loads(sys.stdin.buffer.readline())
     if sys.platform == "linux":  # orphans, such as the ranks of a killed torchrun, become children of this process
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    writer = os.getppid()
+    orphaned = threading.Event()
     notice_file = Path(order["notice_file"])
     # SLURM sends its notice to all processes of a job; this one must outlive those that ignore it.
     for notice in NOTICES:
@@ -50,7 +52,7 @@ def main() -> int:
     except OSError as error:
         sys.stderr.write(f"{error.filename}: {error.strerror}\n")
         return NOT_STARTED
-    threading.Thread(target=_await_release, args=[order["tracking_file"]], daemon=True).start()
+    threading.Thread(target=_await_release, args=[order["tracking_file"], orphaned], daemon=True).start()
     code = script.wait()
     if -code in NOTICES:  # it may have been only a shell or a launcher, and the run still needs the loop below it
         time.sleep(order["spread_s"])
@@ -60,7 +62,7 @@ def main() -> int:
     while _kill_descendants():
         with suppress(ChildProcessError):
             os.wait()
-    if order["scratch"]:
+    if order["scratch"] and (orphaned.is_set() or os.getppid() != writer):
         shutil.rmtree(order["scratch"], ignore_errors=True)
     return code if code >= 0 else SIGNALLED - code
 
@@ -70,9 +72,10 @@ def _announce(notice_file: Path) -> None:
         notice_file.touch(mode=0o600, exist_ok=False)
 
 
-def _await_release(tracking_file: str) -> None:
-    is_orphan = not os.read(sys.stdin.fileno(), 1)
-    if is_orphan and os.path.exists(tracking_file):
+def _await_release(tracking_file: str, orphaned: threading.Event) -> None:
+    if not os.read(sys.stdin.fileno(), 1):
+        orphaned.set()
+    if orphaned.is_set() and os.path.exists(tracking_file):
         time.sleep(TRACKERS_LIMIT_S)  # the script finds its socket closed, and its exit ends this process
     _kill_descendants()
 

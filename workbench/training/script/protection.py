@@ -1,0 +1,46 @@
+"""How far a trial is kept from the user's files. It gets less protection only if it fails because of it.
+
+The run that follows changes those files in any case, and a script that works alone must be able to train.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import TypeVar
+
+from workbench.training.script.errors import ScriptError
+
+logger = logging.getLogger(__name__)
+
+Result = TypeVar("Result")
+
+
+class FileProtection(Enum):
+    """Protection of the user's files from a copy that belongs to no run."""
+
+    FULL = auto()
+    PYTHON_ONLY = auto()  # native code and other programs write in place
+    NONE = auto()
+
+
+class FilesNeeded(ScriptError):
+    """A copy has failed with the ``line`` of output, and may get further with the weaker ``protection``."""
+
+    line: str
+    protection: FileProtection
+
+
+def with_most_protection(trial: Callable[[FileProtection], Result], protection: FileProtection) -> Result:
+    """Return the result of a trial, under as much of a ``protection`` as its script bears."""
+    try:
+        return trial(protection)
+    except FilesNeeded as needed:
+        logger.warning(
+            "the script's native code or another program needs your real files (%s), so its trial is repeated on "
+            "them, and replays, what-ifs and effects may be refused; let that code write to {folder}",
+            needed.line,
+        )
+        weaker = needed.protection
+    return with_most_protection(trial, weaker)
