@@ -30,7 +30,7 @@ ANSWERS = {
     "02_grace_window": ("0.1 s ties with 0.3 s", "is ahead of 0 s"),
     "03_merge_rules": ("kills: rda is ahead of mean", "corruption: rda, median and mean tie", "on the way, median"),
     "04_stale_work": ("Setting max_staleness = 0 would", "stale_gain"),
-    "05_custom_parts": ("✓ bit-exact", "rda: training loss "),
+    "05_custom_parts": ("✓ bit-exact", "gated and mean tie"),
     "06_methods": ("Finding: slow links: muloco* ends lowest",),
     "07_million_chips": ("Take 8 learners: 89%",),
     "08_pretraining": ("Finding: the validation loss went from 6.", "model.safetensors", " bits per byte"),
@@ -45,6 +45,7 @@ FEWER_RUNS = {
     "seeds=3": "seeds=2",
     "seeds=5": "seeds=2",
     "pairs=5": "pairs=2",
+    "[0.015, 0.03, 0.06]": "[0.015, 0.03]",
     "20_000": "2_000",
     'preset="lab-4"': 'preset="lab-4", rounds=12',
     "rounds=12, total_steps=240": "total_steps=12",  # after the line above: a study has one length

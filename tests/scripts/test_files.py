@@ -175,7 +175,7 @@ def test_a_script_whose_shell_overwrites_a_file_trains_and_its_replay_is_refused
     assert "begins with 2.0\n" in (run.path / "logs/script-L0.log").read_text()
     before = contents(project)
     with pytest.raises(errors.ScriptError, match=r"last\.txt") as raised:
-        wb.replay(run.path)
+        wb.replay(run.path).verify()
     assert raised.value.code == errors.WRITES
     assert contents(project) == before
 

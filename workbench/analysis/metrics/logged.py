@@ -119,11 +119,6 @@ def _folds_without_step(tables: Tables) -> set[int]:
     return {event for folds in waiting.values() for event in folds}
 
 
-def refusals_of(source: TableSource) -> list[str]:
-    """Return a message for each line of a part that logged a bad value."""
-    return LogChecker().new_refusals(tables_of(source).details.mentioning(LOGGED).values())
-
-
 def placed_entries(tables: Tables) -> tuple[list[LogEntry], dict[str, Array]]:
     """Return accepted entries in journal order and their coordinates (entry,), without the NaN of a dense table."""
     # A comparison may have replaced the run's evaluations by those on another validation set.

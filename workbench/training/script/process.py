@@ -336,11 +336,12 @@ class ScriptProcess:
         return f" (exit {code}): {_printable(lines[-1])[:CAUSE_MAX]}"
 
     def _collision(self) -> str:
-        """Return advice if the copy's last exception names a path that another copy has changed, else ""."""
+        """Return advice if the copy's last exceptions name a path that another copy has changed, else ""."""
         exceptions = _EXCEPTION.findall(self._log_tail())
         if self.place.run is None or not exceptions:
             return ""
-        path = path_of_others(self.place.run, self.place.label, exceptions[-1], self.files.cwd)
+        # A save in the background fails in its own thread, and the script then fails with another exception.
+        path = path_of_others(self.place.run, self.place.label, "\n".join(exceptions), self.files.cwd)
         return path and f"; another copy has written {_printable(path)}, so save in learner.folder inside the loop"
 
     def _log_tail(self) -> str:
