@@ -175,7 +175,8 @@ def test_a_value_is_in_the_row_of_its_call(run, name, per, coordinate):
 
 
 def test_every_fold_has_its_values_or_is_counted_as_missing(tmp_path):
-    run = wb.train_virtual(small(fold=fold, sync_interval=2, overlap=1), tmp_path / "run", FAULTS)
+    after_a_fold = [{"kind": "kill", "learner": 1, "at_s": 0.75, "down_s": 0.2}]
+    run = wb.train_virtual(small(fold=fold, sync_interval=2, overlap=1), tmp_path / "run", after_a_fold)
     logged = run.tape.wb.logged("delay")
     records = list(run.tape.wb.records())
     folds = [r for r in records if r.kind == Kind.UPDATE_FOLDED and r.value == UNKNOWN_ALPHA]

@@ -88,7 +88,7 @@ def _note_of(rows: Sequence[LostWork]) -> HealthNote:
         subject += f" may lose up to {lost} of the work (less whatever the custom fold keeps)"
     else:
         subject += f" loses {lost} of its work" if len(rows) == 1 else f" lose up to {lost} of their work"
-    if "first_s" in worst:
+    if all("first_s" in row for row in rows):  # a row from the ledger is about the whole run
         subject += f" from {min(row['first_s'] for row in rows):,.0f} to {max(row['last_s'] for row in rows):,.0f} s"
     return HealthNote(f"{subject}: {_cause_text(worst)}", learners, worst["settings"])
 

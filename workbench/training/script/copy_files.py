@@ -75,7 +75,7 @@ class CopyFiles:
         caches = cache_folders(environment, self.cwd)
         logs = map(os.path.realpath, filter(None, [str(log), environment.get(LOG_VARIABLE)]))
         originals = "" if run is None else str(originals_folder(run))
-        if protection is FileProtection.NONE:
+        if protection is FileProtection.NONE and kind_of_run == views.RUN:  # the runs of a sweep have private files too
             kind = views.RUN
             originals = f"{scratch}/originals"
         self._is_protected = run is None and protection is FileProtection.FULL

@@ -1,4 +1,4 @@
-"""How far a trial is kept from the user's files. It gets less protection only if it fails because of it.
+"""Protection of the user's files from a trial, which gets less of it only if it fails because of it.
 
 The run that follows changes those files in any case, and a script that works alone must be able to train.
 """
@@ -37,6 +37,8 @@ def with_most_protection(trial: Callable[[FileProtection], Result], protection: 
     try:
         return trial(protection)
     except FilesNeeded as needed:
+        if needed.protection is protection:
+            raise
         logger.warning(
             "the script's native code or another program needs your real files (%s), so its trial is repeated on "
             "them, and replays, what-ifs and effects may be refused; let that code write to {folder}",
