@@ -175,7 +175,7 @@ def test_a_variable_that_no_state_can_hold_is_named():
         return (lambda drift: 0), (lambda summaries: seen.add(len(seen)) or True)
 
     ctx = DriftContext(**vars(trial_context(4)), last_update=None)
-    lost = [lost_variable(RunConfig(trigger=part).trigger, np.ones(4), ctx) for part in (every_third, by_set)]
+    lost = [lost_variable(RunConfig(trigger=part).trigger, np.ones(4), ctx, ctx) for part in (every_third, by_set)]
     assert lost == ["", "seen"]
 
 
