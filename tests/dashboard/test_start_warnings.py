@@ -2,6 +2,7 @@
 
 import json
 import random
+import signal
 from unittest.mock import MagicMock
 
 import pytest
@@ -48,6 +49,20 @@ def test_live_page_shows_a_leak(start, leak):
     pane = warnings_pane(RunWatcher(attached))
     assert pane["visible"] == leak
     assert ("100%" in pane["object"] and "valid.jsonl" in pane["object"]) == leak
+
+
+def test_a_late_search_of_the_corpus_restores_sigterm_and_stops_the_run_only_if_interrupted(start, monkeypatch):
+    stop = MagicMock()
+    monkeypatch.setattr(launching.Run, "stop", stop)
+    monkeypatch.setattr(launching, "prepare_data", lambda config: (config, ""))
+    handler = signal.getsignal(signal.SIGTERM)
+    run = start(leak=False)
+    assert (signal.getsignal(signal.SIGTERM), stop.call_count) == (handler, 0)
+
+    monkeypatch.setattr(launching, "data_warnings", MagicMock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        launching.launch(preset("tiny-4"), run.path.with_name("interrupted"))
+    assert (signal.getsignal(signal.SIGTERM), stop.call_count) == (handler, 1)
 
 
 def test_model_note_is_among_the_warnings_of_the_page(start):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import subprocess
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +28,7 @@ from workbench.tape.outages import read_simulated
 from workbench.tape.run_folder import RunFolder, check_free, folder_for
 from workbench.training.room import Demand, refuse_oversized
 from workbench.training.scheduler import preview_run
+from workbench.utils.interrupts import sigterm_as_interrupt
 from workbench.utils.logs import log_notes
 from workbench.utils.paths import local_path
 
@@ -161,12 +161,14 @@ def _fit_to_ray_nodes(config: RunConfig) -> tuple[RunConfig, str, str]:
 
 def _warn_of_data(run: Run, folder: RunFolder, data: DataConfig) -> None:
     """Log and store the warnings about the corpus of a run that has started; an error or Ctrl-C stops the run."""
-    with ExitStack() as on_interrupt:
-        on_interrupt.enter_context(run)
-        warnings = data_warnings(data)
-        log_notes(logger, warnings, logging.WARNING)
-        _store_warnings(folder, warnings)
-        on_interrupt.pop_all()
+    try:
+        with sigterm_as_interrupt():
+            warnings = data_warnings(data)
+            log_notes(logger, warnings, logging.WARNING)
+            _store_warnings(folder, warnings)
+    except BaseException:
+        with run:  # leaving the block stops the run as this exception requires
+            raise
 
 
 def _store_warnings(folder: RunFolder, warnings: list[str]) -> None:
