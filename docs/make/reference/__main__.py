@@ -1,0 +1,24 @@
+"""Write the reference pages: ``python -m docs.make.reference``, or only some, as with ``settings api``."""
+
+from __future__ import annotations
+
+import sys
+
+from docs.make.reference import PAGES, made
+from docs.make.reference.markdown import DOCS
+
+
+def main() -> int:
+    by_stem = {name.rpartition("/")[2]: name for name in PAGES}
+    if unknown := sorted(set(sys.argv[1:]) - by_stem.keys()):
+        print(f"there is no page {unknown[0]}; allowed: {', '.join(by_stem)}", file=sys.stderr)
+        return 2
+    for stem in sys.argv[1:] or by_stem:
+        name = by_stem[stem]
+        (DOCS / f"{name}.md").write_text(made(name), encoding="utf-8")
+        print(f"docs/{name}.md")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

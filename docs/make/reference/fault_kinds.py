@@ -1,0 +1,37 @@
+"""The page of the kinds of fault."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from docs.make.reference.markdown import MADE
+from workbench.faults.kinds import FAULTS, PARTS, FaultParameter
+
+
+def fault_kinds() -> Iterator[str]:
+    """Kinds of fault with their keys and defaults."""
+    yield f"""# Fault kinds
+
+{MADE} [Faults](faults.md) shows how to use them.
+
+Each fault in a scenario has a `kind`, and one of `at_s`, `at_round` and `at_merge`. It also names a `learner`,
+unless it is `add` or a fault of the syncer. To repeat a fault, give it `every_s` and `times`. A `late` fault applies at
+the start of the run, so it has no `at_` key and cannot be repeated.
+
+Each key is listed with its default value, followed by the allowed values in brackets.
+
+| kind | effect | keys | available to `--chaos` |
+|---|---|---|---|"""
+    for kind, row in FAULTS.items():
+        keys = "; ".join(f"`{parameter.key}` {_values(parameter)}" for parameter in row.parameters)
+        yield f"| `{kind}` | {row.does} | {keys} | {'yes' if row.drawn else 'no'} |"
+
+
+def _values(parameter: FaultParameter) -> str:
+    """Return the usual value of a fault's parameter, and the others."""
+    if isinstance(parameter.usual, bool):
+        return str(parameter.usual).lower()
+    if isinstance(parameter.usual, str):
+        return f"{parameter.usual} ({', '.join(PARTS)})"
+    usual = "random" if parameter.usual < parameter.low else f"{parameter.usual:g}"
+    return f"{usual} ({parameter.low:g} to {parameter.high:g})"

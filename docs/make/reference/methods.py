@@ -1,0 +1,156 @@
+"""The page of the methods."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from docs.make.reference.markdown import MADE
+from workbench.config.aliases import documented_key
+from workbench.config.methods import COORDINATION, METHODS, Fidelity, SameAs
+
+BASE_METHODS = ("elastic_data_parallel", "diloco", "decoupled", "fedasync")
+"""Methods whose settings are listed in full; the others name what they change in the nearest of these."""
+
+
+def _method_settings(name: str) -> str:
+    values = {**COORDINATION, **METHODS[name].values}
+    bases = {"": COORDINATION}
+    if name not in BASE_METHODS:
+        bases |= {f"as `{base}`, with ": {**COORDINATION, **METHODS[base].values} for base in BASE_METHODS}
+    rows = []
+    for prefix, base in bases.items():
+        if base.keys() <= values.keys():
+            changed = [key for key, value in values.items() if (key, value) not in base.items()]
+            rows.append(prefix + ", ".join(f"`{documented_key(key)}` {_cell(values[key])}" for key in changed))
+    return min(rows, key=len)
+
+
+def methods() -> Iterator[str]:
+    """Methods with the settings that define them."""
+    yield f"""# Methods
+
+{MADE}
+
+A method is a named set of settings. Choose one with `workbench train --method diloco` or `wb.launch(method="diloco")`,
+and compare several with a [sweep](../analyse/sweeps.md).
+
+| method | | paper |
+|---|---|---|"""
+    for name, method in METHODS.items():
+        paper = f"[{method.paper}](https://arxiv.org/abs/{method.paper})" if method.paper else ""
+        yield f"| `{name}` | {method.about} | {paper} |"
+    yield """
+## Settings
+
+A method leaves other settings as they are, except that it resets topology, trigger, work and gradient delay. A
+configuration stores its method (`config.method`) and your values that the method replaced, so a switch to another
+method and back changes nothing. Naming the current method again resets its settings.
+
+| method | settings |
+|---|---|"""
+    yield from (f"| `{name}` | {_method_settings(name)} |" for name in METHODS)
+    yield """
+- Your own settings override those of the method, as in `--method diloco --set merge=rda`.
+- A learner takes the same number of steps under every method, unless you set `rounds`, which counts merges.
+  Asynchronous methods are an exception. There, the other learners make up for a slow or dead one, even past the end of
+  their learning rate schedule, and a later change of `learners` or `quorum` changes the number of steps. Compare such
+  methods at a fixed token budget, with `--until tokens=N`.
+- `data_parallel` trains in one process, with a global batch of `learners` times the batch size. In virtual time its
+  syncer takes no time. A real process without planned faults sends its params to the syncer every 10 steps
+  (a fifth of `eval_every`, at most 50), and ends with the same weights up to rounding.
+  It merges after every step if you set
+  `sync_interval`, `rounds`, `eval_every` or `checkpoint_every` above 0, with the method or after it.
+- `elastic_data_parallel` [sends gradients](../design/protocol.md#gradient-payloads). Without faults it equals
+  `data_parallel` up to rounding. A lost learner's batch is left out, unless `global_batch`
+  hands it to the others.
+- `local_adam` equals these two baselines only with `inner.optimizer=sgd` and no clipping.
+- The [cluster simulator](../analyse/clusters.md) has four of these methods.
+  Both the simulator and training accept `synchronous_diloco` for `diloco`.
+- Published outer learning rates (0.7 with a momentum of 0.9) are for large models.
+  The defaults are tuned for the built-in one.
+- Without overlap, `streaming_diloco` overwrites a learner's fragment with the merged one, because the learner has taken
+  no steps in the meantime that blending could preserve.
+- The asynchronous methods have a [pace by arrivals](../design/protocol.md#pace-by-arrivals).
+  `quorum` is FedBuff's buffer size, and `outer_learning_rate` FedAsync's mixing rate.
+  Their outer learning rates are not tuned.
+- The table assumes M = 4 learners. For another number, set `outer.every` of `async_local_sgd` to M, and `correct.rho`
+  of `heloco` to 1 / sqrt(M). With a quorum of K, staleness is about M / K, so `max_staleness` must be well above that.
+- With `heloco` the syncer holds and evaluates the look-ahead point from which the learners start.
+
+## With a file of settings
+
+| `--config FILE` is | `--method NAME` |
+|---|---|
+| a run's `config.toml`, or the output of `--keys` | switches its method, as `config.set(method=NAME)` does |
+| a short file that names another method, or has a value that NAME rules out | switches it too |
+| any other short file | is overridden by the file's values, as by `--set` |
+
+A switch converts `rounds` to the same number of steps, and the command prints which of the file's values it changed.
+A line `method = "NAME"` at the top of a run's `config.toml` switches it too. `--set` changes such a file as
+`config.set` does: DiLoCo's `quorum` follows `learners`.
+"""
+    yield from _fidelity()
+
+
+def _fidelity() -> Iterator[str]:
+    """Distance of each method from its paper or its authors' code, from the method's file."""
+    yield """## What is exact, emulated and left out
+
+All methods run on [one protocol](../design/protocol.md#topology-trigger-and-work), and
+[Findings](../results/findings.md#how-do-the-neighbouring-methods-compare) compares ten of them.
+We ran the reference implementations below, from GitHub, on the same small problems as ours, and `tests/virtual` holds
+their results. The *relative error* is the distance between the final params of the two implementations, divided by
+the distance that the params moved in training. A method *matches* if that error is below 1e-5. For the asynchronous
+methods we compared only the server's updates, by giving the reference's server the contributions as they arrived in
+our run.
+
+| method | compared with | agreement | emulated | what differs |
+|---|---|---|---|---|"""
+    for name, method in METHODS.items():
+        fidelity = method.fidelity or Fidelity()
+        left_out = f"Left out: {fidelity.left_out}." if fidelity.left_out else ""
+        differences = f"{fidelity.reading} {left_out}".strip()
+        compared_with = fidelity.compared_with or "nothing"
+        yield f"| `{name}` | {compared_with} | {fidelity.exact} | {fidelity.emulated} | {differences} |"
+    yield """
+`inspect`, a tape's card and the caveats of a verdict name what a run emulates. Gossip, rings and all-gathers are
+relayed by the syncer. Their bytes, and in virtual time their duration, are counted per logical link; a ring's latency
+counts once. A dropped contribution leaves its codec's residual as it was.
+
+On real links a learner of `sparseloco` or `demo` uploads its contribution once, and
+[downloads those of the others](../design/protocol.md#gathered-updates). Each learner then repeats the merge on its CPU.
+Because of that upload, the real traffic [exceeds the counted bytes](../results/benchmarks.md#the-network).
+Learners of `muloco` lack the outer momentum, so they download whole float32 fragments, as those of gossip and rings do.
+`inspect` shows the counted bytes as "sent by learners", and the relay's as "bytes" up and down.
+
+A learner that misses a gossip round continues from the mean model. With an odd number of learners one group has three.
+A pipeline is described as in `work.devices="1,0.5:2 1,1"`, where spaces separate learners and commas separate their
+devices. Each number is a device's speed relative to the learner's real device, and a number after a colon is how many
+layers fit on it. The emulation can slow a real process down, but cannot speed it up.
+
+The notebook `09_convex_methods` implements LoCoDL and API-BCD. From the digital-twin paper
+([2411.02323](https://arxiv.org/abs/2411.02323)) we implement the journal's hash chain and the
+[virtual twin](../analyse/replay.md#another-method-on-the-same-run); its radio and consensus protocol are left out.
+
+### What `decoupled_paper` still differs in
+
+Its fold, counters, weights, RDA and outer step follow the paper. It does not set the paper's
+[sizes and learning rates](../start/paper.md).
+
+- A round waits until K learners [reach its global step](../design/protocol.md#pacing-and-grace), and a backlog of whole
+  periods is skipped. In the paper, a step of any learner opens a round, so without a grace window rounds are up to M
+  times as frequent. Set [`pace=any_step`](../design/protocol.md#pace-by-any-step) for that behaviour.
+- A learner that lacks a fragment's newest version is left out of its round, because its contribution would undo
+  part of an outer step.
+- A large embedding or head is [split over fragments](../train/step.md). The paper keeps it in one.
+- NaN and infinity are refused, and their learner [replaces its state](../design/protocol.md#a-corrupt-state).
+- A returning learner takes every fragment from the syncer, besides a peer's state, so that no work counts twice.
+- The syncer is one machine with one journal, which `--syncers` divides by fragments. The paper has a shard for each
+  learner."""
+
+
+def _cell(value: Any) -> str:
+    if isinstance(value, SameAs):
+        return f"= `{value}`"
+    return "none" if value is None else str(value)
