@@ -14,7 +14,7 @@ from workbench.dashboard.components.effect_feed import EffectFeed
 from workbench.dashboard.effect_queue import QUESTIONS_MAX, EffectQueue
 from workbench.dashboard.folders import DEMO
 from workbench.effects import asking
-from workbench.effects.findings import HORIZON, read_findings
+from workbench.effects.findings import HORIZON, ProposedChange, read_findings
 from workbench.errors import ConfigError
 from workbench.views.timeline.effects import effect_track
 
@@ -33,7 +33,7 @@ def finding():
 
 def feed_of(queue, may_control=True):
     session = SimpleNamespace(may_control=may_control, site=SimpleNamespace(effects=queue), host=Mock())
-    timeline = SimpleNamespace(effects=[])
+    timeline = Mock(effects=[])
     return EffectFeed(session, DEMO, timeline), timeline
 
 
@@ -52,7 +52,7 @@ def test_clicks_queue_up_to_the_limit_and_a_cancelled_question_is_skipped(queue,
     viewer, timeline = feed_of(queue, may_control=False)
     viewer.update()
     viewer.on_message({"cancel": "kill:3:0"})
-    assert [track["is_open"] for track in timeline.effects] == [True] * QUESTIONS_MAX
+    assert [track["is_open"] for track in timeline.effects] == [False] + [True] * QUESTIONS_MAX
     accepted.pop(1).cancel()
     may_end.set()
     until(lambda: not queue.open_questions(), "all are answered")
@@ -78,6 +78,21 @@ def test_a_failure_to_look_further_says_why_and_keeps_the_answer(queue, finding,
     (track,) = timeline.effects
     assert named in track["status"] and track["band"]["mean"] == finding.band.mean
     assert asking.answer.call_args.kwargs["horizon"] == HORIZON
+    reloaded, timeline = feed_of(queue)
+    reloaded.update()
+    assert [later["status"] for later in timeline.effects] == [track["status"]]
+
+
+def test_a_proposed_change_has_one_row_with_its_failure_and_then_with_its_answer(queue, finding, monkeypatch):
+    monkeypatch.setattr(asking, "answer", Mock(side_effect=[ConfigError("no corpus"), finding]))
+    feed, timeline = feed_of(queue)
+    for incident, has_failed in (("quorum = 2", True), (finding.incident, False)):
+        feed.ask(ProposedChange("quorum = 2", {"quorum": 2}))
+        until(lambda: not queue.open_questions(), "it has ended")
+        feed.update()
+        (track,) = timeline.effects
+        assert (track["incident"], "no corpus" in track.get("status", "")) == (incident, has_failed)
+        timeline.show.assert_called_with(incident)
 
 
 @pytest.mark.parametrize(("sound", "damaged"), [(b"}}", b""), (b"The", b"\xff"), (b'"mean":[0.0,', b'"mean":[')])

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from workbench.dashboard.jobs import page_words
-from workbench.effects.findings import CostBand, EffectFinding
+from workbench.effects.findings import CostBand, EffectFinding, ProposedChange
 from workbench.errors import ConfigError, ReplayDiffers
 from workbench.host.worker_pool import WorkerDied
 from workbench.tape import TapeError, being_written
@@ -20,8 +20,9 @@ from workbench.utils.formatting import about
 
 logger = logging.getLogger(__name__)
 
-QUESTIONS_MAX = 4
+QUESTIONS_MAX = 16
 """Most questions that are being answered or wait for their turn."""
+FAILURES_KEPT = 100
 WARM_AGAIN_S = 240.0
 """Time after which workers are warmed up for the same run again; idle ones end a minute later."""
 INCIDENT = re.compile(r"[a-z_]{1,40}:\d{1,9}:\d{1,19}")
@@ -42,8 +43,9 @@ def _is_exiting() -> bool:
 
 @dataclass(eq=False)
 class EffectQuestion:
-    """A question about one incident of a run. The queue's thread writes these fields, and tabs read them.
+    """A question about a run. The queue's thread writes these fields, and tabs read them.
 
+    subject: an incident to leave out, or a change to try
     horizon: most merges that the answer should cover; 0 for the usual number
     finding, band: the answer from the finished pairs, and the band that includes those in training
     doing, left_s: while it is open, what is being done, and the time that this will still take if that is known
@@ -51,7 +53,7 @@ class EffectQuestion:
     """
 
     run: Path
-    incident: str
+    subject: str | ProposedChange
     horizon: int = 0
     finding: EffectFinding | None = None
     band: CostBand | None = None
@@ -59,6 +61,13 @@ class EffectQuestion:
     left_s: float | None = None
     problem: str = ""
     is_open: bool = True
+
+    @property
+    def incident(self) -> str:
+        """Its row in the list of interventions. A proposed change moves to that of its finding."""
+        if isinstance(self.subject, str):
+            return self.subject
+        return self.finding.incident if self.finding else self.subject.name
 
     @property
     def status(self) -> str:
@@ -88,7 +97,7 @@ class EffectQuestion:
 
 
 class EffectQueue:
-    """Open questions in the order of their turns.
+    """Open questions in the order of their turns, and the newest that failed.
 
     has_live_run: returns whether the server watches a running run, which must keep half of the cores
     may_warm_up: whether workers may be started before the first question
@@ -104,18 +113,22 @@ class EffectQueue:
     def open_questions(self, run: Path | None = None) -> list[EffectQuestion]:
         return [question for question in self._questions if question.is_open and run in (None, question.run)]
 
-    def ask(self, run: Path, incident: str, horizon: int = 0) -> EffectQuestion:
-        """Return the open question about an incident, a new one, or one that is refused since too many are open."""
+    def failed_questions(self, run: Path) -> list[EffectQuestion]:
+        return [question for question in self._questions if question.problem and question.run == run]
+
+    def ask(self, run: Path, subject: str | ProposedChange, horizon: int = 0) -> EffectQuestion:
+        """Return the open question about a subject, a new one, or one that is refused since too many are open."""
         with self._lock:
-            if same := [question for question in self.open_questions(run) if question.incident == incident]:
+            if same := [question for question in self.open_questions(run) if question.subject == subject]:
                 return same[0]
-            question, earlier = EffectQuestion(run, incident, horizon), self.open_questions()
+            question, earlier = EffectQuestion(run, subject, horizon), self.open_questions()
+            failed = [old for old in self._questions if old.problem and (old.run, old.subject) != (run, subject)]
+            self._questions = [*failed[-FAILURES_KEPT:], *earlier, question]
             if len(earlier) >= QUESTIONS_MAX:
                 question.close(f"At most {QUESTIONS_MAX} questions can be open at once. Wait for one, or cancel it.")
                 return question
             if earlier:
-                question.doing = f"Waiting for earlier questions (up to {QUESTIONS_MAX} can be open)"
-            self._questions = [*earlier, question]
+                question.doing = "Waiting for earlier questions"
             self._thread.submit(self._answer, question)
         return question
 
@@ -153,7 +166,7 @@ class EffectQueue:
 
             question.finding = answer(
                 question.run,
-                question.incident,
+                question.subject,
                 question.report,
                 horizon=question.horizon,
                 trust=self._trust,

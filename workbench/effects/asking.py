@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -20,7 +21,7 @@ from workbench.effects.comparison import PairedComparison, comparison_of, incide
 from workbench.effects.design import Design
 from workbench.effects.drafts import ArmDraft, read_drafts
 from workbench.effects.equivalents import CALIBRATION_PAIRS
-from workbench.effects.findings import HORIZON, PAIRS, CostBand, EffectFinding
+from workbench.effects.findings import HORIZON, PAIRS, CostBand, EffectFinding, ProposedChange
 from workbench.effects.store import ARMS, ArmCurve, Pair
 from workbench.effects.workers import Background, train_here, workload_of
 from workbench.errors import ConfigError, ReplayDiffers
@@ -28,6 +29,7 @@ from workbench.host.worker_pool import POLL_S
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
 from workbench.replay.environment import check_room_for, process_setup_of
+from workbench.replay.what_if.api import question_of
 from workbench.replay.what_if.plan import Planner, WhatIfQuestion
 from workbench.tape import being_written, open_tape
 from workbench.training.placement import available
@@ -56,15 +58,21 @@ class ProgressReport(Protocol):
 
 
 def answer(
-    run: Path, incident: str, report: ProgressReport, *, horizon: int = 0, trust: bool = False, is_beside_run: bool
+    run: Path,
+    incident: str | ProposedChange,
+    report: ProgressReport,
+    *,
+    horizon: int = 0,
+    trust: bool = False,
+    is_beside_run: bool,
 ) -> EffectFinding:
-    """Train `PAIRS` pairs without an incident in worker processes, as `workbench.effect` would, and store them.
+    """Train `PAIRS` pairs for a question in worker processes, as `workbench.effect` would, and store them.
 
     Parameters
     ----------
     run : Path
-    incident : str
-        As a timeline names it.
+    incident : str or ProposedChange
+        What to leave out, as a timeline names it, or what to change.
     report : ProgressReport
         Called several times a second.
     horizon : int
@@ -74,7 +82,8 @@ def answer(
     is_beside_run : bool
         Whether a run is live on this machine; see `Background`.
     """
-    _await_merges(run, incident, report)
+    if isinstance(incident, str):
+        _await_merges(run, incident, report)
     report("Reading the tape")
     planner = planner_of(run, trust)
     horizon_max = horizon or (None if _has_reached_its_end(planner) else HORIZON)
@@ -144,7 +153,10 @@ def _has_reached_its_end(planner: Planner) -> bool:
     return next((record.reason for record in ends), "") in REACHED
 
 
-def _question(planner: Planner, incident: str) -> WhatIfQuestion:
+def _question(planner: Planner, incident: str | ProposedChange) -> WhatIfQuestion:
+    if isinstance(incident, ProposedChange):
+        question = question_of(planner.tape, incident.values, incident.from_round, incident.without, None, ())
+        return replace(question, paired=True)
     for recorded in incidents_of(planner.outline):
         if recorded.incident == incident:
             return WhatIfQuestion(without=(recorded.without,), paired=True)

@@ -6,7 +6,9 @@ Reading one needs neither JAX nor a plan, and writes nothing.
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -62,6 +64,16 @@ class EffectFinding(msgspec.Struct, kw_only=True):
     inputs: dict[str, str] = {}  # of its pairs
     is_outdated: bool = False  # its sentence and caveats then say so
     band: CostBand
+
+
+class ProposedChange(NamedTuple):
+    """A question about something that the run did not have, in the arguments of `workbench.effect`."""
+
+    name: str  # stands for it until its finding has a name
+    values: Mapping[str, Any] = {}
+    from_round: int | None = None
+    without: tuple[str, ...] = ()
+    time_s: float = 0.0  # where it begins to act, from the start of training
 
 
 def fault_incident(kind: str, process: int, time_ns: int) -> str:

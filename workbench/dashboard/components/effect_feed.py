@@ -12,20 +12,20 @@ from workbench.dashboard.components.callbacks import Timer
 from workbench.dashboard.components.timeline import Timeline
 from workbench.dashboard.effect_queue import INCIDENT, EffectQuestion
 from workbench.dashboard.session import Session
-from workbench.effects.findings import HORIZON, PAIRS
+from workbench.effects.findings import HORIZON, PAIRS, ProposedChange
 from workbench.views.timeline.effects import effect_track
 from workbench.views.timeline.model import EffectTrack
 
 POLL_MS = 250
-QUESTIONS_KEPT = 100
 
 
 class EffectFeed:
-    """Keeps the ``effects`` of a timeline up to date, also with the open questions of other tabs about the run."""
+    """Keeps the ``effects`` of a timeline up to date, also with the questions of other tabs about the run."""
 
     def __init__(self, session: Session, run: Path, timeline: Timeline) -> None:
         self._session, self._run, self._timeline, self._queue = session, run, timeline, session.site.effects
-        self._questions: dict[str, EffectQuestion] = {}
+        self._awaited: list[EffectQuestion] = []
+        self._shown: tuple[EffectQuestion, str] | None = None
         self._answers: dict[str, EffectTrack] = {}
         self._timer: Timer | None = None
 
@@ -36,30 +36,44 @@ class EffectFeed:
     def add_stored(self, tracks: Iterable[EffectTrack]) -> None:
         self._answers |= {track["incident"]: track for track in tracks}
 
+    def ask(self, subject: str | ProposedChange) -> None:
+        """Queue a question and choose its row, if this tab may control the run."""
+        if self._session.may_control:
+            horizon = self._next_horizon(subject) if isinstance(subject, str) else 0
+            question = self._queue.ask(self._run, subject, horizon)
+            self._awaited.append(question)
+            self._shown = question, ""
+            self.update()
+
     def on_message(self, message: Mapping[str, Any]) -> None:
         """Act on a timeline's ``ask``, ``cancel`` or ``offered``, if this tab may control the run."""
         if not self._session.may_control:
             return
         if INCIDENT.fullmatch(incident := str(message.get("ask"))):
-            self._questions[incident] = self._queue.ask(self._run, incident, self._next_horizon(incident))
-            self.update()
-        elif question := self._questions.get(str(message.get("cancel"))):
-            question.cancel()
-            self.update()
+            self.ask(incident)
         elif INCIDENT.fullmatch(incident := str(message.get("offered"))):
             self._queue.warm_up(self._run, incident)
+        for question in self._awaited:
+            if question.incident == message.get("cancel"):
+                question.cancel()
 
     def update(self) -> None:
         """Show how far the questions are, and go on doing so while one is open."""
-        self._questions |= {question.incident: question for question in self._queue.open_questions(self._run)}
-        self._questions = dict(list(self._questions.items())[-QUESTIONS_KEPT:])
-        asked = {incident: self._track(question) for incident, question in self._questions.items()}
+        questions = dict.fromkeys([*self._awaited, *self._queue.open_questions(self._run)])
+        self._awaited = [question for question in questions if question.is_open]
+        for question in questions:
+            if question not in self._awaited:
+                self._keep_answer(question)
+        unanswered = [*self._queue.failed_questions(self._run), *self._awaited]
+        asked = {track["incident"]: track for track in map(self._track, unanswered)}
         if (tracks := list((self._answers | asked).values())) != self._timeline.effects:
             self._timeline.effects = tracks
-        is_busy = any(track["is_open"] for track in asked.values())
-        if is_busy and self._timer is None:
+        if self._shown is not None and (incident := self._shown[0].incident) != self._shown[1]:
+            self._shown = self._shown[0], incident
+            self._timeline.show(incident)
+        if self._awaited and self._timer is None:
             self._timer = self._session.host.every(self.update, POLL_MS)
-        elif not is_busy and self._timer is not None:
+        elif not self._awaited and self._timer is not None:
             self._timer.stop()
             self._timer = None
 
@@ -69,12 +83,17 @@ class EffectFeed:
             return 0
         return known["horizon"] if known["pairs"] < PAIRS else max(HORIZON, 2 * known["horizon"])
 
+    def _keep_answer(self, question: EffectQuestion) -> None:
+        """Keep the finding of a closed question, unless it was interrupted with fewer pairs than the known one has."""
+        known, finding = self._answers.get(question.incident), question.finding
+        if finding is not None and finding.pairs >= min(known["pairs"] if known else 1, PAIRS):
+            self._answers[question.incident] = effect_track(finding)
+
     def _track(self, question: EffectQuestion) -> EffectTrack:
-        is_open = question.is_open  # first: the finding is final once the question is closed
-        track, finding = self._answers.get(question.incident), question.finding
+        is_open, finding = question in self._awaited, question.finding
+        track = self._answers.get(question.incident, {"incident": question.incident})
         if finding is not None and is_open:
             track = effect_track(msgspec.structs.replace(finding, band=question.band or finding.band))
-        elif finding is not None and finding.pairs >= min(track["pairs"] if track else 1, PAIRS):
-            track = self._answers[question.incident] = effect_track(finding)
-        progress: EffectTrack = {"incident": question.incident, "status": question.status, "is_open": is_open}
-        return {**(track or progress), **progress}
+        elif isinstance(question.subject, ProposedChange):
+            track = {"name": question.subject.name, "t": question.subject.time_s, **track}
+        return {**track, "status": question.status, "is_open": is_open}

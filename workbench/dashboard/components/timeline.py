@@ -76,9 +76,9 @@ class Timeline(pn.custom.JSComponent):
         """Do what a key does, such as ``play`` or ``closer``."""
         self._send_msg({"act": action})
 
-    def ask(self, incident: str) -> None:
-        """Do what "What if not?" does for a fault or a change."""
-        self._send_msg({"ask": incident})
+    def show(self, incident: str) -> None:
+        """Choose a row of the list of interventions."""
+        self._send_msg({"show": incident})
 
     def _handle_msg(self, data: Any) -> None:
         if isinstance(data, dict) and self.on_message is not None:

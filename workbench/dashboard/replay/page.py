@@ -373,7 +373,7 @@ class ReplayView:
     def _ask(self, key: str, to: str, without: str, more: str) -> None:
         """Ask what a fault cost, or put proposed settings into the form."""
         if without:
-            self.timeline.ask(without)
+            self.effects.on_message({"ask": without})
             self.browser.reveal("timeline")
         else:
             self.fork.fill(key, to, more=more)

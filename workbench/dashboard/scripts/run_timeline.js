@@ -11,6 +11,6 @@ export function render({ model, el }) {
   model.on("data_json", () => timeline.update(data()));
   model.on("position", () => timeline.update(model.position));
   model.on("side", showSide);
-  model.on("msg:custom", message => message.ask ? timeline.ask({ incident: message.ask }) : timeline.act(message.act));
+  model.on("msg:custom", message => message.show ? timeline.showSubject(message.show) : timeline.act(message.act));
   model.on("remove", timeline.remove);
 }

@@ -12,7 +12,7 @@ const subjectsOf = ({ data, effects, can_ask }) => {
   ].filter(({ incident }) => incident && (can_ask || answers.has(incident))).map(subject => [subject.incident, { ...subject, happened: true }]));
   for (const [incident, effect] of answers) {
     if (subjects.has(incident)) subjects.get(incident).effect = effect;
-    else if (effect.band) subjects.set(incident, { incident, name: effect.name, t: effect.band.t[0], effect });
+    else if (effect.name) subjects.set(incident, { incident, name: effect.name, t: effect.band?.t[0] ?? effect.t, effect });
   }
   return [...subjects.values()].sort((a, b) => a.t - b.t);
 };

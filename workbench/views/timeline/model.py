@@ -131,12 +131,14 @@ class SettingChange(TypedDict):
 class EffectTrack(TypedDict):
     """The cost of a fault or a change; most fields are those of a `workbench.effects.findings.EffectFinding`.
 
+    t: where a proposed change acts, as long as it has no band
     again: label of the button that would improve the answer; "" if nothing would
     is_open, status: whether a server is computing it, and how far that is or why it stopped
     """
 
     incident: str
     name: NotRequired[str]
+    t: NotRequired[float]
     sentence: NotRequired[str]
     caveats: NotRequired[list[str]]
     pairs: NotRequired[int]

@@ -62,8 +62,8 @@ function createTimeline(host, { report = null, pageKeys = false } = {}) {
   // Holds a subject until the user moves the cursor, and brings the whole of its effect into view.
   timeline.showSubject = incident => {
     const subject = state.subjects.find(each => each.incident === incident);
-    if (!subject) return;
     state.subject = incident;
+    if (!subject) return;
     if (state.live && state.following) return changed({ subject_s: subject.t });
     const end = Math.max(subject.effect?.band?.t.at(-1) ?? subject.t, subject.t), margin = (end - subject.t) / 8 || width() / 4;
     if (subject.t < state.view[0] || end > state.view[1]) setView(subject.t - margin, Math.max(end - subject.t + 1.25 * margin, width()));
