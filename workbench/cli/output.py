@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO, cast
 
 from rich.console import Console, Group, RenderableType
-from rich.table import Table
 from rich.text import Text
 
+from workbench.cli.fitted_table import FittedTable
 from workbench.config import registry
 from workbench.utils import formatting
 from workbench.utils.files import typed
@@ -129,24 +129,15 @@ def _plain(value: Any) -> Any:
 
 def aligned(title: str, heads: Sequence[str], rows: Sequence[Sequence[str]]) -> RenderableType:
     """Return a table of texts; columns whose head begins with ``>`` are aligned right."""
-    drawn = Table(box=None, pad_edge=False, header_style="dim", show_header=any(heads))
-    for head in heads:
-        drawn.add_column(head.removeprefix(">"), justify="right" if head.startswith(">") else "left", overflow="fold")
-    for row in rows:
-        drawn.add_row(*row)
-    return _titled(title, drawn)
+    return _titled(title, FittedTable(heads, rows))
 
 
 def pairs(title: str, rows: Sequence[tuple[str, Any]]) -> RenderableType:
-    drawn = Table(box=None, pad_edge=False, show_header=False)
-    drawn.add_column(style="dim")
-    drawn.add_column(overflow="fold")
-    for label, value in rows:
-        drawn.add_row(label, formatting.number(value))
-    return _titled(title, drawn)
+    cells = [(Text(label, style="dim"), formatting.number(value)) for label, value in rows]
+    return _titled(title, FittedTable(("", ""), cells))
 
 
-def _titled(title: str, drawn: Table) -> RenderableType:
+def _titled(title: str, drawn: FittedTable) -> RenderableType:
     """Return a table under its title, which may be wider than the table."""
     return Group(Text(title, style="bold"), drawn) if title else drawn
 

@@ -209,8 +209,16 @@ def _table(results: xr.Dataset, by: str = "") -> list[Any]:
             )
             if failure := row.pop():
                 failures.append(f"{settings or 'runs'}: {failure}")
-    names = [documented_key(head) if head in results.dims else f">{head}" for head in heads]
-    return [output.aligned(title, names, rows), *failures]
+    return [output.aligned(title, [_head(head, results) for head in heads], rows), *failures]
+
+
+def _head(name: str, results: xr.Dataset) -> str:
+    """Return the head of a column for `output.aligned`: a setting by its documented name, and numbers aligned right."""
+    from workbench.sweeps.published import PAPER_HEAD
+
+    if name in results.dims:
+        return documented_key(name)
+    return name if name == PAPER_HEAD else f">{name}"
 
 
 def _beside_the_paper(results: xr.Dataset) -> list[Any]:
@@ -224,5 +232,5 @@ def _beside_the_paper(results: xr.Dataset) -> list[Any]:
         shown = [*results.dims, "validation loss", "goodput", "time [s]", PAPER_HEAD]
         columns = [index for index, head in enumerate(heads) if head in shown]
         cells = [[row[index] for index in columns] for row in rows]
-        parts.append(output.aligned("beside the paper", [heads[index] for index in columns], cells))
+        parts += ["", output.aligned("beside the paper", [_head(heads[index], results) for index in columns], cells)]
     return [*parts, *filter(None, [paper_note(results)])]

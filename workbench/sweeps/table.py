@@ -10,6 +10,7 @@ import xarray as xr
 from workbench.analysis.run_sets.logged import logged_variables
 from workbench.analysis.run_sets.sweep_files import FINISHED
 from workbench.analysis.statistics import mean_interval
+from workbench.config.aliases import documented_key
 from workbench.sweeps.arms import PAPER
 from workbench.sweeps.published import PAPER_HEAD
 from workbench.utils.formatting import mean_text
@@ -33,7 +34,11 @@ def summary_rows(sweep: xr.Dataset, by: str = "") -> tuple[list[str], list[list[
     If the sweep is decided ``by`` a logged value, that follows the validation loss.
     """
     dims = [str(dim) for dim in sweep["val_loss"].dims if dim != "seed"]
-    tuned = {str(name): (str(name), "g") for name in sweep.data_vars if str(name).startswith(TUNED)}
+    tuned = {
+        name: (TUNED + documented_key(name.removeprefix(TUNED)), "g")
+        for name in map(str, sweep.data_vars)
+        if name.startswith(TUNED)
+    }
     columns = {name: column for name, column in COLUMNS.items() if name in sweep} | tuned
     if by in logged_variables(sweep).values():
         columns = {by: (by, ".4g"), "tokens": COLUMNS["tokens"], **tuned}  # a terminal has no room for all
