@@ -62,7 +62,7 @@ def view_width_s(page):
     return end_s - start_s
 
 
-def test_the_line_of_the_loss_passes_through_the_evaluations(show, data):
+def test_the_line_of_the_loss_passes_through_the_evaluations_and_is_dotted_in_a_gap(show, data):
     drawn, validation = DrawnTimeline(show(DURING_KILL)), data["validation"]
     clear = [(t, y) for t, y in zip(validation["t"], validation["y"], strict=True) if 3 < t < 38 and abs(t - 7.7) > 0.2]
     rows = [np.flatnonzero(drawn.mask(LIGHT.text)[LOSS_ROWS, drawn.x(time_s)]).mean() for time_s, _ in clear]
@@ -70,6 +70,11 @@ def test_the_line_of_the_loss_passes_through_the_evaluations(show, data):
     slope, offset = np.polyfit(losses, rows, 1)
     assert len(rows) > 15 and slope < -20
     assert rows == pytest.approx([slope * loss + offset for loss in losses], abs=1.5)
+
+    validation = {"t": [0, 2, 4, 6, 36], "y": [4, 3.9, 3.8, 3.7, 3]}
+    drawn = DrawnTimeline(show(DURING_KILL, data | {"validation": validation}))
+    is_ink = drawn.mask(LIGHT.text, 80)[LOSS_ROWS].any(0)
+    assert is_ink[drawn.x(0) : drawn.x(6)].all() and 0.1 < is_ink[drawn.x(10) : drawn.x(35)].mean() < 0.6
 
 
 def test_lanes_show_steps_faults_and_the_past_and_future_of_the_cursor(show):
@@ -166,13 +171,6 @@ def test_the_texts_of_an_effect_stay_text(show, data):
     page = show(DURING_KILL, data | {"effects": [effect]})
     assert page.locator(".tl-finding").inner_text() == MARKUP
     assert page.locator(".injected, .tl-ask:visible").count() == 0
-
-
-def test_a_gap_between_evaluations_is_dotted(show, data):
-    validation = {"t": [0, 2, 4, 6, 36], "y": [4, 3.9, 3.8, 3.7, 3]}
-    drawn = DrawnTimeline(show(DURING_KILL, data | {"validation": validation}))
-    is_ink = drawn.mask(LIGHT.text, 80)[LOSS_ROWS].any(0)
-    assert is_ink[drawn.x(0) : drawn.x(6)].all() and 0.1 < is_ink[drawn.x(10) : drawn.x(35)].mean() < 0.6
 
 
 def test_the_theme_turns_without_a_new_page(show):

@@ -25,7 +25,7 @@ from workbench.analysis.tables import tables_of_records
 from workbench.config import ConfigError
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
-from workbench.views.figure_style import AxisSpec, FigureStyle, _places
+from workbench.views.figure_style import AxisSpec, FigureStyle, _band_labels
 from workbench.views.palette import LIGHT, THEMES
 from workbench.views.sources import EventBand, bands, span_s
 
@@ -279,7 +279,6 @@ def test_names_of_faults_never_lie_over_each_other_or_beyond_the_edge() -> None:
     injected = [EventBand(3, "slow", "slow L0", 1.0 + n / 100, 2.0) for n in range(8)]
     across = AxisSpec("time_s", "time [s]", 0.0, 10.0)
     look = FigureStyle.of(640, 260, "light")
-    lines = [line for line, _ in _places(injected, across, look)]
-    assert sorted(lines) == [-1] * 5 + [0, 1, 2] and lines[:3] == [0, 1, 2]
-    [(_, at)] = _places([EventBand(3, "slow", "slow L0", 9.9, 10.0)], across, look)
-    assert 8.0 < at < 9.5
+    assert [label.line for label in _band_labels(injected, across, look)] == [0, 1, 2]
+    [label] = _band_labels([EventBand(3, "slow", "slow L0", 9.9, 10.0)], across, look)
+    assert (label.x, label.align) == (9.9, "right")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import holoviews as hv
 import numpy as np
@@ -126,9 +126,8 @@ def chart(
     """
     ensure_scripts()
     x, y = axes
-    places = _places(bands, x, style)
-    y = _with_room(y, style, max((line for line, _ in places), default=-1) + 1)
-    names = [(band.name, row, at) for band, (row, at) in zip(bands, places, strict=False) if row >= 0]
+    names = _band_labels(bands, x, style)
+    y = _with_room(y, style, max((name.line for name in names), default=-1) + 1)
     heights = {name: len(rows) - 1 - row for row, name in enumerate(rows)}
     behind = _grounds(bands, axes, style.theme, heights)
     overlay = hv.Overlay([*behind, *(layers or [_centred_label(empty, x, y, style.theme)])])
@@ -232,15 +231,25 @@ def _centred_label(text: str, x: AxisSpec, y: AxisSpec, theme: Theme) -> hv.Labe
     return label.opts(text_color=theme.faint, text_font_size="11pt", backend="bokeh")
 
 
+class BandLabel(NamedTuple):
+    """The name of a fault or change. Its ``align`` edge stands at the event's ``x``, at any width and zoom."""
+
+    text: str
+    line: int
+    x: float
+    align: Literal["left", "right"]
+
+    @property
+    def offset(self) -> int:
+        return 2 if self.align == "left" else -2
+
+
 @dataclass(frozen=True, eq=False)
 class ThemeHook:
-    """Hook that gives a figure its colours, and writes the names of faults at its upper edge.
-
-    names: text, line and x position of each
-    """
+    """Hook that gives a figure its colours, and writes the names of faults at its upper edge."""
 
     theme: Theme
-    names: Sequence[tuple[str, int, float]]
+    names: Sequence[BandLabel]
     tight: bool
 
     def __call__(self, plot: Any, element: Any) -> None:
@@ -258,27 +267,29 @@ class ThemeHook:
         figure.min_border_left, figure.min_border_right = LEFT, TIGHT_RIGHT if self.tight else RIGHT
         figure.toolbar.autohide = True
         figure.toolbar.logo = None
-        for text, row, x in self.names:
-            label = Label(x=x, y=Node(target="frame", symbol="top", offset=2 + LINE_HEIGHT * row), text=text)
-            label.update(text_baseline="top", text_color=self.theme.text, text_font_size="8pt", x_offset=2)
+        for name in self.names:
+            top = Node(target="frame", symbol="top", offset=2 + LINE_HEIGHT * name.line)
+            label = Label(x=name.x, y=top, text=name.text, text_align=name.align, x_offset=name.offset)
+            label.update(text_baseline="top", text_color=self.theme.text, text_font_size="8pt")
             figure.add_layout(label)
 
 
-def _places(bands: Sequence[EventBand], x: AxisSpec, style: FigureStyle) -> list[tuple[int, float]]:
-    """Return line and start of each fault's name, line -1 where it does not fit; none if there are too many."""
+def _band_labels(bands: Sequence[EventBand], x: AxisSpec, style: FigureStyle) -> list[BandLabel]:
+    """Return the names for which there is room; none if there are too many."""
     if len(bands) > NAMES_MAX:
         return []
     letter = (x.high - x.low) * LETTER_WIDTH / max((style.width or USUAL_WIDTH) - LEFT - RIGHT, 100)
     reach = [-np.inf] * LINES_MAX
-    places = []
+    labels = []
     for band in bands:
         width = letter * (len(band.name) + 1)
-        at = min(band.start_s, max(x.low, x.high - width))
-        line = next((n for n, end in enumerate(reach) if at > end), -1)
-        if line >= 0:
-            reach[line] = at + width
-        places.append((line, at))
-    return places
+        runs_right = x.high - band.start_s >= min(width, band.start_s - x.low)
+        left = band.start_s if runs_right else band.start_s - width
+        line = next((n for n, end in enumerate(reach) if left > end), None)
+        if line is not None:
+            reach[line] = left + width
+            labels.append(BandLabel(band.name, line, band.start_s, "left" if runs_right else "right"))
+    return labels
 
 
 def _with_room(y: AxisSpec, style: FigureStyle, lines: int) -> AxisSpec:

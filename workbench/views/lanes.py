@@ -172,7 +172,8 @@ def fault_layers(injected: Sequence[EventBand], window: LaneWindow) -> tuple[lis
     above: list[hv.Element] = []
     stops = np.array([band.kind in STOPS for band in injected])
     if stops.any():
-        box = _boxes(low[stops], high[stops], lane[stops], "stopped")
+        resumed = np.clip([band.acted_until_s for band in injected], low + window.least_s, high)
+        box = _boxes(low[stops], resumed[stops], lane[stops], "stopped")
         above.append(box.opts(color=theme.ground, line_alpha=0, hooks=[HatchHook(theme)], backend="bokeh"))
     kinds = [fault_word(band.kind) for band in injected]
     labels = hv.Labels((np.maximum(low, window.low), lane, kinds), ["time_s", "rows"], "fault")

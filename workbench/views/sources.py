@@ -33,6 +33,7 @@ class EventBand(NamedTuple):
     kind: ``kill``, ``nan``, …, or `SETTING`
     name: ``kill L1``, ``merge = mean``
     start_s, end_s: from the start of training [s]; a fault lasts until its target is back in merges
+    acted_until_s: the end of its injection, if that is known
     """
 
     process: int
@@ -40,6 +41,7 @@ class EventBand(NamedTuple):
     name: str
     start_s: float
     end_s: float
+    acted_until_s: float = np.inf
 
 
 def known(source: FigureSource) -> LoadedSource:
@@ -138,6 +140,7 @@ def bands(source: LoadedSource) -> list[EventBand]:
             fault_name(span.kind, span.process),
             float(run_tables.since_began(span.start_ns)),
             float(run_tables.since_began(span.end_ns)),
+            float(run_tables.since_began(span.injection_end_ns)),
         )
         for span in fault_spans(run_tables)
     ]
@@ -156,9 +159,9 @@ def marks(source: LoadedSource) -> list[EventBand]:
 
 def placed(injected: Sequence[EventBand], place: Callable[[Array], Array]) -> list[EventBand]:
     """Return bands on another axis: ``place`` takes times [s from the start of training] to places."""
-    ends = np.array([(band.start_s, band.end_s) for band in injected]).reshape(len(injected), 2)
-    moved = np.asarray(place(ends), float).tolist() if len(injected) else []
-    return [band._replace(start_s=a, end_s=b) for band, (a, b) in zip(injected, moved, strict=True)]
+    times_s = np.array([(band.start_s, band.end_s, min(band.acted_until_s, band.end_s)) for band in injected])
+    moved = np.asarray(place(times_s), float).tolist() if len(injected) else []
+    return [EventBand(band.process, band.kind, band.name, *at) for band, at in zip(injected, moved, strict=True)]
 
 
 SETTING = "setting"

@@ -261,6 +261,7 @@ def _name_faults(ax: Axes, finish: ThemeHook) -> None:
     for text in ax.texts:
         text.set_zorder(len(ax.get_children()))
         text.set_bbox({"facecolor": finish.theme.ground, "alpha": 0.75, "linewidth": 0, "pad": 1})
-    for name, row, x in finish.names:
-        offset = 2, -POINTS_PER_PIXEL * (2 + LINE_HEIGHT * row)
-        ax.annotate(name, (x, 1), offset, ("data", "axes fraction"), "offset points", va="top", fontsize=8)
+    for name in finish.names:
+        offset = name.offset, -POINTS_PER_PIXEL * (2 + LINE_HEIGHT * name.line)
+        coordinates = "data", "axes fraction"
+        ax.annotate(name.text, (name.x, 1), offset, coordinates, "offset points", ha=name.align, va="top", fontsize=8)

@@ -143,6 +143,7 @@ def _merge_track(merges: Sequence[LiveMerge], origin_s: float, explained: int) -
         "number": [merge.row for merge in merges],
         "t": [round(merge.time_s - origin_s, 6) for merge in merges],
         "quorum": [round(merge.quorum_s - origin_s, 3) for merge in merges],
+        "grace_end": [round(merge.quorum_s + merge.grace_s - origin_s, 3) for merge in merges],
         "count": [len(merge.learners) for merge in merges],
         "staleness": [max(merge.staleness, default=None) for merge in merges],
         "missing": [[absence.learner for absence in merge.absences] for merge in merges],

@@ -5,27 +5,29 @@ const FUTURE_ALPHA = { light: 0.42, dark: 0.52 };
 
 const mergeSpacing = (paint, shown) => (paint.right - paint.left) / Math.max(shown.length, 1);
 
-// The wait of a merge since its quorum, with its name if there is room inside, or after the merge before it.
-const drawGraceWindow = (paint, palette, middle, [previous_s, quorum_s, merged_s]) => {
-  const from = paint.x(quorum_s), to = paint.x(merged_s), top = middle - 7.5, bottom = middle + 7.5;
-  if (to - from < 2) return;
-  paint.line([[to, top], [from, top], [from, bottom], [to, bottom]], palette.quiet);
+// The wait of a round from its quorum to its pull, with its name if there is room inside, or after the merge before it.
+const drawGraceWindow = (paint, palette, middle, [previous_s, quorum_s, end_s]) => {
+  const from = paint.x(quorum_s), to = paint.x(end_s), top = middle - 7.5, bottom = middle + 7.5;
+  if (to - from < 2 || to < paint.left || from > paint.right) return;
+  paint.line([[to, top], [from, top], [from, bottom], [to, bottom], [to, top]], palette.quiet);
   const needed = paint.measure("grace window") + 14, options = { align: "right", halo: palette.ground };
   if (to - from >= needed) paint.text("grace window", to - 8, middle, palette.quiet, options);
   else if (from - Math.max(paint.x(previous_s), paint.left) >= needed) paint.text("grace window", from - 4, middle, palette.quiet, options);
 };
 
-// A tick for each merge, after its grace window.
+// A tick for each merge, after its grace window and the transfer. Several merges may lie between the two.
 const drawSyncer = (paint, { data, palette, layout, view, merge }) => {
-  const lane = layout.lanes.get(SYNCER), { t, opened, quorum, missing } = data.merges, shown = indicesIn(t, view);
+  const lane = layout.lanes.get(SYNCER), { t, opened, quorum, grace_end, missing } = data.merges, shown = indicesIn(t, view);
   const middle = lane.top + lane.height / 2, wide = mergeSpacing(paint, shown) >= MARKS_FROM;
   paint.box(0, lane.top, paint.width, 1, palette.faint, 0.6);
   paint.text("syncer", 12, middle, palette.text, { size: 12, weight: 600 });
   paint.clipped(lane.top, lane.height, () => {
+    grace_end.forEach((end_s, at) => {
+      if (wide && end_s && quorum[at]) drawGraceWindow(paint, palette, middle, [t[at - 1] ?? view[0], quorum[at], end_s]);
+    });
     for (const at of shown) {
       const x = paint.x(t[at]), colour = (data.merges.missing_mean?.[at] ?? missing[at]?.length) >= 0.5 ? palette.fault : palette.quiet;
       if (at === merge.at && opened[at]) paint.line([[paint.x(opened[at]), middle + 11], [x, middle + 11]], palette.quiet, { dash: [2, 2] });
-      if (wide && quorum[at]) drawGraceWindow(paint, palette, middle, [t[at - 1] ?? view[0], quorum[at], t[at]]);
       paint.box(x - (wide ? 1 : 0.5), middle - 9, wide ? 2 : 1, 18, colour);
     }
     if (merge.at >= 0) paint.dot(paint.x(t[merge.at]), middle, 5, merge.missing.length ? palette.fault : palette.text);

@@ -60,7 +60,7 @@ class MergeTrack(TypedDict):
 
     number: as `tape.wb.why` takes it
     event: its number on the tape
-    opened, quorum: when its round was opened, and when it had its quorum; the grace window follows that
+    opened, quorum, grace_end: when its round was opened, and when its grace window began and ended
     count, missing: how many learners are in it, and which are not
     staleness: the highest of its contributions [versions]
     staleness_max, count_mean, missing_mean: if merges are thinned, of all the neighbours for which each one stands
@@ -73,6 +73,7 @@ class MergeTrack(TypedDict):
     event: NotRequired[list[int]]
     opened: NotRequired[list[float]]
     quorum: NotRequired[list[float | None]]
+    grace_end: NotRequired[list[float | None]]
     missing: NotRequired[list[list[int]]]
     staleness: NotRequired[list[float | None]]
     staleness_max: NotRequired[list[float | None]]

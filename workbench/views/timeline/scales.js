@@ -48,7 +48,7 @@ const completed = data => {
   return {
     stepSeconds: lengths[lengths.length >> 1] ?? 0,
     window: data.span, overview: data.loss || none, loss: none, validation: none, faults: [], changes: [], effects: [], logged: [], ...data,
-    merges: { number: [], t: [], count: [], event: [], opened: [], quorum: [], missing: [], staleness: [], why: [], ...data.merges },
+    merges: { number: [], t: [], count: [], event: [], opened: [], quorum: [], grace_end: [], missing: [], staleness: [], why: [], ...data.merges },
   };
 };
 

@@ -243,13 +243,14 @@ def _fewest_of_groups(rows: Array, counts: Array, most: int) -> Array:
 
 def _merge_track(tables: Tables, rows: Array) -> MergeTrack:
     merges = tables.sliced["merges"]
-    quorum_ns = merges["quorum_ns"][rows]
+    quorum_ns, grace_ns = merges["quorum_ns"][rows], merges["grace_ns"][rows]
     return {
         "number": rows.tolist(),
         "event": merges["event"][rows].tolist(),
         "t": plain(_merged_s(tables, rows), TIME_DECIMALS),
         "opened": plain(_opened_s(tables, rows)),
         "quorum": plain(np.where(quorum_ns >= 0, tables.since_began(quorum_ns), np.nan)),
+        "grace_end": plain(np.where(grace_ns >= 0, tables.since_began(grace_ns), np.nan)),
         "count": _included(tables, rows).sum(1).tolist(),
         "staleness": plain(_staleness(tables, rows)),
         "missing": _missing(tables, rows),
