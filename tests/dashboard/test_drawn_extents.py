@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 from bokeh.models import Label
 
-from tests.analysis.runs import CONFIG, SECOND
+from tests.analysis.runs import CONFIG, SECOND, with_evals
 from tests.analysis.tapes import taped
 from tests.dashboard.tabs import THREE_FRAMES, Tab
 from tests.dashboard.timelines import GUTTER, RIGHT
@@ -37,9 +37,12 @@ RECORD_CANVAS = """{
   watch("stroke", context => {
     const [xs, ys] = [0, 1].map(axis => [...new Set(context.points.map(point => point[axis]))]);
     const isSolidFrame = xs.length === 2 && ys.length === 2 && !context.getLineDash().length;
-    if (isSolidFrame) context.canvas.drawn.frames.push([context.points.length, context.lineWidth, ...xs.sort((a, b) => a - b)]);
+    const frame = [context.points.length, context.lineWidth, Math.min(...xs), Math.max(...xs)];
+    if (isSolidFrame) context.canvas.drawn.frames.push(frame);
   });
-  watch("fillText", (context, text, x) => context.canvas.drawn.texts.push([text, x, x + context.measureText(text).width]));
+  watch("fillText", (context, text, x) => {
+    context.canvas.drawn.texts.push([text, x, x + context.measureText(text).width]);
+  });
 }"""
 GRACE_FRAME, FAULT_FRAME = [5, 1], [4, 1.5]
 """Points and line width of the two kinds of frame."""
@@ -52,7 +55,7 @@ class LongRounds:
         world = World(LONG_ROUNDS, SymbolicBackend(LONG_ROUNDS.fragments), FaultPlan(FAULTS))
         world.at(13 * SECOND, world.ask, (SettingsRequested({"grace": "none"}, "test"),))
         world.run(until_ns=300 * SECOND)
-        self.records = world.records
+        self.records = with_evals(world.records)
         self.tape = taped(folder, self.records, LONG_ROUNDS)
         self.history = RunHistory(LONG_ROUNDS.learners)
         for record in self.records:
