@@ -3,6 +3,16 @@
 ``work(ctx, *, options)`` runs in the syncer when a learner joins and after every merge. It gets a `WorkContext`. It
 returns a dict of live settings, or one `Assignment` for each of ``ctx.learners``, or None. A dict may have assignments
 too, under `ASSIGNMENTS`. A learner follows its assignment from its next step on.
+
+Values are numbers or text. To steer a custom part, set its option, as in ``{"merge.scale": 0.5}``. A result without a
+state keeps the state. Settings of a merge apply to rounds that open later, so up to ``overlap`` open rounds keep the
+old value. If one value is illegal, the whole call has no effect and the run goes on. A ``max_staleness`` whose late
+contributions may exceed the syncer's memory is illegal, as it is at launch. A policy cannot set ``inner.learning_rate``
+of a training script.
+
+A policy's values for a key that the user has set are ignored, until a return to an earlier checkpoint. Its changes are
+no incidents, and no differences between runs in a comparison. In a what-if, a change with ``from_round`` takes its key
+from the policy. A change without it is only the first value. The cluster simulator takes no policy.
 """
 
 from __future__ import annotations

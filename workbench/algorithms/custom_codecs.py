@@ -12,6 +12,14 @@ difference between two versions, and its ``state`` is always None (`workbench.al
 ``max_bytes(n)``: length of the longest payload; by default that of the float32 values.
 
 If they declare the argument ``ctx``, ``encode`` gets an `EncodeContext` and ``decode`` a `TensorContext`.
+
+A codec without options can also be passed as a pair, ``codec=(encode, decode)``. A codec that raises an error or
+exceeds its bound drops the contribution with the reason ``codec``. NaN and infinity reach the syncer's guard regardless
+of how the codec encodes them.
+
+For all codecs but ``f32`` and ``bf16`` the tape records the relative error, which is the norm of the difference between
+``v`` and its decoded form, divided by the norm of ``v``. With error feedback this may exceed 1, since a payload also
+holds earlier residuals.
 """
 
 from __future__ import annotations

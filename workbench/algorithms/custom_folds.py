@@ -2,6 +2,14 @@
 
 ``fold(local, update, *, options)``: local (n,) float32 is the learner's fragment, and update (n,) the syncer's, which
 is read-only. It returns the learner's next fragment (n,). Its ``ctx`` is a `FoldContext`.
+
+A learner's first update of each fragment overwrites it without calling the fold, and so does one that replaces corrupt
+weights. A learner may miss versions, if a newer update arrives before it has folded the last. If a standalone learner
+lacks the fold's source, its process ends with that error.
+
+After a fold, the steps and tokens that weigh the next outer gradient begin at 0. In the ledger, tokens that the syncer
+has merged stay ``merged``. The others are ``blended`` with the reason ``custom``, because the ledger cannot see what a
+fold kept, or that it failed.
 """
 
 from __future__ import annotations

@@ -11,6 +11,9 @@ function that takes only options returns an optax optimiser instead, whose gradi
 ``correct(v, *, options)``: v (n,) float32 is one contribution's difference. It returns another v.
 
 Each may take ``state`` and ``ctx`` (`workbench.config.calling`). They run on one thread; errors name function and line.
+
+In a merge with a stale contribution, ``weights`` is called again with ``age = 0``, and the state of that call is
+dropped. The outer gradient shrinks by the ratio of the two sums.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 One instance of the function cannot keep them: virtual learners would share it, and a restart would lose it. So the
 factory is called anew, and the variables that have changed are kept beside the function's state.
+
+If one of a trigger's two functions changes a variable of their factory, such as a ``nonlocal`` counter, that becomes
+part of this function's state. So each fragment has its own, and the other function does not see it. A codec's factory
+has no such rule, and the run warns if ``encode`` changes its variables in the trial call.
 """
 
 from __future__ import annotations

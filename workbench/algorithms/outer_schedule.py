@@ -2,6 +2,8 @@
 
 ``schedule(count, *, options)`` gets the number of rounds before this one, of all fragments, and returns the learning
 rate. A function that takes only options returns such a schedule instead, as those of optax do.
+
+A rate outside 0 to 100 skips the round, as any failing part does. The cluster simulator takes no schedule.
 """
 
 from __future__ import annotations

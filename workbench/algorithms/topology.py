@@ -3,6 +3,8 @@
 The syncer relays every exchange, so a topology is emulated (docs/reference/methods.md). ``topology(ctx, *, options)``
 gets a `TopologyContext` and returns a `Mixing`, a tuple of its fields, or one matrix for params, gradients and
 momentum.
+
+With a linear outer optimiser, one matrix is the same as mixing the learners after their own outer steps.
 """
 
 from __future__ import annotations

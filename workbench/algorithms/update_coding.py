@@ -8,6 +8,11 @@ The syncer's own next version is the decoded one, so that a learner with Theta g
 This is the server's half of DoubleSqueeze (arXiv 1905.05957).
 
 A difference is `_HEAD`, then the batch statistics in float32, then the codec's payload.
+
+In the ``ctx`` of ``encode``, ``learner`` is -1 and ``step`` is the version. If the codec raises an error, the round is
+skipped with the reason ``rule``. The tape has ``update_bytes`` and ``update_error`` in the details of ``merged``, and
+``bytes`` in those of ``update_sent``. The syncer keeps the remainder and the difference of the last 4 versions in the
+run's folder. In memory it keeps differences of up to 4 bytes per parameter.
 """
 
 from __future__ import annotations

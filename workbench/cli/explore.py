@@ -1,4 +1,9 @@
-"""Verb ``fuzz``, and its other name ``explore``."""
+"""Verb ``fuzz``, and its other name ``explore``.
+
+Besides faults, the schedules include unplanned crashes of processes, so restarts and the end of a run are checked too.
+Every third schedule has equal steps, rounds longer than a step, and a narrow link. A schedule has a few thousand
+events, and takes a fraction of a second. The tests run the first 400 seeds, and every seed that has revealed a bug.
+"""
 
 from __future__ import annotations
 

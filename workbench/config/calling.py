@@ -1,7 +1,10 @@
-"""The calling convention of every kind of part (docs/reference/custom-parts.md).
+"""The calling convention of every kind of part (docs/extend/extending.md).
 
 A function gets the inputs of its kind first. If it names ``ctx`` or ``state`` among its parameters, it gets those too.
 One with ``state`` returns (result, state). Its first state is the parameter's default, or else None.
+
+The first parameter after the inputs may have any name in ``merge``, ``outer``, ``correct`` and ``encode``, where it is
+the state, and in ``topology``, ``work`` and ``summarize``, where it is the context.
 """
 
 from __future__ import annotations

@@ -95,6 +95,23 @@ def effect(
     KeyboardInterrupt
         On Ctrl-C. Finished pairs are kept.
 
+    Notes
+    -----
+    An arm is evaluated every ``eval_every`` merges, but this interval is adjusted so that there are about 8 to 48
+    evaluations. With shuffled data, the default for ``data.path``, each pair reads every learner's remaining batches in
+    a different order. Random sampling, a custom loader, dropout and a training script get a different seed, and
+    ``learner.batches`` uses a different order.
+
+    Arms use the kind of device that the run had, and a script's copies the same number; busy devices can mean a wait.
+    For a model of up to two million parameters, workers on a CPU are kept for five minutes, so that the next call from
+    a notebook starts at once. ``pairs=0`` works while another process is adding pairs, but a run with custom code or a
+    script needs ``trust=True`` even then.
+
+    A timeline draws the summary and the band in ``finding.json``, beside the pairs. If an effect was measured with
+    several horizons, the longest one with at least five pairs is shown. Effects are still drawn after a resume that
+    continues from the last merge. After a return to a checkpoint, those that were measured before it are no longer
+    drawn.
+
     Examples
     --------
     >>> wb.effect("runs/first", without="kill").sentence  # doctest: +SKIP

@@ -45,7 +45,7 @@ _READ = (
 
 
 class Effect(xr.Dataset):
-    """Paired differences over ``pair`` and ``merge``; docs/reference/replay-details.md lists the variables.
+    """Paired differences over ``pair`` and ``merge``; docs/reference/variables.md lists the variables.
 
     A selection or reduction that lacks what the finding needs shows as any Dataset does.
     """

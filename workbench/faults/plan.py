@@ -65,6 +65,10 @@ def virtual_chaos(spec: str, config: RunConfig) -> FaultPlan:
 
     They are drawn beyond the expected end, or a method that waits for slow and dead learners would be spared in the
     additional time that it takes.
+
+    This reserve of `CHAOS_RESERVE` times the expected length ends at about 2,000 faults, but the planned steps are
+    always covered. If only ``until.seconds`` ends the run, the faults are drawn for that time. If ``until.loss`` can
+    end it too, that time is the reserve.
     """
     expected_s = horizon_s(config)
     reserve_s = math.inf if _may_last_its_time(config) else CHAOS_RESERVE * expected_s

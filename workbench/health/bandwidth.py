@@ -1,4 +1,9 @@
-"""Bandwidth that a run needs, and the codecs and the sync interval with which it fits into a link."""
+"""Bandwidth that a run needs, and the codecs and the sync interval with which it fits into a link.
+
+The advice is the mildest of ``bf16``, ``int8`` and ``int4`` that uses at most half of the link, and gets a fragment
+there and back within an eighth of the sync interval. If even ``int4`` needs more than half of the link or a quarter of
+the interval, the interval grows, as long as the run keeps eight of them.
+"""
 
 from __future__ import annotations
 

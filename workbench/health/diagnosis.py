@@ -1,4 +1,14 @@
-"""Causes of lost work in a window, and the settings that remove them. All advice on lost work comes from here."""
+"""Causes of lost work in a window, and the settings that remove them. All advice on lost work comes from here.
+
+Advice also includes ``fold=delay_corrected`` if the round trip takes a quarter of the sync interval. With a longer
+``sync_interval`` it names the ``rounds`` that keep the number of steps. For long rounds it advises codecs in place of a
+larger ``overlap`` if the links of the quorum are too narrow, and a longer ``sync_interval`` if the syncer is busy
+merging, if half of the fragments would be in flight, or with ``fold_at=due``.
+
+A learner that was down, stalled or cut off in a window is left out of it, since the table of faults has that cost.
+Latency is measured on small messages, and bandwidth on the further time that fragments take, if that is 20 ms or more.
+Above 100,000 events in a sync interval, only the tape is judged.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Warnings before a run starts, about links whose configured bandwidth is too low for it."""
+"""Warnings before a run starts, about links whose configured bandwidth is too low for it.
+
+If ``virtual.bandwidth`` or a planned ``bandwidth`` fault for half of the run is too low, the run says so before it
+trains. Real processes without ``machine.min_step_s`` do not know their step time yet, so they print the shortest step
+that the link allows.
+"""
 
 from __future__ import annotations
 

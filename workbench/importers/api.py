@@ -127,6 +127,38 @@ def import_logs(
         A file or a line that cannot be read, with what was expected; lines that contradict each other.
     ConfigError
         A map or a folder that cannot be used.
+
+    Notes
+    -----
+    The logs in a folder must all be of one kind: event files, ``trainer_state.json``, ``*.jsonl``, ``*.csv`` or
+    ``*.log``. Name any other file, such as ``log.txt`` or a compressed log, yourself. If a folder holds several
+    checkpoints of Hugging Face's ``Trainer``, only the last one is read, because it has the whole history. Files may be
+    UTF-8 or UTF-16, and compressed with gzip, bzip2 or xz. Lines of a JSON log that cannot be parsed are reported and
+    skipped, as long as they are at most one line in twenty. An invalid value, such as a step that is not a number,
+    stops the import with its file and line. Hidden files and folders are skipped.
+
+    Where a log is ambiguous, the importer assumes the following:
+
+    - If only every n-th step has a line, steps are counted from their step numbers. Each row of ``tape["steps"]`` is
+      one logged line, with the tokens and time of all steps since the previous line.
+    - Several lines for the same step count as one step, unless their durations and timestamps show that the step was
+      repeated after a pause.
+    - If a step number decreases, the replica was restarted, and the repeated steps count as lost. A restart after which
+      no step was logged may go unnoticed.
+    - If regular step numbers jump and the replicas sync, the replica caught up from a peer, and did not make the
+      skipped steps.
+    - If the sync numbers of a restarted replica decrease, and then jump past their previous maximum, it trained
+      separately from its peers for a while, and those syncs are left out. Any other decrease is refused.
+    - A token count that grows with the step number is that replica's running total. Any other count is read as the
+      tokens of one step. ``tokens_are`` overrides this.
+    - If only every n-th step has a duration, all n steps took that long, provided that the timestamps agree within
+      10 %. If they show instead that the duration covers all n steps, it is read that way. Otherwise goodput is not
+      available.
+    - Times that contradict the order of the steps are ignored, and so is a duration that is a date or keeps growing. A
+      map can still name such a field.
+    - In console text, a validation loss without a step number belongs to the last step that was logged before it. In
+      other formats, such a line is skipped.
+    - If losses are NaN from some step to the end, the run diverged at that step.
     """
     paths = logs_in([local_path(file) for file in files])
     check_files(paths)

@@ -1,4 +1,10 @@
-"""Order of events that logs prove: each replica's steps, and the syncs between them."""
+"""Order of events that logs prove: each replica's steps, and the syncs between them.
+
+The lines of one replica are ordered by their timestamps. Timestamps are not used to order the steps of different
+replicas. For each participant, a sync lies between the steps that it logged before and after that sync. If a
+participant did not log the sync, the timestamps of its steps are compared with the first report of the sync. The
+importer counts these cases.
+"""
 
 from __future__ import annotations
 

@@ -165,6 +165,11 @@ def audit(
         There is no tape, it is damaged, or it lacks what a replay needs.
     ConfigError
         The data differs from that of the run, or a custom part is not trusted.
+
+    Notes
+    -----
+    An audit names the steps since the last one whose hashes were right. It stops at an error that the tape does not
+    explain, because the values with which the run continued are unknown.
     """
     tape, config, text, programs = opened(run, trust, data)
     program = open_program(config, text, source=folder_of(tape))

@@ -400,6 +400,25 @@ def replay(
         There is no tape, it is damaged, or it lacks what a replay needs; or the chosen range is empty.
     ConfigError
         The data differs from that of the run, or a custom part is not trusted.
+
+    Notes
+    -----
+    The bits of a result depend on the versions of jaxlib, numpy, numba and the workbench. They also depend on the
+    device, the attention kernel, the processor's features and the number of threads. A PyTorch script must choose
+    deterministic kernels itself. A custom function gives different values each time if it draws random numbers without
+    a seed, or keeps values outside of its state. The replay names such a function.
+
+    If the values diverge in another environment, ``weights(merge)``, ``evaluate``, ``geometry`` and loss gains are
+    approximations. A warning names the environment and the largest difference, and so does the attribute
+    ``approximation`` of the replay and of each Dataset. Results in ``evaluations.json`` and ``loss_gains.json`` keep
+    that mark, so remove the file to measure them again. In the run's own environment, or after an edit of its script,
+    such a difference raises ``ReplayDiffers``.
+
+    A replay from a checkpoint gives the same bits as one from the start, but checks neither what came before nor the
+    protocol's decisions. The report's ``not_checked`` lists ``before_from``, ``after_upto`` and ``protocol`` where they
+    apply. Each part of the checkpoint must have the hash that the tape records. Otherwise a warning gives the reason,
+    and the replay tries the previous checkpoint, and finally the initial weights. The run of a script is always
+    replayed from its initial weights, because a script may keep state that no checkpoint holds.
     """
     if isinstance(order, bool) or not (order == "journal" or isinstance(order, int)):
         raise ValueError(

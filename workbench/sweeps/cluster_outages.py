@@ -1,4 +1,4 @@
-"""Outages of a simulated cluster for one run of a sweep; runs with the same seed lose the same chips."""
+"""Outages of a simulated cluster for a sweep's run; runs with the same seed and learners lose the same chips."""
 
 from __future__ import annotations
 

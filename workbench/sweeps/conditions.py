@@ -29,7 +29,7 @@ PARAM_BYTES = 4
 
 
 class Conditions(NamedTuple):
-    """Conditions of one run; `docs/reference/sweep-details.md` describes the public ones.
+    """Conditions of one run; `docs/reference/variables.md` describes the public ones.
 
     total_steps: length of the run if nothing fails or waits; 0: its settings give the length
     budget: whether the `TOKENS` or the `TIME` of those steps end it

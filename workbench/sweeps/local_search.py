@@ -1,6 +1,10 @@
 """Local search for the hyperparameters of a side, on a grid without edges.
 
 For three keys it starts with 7 points, where the full grid has 27, and each move adds at most 5.
+
+It moves to the best neighbour as long as that lowers the loss by 0.1 %, up to 8 times. A neighbour has one value halved
+or doubled, or the outer learning rate changed by a factor of 1.41. A change of the outer momentum also moves the outer
+learning rate in the opposite direction, because good values lie along that ridge.
 """
 
 from __future__ import annotations

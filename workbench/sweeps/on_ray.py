@@ -1,4 +1,8 @@
-"""Runs of a sweep on a Ray cluster: each trains on some machine, which returns the run's folder."""
+"""Runs of a sweep on a Ray cluster: each trains on some machine, which returns the run's folder.
+
+Each run reserves its threads and accelerators as a learner does. If a machine has another version of the workbench or
+another corpus, the sweep stops and names that machine.
+"""
 
 from __future__ import annotations
 

@@ -150,6 +150,33 @@ def sweep(
     ConfigError
         A combination is impossible; nothing was trained.
 
+    Notes
+    -----
+    The folder of a run is named by the swept values, the seed and a hash. The runs do not save the checkpoints of a
+    small preset, unless you give the sweep ``checkpoint_every``. With ``until.tokens``, the settings ``rounds`` and
+    ``inner.decay_steps`` apply only if you give them too. The time of a script, a custom model or custom data cannot be
+    estimated in advance, but the progress report soon has it.
+
+    An arm may set ``quorum = "learners"`` to wait for all learners. It may also have a text ``paper``, which tables
+    show beside its results. If every arm chooses a part, such as a codec, an option of the whole sweep like
+    ``codec.feedback`` applies to the arms whose part has it.
+
+    Under a ``cluster``, a learner pauses while it resizes, and has a smaller batch while slices are missing; a script
+    makes longer steps instead. A data-parallel arm pauses as a whole at every failure. Under a cluster and with
+    scavenging, the learning rate schedule of each run is fitted to the global steps that it is expected to make. That
+    does not apply if you give ``inner.decay_steps``, and it does not allow for waiting on slow links or learners. A
+    script gets that number as ``{steps}``. Because its steps are longer while slices are missing, it makes 1 to 3 %
+    fewer under the cluster ``paper``. With ``inner.schedule_by=tokens`` the schedule ends with the tokens instead,
+    however many steps they take. Scavenged learners leave at a fixed merge. The time in which they fetch their state is
+    lost to them, so in a short run they may never train.
+
+    Tuning trains in ``out/tuning``, and extends or moves its grid up to 8 times. A point with a failed seed is ruled
+    out. A configuration skips hyperparameters that it does not use, such as the outer learning rate of plain averaging.
+    ``tune=True`` leaves out a learning rate that is swept. In a custom outer optimiser it tunes a float option named
+    ``learning_rate``, ``lr`` or ``rate``, and warns you if there is none; the verdict then has the caveat ``untuned``.
+    With a training script whose command has ``{batch:N}``, it tunes a factor on the script's learning rate, and so do
+    the paper's studies. With any other script it is refused; write ``tune=["outer_learning_rate"]`` there.
+
     Examples
     --------
     >>> results = wb.sweep({"merge": ["rda", "mean"]}, seeds=5, preset="tiny-4")  # doctest: +SKIP

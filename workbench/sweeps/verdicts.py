@@ -147,6 +147,32 @@ def verdict(
     ConfigError
         The sweep lacks the variable or a value.
 
+    Notes
+    -----
+    The number after ± is half the width of the 95 % interval of the mean paired difference, by Student's t.
+    Configurations are paired on the seeds that both have. If they share fewer than two but have more, all seeds count,
+    by Welch's t. Losses that differ by at most 0.002 % in every seed are equal, and seeds that all give one loss count
+    as one. For a tie, the verdict estimates how many seeds would resolve it with a power of 80 %, up to 1,000. That
+    estimate takes the measured difference and spread as exact, so it is very rough with few seeds.
+
+    Below its finding, a verdict compares the best value with up to four others. It also names the share of merged
+    tokens if that differs by 5 points or more, and the training time if that differs by 5 %. With ``too_short``,
+    ``part_failed`` or ``confounded``, the headline itself states the caveat, but ``Verdict.better`` still names the
+    value that is ahead.
+
+    The tokens to reach a loss are those that the learners processed, interpolated between evaluations. The target loss
+    is the highest final loss among the runs of both values, rounded up a little so that every run reaches it. These
+    tokens are left out for a tie, if the curves cross, if the runs' folders no longer exist, or if the two evaluations
+    around the target loss lie more than 40 % of the tokens apart.
+
+    The targets of ``finding.tokens_saved`` are evenly spaced round losses, from the worse side's loss after a quarter
+    of the tokens down to the lowest that every run reaches. After a fork, the quarter counts from there. A target is
+    left out if a run reached it before the fork, or between evaluations that lie more than 40 % of the tokens apart. A
+    side has no entry with fewer than two targets, with failed runs, or if it is not comparable or ends at the same
+    losses. The intervals are not widened for the number of targets, so the sentence rests on ``ratio`` alone. The
+    headline names a value that is not ahead at the end if that interval lies below 1, and it saves at least 5 %. This
+    is a second test, which never changes the winner.
+
     Examples
     --------
     >>> losses = [[1.50, 1.52, 1.49], [1.56, 1.57, 1.54]]

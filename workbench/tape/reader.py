@@ -60,6 +60,24 @@ def open_tape(path: str | Path) -> Tape:
         For a folder without a tape, a run that is still starting, a store of something else, a newer schema or a
         damaged tape.
 
+    Notes
+    -----
+    These rules apply when you select rows of a tape or a metric:
+
+    - A slice includes both ends, and leaves out rows whose coordinate has no value (-1).
+    - Merges, events and contributions are numbered by their row. ``sel`` keeps these numbers, while ``isel`` and
+      ``where`` renumber the rows.
+    - Rows of ``steps`` are aligned by position, and get a default index in pandas. After ``sel`` they are aligned by
+      local step, which is then also their index in pandas. So use ``sel`` whenever the labels matter.
+    - Because ``isel`` slices of ``steps`` are aligned by position, ``xr.align(join="exact")`` accepts any two of the
+      same length. ``xr.concat`` along a new dimension fails for them, or with ``coords="minimal"`` labels both with the
+      steps of the first.
+    - ``xr.merge``, ``xr.map_over_datasets``, ``rolling`` and opening a NetCDF export return plain xarray objects. A
+      plain ``DataTree`` selects only in tables where the name is a dimension, and a plain column ignores ``hue`` when
+      you plot it.
+    - ``xr.open_dataset(run, group="steps")`` opens a single table. Keywords such as ``decode_times`` are accepted, but
+      have no effect.
+
     Examples
     --------
     >>> open_tape("/no/such/run")

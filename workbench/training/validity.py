@@ -1,6 +1,6 @@
 """The one rule for stored results and warm workers: they are valid while every input that they recorded is the same.
 
-`docs/reference/sweep-details.md` lists the inputs.
+`changed_inputs` lists the inputs.
 """
 
 from __future__ import annotations
@@ -53,6 +53,32 @@ def changed_inputs(digests: Mapping[str, str], asked: Mapping[str, str] = {}) ->
         The inputs that the result recorded. Files, libraries and the workbench's code are looked up here.
     asked : mapping
         Today's values of further inputs, such as settings and devices. Any other input is not compared.
+
+    Notes
+    -----
+    One rule holds for the runs of a sweep, the pairs of an effect, the answers that pages show, and waiting workers.
+    Each records its inputs, and is valid while all of them are the same:
+
+    - its settings, seed, faults and conditions; for an effect, the run and the question;
+    - a custom part or a script, and the modules of yours that it imports;
+    - the corpus; a file that a setting or a script's command names; each file or folder listing that your code reads;
+    - the kind of its devices, and for a script their number for each copy; on Ray, only whether they are CPUs, GPUs or
+      TPUs;
+    - the workbench's code without comments, docstrings, commands, pages and figures;
+    - the versions of JAX, Flax, Optax, NumPy and Numba; for a script also its PyTorch, transformers, accelerate and
+      Lightning.
+
+    Files count by their content, so each is read once in full. An effect needs the corpus of its run, and refuses
+    another.
+
+    An outdated result is trained again when you ask for it, and is kept. Its folder gets a file ``outdated.txt``, or
+    the name ``outdated-…`` if the new result takes its place. Until then, pages and ``pairs=0`` show it with the caveat
+    ``outdated``; the devices of the machine that only shows it do not matter. If an input changes during training, so
+    that results would mix, the call ends with an error that names it. ``wb.open_runs`` warns if you give it runs of
+    sweeps with different inputs.
+
+    A notebook that holds a TPU trains in its own process, where an edited module may not have been reloaded. Its
+    results count as outdated until you restart the kernel.
     """
     present = {**(software() if ARITHMETIC in digests.keys() - asked.keys() else {}), **asked}
     present |= {path: _present_digest(path, digests) for path in digests if os.path.isabs(path)}

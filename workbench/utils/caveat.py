@@ -14,17 +14,17 @@ NOT_COMPARABLE = {
     "before_fork": "The last loss of a run, or the chosen place or target loss, lies in the past that two runs share.",
     "other_lengths": "The configurations differ only in their length, so a lead at one point is that of the learning "
     "rate schedule.",
-    "distant_evaluations": "The loss at the [point of comparison](sweep-details.md#the-point-of-comparison) is "
+    "distant_evaluations": "The loss at the [point of comparison](../analyse/sweeps.md#the-point-of-comparison) is "
     "interpolated, and may be off by more than the difference and its seed noise.",
 }
 OF_COMPARISONS = {
-    "outdated": "An input of a [stored result](sweep-details.md#cached-runs) has changed, or is unknown.",
+    "outdated": "An input of a [stored result](../analyse/sweeps.md#cached-runs) has changed, or is unknown.",
     "failed_seeds": "Runs of a configuration failed, or never reached the loss in question. That configuration "
     "cannot win, since only its lucky seeds are left.",
     "missing_seeds": "Some runs have no result yet.",
     "unfinished": "Some runs were stopped, were cut off, or are still running.",
-    "part_failed": "A merge rule or another part [failed](custom-parts.md#failures) at times in a run that went on, "
-    "so the result may include skipped rounds or contributions.",
+    "part_failed": "A merge rule or another part [failed](../extend/extending.md#failures) at times in a run "
+    "that went on, so the result may include skipped rounds or contributions.",
     "incomparable": "The configurations were trained on different corpora.",
     "confounded": "The runs of a `verdict` differ in further settings, apart from learning rates and what a sweep, "
     "method or budget sets.",
@@ -33,7 +33,7 @@ OF_COMPARISONS = {
     "uncut": "The runs have unequal tokens, and cannot be cut at one point because their folders are not found, "
     "or because a logged value is a mean over each whole run.",
     "custom_fold": "The merged share of a configuration is a lower bound, since it lacks what its "
-    "[custom fold](custom-parts.md#folds) has kept for later merges.",
+    "[custom fold](../extend/extending.md#a-fold) has kept for later merges.",
     "no_effect": "Another setting switches this one off, or all results are identical.",
     "too_short": "The warmup took over half of a run's steps, or each fragment was merged under 10 times. Or the "
     "loss still fell by over 10 % in the last quarter of the tokens.",
@@ -47,17 +47,17 @@ OF_COMPARISONS = {
     "grid_edge": "The best learning rate is the lowest or highest that was tried.",
     "emulated": "Part of a configuration's method is [emulated](methods.md#what-is-exact-emulated-and-left-out).",
     "approximate": "In `compare`, some losses are of weights that [another "
-    "machine](replay-details.md#differences-between-machines) recomputed.",
+    "machine](../analyse/replay.md#on-another-machine) recomputed.",
 }
 OF_WHAT_IFS = {
     "other_device": "The answer, or some arms of an effect, had [another kind of device or other "
-    "kernels](replay-details.md#differences-between-machines) than the run, or the run's kernels were not "
+    "kernels](../analyse/replay.md#on-another-machine) than the run, or the run's kernels were not "
     "deterministic. Or rounding in another environment moved the [recomputed "
-    "past](replay-details.md#the-past-is-checked) away from the tape.",
-    "state_reset": "A change during the run also [discards the state](replay-details.md#side-effects-of-a-change) "
+    "past](../analyse/replay.md#limits) away from the tape.",
+    "state_reset": "A change during the run also [discards the state](../analyse/replay.md#limits) "
     "of the part that it replaces, such as the outer momentum.",
-    "steered": "The run's [work policy](steering.md#policies-and-people) sets a changed key too. It replaces a new "
-    "first value, and leaves the key alone after a change from a round on.",
+    "steered": "The run's [work policy](../extend/extending.md#a-work-policy) sets a changed key too. It replaces "
+    "a new first value, and leaves the key alone after a change from a round on.",
     "kept_lr_schedule": "`rounds` changes, but the learning rate keeps the parent's schedule. Added merges run at "
     "the final learning rate.",
     "assumed_learner": "A learner that is added, or was never measured, gets the speed and link of the median learner.",

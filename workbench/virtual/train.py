@@ -439,6 +439,22 @@ def train_under(
         Called repeatedly with a `TrainingProgress`.
     **settings
         Settings by name, over those of ``config``.
+
+    Notes
+    -----
+    The number of learners is that of the simulated cluster. The number of steps, the quorum and the grace window are
+    taken from it too, unless the method or ``--set`` changes them, but the sync interval and the fragments are not. The
+    outages are scaled to the time of the run's planned steps, or to ``until.seconds`` if only that ends the run. The
+    command prints the factor, and warns you if a baseline gets other outages than its run. With the method
+    ``elastic_data_parallel``, each learner suffers the outages of the whole cluster.
+
+    A batch holds whole sequences, so its size matches the share of working slices only on average. With 23 of 24 slices
+    and a batch size of 8, every third batch has 7 sequences. A training script needs ``keep_batch``, and a custom data
+    function always has it. Without it, real learners first compile their step for each smaller batch size that the
+    outages will cause.
+
+    The runs replay bit for bit, and ``what-if`` can leave an outage out. After an outage of more than three steps it
+    may need ``--resimulate``.
     """
     simulated = read_simulated(cluster)
     config = requested_config(config, settings, "virtual", simulated)

@@ -106,7 +106,7 @@ To repeat a section from scratch and write its page beside a new results file, r
   {common["eval_batches"] * common["eval_batch"] * common["model.seq_len"]:,} tokens of it.
 - **Tuning.** Hyperparameters were tuned by a local search, which stops when no neighbouring point is better. A
   neighbouring point has half or twice the inner learning rate, or an outer learning rate that is 1.41 times lower or
-  higher. Sections that speak of two seeds used the [search of a sweep](../reference/sweep-details.md#tuning). The
+  higher. Sections that speak of two seeds used the [search of a sweep](../analyse/sweeps.md#a-fair-comparison). The
   others were tuned on seed {TUNING_SEED} alone, where a move had to gain 0.002, so a study that you tune again may
   choose other values. The main study and the studies of merge rules and staleness also tune the outer momentum: they
   halve or double its distance to 1, and move the outer learning rate to compensate. All other variants keep the

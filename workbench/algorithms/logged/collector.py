@@ -51,6 +51,16 @@ def log(**values: Any) -> None:
         Each is a real number, an array that keeps its shape, or a dict of these by text or integer, such as by tensor.
         One call of a part may log 4,096 numbers, and a run 1,024 names.
 
+    Notes
+    -----
+    A name is any printable text of up to 200 characters. One that is also a coordinate gets an underscore, as in
+    ``step_``. A value is refused if it has another type, changes its shape, exceeds a limit, or repeats a name within
+    one row.
+
+    A replay compares the values bit for bit. Those of weights, topology, policy, outer schedule and a trigger's
+    decision are compared by a replay of the whole run. An evaluation is compared if its loss repeats, except for values
+    that differ between two calls.
+
     Examples
     --------
     >>> def probe(v, w, state):

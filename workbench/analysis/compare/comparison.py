@@ -206,6 +206,18 @@ def compare(
     TapeError
         There is no tape.
 
+    Notes
+    -----
+    The result says which of these were held equal: tokens, global batch, steps, time and validation set. Its caveats
+    are those of a verdict between the two best settings. The comparison lists what actually happened in each run as if
+    it were a setting. Faults that a what-if or its ancestors left out appear as ``what-if without``, and faults added
+    by a what-if or injected on request appear as ``faults.added``. A live change is not listed if a return to a
+    checkpoint undid it. A what-if and its parent are identical up to their fork, so no difference is reported for that
+    part, and the verdict compares the ends of the two runs.
+
+    Among the losses on one axis, ``~`` marks a loss between two evaluations, and ``(~)`` marks one where the
+    evaluations are too far apart to compare. Runs share their evaluations for as long as their weights are the same.
+
     Examples
     --------
     >>> wb.compare("runs/first", "runs/second", axis="merges").first_divergence   # doctest: +SKIP

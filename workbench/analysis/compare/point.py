@@ -1,4 +1,17 @@
-"""The point at which the last losses of several sides are compared: their ends, or the end of the shortest run."""
+"""The point at which the last losses of several sides are compared: their ends, or the end of the shortest run.
+
+The ends are compared in these cases:
+
+- The configurations processed the same tokens, within 2 %. If only their length differs, the tokens must be equal.
+- All runs finished the same budget of ``until.tokens``, ``until.seconds`` or ``until.epochs``.
+- They are a run and its what-ifs, trained to the same length, or the arms of an effect. Tokens that a fault costs are
+  then part of its effect. An effect that changes ``rounds`` ends both arms with the shorter one.
+- The runs' folders are not found, so that their curves are unknown. The sentence then names unequal tokens.
+
+A loss between two evaluations is interpolated by a monotone cubic. The interval is then widened by the change of the
+loss up to the nearer evaluation. If the two lie more than 40 % of the tokens apart, the loss is assumed to leave the
+earlier one at least as steeply as it reached it.
+"""
 
 from __future__ import annotations
 

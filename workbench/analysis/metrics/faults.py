@@ -39,6 +39,13 @@ def fault_costs(source: TableSource) -> xr.Dataset:
         ``merges_missed`` (fault), -1 for the syncer; ``recovered`` (fault): whether the learner took part in merges
         again, or for the syncer whether there was another merge. Coordinates ``kind``, ``learner`` (-1: the syncer)
         and ``time_s``, from the start of training.
+
+    Notes
+    -----
+    A learner has recovered when merges keep taking its contributions, at least half as often as before the fault. One
+    merge is enough only after a restart of its process, because otherwise that merge may hold what the learner had sent
+    before the fault. If the learner never returns, the span of the fault ends with the run. For a fault that is never
+    healed, such as a permanent straggler, missed merges are counted until the end of the run.
     """
     rows = [row for row in fault_effects(tables_of(source)) if row["effect"]]
     after = np.array([[row["after_s"][name] for name in PHASES] for row in rows], float).reshape(-1, len(PHASES))

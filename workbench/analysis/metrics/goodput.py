@@ -255,6 +255,12 @@ def goodput(source: TableSource) -> xr.Dataset:
     xarray.Dataset
         ``allocated_s``, ``useful_s`` (learner) [s], ``badput_s`` (learner, cause) [s], ``goodput`` and
         ``badput`` (cause), which add up to 1.
+
+    Notes
+    -----
+    For example, take two learners that train for 10 s. The steps of L0 cover 9.0 s, without a gap of over 0.1 s. The
+    steps of L1 cover 3.6 s before it dies at 4 s, and another 2.5 s after it returns at 7 s. Goodput is then 15.1 s /
+    20 s = 0.755, and uptime is 1.
     """
     shares = time_shares(tables_of(source))
     return xr.Dataset(

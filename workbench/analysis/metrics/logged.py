@@ -82,6 +82,23 @@ def logged(source: TableSource, *names: str, per: str | None = None) -> xr.Datas
     ------
     ConfigError
         Nothing was logged under a name, ``per`` is unknown, or the result would take more than 2 GiB.
+
+    Notes
+    -----
+    The part that logs a value decides its ``per``:
+
+    - ``merge``: merge rule, outer optimiser and schedule, update codec, topology, policy
+    - ``contribution``: correction, weights, codec
+    - ``round``: a trigger's decision, and the parts of a merge that was skipped
+    - ``fold``: fold
+    - ``step``: loss, model, data source, inner optimiser, inner schedule, a trigger's summary, a script's ``step``
+    - ``eval``: loss, model and data source in validation, a script's ``evaluate``
+    - ``event``: a policy when a learner joins
+
+    The rows' coordinates are ``learner``, ``fragment``, ``step``, ``round``, ``merges``, ``time_s``,
+    ``tokens_processed`` and ``event``, with -1 where one does not apply. ``rolled_back`` marks those that a return to a
+    checkpoint discarded. The values of a fold reach the tape with the learner's next step, so those just before a kill
+    or the end of the run are missing.
     """
     if per is not None and per not in PER:
         raise ConfigError(f"per = {per!r}; allowed: {', '.join(PER)}")

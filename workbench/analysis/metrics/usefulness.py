@@ -71,6 +71,27 @@ def usefulness(
     ReplayDiffers
         The replay differs from the run, in the run's own environment.
 
+    Notes
+    -----
+    To measure a gain, the merge is repeated without the contribution. It uses the same rule, outer optimiser and state,
+    and the shares and the staleness discount of the other contributions. The quorum and the guards are not applied
+    again. Where the syncer would skip the round, the weights stay as they were, so for a contribution that was merged
+    alone, ``loss_gain`` equals ``merge_gain``.
+
+    The weights of a merge are normalised, so one of several contributions is credited only with what the others cannot
+    make up for. A contribution that is merged alone is credited with the whole outer step, including momentum, and is
+    left out of the comparison by staleness. Under ``rda`` a contribution also gains by its length alone, whatever its
+    direction, if a longer outer step helps.
+
+    Compare gains only within the same merges. Gains shrink as training goes on, so a mean by staleness over different
+    merges also compares early training with late training. The intervals treat each merge as one sample, and do not
+    cover other seeds or validation sets.
+
+    If the run's folder is read-only, results are kept in ``~/.cache/workbench/loss_gains``. A later call measures only
+    the merges that are missing, even after Ctrl-C or while the run is still training. Merges that a resume rolled back
+    are measured too. Imported and simulated tapes are refused because they have no weights. Runs with gossip are
+    refused because they have no single merge to leave a contribution out of.
+
     Examples
     --------
     >>> worth = wb.open_tape("runs/first").wb.usefulness(loss=True, sample=50)   # doctest: +SKIP

@@ -268,7 +268,20 @@ def bracket(reach: Reach) -> list[float] | None:
 
 
 def validation_curve(source: TableSource) -> xr.Dataset:
-    """Return the validation loss against merges, tokens merged and processed, and time."""
+    """Return the validation loss against merges, tokens merged and processed, and time.
+
+    A run is not evaluated if ``eval_every`` is 0, or its script has no ``evaluate``. The first ``eval_every`` merges
+    get five evaluations, because the loss falls fastest there. Real processes make another one at once, as long as the
+    loss falls by more than a tenth between two evaluations.
+
+    While the evaluator is busy, up to 8 requests wait, with up to 256 MiB of copied weights. A request that has waited
+    15 s gives way to a newer one, so an evaluator that is always too slow skips some. ``inspect`` lists the regular and
+    final evaluations that were skipped (``validation.skipped`` with ``--json``), and ``workbench evaluate RUN``
+    computes them afterwards.
+
+    After a return to a checkpoint, evaluations start again from there. Curves, final losses and comparisons leave out
+    the evaluations of the discarded weights, but ``tape["evals"]`` and the timeline keep them.
+    """
     tables = tables_of(source)
     meanings = MEANINGS | {
         "accuracy": "validation accuracy [%]",
@@ -461,6 +474,11 @@ def efficiency_ratio(
     ------
     ConfigError
         One of the groups is empty, or ``of`` or ``level`` is invalid.
+
+    Notes
+    -----
+    If any run never reaches the loss, the ratio is NaN. In the result, ``a`` and ``b`` are numbers as from
+    ``tokens_to``, and ``least`` and ``most`` are the ratios that the brackets allow.
 
     Examples
     --------

@@ -74,6 +74,29 @@ def open_runs(source: Any, *, reach: float | Iterable[float] | None = None, tabl
     TapeError
         None of the folders holds a tape.
 
+    Notes
+    -----
+    A folder gives all runs directly in that folder, of all sweeps that used it, except outdated ones. Runs form a grid
+    if no two have the same settings and seed, and if they fill over half of it. Otherwise you can still get a verdict
+    on a selection that forms a grid, as in ``wb.verdict(runs.sel(run=runs["learners"] == 4))``. Dimensions are named by
+    a setting's stored key, and ``method`` and ``chaos`` count as settings. If several settings only change together,
+    one of them is the dimension, and a verdict names the others in the caveat ``confounded``. A setting that changed
+    during a run is labelled with its history, as in ``rda, mean from round 20``. If a column of a ``table`` has the
+    same name as a setting that differs between the runs, it is prefixed with the table's name, as in
+    ``contributions_merge``.
+
+    The points of the token and time axes are the evaluations of all runs, thinned to 500. Between two evaluations of a
+    run, the logarithm of its loss is interpolated. After ``workbench evaluate --like``, the losses on the shared
+    validation set are used.
+
+    Logged values from training are averaged into at most 100 points, and their mean skips NaN. A validation metric gets
+    the checks of the validation loss, and is cut at the same point. The first 256 elements of a dict or array count as
+    scalars, named ``NAME[key]`` or ``NAME[0,1]``. A name that a result or a setting already has gets a trailing ``_``,
+    and a ``/`` becomes a ``.``. Values that a return to a checkpoint discarded are left out.
+
+    The first call reads a third of each tape's columns, and its results are cached in ``~/.cache/workbench`` until the
+    run changes. A sweep stores the same results beside each tape, so its curves still open after the tapes are deleted.
+
     Examples
     --------
     >>> runs = wb.open_runs("runs/sweep")  # doctest: +SKIP

@@ -42,6 +42,20 @@ def read_failures(
     ------
     ConfigError
         The log has no usable rows, or a column, date or unit cannot be understood.
+
+    Notes
+    -----
+    Events can also be the node states that a monitor writes every few minutes. Each outage of a node counts as one
+    failure. Repeated states are combined, and so are rows that overlap or adjoin, as those of ``sacctmgr show event``
+    do. Rows that are out of order or have no end time are repaired, and the report counts them. An ambiguous date such
+    as 02/03/2026 is read with the month first, unless another row rules that out.
+
+    In a list of jobs, only those in the state ``NODE_FAIL`` or ``BOOT_FAIL`` count as failures. In this list a failure
+    is visible only if it ended a job. The node counts as repaired when the next job uses it. Without the column
+    ``FailedNode``, the node that failed is taken to be the one of that job that comes back last.
+
+    The report shows failures per 1,000 node-days. If the log has at least five repairs, it adds two distributions
+    fitted to the repair times, with their goodness of fit.
     """
     file = local_path(path)
     if unit is not None and unit not in UNITS_S:

@@ -104,6 +104,26 @@ def what_if(
         The run's past does not come out as recorded, and no other hardware explains that. The message names the step.
     StorageFull, KeyboardInterrupt
         On a full disk, or on Ctrl-C. Finished answers are kept and named, and the others are removed.
+
+    Notes
+    -----
+    The header of an answer names its parent, and the event at which the two runs begin to differ. A change of
+    arithmetic is not exact if the new values alter a decision of the protocol, for example when a guard refuses another
+    contribution. On another kind of device no answer is exact. The parent is then recomputed too, into the folder
+    ``recomputed-parent`` of the answer. The answer is compared with that recomputed run, and has the caveat
+    ``other_device``. The parent's later live changes are applied again, even those of the setting that you ask about.
+
+    A checkpoint is used for ``from_round``, for changed faults, and for changes of ``rounds``, ``quorum``,
+    ``eligibility`` and ``grace``. Other changes act from the first merge on, and the route ``simulate`` never uses a
+    checkpoint. Each answer about a script starts from the initial weights. An answer remains usable if you delete its
+    parent. It has only the checkpoint at which it began, and cannot be resumed.
+
+    The recomputed past is compared with the tape, as a replay does: the loss and tokens of each step, and the norm and
+    hashes of each merge. Other metrics, such as a speed that a script logs, are not compared. In the run's own
+    environment, or after an edit of its script, any differing bit raises ``ReplayDiffers``. A common cause is a script
+    that loads its own last checkpoint when it starts. Remove that file, and ask again. In another environment, a
+    difference above 1e-6 gives the caveat ``other_device``. A what-if without any change does not stop, but counts the
+    records that differ.
     """
     folder = next_folder("what-if") if out is None else Path(out)
     check_free(folder)

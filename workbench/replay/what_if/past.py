@@ -1,4 +1,12 @@
-"""The check that this process reproduces a run, before an answer builds on its past."""
+"""The check that this process reproduces a run, before an answer builds on its past.
+
+A change that acts from the start shares no past with its parent. The parent is then replayed first, for at least four
+steps per learner and until a fragment has been merged twice. The same is done for an early fork, and for at least one
+merge if the fork closely follows its checkpoint. After an edit of its script, the whole run is replayed.
+
+Rounding does not explain a first loss that is off by more than 0.1 %, although device and kernels are the run's, and
+for a script also processor and jaxlib. That raises ``ReplayDiffers`` in any environment.
+"""
 
 from __future__ import annotations
 

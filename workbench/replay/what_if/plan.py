@@ -1,4 +1,13 @@
-"""The plan for a question: which route answers it, why, and from which checkpoint."""
+"""The plan for a question: which route answers it, why, and from which checkpoint.
+
+With ``--from-round`` or changed faults, the tape is read only from the stored machine states shortly before that
+checkpoint, and missing durations are drawn from this part. For the time before that, the answer gets a copy of the
+journal's bytes and hard links to the tape.
+
+A change of schedule needs to know which messages each learner had received at each point. The answer to a change of
+arithmetic with ``--from-round`` does not record that. If you ask a what-if about the schedule of such an answer, the
+run is simulated from its start, and the new answer says so.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,16 @@
-"""The side effects of a plan: states that its changes reset, and outer steps of another length."""
+"""The side effects of a plan: states that its changes reset, and outer steps of another length.
+
+A state is reset if an outer optimiser, merge rule, correction or codec that has a state is replaced during the run.
+Other options of the same part keep the state. The outer step gets longer or shorter if the merge rule changes between
+``mean``, ``rda`` and ``rda_all``, or the momentum of ``sgd``, ``nesterov`` and ``heavy_ball`` changes. Its length may
+change if the merge rule or outer optimiser changes in any other way, or the correction or the discount on staleness
+does. The length follows from the settings, and is not measured. It is not mentioned if the outer learning rate changes
+too.
+
+A live change that is left out counts too. An effect names them in its coordinate ``side_effects``. Comparisons and
+verdicts repeat them for a what-if and its parent. For other runs they name the length of the step, unless the outer
+learning rate was varied.
+"""
 
 from __future__ import annotations
 

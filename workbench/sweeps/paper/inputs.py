@@ -26,6 +26,12 @@ def study_inputs(study: str, *, on: str = "", published: bool = False) -> dict[s
         Where it trains, as for `workbench.sweep`.
     published : bool
         Whether the numbers are to hold on every machine and in later versions, until a correction changes values.
+
+    Notes
+    -----
+    The manual's findings and the effects of the example run are published results. They record no devices, libraries or
+    source, and hold until a correction of the workbench changes values. To keep a study's numbers in the same way,
+    store ``wb.study_inputs(study)`` beside them, and check that with ``wb.changed_inputs``.
     """
     spec = study_spec(study)
     settings = json.dumps([spec.fixed, spec.conditions], sort_keys=True)
