@@ -156,3 +156,22 @@ def test_a_verdict_on_a_misnamed_variable_warns(variable, warnings, caplog):
     results = xr.Dataset({"staleness": column, "staleness_versions": column}, {"grace": ["none", "adaptive"]})
     verdict(results, variable, better="lower")
     assert [record.args[-1] for record in caplog.records] == ["staleness_versions"] * warnings
+
+
+def test_the_table_has_each_value_against_the_best() -> None:
+    losses = [[2.5, 2.7, 2.9], [2.0, 2.2, 2.4], [2.1, 2.1, 2.43], [1.0, math.nan, math.nan]]
+    results = xr.Dataset({"val_loss": (("arm", "seed"), losses)}, {"arm": ["<b>worse", "best", "close", "lucky"]})
+    answer = verdict(results, better="lower")
+    assert [row[:3] for row in answer.table[1:]] == [
+        ("best", "tie", "2.200"),
+        ("close", "tie", "2.210"),
+        ("<b>worse", "behind", "2.700"),
+        ("lucky", "failed in 2 seeds", "1.000"),
+    ]
+    assert [float(row[3].partition(" ")[0]) for row in answer.table[2:]] == [0.01, 0.5, -1.0]
+    html = answer._repr_html_()
+    assert html.count("<tr") == 5 and "&lt;b&gt;worse" in html and "<b>worse" not in html
+
+    _, first, second = verdict(results, between=("best", "<b>worse"), better="higher", margin=0.01).table
+    assert (first[:2], second[:2]) == (("<b>worse", "ahead"), ("best", "behind"))
+    assert second[3].startswith("-0.50 ") and second[4] == "ruled out"

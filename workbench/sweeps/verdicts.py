@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
+from workbench import display
 from workbench.analysis.compare.caveats import caveats_of
 from workbench.analysis.compare.findings import Wording, ranking
 from workbench.analysis.compare.judge import LAST_LOSS, Criterion, Judge
@@ -27,6 +28,7 @@ from workbench.errors import ConfigError
 from workbench.sweeps.contenders import sides_along, title_of
 from workbench.sweeps.pairs import dimension_named, pair_in
 from workbench.sweeps.parity import MARGIN, checked_margin, parity_of, parity_sentence
+from workbench.sweeps.verdict_table import TextTable, verdict_table
 from workbench.utils.caveat import Caveat
 from workbench.utils.finding import Finding
 
@@ -46,7 +48,7 @@ FIGURES = {
 
 @dataclass(frozen=True)
 class Verdict:
-    """Comparison of two values of a setting over the same seeds; ``str`` gives its finding.
+    """Comparison of two values of a setting over the same seeds; ``str`` gives its finding, and a notebook a table.
 
     Attributes
     ----------
@@ -76,6 +78,8 @@ class Verdict:
     parity : bool or None
         Whether the whole interval lies within the margin; False if it lies beyond. None if the seeds do not decide,
         or without a margin.
+    table : tuple of tuple of str
+        The numbers of the finding as a notebook shows them: the heads, and a row for each value, the best first.
     """
 
     better: Any
@@ -93,12 +97,16 @@ class Verdict:
     level: float = LEVEL
     finding: Finding = field(default=Finding(""), compare=False, repr=False)
     parity: bool | None = None
+    table: TextTable = field(default=(), compare=False, repr=False)
 
     def __str__(self) -> str:
         return str(self.finding)
 
     def _repr_pretty_(self, printer: Any, cycle: bool) -> None:
         printer.text(str(self))
+
+    def _repr_html_(self) -> str:
+        return display.html(self)
 
     @property
     def headline(self) -> str:
@@ -198,7 +206,8 @@ def verdict(
         )
     criterion = Criterion(variable, direction, level, _pairs(column, varied))
     setting = _SweptSetting(sweep, varied[0], criterion, sources, margin)
-    return replace(setting.verdict(setting.contests[0]), finding=setting.finding())
+    finding = setting.finding()
+    return replace(setting.verdict(setting.contests[0]), finding=finding, table=setting.table(finding))
 
 
 def _checked(sweep: Any, variable: str, better: str) -> tuple[xr.Dataset, str, str]:
@@ -283,7 +292,11 @@ class _SweptSetting:
             level=gap.level,
             finding=finding,
             parity=parity_of(gap, self._margin),
+            table=self.table(finding, between),
         )
+
+    def table(self, finding: Finding, between: Sequence[Any] = ()) -> TextTable:
+        return verdict_table(self.judge, finding, self._wording, self._margin, between)
 
     def finding(self, between: Sequence[Any] = ()) -> Finding:
         finding = ranking(self.judge, self._wording, between)

@@ -23,6 +23,7 @@ CARDS: dict[str, Callable[[Any], str]] = {
     "ReplayReport": cards.replay_card,
     "Run": run_card.run_card,
     "Simulation": simulation_card.simulation_card,
+    "Verdict": cards.verdict_card,
     "WhatIf": cards.what_if_card,
     "Why": cards.why_card,
 }

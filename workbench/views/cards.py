@@ -37,6 +37,7 @@ from workbench.views.tape_text import evaluation_notes, first_settings, setting_
 if TYPE_CHECKING:  # these load JAX
     from workbench.replay.report import ReplayReport
     from workbench.replay.what_if.result import WhatIf
+    from workbench.sweeps.verdicts import Verdict
 
 VALUE_MAX = 60
 """Longest text of a setting [characters]."""
@@ -73,6 +74,18 @@ def what_if_card(answer: WhatIf) -> str:
     parts = _caveats(answer.caveats) if answer.finding is None else _finding(answer.finding)
     parts += [markup.table(heads, rows, right=(False, True, True)), markup.facts(lines)]
     return markup.card(str(answer.path), "what if", parts)
+
+
+def verdict_card(answer: Verdict) -> str:
+    finding = answer.finding
+    parts: list[str] = [markup.paragraph(markup.html("<b>{}</b>", finding.claim))]
+    if answer.table:
+        heads, *rows = answer.table
+        parts.append(markup.table(heads, rows, right=[column > 1 for column in range(len(heads))]))
+    if finding.details:
+        parts.append(markup.details("in words", markup.join(map(markup.paragraph, finding.details))))
+    notes = [finding.basis, *(f"caveat: {caveat.text}" for caveat in finding.caveats)]
+    return markup.card(documented_key(answer.key), "verdict", [*parts, *map(markup.note, notes)])
 
 
 def _finding(finding: Finding) -> list[str]:
