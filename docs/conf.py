@@ -16,6 +16,7 @@ import nbformat
 from sphinx.application import Sphinx
 
 import workbench as wb
+import workbench_loop as wl
 from workbench.analysis.accessor import TapeAnalyses
 from workbench.cluster_sim.sweeps import simulate
 from workbench.replay.exact import replay
@@ -91,6 +92,7 @@ def add_api(app: Sphinx, name: str, source: list[str]) -> None:
         "`wb`": [functions.get(public) or getattr(wb, public) for public in wb.__all__],
         "`tape.wb`": [TapeAnalyses],
         "`wb.views`": [getattr(wb.views, public) for public in wb.views.__all__],
+        "`wl`": [getattr(wl, public) for public in wl.__all__],
     }
     for title, members in sections.items():
         source[0] += f"\n## Details of {title}\n\n```{{eval-rst}}\n{autodoc_directives(members)}\n```\n"

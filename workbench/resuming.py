@@ -68,6 +68,13 @@ def resume(
         The run is still running, or it cannot be resumed; its folder is unchanged.
     TapeError
         There is no such run, or its journal cannot be read.
+
+    Notes
+    -----
+    A fault that was due while the run was going down or starting up is skipped, with a note. If a checkpoint is
+    incomplete, is damaged or belongs to another journal, that is reported and the previous one is used. A run in
+    virtual time goes back to its autosave if that is newer. Later events then leave the tape, and the whole journal is
+    kept as ``journal.ahead-1``.
     """
     if is_mirror(run) or out is not None or listening is not None:
         return real.resume(run, snapshot, detach, faults, trust, data, out, listening, **settings)

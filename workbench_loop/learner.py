@@ -108,6 +108,12 @@ class Learner:
         """Yield the epoch of the global step until the run is over; without a run, ``range(alone)`` or that range.
 
         Each epoch must loop over `batches`. The run has so many epochs too, unless its length is set.
+
+        A script that resumes passes ``range(done, total)``, and the epoch ``done`` is read whole.
+
+        If a script sets its learning rate manually or uses ``carry=``, the code between the epochs of
+        ``learner.epochs`` is never skipped. A learner that has missed epochs runs through each of them with a single
+        step, whose result is discarded.
         """
         return noticing_break(self._epochs(alone), sys._getframe(1), self._on_break)
 
@@ -133,6 +139,33 @@ class Learner:
             Any iterable of batches, the same in all learners. It may be sharded by rank, but not by learner.
         length
             Batches of the loader in an epoch, if it has no ``len`` or only its first ones count.
+
+        Notes
+        -----
+        Whole batches are assigned to the learners in round-robin order. If they do not divide evenly, the first ones
+        are repeated so that all learners get the same number. Within ``epochs`` or as the only loop, the position
+        follows the global step. Within ``steps`` and with ``next``, it follows ``n``, so no batch is left out, and a
+        script that has loaded a checkpoint begins at the first batch, as it does alone.
+
+        - A ``DataLoader`` over a map-style dataset loads only the learner's own batches. With any other iterable, each
+          learner reads all batches and discards those of the others, and a joining learner first reads up to its
+          position.
+        - All learners shuffle the data in the same order, even if the script shuffles between the calls of ``epochs``
+          and ``batches``. With ``seed=0``, a ``DataLoader`` has the same order as when the seeded script runs alone. If
+          it shares the global random generator with dropout or a validation loader, this holds only for the first
+          epoch. Give it its own ``generator=`` to keep the order in all epochs. Under Lightning, later epochs may still
+          be shuffled differently.
+        - If a step with gradient accumulation needs more batches than the epoch has left, it takes the rest from the
+          start of the epoch.
+        - With a recurrent PyTorch model, each learner gets one contiguous range of batches, provided that the loader
+          has a length. A model counts as recurrent if, during the trial, an output of the model or of a recurrent layer
+          is passed back in as a positional input. In all other cases, under a Trainer, and in JAX, a learner's batches
+          are not contiguous.
+        - The position of a loader with a ``state_dict`` is restored by reading the earlier epochs again.
+        - Each pair of runs in an effect reads a learner's batches in a different order. A stream is shuffled within
+          windows of 512 steps, even if it is a curriculum.
+        - A learner that is added during the run has no share of its own. It reads the same data as the others, in a
+          different order if the data is shuffled with the global random generators.
         """
         if length is not None and operator.index(length) < 1:
             raise ValueError(f"batches needs a length of at least 1, and got {length}")
@@ -193,6 +226,12 @@ class Learner:
         """End the run early, and return `state` with the final weights, after a last merge.
 
         Call it where the script leaves its loop. A ``break`` out of a ``for`` over `steps` or `epochs` does so itself.
+
+        Call ``step`` first, since an update that was not reported may be left out of the merges. A what-if in which the
+        script stops at a different step is simulated from the start.
+
+        If a script exits with code 0 without stopping the run, its learner is removed. The run ends with an error
+        instead if that would leave fewer learners than ``quorum``, and always in virtual time.
         """
         session, caller = self._session, sys._getframe(1)
         if session is not None and not self.over:
@@ -273,6 +312,37 @@ def join(
         read through `Learner.batches`.
     statistics
         Names of buffers to average at each merge, beside those that the first steps change.
+
+    Notes
+    -----
+    Tensors are written in place, and have the names of the unwrapped model. The syncer and exports hold float32 values,
+    which are rounded for a script with 16-bit params.
+
+    - Trainable parameters are merged, and so are the floating-point leaves of a JAX pytree of params.
+    - Statistics are averaged, without an outer step. They are ``running_mean`` and ``running_var``, leaves under
+      ``batch_stats``, buffers and frozen parameters that change during the trial, and tensors named in ``statistics``.
+    - A learner that rejoins takes integer buffers that change during the trial from a peer. An export takes them from
+      the copy that ran the code after the loop, or else from a learner in the checkpoint. Validation uses their initial
+      values.
+    - Buffers with ``persistent=False`` stay local. So do other frozen parameters and buffers, which must be equal in
+      all copies. The script's log lists them.
+
+    A script may step its scheduler a fixed number of times per update, or once per epoch of ``learner.epochs``. When a
+    learner skips steps, the client advances the scheduler to match. Any other pattern of calls, or a call of
+    ``scheduler.step`` with an argument, works only with a single learner that is never restarted. If a loop over
+    ``steps`` never steps its scheduler, the run steps it once per update.
+
+    Inside ``epochs``, a scheduler that is stepped at each update advances M times as fast, as it does under Accelerate.
+    This is because the script computed the schedule from the length of the whole loader.
+
+    The tape records the learning rate of the first param group. With optax, the learning rate is recorded only if you
+    use ``inject_hyperparams``, or pass ``learning_rate=`` to ``learner.step``.
+
+    The run sees an optimiser's ``state``, and that of the optimisers in its attributes. Put tensors that it keeps
+    anywhere else into ``carry``. For an object that holds only numbers, you can write ``carry=[vars(stopper)]``.
+
+    Each rank gets its own opt_state and ``carry`` objects back. An opt_state that differs between ranks, as with ZeRO,
+    fits only a learner with as many ranks; one that FSDP2 shards fits any number. Params are those of rank 0.
     """
     if not in_run():
         return Learner((model, optimizer), None)
@@ -293,7 +363,13 @@ def join(
 
 
 def folder() -> Path:
-    """Return the folder for this copy's own files, also before `join`; without a run, the working folder."""
+    """Return the folder for this copy's own files, also before `join`; without a run, the working folder.
+
+    ``RUN/script/final`` is the folder of the copy that ran the code after the loop. In a replay or a what-if, the log
+    and the folder are temporary. A standalone learner keeps both below its ``--orphans`` folder, and prints the path.
+    On Ray, the output goes to ``RUN/logs/L0.log``, and the folder on the node is deleted when the learner's process
+    ends.
+    """
     return Path(os.environ.get(wire.FOLDER_VARIABLE) or ".")
 
 

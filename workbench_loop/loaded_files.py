@@ -1,4 +1,8 @@
-"""The checkpoints that a script reads before it joins. They explain why one copy begins elsewhere than another."""
+"""The checkpoints that a script reads before it joins. They explain why one copy begins elsewhere than another.
+
+A file counts as a checkpoint if it has a usual suffix such as ``.pt``, or ``ckpt``, ``checkpoint`` or ``snapshot`` in
+its name or in that of its folder.
+"""
 
 from __future__ import annotations
 

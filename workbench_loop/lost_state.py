@@ -2,6 +2,9 @@
 
 The source of the loop shows its counters, such as one of patience. Objects and closures have no source to go by, so
 the numbers in them are watched: in those that a stop depends on, and in those that are named as a learning rate.
+
+The source also shows an iterator that feeds the loss, and an EMA or an early stopping callback is known by its class.
+These warnings come at the start of a run, and those about watched numbers at its end.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The end of the trackers and files of a copy that leaves by `os._exit`, which ends none of them."""
+"""The end of the trackers and files of a copy that leaves by `os._exit`, which ends none of them.
+
+A copy that exits inside ``learner.step`` has 60 s for this. If its learner is killed, it has 10 s.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Copies to the host that overlap a step: a snapshot on the accelerator is quick, and the transfer runs beside it."""
+"""Copies to the host that overlap a step: a snapshot on the accelerator is quick, and the transfer runs beside it.
+
+The fragments that the syncer may pull are copied to the host before each step. If the quorum is all learners, or with
+``eligibility=step``, that is only the fragment that is due. Otherwise up to ``overlap`` further fragments are copied.
+If the params are unsharded CUDA tensors, or a JAX pytree on one accelerator, they are first copied on the device, and a
+background thread transfers them during the step. The client starts no other thread.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 The script's parent gets such a notice too, and makes a file. A signal to the script alone acts as it always does, so
 ``kill`` and launchers can still end it.
+
+Such a script ends a second later, which counts as a failure. A script is protected from its call of ``join`` on, and so
+are the workers that a PyTorch ``DataLoader`` forks after it. Its other child processes are not, and ``torchrun`` kills
+its ranks 30 seconds after a SIGTERM. A handler of the script's own stays in force.
 """
 
 from __future__ import annotations

@@ -2,6 +2,11 @@
 
 A restarted copy would begin at their first values. The source of the functions that lead to the loop shows which
 variables these are, so that they can travel with the opt_state.
+
+Among the variables of those functions, and the attributes of objects in them, the client selects numbers that are named
+like a learning rate or are multiplied repeatedly. It also saves the changing numbers on which such an assignment
+depends, such as the best loss or a count of updates. A learning rate that is kept anywhere else, such as in a list, a
+closure or an installed package, is lost at a restart.
 """
 
 from __future__ import annotations

@@ -15,6 +15,14 @@ def join_trainer(trainer: Any, *, carry: Sequence[Any] = (), statistics: Sequenc
     The learners share the batches of the Trainer's own loader, and its length is the run's. Until the end its
     checkpoints go to `folder`. Its validation set gives the validation loss. ``carry`` and ``statistics`` are those of
     `join`.
+
+    The position in a loader that has a length follows the global step, and that in a streaming dataset the learner's
+    own. With ``resume_from_checkpoint``, each learner skips the batches of the earlier steps, unless
+    ``ignore_data_skip`` is set. With Lightning's ``ckpt_path``, the epoch goes on at the checkpoint's batch, and a
+    stream begins anew.
+
+    An epoch has fewer steps with more learners. So if a Trainer's length is given in epochs and its scheduler steps at
+    each update, a checkpoint from another number of learners is refused. Set ``max_steps`` instead.
     """
     if not in_run():
         return

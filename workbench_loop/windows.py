@@ -1,4 +1,12 @@
-"""Another order for batches that can only be read one after the other: they are shuffled within windows."""
+"""Another order for batches that can only be read one after the other: they are shuffled within windows.
+
+In a pair of an effect, each rank reads the batches of 512 steps ahead, copies them, and shuffles them. Such a window
+ends earlier with its pass, or at 1 GiB. The batches of a sequence, an array or a map-style dataset need no window, and
+are permuted over a whole pass.
+
+A stream may reuse one buffer. PyTorch tensors wait in host memory, and JAX arrays on their device. A curriculum is
+shuffled within a window too, in both arms, and so are the epochs of a generator that repeats its data.
+"""
 
 from __future__ import annotations
 

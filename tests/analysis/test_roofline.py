@@ -72,7 +72,7 @@ def test_the_attention_kernel_costs_seven_products_in_each_block_that_it_visits(
 
 @pytest.mark.parametrize(("target", "mesh", "compiled_gib"), [("v6e", "", 25.9), ("v5e", "data=4", 14.0)])
 def test_memory_is_near_that_which_the_tpu_compiler_assigned(target, mesh, compiled_gib):
-    """docs/reference/deployment.md says where the compiler's figures come from."""
+    """docs/results/benchmarks.md says where the compiler's figures come from."""
     config = wb.preset("llama-1b").set({"model.attention": "xla", "model.remat_policy": "full", "inner.mesh": mesh})
     assert estimate_step(config, TARGETS[target]).memory / GIB == pytest.approx(compiled_gib, rel=0.12)
 

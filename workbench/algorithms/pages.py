@@ -2,6 +2,8 @@
 
 A merge stores its results in a mapped file, whose pages are read-only again once the system has saved them. A fault for
 each would take a third of the merge's time.
+
+That file uses huge pages where the file system allows them. Before Linux 5.14, a merge spends more time in page faults.
 """
 
 from __future__ import annotations

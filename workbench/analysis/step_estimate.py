@@ -35,7 +35,7 @@ TARGETS = {
 MEASURED_SHARE = 2 / 3
 """Part of the counted utilisation that is the low end of the estimate.
 
-Google's two tuned runs on a v6e reached 0.68 and 0.69 of it; docs/reference/deployment.md has the comparison.
+Google's two tuned runs on a v6e reached 0.68 and 0.69 of it; docs/results/benchmarks.md has the comparison.
 """
 
 

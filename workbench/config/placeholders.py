@@ -1,4 +1,12 @@
-"""The placeholders ``{batch:N}`` and ``{steps}``, through which a run gives a script its batch size and its length."""
+"""The placeholders ``{batch:N}`` and ``{steps}``, through which a run gives a script its batch size and its length.
+
+``{batch:N}`` becomes N times ``script.batch_scale``, and ``{steps}`` becomes ``script.steps``. By default that is the
+global steps of ``rounds``; with only a budget of tokens or seconds, it must be set.
+
+All other braces stay text, including ``${steps}`` and ``{{steps}}``. To keep ``{steps}`` or ``{batch:N}`` as text, set
+its setting to 0. A run stores both values, so a resume, replay, what-if or effect starts the same command. ``{steps}``
+counts the run's own steps, so a script that loads a checkpoint must add it to the step at which it begins.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,21 @@
-"""The files that ``data.path`` names: which of them are the corpus, and which its validation set."""
+"""The files that ``data.path`` names: which of them are the corpus, and which its validation set.
+
+A run leaves some files out of a folder or glob, and says so:
+
+- Beside JSONL or Parquet, it leaves out dataset cards, scripts and JSON metadata.
+- Beside token shards, it leaves out all other files, including Megatron's ``.npy`` index maps. Among files without a
+  header, it reads those with the suffix that has the most bytes, for example ``.ds`` and not ``.ds.index``.
+- Among text files, it leaves out images, archives, UTF-16, and stray JSON, CSV or shards. A folder is read as shards or
+  records if these make up at least a tenth of its bytes, and as JSON or CSV if those make up at least half.
+- In a folder written by ``save_to_disk``, it leaves out the shards and splits of an earlier save, which ``state.json``
+  or ``dataset_dict.json`` no longer lists. The rows are then those of ``load_from_disk``. If these two files are
+  missing, shards with two different totals (``-of-00002``, ``-of-00003``) are all read, with a warning.
+- It leaves out hidden files, and links that lead out of the folder, except links to data files such as shards, JSONL
+  and Parquet, and links into a Hugging Face cache.
+
+An unknown binary, or a text with a NUL byte in its first 16 kB, is refused there only if it has the suffix of the data
+files, or is over ten times as large as the rest of the corpus.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Documents to tokens, in bounded memory: by a tokenizer, as UTF-8 bytes, or as the ids that they hold."""
+"""Documents to tokens, in bounded memory: by a tokenizer, as UTF-8 bytes, or as the ids that they hold.
+
+The end-of-document token is the ``eos_token`` of ``tokenizer_config.json``, or else a usual special token such as
+``<|endoftext|>``. As in transformers, the text of a special token within a document becomes that token. Without a
+tokenizer, a blank line follows each record, and any encoding with one byte per character works.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Image files of any mode as the RGB pixels that a viewer shows."""
+"""Image files of any mode as the RGB pixels that a viewer shows.
+
+Images are rotated by their EXIF tag before they are cropped. 16-bit images are scaled to 8 bits, and 32-bit images are
+scaled by the range of values over all of them. Transparent pixels become grey.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,9 @@ a window of tokens that begins there or soon after, or the whole short document 
 
 Only every ``window``-th window of the training set is hashed. So each place stands for the ``window`` windows from it
 on: a copy holds exactly one of them at a hashed position. Hashes are Rabin and Karp's polynomials, modulo 2**64.
+
+Padding does not count, and shards without a tokenizer are searched by windows only. For comparison, the leaked share in
+the 40 MB of the GCIDE dictionary is 0.3 %.
 """
 
 from __future__ import annotations

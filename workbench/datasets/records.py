@@ -1,4 +1,8 @@
-"""The document in a record of JSON or a row of a table: text, or token ids."""
+"""The document in a record of JSON or a row of a table: text, or token ids.
+
+Empty and null documents are skipped, and an unpaired surrogate in JSON becomes U+FFFD. If a record has both text and
+ids, ``data.text_field=input_ids`` selects the ids.
+"""
 
 from __future__ import annotations
 

@@ -6,6 +6,10 @@ takes the n-th slice of it, in which each data stream has its part: its planned 
 No learner knows what the others have read. So rows outside the plan (of an added learner, or of a batch that has grown)
 come from further cursors on the same permutation. These start at 1/2, 1/4, 3/4, 1/8, … of the epoch and move at the
 speed of the first, so nothing repeats until one reaches the start of another.
+
+With up to twice the batch size, nothing repeats for half of an epoch's steps. With three times the size this holds for
+a quarter, with four times for an eighth, and with up to twice the learners for a quarter. With ``data.shards=file``, an
+added learner with the number m gets the files of learner m mod M, in another order.
 """
 
 from __future__ import annotations

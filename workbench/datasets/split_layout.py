@@ -1,6 +1,25 @@
 """The splits that the names of a corpus's files give.
 
 A word such as ``test`` or ``dev`` is also ordinary English. So it names a split only where the other names bear it out.
+
+It counts in these layouts:
+
+- The word is the whole name of a file or folder, apart from numbers: ``val.txt``, ``test-00000-of-00001.parquet``.
+- Names differ only in that word: ``wiki.train.raw`` and ``wiki.valid.raw``, or ``pile_00.jsonl`` and
+  ``pile_val.jsonl``.
+- Every file has such a word, none of these names has spaces, and ``train`` has two thirds of the bytes.
+- The file is a token shard, or the word is ``val`` and the file is not plain text: ``my_val.jsonl``.
+
+If no name contains ``train`` or ``val``, then ``test``, ``dev`` and ``eval`` count as splits when their files hold at
+most half of the bytes. All other files must then share one name or folder. Examples are ``test.txt`` beside
+``corpus.txt``, and ``dev/`` beside ``pile_00.jsonl`` and ``pile_01.jsonl``. If the other files have several different
+names, only ``test`` is recognised, and not for plain text, where it could be the title of a document.
+
+A folder's split holds for all files in it. Titles such as ``Night train.txt`` and ``Web dev.txt`` are not taken for
+splits, nor are source files such as ``test_io.py``. Text with a suffix such as ``.en`` or ``.md`` has splits only if
+all files have the first layout, or if the files that do not have it share one name, such as ``corpus.en``. If a
+doubtful name such as ``form-validation.jsonl``, ``my_test.jsonl`` or ``holdout.jsonl`` is trained on, the command says
+so.
 """
 
 from __future__ import annotations
@@ -46,7 +65,7 @@ class NamePart(NamedTuple):
 
 
 def splits_by_layout(files: Sequence[SourceFile]) -> NamedSplits:
-    """Return the splits of a corpus; ``docs/reference/data-details.md`` has the rules."""
+    """Return the splits of a corpus, by the rules in this module's docstring."""
     data = _files_with_splits(files)
     if not any(ANY_SPLIT_WORD.search(file.name.lower()) for file in data):
         return NamedSplits(set(), set(), [])

@@ -1,4 +1,8 @@
-"""The default corpus: the source of Python's standard library, and the copy of it that each run keeps."""
+"""The default corpus: the source of Python's standard library, and the copy of it that each run keeps.
+
+A run keeps the corpus ``stdlib`` as ``stdlib.zip``, so that it replays and resumes under another version of Python.
+Runs on the same file system as the cache share one copy.
+"""
 
 from __future__ import annotations
 

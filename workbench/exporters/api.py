@@ -310,6 +310,23 @@ def export(
     TapeError
         There is no tape, or the weights are missing or damaged.
 
+    Notes
+    -----
+    A byte-level model is exported with a tokenizer whose ids are the bytes of UTF-8, with byte 0 as its end-of-document
+    token.
+
+    If the weights descend from a published model, whether directly or through other runs and exports, ``hf`` keeps that
+    model's stop tokens, generation settings and tokenizer settings, and the named chat templates of a local folder.
+    Their files are read when you export, and you get a warning if any of them is no longer available. A run that was
+    trained from scratch keeps none of these settings.
+
+    The tokenizer's class is always ``PreTrainedTokenizerFast``, which produces the same token ids as in training. For a
+    ``qwen2`` model, ``AutoTokenizer`` of transformers 5 ignores the class and splits text as Qwen does. If such a run
+    has another tokenizer, the export warns you, and you should load the tokenizer with
+    ``PreTrainedTokenizerFast.from_pretrained``.
+
+    No ``model_type`` of transformers supports both ``model.qkv_bias`` and ``model.qk_norm``.
+
     Examples
     --------
     >>> wb.export("runs/first", "perfetto", "first.json")   # doctest: +SKIP

@@ -1,4 +1,10 @@
-"""GPUs, MIG instances and TPU chips of this host, found without loading their runtime, which forks do not survive."""
+"""GPUs, MIG instances and TPU chips of this host, found without loading their runtime, which forks do not survive.
+
+GPUs are listed by ``nvidia-smi``, which is also looked for where GKE and WSL put it, and TPU chips by their PCI ids. If
+``nvidia-smi`` ends with an error, the GPUs that it lists are used. If it lists none, each node ``/dev/nvidiaN`` counts
+as a GPU, whose MIG instances and memory are unknown. With only the driver, or a TPU of an unknown kind, learners train
+on the CPU, or with ``JAX_PLATFORMS=cuda,cpu`` or ``tpu,cpu`` on whatever JAX finds, without placement.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
 """Attention that never writes the matrix of scores: JAX's splash kernel on TPUs, and cuDNN's on NVIDIA GPUs.
 
 Dao et al., "FlashAttention", arXiv 2205.14135. `workbench.config.attention` says which models each kernel takes.
+
+Neither flash attention kernel has run on its device. In Pallas' interpreter, Splash gives the same outputs and
+gradients as ``xla``, and it lowers for a TPU, both on one chip and on a mesh. XLA compiles the step with cuDNN for an
+A100 and an H100, but cuDNN builds its own kernel only on the device.
 """
 
 from __future__ import annotations

@@ -93,7 +93,7 @@ class MergeStatus(TypedDict, total=False):
 
 
 class CheckpointStatus(TypedDict, total=False):
-    """Protection of the run by checkpoints (docs/reference/run-details.md)."""
+    """Protection of the run by checkpoints (docs/reference/status.md)."""
 
     number: int | None  # of the newest complete one
     age_s: float | None  # of its cut

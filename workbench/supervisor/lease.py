@@ -1,10 +1,13 @@
-"""Lease machine: which host may write a run's mirror (docs/reference/deployment.md, "How the lease works").
+"""Lease machine: which host may write a run's mirror (docs/deploy/mirror.md, "A standby syncer").
 
 The mirror's log is a gapless sequence of entries, each created with put-if-absent. An entry commits the mirror's
 contents and renews the lease. A standby takes over by creating the next entry itself, so the former holder's next write
 conflicts: that is the fence. No two clocks are compared, and no entry is ever overwritten or deleted.
 
 The machine has no I/O. Its driver carries out one `Lease.request` at a time and reports the result.
+
+A standby only measures how long it has seen no new entry. It resets this timer after an error, so an outage of the
+store does not cause a failover. A syncer that hangs stops renewing the lease, even if its host is up.
 """
 
 from __future__ import annotations

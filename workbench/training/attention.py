@@ -1,4 +1,11 @@
-"""The attention kernel on the device of this process."""
+"""The attention kernel on the device of this process.
+
+Only learners refuse an explicitly named kernel that their device does not support. The syncer, the evaluator and a
+replay accept the setting.
+
+On an accelerator, the fingerprint records the kernel as ``attention``. A replay with another kernel reports this as the
+first possible reason why its bits differ.
+"""
 
 from __future__ import annotations
 

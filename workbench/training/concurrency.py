@@ -1,4 +1,9 @@
-"""Room on a device for the steps of several learners in virtual time."""
+"""Room on a device for the steps of several learners in virtual time.
+
+Each step is dispatched as soon as it starts, which changes no record and no bit, but each learner holds a second copy
+of its params. Steps and the host's work take turns instead if the copies would need more than 80 % of JAX's memory,
+with a script, and on a CPU beyond ``CPU_BYTES``.
+"""
 
 from __future__ import annotations
 

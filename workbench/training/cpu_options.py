@@ -2,6 +2,10 @@
 
 They belong to one program, not to the process: so they are in the key of the compile cache, and not in ``XLA_FLAGS``,
 which a run records and a user's script inherits.
+
+If a step donates its buffers and runs on one CPU device, XLA schedules it for the lowest peak memory, which does not
+change the results. With ``model.remat`` it keeps XLA's default order, which then takes less memory. If you set
+``--xla_cpu_scheduler_type`` in ``XLA_FLAGS``, your value is kept.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Groups of devices over which the learners of one process are spread; each holds one learner's mesh."""
+"""Groups of devices over which the learners of one process are spread; each holds one learner's mesh.
+
+Only devices of one kind are used. The bits equal those on one device; this was tested with several CPU devices, and on
+no accelerator.
+"""
 
 from __future__ import annotations
 

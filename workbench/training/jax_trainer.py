@@ -1,4 +1,11 @@
-"""Params and opt_state of one learner on its JAX devices."""
+"""Params and opt_state of one learner on its JAX devices.
+
+Params are not donated, since the syncer may pull any fragment in the middle of a step. A fragment is copied to the host
+only when it is due, is pulled, or is blended with an update.
+
+Saving a checkpoint or sending state to a joining learner takes no extra device memory, because the next step waits
+until params and opt_state have been copied to the host. They are then checked and sent while training continues.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,20 @@
 
 The figures are those of `workbench.config.footprint`. Nothing here loads JAX; `workbench.training.memory` adds the
 compiler's count of a step.
+
+Work is refused if the certain part exceeds the machine's memory, a container's limit, or the free disk space. It gets a
+warning if the whole estimate exceeds what is free.
+
+- On a device, each learner's params and opt_state and the grads of a step are certain. The estimate adds new params and
+  activations.
+- On the host, each learner's process, its copy of the params and its row under gossip are certain. The estimate adds
+  the other processes, copies for merges, evaluations, checkpoints and recoveries, and memory that the allocator keeps.
+- On disk, the merged and the initial weights (20 bytes per parameter) are certain, and so are up to two checkpoints
+  with ``checkpoint_every`` and no ``until``. The estimate has two checkpoints if any is scheduled, and an autosave.
+
+A resume is never refused for its disk, and too little room in ``TMPDIR`` is only a warning. The cache ``kept_bytes`` of
+a replay is not counted, and a script is assumed to use Adam. A standalone syncer or learner checks its own machine. A
+learner that spans several hosts checks only its copies on the host.
 """
 
 from __future__ import annotations

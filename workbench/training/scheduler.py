@@ -1,6 +1,17 @@
 """`place`: on which devices of this host work runs, in how many processes, and when.
 
 Work keeps its kind of device, and a script the number of its devices. If those are held, it waits or is refused.
+
+Claims are seen by the same user's processes with the same ``TMPDIR``. Work in virtual time also avoids NVIDIA GPUs
+whose memory any other program has filled. A worker gets the fewest devices that hold its learners.
+
+A sweep, an effect and ``replay --workers`` start only as many workers as the estimate allows in the free memory, less
+what other runs and workers are still expected to take. If those leave no room for even one, a sweep or an effect waits.
+On Ray, a task reserves its estimated memory and the devices of all its learners.
+
+Up to four runs of a sweep share a GPU, each with an equal part of 75 % of its memory. Each run needs a core, and that
+many copies of the largest run must fit on the device and on the host. A run that crashes on a shared GPU is tried again
+alone. A run has a GPU to itself if it is a script, if it runs on Ray, or if one of JAX's memory variables is set.
 """
 
 from __future__ import annotations

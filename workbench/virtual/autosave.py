@@ -1,6 +1,13 @@
-"""Autosave by wall time in a run in virtual time (docs/reference/run-details.md, "Autosave in virtual time").
+"""Autosave by wall time in a run in virtual time (docs/train/runs.md, "Autosave in virtual time").
 
 A checkpoint would not do: its messages change the schedule, so the weights would depend on the machine's speed.
+
+Each autosave replaces the last, and a run that reaches its end deletes it. On a full disk it gives way to a second
+checkpoint. Runs of a sweep make none.
+
+After a kill, a resume continues from the last merge, and each learner takes its opt_state from the autosave unless a
+checkpoint has a newer one. The tape records this as checkpoint 0. Replays and what-ifs recompute that opt_state, so
+they do not need the folder. ``--checkpoint`` cannot name an autosave.
 """
 
 from __future__ import annotations

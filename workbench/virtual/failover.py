@@ -2,7 +2,9 @@
 
 A host that takes over builds its world from the mirrored journal, while the former holder's world goes on with the
 learners that have not moved yet. So two syncers are alive. Each world has all invariants of the explorer; those of the
-mirror are checked here, at every write (docs/reference/deployment.md, "How the lease works").
+mirror are checked here, at every write (docs/deploy/mirror.md, "A standby syncer").
+
+``python -m pytest -m slow -k 5000_schedules`` runs 5,000 such schedules.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ def commands() -> Iterator[str]:
     yield from (f"| `workbench {command}` | {purpose} |" for command, purpose in FIRST_COMMANDS.items())
     yield "\n## All commands\n\n| command | |\n|---|---|"
     yield from (f"| [`{verb}`](#workbench-{verb}) | {line} |" for verb, line in VERBS.items())
-    yield "\n[Runs in detail](run-details.md#exit-codes) explains the exit codes."
+    yield "\n[Troubleshooting](../start/questions.md#exit-codes) explains the exit codes."
     parsers = {verb: parser_of(verb) for verb in VERBS if verb not in ALIASES}
     verbs_with = defaultdict(list)
     for verb, parser in parsers.items():

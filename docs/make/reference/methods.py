@@ -143,7 +143,7 @@ Its fold, counters, weights, RDA and outer step follow the paper. It does not se
   times as frequent. Set [`pace=any_step`](../design/protocol.md#pace-by-any-step) for that behaviour.
 - A learner that lacks a fragment's newest version is left out of its round, because its contribution would undo
   part of an outer step.
-- A large embedding or head is [split over fragments](../train/step.md). The paper keeps it in one.
+- A large embedding or head is [split over fragments](../train/models.md). The paper keeps it in one.
 - NaN and infinity are refused, and their learner [replaces its state](../design/protocol.md#a-corrupt-state).
 - A returning learner takes every fragment from the syncer, besides a peer's state, so that no work counts twice.
 - The syncer is one machine with one journal, which `--syncers` divides by fragments. The paper has a shard for each

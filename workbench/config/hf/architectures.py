@@ -71,7 +71,7 @@ INERT = frozenset(
     }
 )
 GPT2_DROPOUT = ("attn_pdrop", "embd_pdrop", "resid_pdrop")
-"""Dropout rates, which every GPT-2 has. We train without dropout (docs/reference/model-details.md)."""
+"""Dropout rates, which every GPT-2 has. We train without dropout (docs/train/pretraining.md)."""
 ROPE_KEYS = ("rope_parameters", "rope_scaling")
 """Keys of the table of RoPE's parameters in transformers 5 and 4."""
 

@@ -29,7 +29,7 @@ NOT_INHERITED = (
 LARGE_PARAMS = 50_000_000
 """Parameters in embedding and MLPs from which a checkpoint counts as large."""
 EXPORT_FORMAT = "1"
-"""Version of the metadata in a safetensors export (docs/reference/model-details.md)."""
+"""Version of the metadata in a safetensors export (docs/design/files.md)."""
 
 
 def is_run(name: str) -> bool:

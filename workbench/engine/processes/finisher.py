@@ -1,6 +1,8 @@
 """The end of a script's run: one copy leaves its loop with the final weights, so that the code after it runs once.
 
 A learner of this machine stays for that. If there is none, this is the module of a process that starts a new copy.
+
+That copy runs on the syncer's host, and takes the ``carry`` objects and integer buffers from a final checkpoint.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Host 0 is the leader and alone talks to the syncer. It sends commands to the followers, encrypted with the
 learner's own key; the collectives between devices are left to JAX. When one host is gone the others exit, and the
 syncer sees one learner less.
+
+A signal to any of the hosts lets the learner leave gracefully. Recent versions of JAX offer mutual TLS for the
+coordinator alone, which is not set up.
 """
 
 from __future__ import annotations

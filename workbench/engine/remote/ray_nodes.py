@@ -2,6 +2,9 @@
 
 The command is ``python -m workbench.engine.remote.ray_nodes``. It takes the settings on stdin and answers on stdout, so
 that the process which launches a run does not connect itself.
+
+The whole run uses the kind of accelerator that the cluster has, or can scale to, at the start. ``machine.accelerator``
+chooses among them.
 """
 
 from __future__ import annotations

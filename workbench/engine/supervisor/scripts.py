@@ -1,4 +1,11 @@
-"""Supervision of a run with a script: copies that cannot go on, and the one that runs the code after the loop."""
+"""Supervision of a run with a script: copies that cannot go on, and the one that runs the code after the loop.
+
+A learner whose script fails five times in a row without a step is removed. The run ends with an error if that would
+leave fewer learners than ``quorum``, if all copies fail before their first step, or if the first evaluation fails.
+
+A standalone learner exits when its copy fails. An evaluation and the code after the loop may each take up to
+``script.startup_limit_s``.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,12 @@
 Of N processes, number p mod N has fragment p: its contributions, its outer state, its merges. Clock, machine and
 journal stay with the syncer, and the committed fragments lie in a file that all of them map. So results are bitwise
 independent of N, and a process that dies loses no committed state.
+
+If one of them dies, the supervisor restarts the syncer and all N processes.
+
+Contributions to fragments of a million parameters or more are checked on all cores, unless a custom codec decodes them.
+A fragment of 2 million parameters or more is merged on several threads. Under RDA, each further thread takes scratch
+memory of the size of the largest tensor.
 """
 
 from __future__ import annotations

@@ -246,7 +246,7 @@ class StatusTracker(msgspec.Struct):
         self.checkpoints = [*self.checkpoints, result][-RECENT_CHECKPOINTS:]
 
     def checkpoint_status(self, state: SyncerState, now: int, autosave_s: float = 0.0) -> CheckpointStatus:
-        """Return how well the run is protected at a time of the syncer's clock [ns] (docs/reference/run-details.md)."""
+        """Return how well the run is protected at a time of the syncer's clock [ns] (docs/reference/status.md)."""
         now_s, number = now / 1e9, state.snapshot_done
         running_s = 0.0 if self.began_s is None else max(now_s - self.began_s, 0.0)
         cut_s = self.checkpoint_cuts_s.get(number)

@@ -1,6 +1,20 @@
 """A fork from which new copies of a script go on, and the check that they compute what the run's own copies did.
 
 They get params, opt_state and what the script carries. Any other state is missing, which only their steps can show.
+
+1. Each worker recomputes the run from the last checkpoint before the fork, and keeps the learners' states.
+2. A new copy of the script repeats its learner's last two steps, so that it has any batch drawn in advance. It then
+   gets the params, the opt_state and the objects of ``carry=``.
+3. Once for the effect, such copies must reproduce every recorded step and merge up to the horizon: bit for bit, or to
+   0.1 % in another environment. On Ray each pair repeats this check.
+
+The check needs a copy that made four more steps after the fork, and costs as much as one arm. With the checkpoints of
+``script.checkpoints``, which sweeps, baselines and runs that end only by a budget lack, the way to the fork costs no
+more.
+
+In one worker, the default five pairs then train 1.1 to 1.3 times the steps of their arms. Each further worker repeats
+the way to the fork, which adds up to 0.1. The multiple is larger for fewer pairs, for a ``horizon`` before the run's
+end, and for arms of fewer than 20 steps.
 """
 
 from __future__ import annotations

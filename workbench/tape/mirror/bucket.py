@@ -1,4 +1,9 @@
-"""Objects under a mirror's URL, through obstore, with errors as one line that holds no credential."""
+"""Objects under a mirror's URL, through obstore, with errors as one line that holds no credential.
+
+A file transfer retries each request for four minutes. After that, an upload starts again with the files that are still
+missing, while a download ends with an error. Requests for the lease time out after 10 s. In a folder, every file is
+synced to the disk before the log refers to it, so the mirror survives a power cut.
+"""
 
 from __future__ import annotations
 

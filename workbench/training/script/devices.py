@@ -1,4 +1,10 @@
-"""Accelerators of a script's copies. Their number can decide the batch, so it is the same in every mode."""
+"""Accelerators of a script's copies. Their number can decide the batch, so it is the same in every mode.
+
+On one machine, each copy gets its share of the cores and GPUs, unless ``OMP_NUM_THREADS`` or ``--devices`` is set.
+
+On a Mac, the script decides whether it uses the GPU (``mps``), and transformers' ``Trainer`` does so by default. That
+GPU cannot be hidden, so with ``machine.accelerator=cpu`` the run warns if the script takes it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,14 @@
-"""Length of a run whose script gives it."""
+"""Length of a run whose script gives it.
+
+Unless you set ``rounds`` or a budget of tokens or seconds, the run lasts as long as the script's loop. Even a fast
+learner makes no update beyond that length. After the last step, each fragment that holds unmerged work is merged once
+more. The run's ``rounds`` is therefore an upper bound on its number of merges. If there is only one fragment and the
+sync interval does not divide the number of steps, the run sets ``first_round`` so that the shorter interval comes first
+rather than last.
+
+If you set another length, the loop ends earlier or later than the script specifies, and you get a warning. A ``while``
+loop does not state its length, so it runs for the default ``rounds``.
+"""
 
 from __future__ import annotations
 

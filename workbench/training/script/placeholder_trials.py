@@ -1,6 +1,15 @@
 """Further trials of a script whose command has placeholders. Each varies one value, to see that the script obeys it.
 
 A flag that a script ignores would otherwise give a study an arm that is not what its name says.
+
+Each trial makes three steps from the initial weights, and the command is refused unless they show the following:
+
+- If the factor on ``{batch:N}`` is not 1, the update changes, and the tokens of a step change by that factor: within
+  2 %, or 35 % if they vary between steps.
+- Twice the value of ``{steps}`` changes the length of the loop, or the update in the last steps. The validation loss
+  stays the same. A script that resumes must add the steps that are done, unless the run ends with its loop.
+- If the command has ``{batch:N}`` and ``inner.learning_rate`` is set or tuned, half of ``rate_scale`` changes the size
+  of the update. A script that makes no update in those steps passes.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Protection of the user's files from a trial, which gets less of it only if it fails because of it.
 
 The run that follows changes those files in any case, and a script that works alone must be able to train.
+
+If a trial fails at a denied write, the run warns and repeats it, and native code now writes in place. If native code
+misses a private file or folder, which it cannot find by an absolute path, the whole trial writes in place. The run then
+begins with what the trial has saved.
 """
 
 from __future__ import annotations

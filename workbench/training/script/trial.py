@@ -1,6 +1,8 @@
 """The trial: a few steps of a script's first copy, which are dropped. They show what ``join`` cannot.
 
 That is the loop's length, the cadence of its schedulers, and the buffers that training changes.
+
+If the script determines the length of the run, the trial may be made twice.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""A question on a kernel without a write guard, where native code could write past the view."""
+"""A question on a kernel without a write guard, where native code could write past the view.
+
+The working directory and the paths in the command are observed instead, for files that the script's Python has not
+written:
+
+- If one last changed during the run, and is no source, notebook or log by its suffix, the question is refused.
+- Of any other that has changed since the run began, the copy gets a private version, which native code finds by a
+  relative path.
+- A warning names one that changes during the question.
+"""
 
 from __future__ import annotations
 

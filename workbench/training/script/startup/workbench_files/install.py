@@ -1,4 +1,8 @@
-"""Installation of a copy's view in one of its Python processes."""
+"""Installation of a copy's view in one of its Python processes.
+
+It holds in all ranks and Python child processes, through a ``sitecustomize`` on ``PYTHONPATH``. With ``python -I``, or
+a launcher that replaces that variable, it begins when ``workbench_loop`` is imported.
+"""
 
 from __future__ import annotations
 

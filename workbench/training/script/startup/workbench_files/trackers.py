@@ -1,4 +1,8 @@
-"""Experiment trackers: their files are no state of the script, and a question must not reach their servers."""
+"""Experiment trackers: their files are no state of the script, and a question must not reach their servers.
+
+In a question W&B is disabled, whatever ``mode=`` says. TensorBoard's events are dropped, and an MLflow server is
+replaced by an empty temporary store.
+"""
 
 from __future__ import annotations
 

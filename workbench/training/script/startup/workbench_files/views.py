@@ -1,4 +1,17 @@
-"""The rules by which a path of a script becomes a place on disk: in a run, in a question, and in a sweep."""
+"""The rules by which a path of a script becomes a place on disk: in a run, in a question, and in a sweep.
+
+A copy begins with the files that the run began with. Their record stays on the machine of the copy, and on Ray it ends
+with the learner's process. There are four exceptions:
+
+- In a run, a file to which the script appends counts as a log, and a restarted copy sees all of it.
+- If the script makes new files before ``join`` and reads one of them again, as after a download, the run takes these
+  files over from its first copy. No existing file is replaced.
+- The caches of Hugging Face, PyTorch, Triton, CUDA, JAX, numba and uv are always used in place.
+- No original is kept of a file of 256 MiB or more that is opened for update or for appending.
+
+Other native code and other programs, such as a shell, are not redirected, except that their new files in the working
+directory are private too.
+"""
 
 from __future__ import annotations
 
