@@ -96,6 +96,12 @@ def test_the_labels_of_a_figure_touch_their_events(run, width):
     assert {label.text: label.x for label in labels} == pytest.approx(run.labels)
 
 
+def test_labels_over_merges_follow_the_merges_between_two_evaluations(run):
+    labels = rendered(views.loss(run.tape, x="merges", width=1400)).select(Label)
+    merges_before = {text: (run.times(Kind.MERGED) < time_s).sum() for text, time_s in run.labels.items()}
+    assert {label.text: int(label.x) for label in labels} == merges_before
+
+
 def test_swimlanes_cover_a_stall_but_not_the_steps_after_it(run):
     boxes = views.swimlanes(run.tape).traverse(specs=[hv.Rectangles])
     [stopped] = [box for box in boxes if box.label == "stopped"]

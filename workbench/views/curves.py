@@ -10,7 +10,7 @@ import xarray as xr
 
 from workbench.analysis import spans
 from workbench.analysis.metrics.availability import fleet_of, self_stops
-from workbench.analysis.metrics.validation import AXES
+from workbench.analysis.metrics.validation import AXES, axis_at
 from workbench.analysis.statistics import grouped_spread
 from workbench.analysis.tables import NS, Array, Tables, tables_of, unit_of
 from workbench.config import RunConfig
@@ -129,14 +129,10 @@ def _curve(source: LoadedSource, x: str) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _on(source: LoadedSource, across: AxisSpec) -> list[EventBand]:
-    """Return the faults on the x axis, interpolated between evaluations."""
-    injected = marks(source)
-    if across.key == "time_s" or not injected:
-        return injected
-    efficiency = dataset(source, "efficiency", "loss")
-    order = np.argsort(efficiency["time_s"].values, kind="stable")
-    times, places = efficiency["time_s"].values[order], np.maximum.accumulate(efficiency[across.key].values[order])
-    return placed(injected, lambda at_s: np.interp(at_s, times, places))
+    """Return the faults and changes on the x axis."""
+    if across.key == "time_s":
+        return marks(source)
+    return placed(marks(source), lambda at_s: axis_at(tables(source, "loss"), across.key, at_s))
 
 
 def norms(

@@ -127,6 +127,18 @@ def efficiency_of(tables: Tables, evaluations: dict[str, Array] | None = None) -
     return {name: evaluations[name] for name in ("loss", *AXES)}
 
 
+def axis_at(tables: Tables, axis: str, time_s: Array) -> Array:
+    """Return where times [s from the start of training] lie on one of `AXES`, interpolated between merges."""
+    curve, done = efficiency_of(tables), merges_done(tables)
+    if axis == "tokens_merged":  # only evaluations record it
+        order = np.argsort(curve["merges"], kind="stable")
+        at_merges = np.interp(done, np.r_[0, curve["merges"][order]], np.r_[0, curve[axis][order]])
+    else:
+        at_merges = {"merges": done, **costs_at_merges(tables)}[axis]
+    merges_s = np.maximum.accumulate(merged_s(tables, np.arange(len(done) + 1)))
+    return np.asarray(np.interp(time_s, merges_s, np.maximum.accumulate(np.r_[0, at_merges])))
+
+
 def efficiencies_of(tapes: Sequence[xr.DataTree]) -> list[dict[str, Array]]:
     """Return the columns of `efficiency_of` for each run, with the evaluations that they share.
 
