@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from workbench.config import RunConfig, load, to_toml
 from workbench.config.aliases import with_known_keys
 from workbench.config.budgets import check_length
+from workbench.config.capabilities import opens_corpus
 from workbench.config.load import TYPED, asked
 from workbench.config.methods import is_whole
 from workbench.config.script_limits import refuse_ignored
@@ -41,7 +42,7 @@ class RunPlan(NamedTuple):
         """Create the run's folder with its config and data files; by default a new one under ``runs``."""
         log_notes(logger, self.idle_notes)  # here, because a run may be planned twice, but is created once
         folder = create_run_folder(folder_for(self.config) if out is None else out, to_toml(self.config))
-        if not self.config.script.command:
+        if opens_corpus(self.config):
             store_data_files(self.config.data, folder.path)
         return folder
 

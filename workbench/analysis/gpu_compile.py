@@ -15,6 +15,7 @@ from jax.sharding import Mesh, NamedSharding, PartitionSpec, SingleDeviceShardin
 from workbench.analysis.gpu_facts import Gpu, target_config
 from workbench.config import RunConfig
 from workbench.config.attention import DeviceFacts, KernelChoice, choose_kernel
+from workbench.config.capabilities import knows_step_cost
 from workbench.errors import ConfigError
 from workbench.host.accelerators import CUDA
 from workbench.host.cores import DATA, parse_mesh, size_of
@@ -78,7 +79,7 @@ def _absent_devices(config: RunConfig, gpu: Gpu) -> list[Any]:
 
 def kernel_on(config: RunConfig, gpu: Gpu) -> KernelChoice:
     """Return the attention kernel of a learner on this GPU; `ConfigError` if its step cannot be compiled here."""
-    if config.script.command or config.model.own or config.data.own or config.model.kind == "vit":
+    if not knows_step_cost(config) or config.model.kind == "vit":
         line = "only built-in language models on a corpus can be compiled for a target"
         raise ConfigError(line, code="conflict", key="model.kind")
     device = DeviceFacts(gpu.kind, gpu.compute_capability)

@@ -12,6 +12,7 @@ from workbench.analysis.roofline import Chip, program_cost
 from workbench.analysis.utilisation import PEAK_BF16, flops_per_token
 from workbench.config import RunConfig
 from workbench.config.attention import DeviceFacts, KernelChoice, choose_kernel
+from workbench.config.capabilities import is_built_in_model
 from workbench.errors import ConfigError
 from workbench.host.cores import DATA, MODEL, parse_mesh, size_of
 from workbench.models.flash_attention import causal_share
@@ -65,7 +66,7 @@ def estimate_step(config: RunConfig, chip: Chip) -> StepEstimate:
 
     It raises `ConfigError` for a model other than the decoder, and for a kernel that such a learner would refuse.
     """
-    if config.script.command or config.model.own or config.model.kind != "decoder":
+    if not is_built_in_model(config) or config.model.kind != "decoder":
         raise ConfigError("only the built-in decoder has an estimate for a target", code="conflict", key="model.kind")
     check_kernel(config.model, DeviceFacts(chip.kind))
     attention = choose_kernel(config.model, DeviceFacts(chip.kind))

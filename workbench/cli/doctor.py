@@ -25,6 +25,7 @@ from workbench.cli.doctor_report import Diagnostic
 from workbench.cli.trial_step import NAME as TRAINING_STEP
 from workbench.cli.trial_step import training_step
 from workbench.config import RunConfig, load
+from workbench.config.capabilities import steps_in_process
 from workbench.errors import ConfigError
 from workbench.host.accelerators import INSTALL, has_plugin, plugin_versions, visible, why_unlisted, why_unused
 from workbench.host.cores import free_memory, total_memory, usable_cores
@@ -331,7 +332,7 @@ def run_bench(arguments: argparse.Namespace) -> int:
     if arguments.out is not None and arguments.out.exists():
         raise ConfigError(f"--out {arguments.out} exists; allowed: a new file")
     config = options.config_of(arguments)
-    if config.script.command:
+    if not steps_in_process(config):
         raise ConfigError("bench measures the built-in trainer, not a script", code="conflict", key="script.command")
     benchmark = measure(config, arguments.seconds)
     if arguments.out is not None:

@@ -13,6 +13,7 @@ from workbench.cli import options, output
 from workbench.config import RunConfig, flatten, presets
 from workbench.config.aliases import documented_key
 from workbench.config.budgets import has_total
+from workbench.config.capabilities import opens_corpus
 from workbench.config.keys import SETTINGS, allowed
 from workbench.config.load import given_keys, origins, parse_sets, typed_keys
 from workbench.config.methods import planned_merges
@@ -271,7 +272,7 @@ def _virtual(config: RunConfig, out: Path, faults: FaultPlan) -> tuple[int, dict
     from workbench.datasets.corpus import kept_corpus
     from workbench.virtual.train import train_config
 
-    with nullcontext() if config.script.command else kept_corpus(config.data) as text:
+    with kept_corpus(config.data) if opens_corpus(config) else nullcontext() as text:
         if text is not None and config.data.source == "path" and not config.data.own:
             check_text(text, config)
             print(f"workbench: {text.describe()}", file=sys.stderr)

@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from workbench.config.capabilities import plans_tokens, sets_lr_schedule
 from workbench.config.keys import SETTINGS
 from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
@@ -59,7 +60,7 @@ def planned_merges(config: RunConfig) -> int:
 
 def nominal_merges(config: RunConfig) -> int:
     """Return the merges of a run at the rate of `merges_per_period`, from which its steps and its time follow."""
-    if config.script.command:  # the tokens of its steps are unknown
+    if not plans_tokens(config):
         return config.rounds
     steps = config.inner.horizon if config.rounds == NO_LIMIT else 0
     if config.until.tokens:
@@ -99,7 +100,7 @@ def check_length(config: RunConfig) -> None:
             code="conflict",
             key="inner.schedule_by",
         )
-    if config.pace == "any_step" and has_total(config.rounds) and not (config.inner.horizon or config.script.command):
+    if config.pace == "any_step" and has_total(config.rounds) and sets_lr_schedule(config) and not config.inner.horizon:
         tokens = horizon_of(config) * step_tokens(config)
         raise ConfigError(
             f"with pace = any_step, rounds = {config.rounds} can be over after any number of steps, long before the "
@@ -114,8 +115,8 @@ def changes_for(config: RunConfig, budget: dict[str, float]) -> dict[str, Any]:
     changes: dict[str, Any] = {f"until.{name}": value for name, value in budget.items()}
     if "tokens" in budget:
         changes["until.tokens"] = math.ceil(budget["tokens"])
-    # The length of an epoch is known at the start, and a script has its own schedule.
-    if not config.inner.horizon and "epochs" not in budget and not config.script.command:
+    # The length of an epoch is known at the start.
+    if not config.inner.horizon and "epochs" not in budget and sets_lr_schedule(config):
         steps = horizon_of(config)
         if "tokens" in budget:
             steps = max(1, math.ceil(budget["tokens"] / step_tokens(config)))

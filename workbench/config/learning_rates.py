@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Any
 
+from workbench.config.capabilities import can_scale_batch
 from workbench.config.keys import SETTINGS, flatten, options_of
-from workbench.config.placeholders import takes_batch
 from workbench.config.schema import RunConfig
 from workbench.config.validate import idle_beside
 
@@ -32,7 +32,7 @@ def effective_values(config: RunConfig) -> dict[str, Any]:
 def learning_rates(config: RunConfig) -> list[str]:
     """Return the keys of the learning rates that a run has."""
     values = effective_values(config)
-    if config.script.command and not takes_batch(config.script):  # its own suits its one batch size
+    if not can_scale_batch(config):  # a script's own rate suits its one batch size
         values.pop("inner.rate")
     return [key for key in LEARNING_RATES if isinstance(values.get(key), float)]
 

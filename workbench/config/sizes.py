@@ -6,6 +6,7 @@ import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from workbench.config.capabilities import is_built_in_model
 from workbench.config.groups import InnerConfig, ModelConfig
 from workbench.config.hf.pretrained import facts_of
 from workbench.config.schema import RunConfig
@@ -31,11 +32,6 @@ class ModelSizes(NamedTuple):
     opt_state_bytes: int | None = None
     device_state_bytes: int | None = None
     step_bytes: int | None = None
-
-
-def is_built_in_model(config: RunConfig) -> bool:
-    """Return whether the settings describe the model, which is neither a custom one nor that of a script."""
-    return not (config.model.own or config.script.command)
 
 
 def sizes_of(config: RunConfig) -> ModelSizes:

@@ -6,6 +6,7 @@ import math
 from collections.abc import Collection
 
 from workbench.config.budgets import NO_LIMIT, horizon_of, step_tokens
+from workbench.config.capabilities import makes_batches, sets_lr_schedule
 from workbench.config.keys import flatten
 from workbench.config.methods import METHODS, current_method, resolved
 from workbench.config.methods.data_parallel import COUNTS, DATA_PARALLEL
@@ -35,7 +36,7 @@ def with_rare_hand_overs(config: RunConfig, given: Collection[str]) -> tuple[Run
     copies_params = config.codec == config.update_codec == "f32" and config.correct == "none"
     if not is_data_parallel or not copies_params or any(key in given and values[key] for key in COUNTS):
         return config, ""
-    if config.until.tokens and (config.data.own or config.script.command):
+    if config.until.tokens and not makes_batches(config):
         return config, ""  # the tokens of a step, and so the last step, are unknown
     limits = (PERIOD_MAX, config.eval_every and max(1, config.eval_every // EVALUATION_PARTS), config.snapshot_every)
     steps = config.rounds
@@ -51,7 +52,7 @@ def with_rare_hand_overs(config: RunConfig, given: Collection[str]) -> tuple[Run
         "eval_every": round(config.eval_every / period),
         "snapshot_every": round(config.snapshot_every / period),
     }
-    if config.inner.schedule != "constant" and not config.script.command:
+    if config.inner.schedule != "constant" and sets_lr_schedule(config):
         changes["inner.horizon"] = horizon_of(config)
     note = f"data_parallel hands its params to the syncer every {period} steps; with sync_interval=1 after each"
     return config.set(changes), note

@@ -14,6 +14,7 @@ import numpy as np
 import xxhash
 
 from workbench.config import DataConfig, RunConfig
+from workbench.config.capabilities import opens_corpus
 from workbench.datasets.discovery import CorpusFiles, find_corpus
 from workbench.datasets.documents import holds_token_ids
 from workbench.datasets.encoding import ByteEncoder, IdEncoder, TokenEncoder
@@ -154,7 +155,7 @@ def kept_corpus(config: DataConfig) -> Iterator[Corpus]:
 
 def corpus_of(config: RunConfig, run: Path | None = None) -> Corpus:
     """Open the corpus of a run as `open_text` does. That of a script, which reads its own data, is empty."""
-    if not config.script.command:
+    if opens_corpus(config):
         return open_text(config.data, run)
     no_files = FileSet.of([TextFile("", "", 0, 0)]).chosen([])
     return Corpus(no_files, no_files)

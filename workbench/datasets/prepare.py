@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config import DataConfig, RunConfig
+from workbench.config.capabilities import makes_batches
 from workbench.config.data_paths import missing_paths
 from workbench.config.hf.tokenizer import TOKENIZER_FILE, bos_id, eos_token, pinned_tokenizer, tokenizer_file
 from workbench.config.methods import horizon_of, step_tokens
@@ -88,7 +89,7 @@ def resolve_epochs(config: RunConfig) -> RunConfig:
 def epoch_tokens(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> int | None:
     """Return the tokens of one pass over the training set, from a run's data manifest; None if that is unknown."""
     rows = [row for row in manifest if row["split"] == "train"]
-    if not rows or config.data.own or config.script.command or tokenizes_in_step(config):
+    if not rows or not makes_batches(config) or tokenizes_in_step(config):
         return None
     if config.data.source == "digits":
         return int(rows[0]["bytes"]) // RECORD * config.model.context

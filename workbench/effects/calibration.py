@@ -11,6 +11,7 @@ from typing import Any
 
 from workbench.config import RunConfig
 from workbench.config.budgets import has_total, horizon_of
+from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.registry import read_part
 from workbench.effects.comparison import PairedComparison, comparison_of, incidents_of
@@ -62,7 +63,7 @@ def is_affordable(designs: Sequence[Design], pairs: int) -> bool:
 def shorter_settings(config: RunConfig) -> dict[str, Any]:
     """Return the settings that shorten a run and its schedule; none if the user's code or a loss decides either."""
     inner = config.inner
-    has_own_schedule = config.script.command or read_part(inner.schedule).digest
+    has_own_schedule = not sets_lr_schedule(config) or read_part(inner.schedule).digest
     if has_own_schedule or has_own_learning_rate(inner.optimizer) or config.until.loss:
         return {}
     counts = {

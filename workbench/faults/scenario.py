@@ -12,6 +12,7 @@ from workbench.algorithms import rng
 from workbench.algorithms.rng import sub_seed
 from workbench.config import RunConfig
 from workbench.config.aliases import seconds_of, word_of
+from workbench.config.capabilities import steps_in_process
 from workbench.config.keys import shown
 from workbench.errors import ConfigError
 from workbench.faults.kinds import CONTRIBUTION, DOWN, FACTOR, FAULTS, FOR, PARTS, Fault, FaultParameter, FaultPlan
@@ -83,13 +84,15 @@ def faults_from(asked: FaultPlanLike | Sequence[Fault], config: RunConfig) -> tu
 
 def check_for_script(faults: Iterable[Fault], config: RunConfig) -> None:
     """Refuse faults that would have to act inside the step of the run's training script, if it has one."""
-    for fault in faults if config.script.command else ():
+    if steps_in_process(config):
+        return
+    for fault in faults:
         if fault.part in ("moments", "gradient"):
             line = f"{fault.kind} cannot act on the {fault.part} of a training script"
             raise ConfigError(f"{line}; allowed: part = {CONTRIBUTION}, weights or result", code="conflict", key="part")
         if fault.kind == "shrink":
             line = "shrink cannot act on a training script, which chooses its own batch"
-            raise ConfigError(f"{line}; allowed: slow, or with --under: --keep-batch", code="conflict", key="kind")
+            raise ConfigError(f"{line}; allowed: slow", code="conflict", key="kind")
 
 
 def scenario_of(tables: Sequence[Mapping[str, Any]]) -> str:

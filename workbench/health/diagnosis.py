@@ -18,6 +18,7 @@ from typing import Any
 
 from workbench.config import RunConfig
 from workbench.config.budgets import has_total, horizon_of
+from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.registry import own_names
 from workbench.config.requirements import ALWAYS
 from workbench.health.bandwidth import EXCHANGE_SHARE_MAX, LinkLoad, changes_that_fit, has_regular_traffic
@@ -206,7 +207,7 @@ def long_rounds(window: MeasuredWindow, values: Mapping[str, Any], params: int, 
 
 def with_schedule(stretch: LongRounds, config: RunConfig, global_step: int, merges_left: int) -> LongRounds:
     """Add the steps of the run and of its learning rate schedule, if the stretched run outlasts that schedule."""
-    has_decay = config.inner.schedule in ("cosine", "wsd") and not config.script.command
+    has_decay = config.inner.schedule in ("cosine", "wsd") and sets_lr_schedule(config)
     if not has_decay or config.until.tokens or not has_total(config.rounds):
         return stretch
     run_steps = round(global_step + merges_left * stretch["interval_steps"] / config.fragments)

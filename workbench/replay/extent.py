@@ -9,6 +9,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import checkpoints_all_state
 from workbench.protocol.records import SYNCER, Kind, label_of
 from workbench.replay.checkpoint_start import programs_from
 from workbench.replay.program import Programs, ProgramStep, read_programs
@@ -46,8 +47,7 @@ class Extents:
         self._stored = StoredCheckpoints(tape)
         self._merge_events = tape["merges"].dataset["event"]
         self._passed_over: dict[int, PassedOver] = {}  # for weights
-        # A script may keep state, such as a prefetched batch, that no checkpoint holds.
-        self.checkpoints = [] if config.script.command else self._stored.on_disk()
+        self.checkpoints = self._stored.on_disk() if checkpoints_all_state(config) else []
 
     @property
     def merges(self) -> int:

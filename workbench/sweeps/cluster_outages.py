@@ -7,6 +7,7 @@ from dataclasses import replace
 from workbench.cluster_sim.hardware import Cluster
 from workbench.cluster_sim.runs import DAY_S, ClusterRun, simulate_run
 from workbench.config import RunConfig
+from workbench.config.capabilities import makes_batches
 from workbench.errors import ConfigError
 from workbench.faults.kinds import FaultPlan
 from workbench.tape.outages import stretched
@@ -29,8 +30,7 @@ def cluster_outages(cluster: Cluster, config: RunConfig, steps: int, until_all_t
     outages = _simulated(cluster, is_data_parallel, steps, config.seed, until_all_tokens)
     seconds = steps * cluster.step_s / (outages.goodput if until_all_tokens else 1.0)
     factor = config.virtual.step_s / cluster.step_s
-    # A script or a custom data function chooses its own batch, so a learner that lacks slices makes longer steps.
-    keep_batch = bool(config.script.command or config.data.own)
+    keep_batch = not makes_batches(config)
     faults = [stretched(fault, factor, keep_batch) for fault in outages_of(outages)]
     if is_data_parallel:
         faults = [replace(fault, learner=learner) for fault in faults for learner in range(config.learners)]

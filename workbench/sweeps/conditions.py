@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from workbench.cluster_sim.hardware import Cluster, cluster_of
 from workbench.config import RunConfig
 from workbench.config.budgets import NO_LIMIT, has_total, merges_in_period, nominal_merges, step_tokens
+from workbench.config.capabilities import is_built_in_model, plans_tokens, sets_lr_schedule
 from workbench.config.placeholders import STEPS, takes_steps
 from workbench.config.sizes import parameters_of
 from workbench.errors import ConfigError
@@ -117,13 +118,13 @@ def with_length(config: RunConfig, conditions: Conditions, given: Collection[str
 
 
 def _schedule_keys(config: RunConfig, conditions: Conditions) -> tuple[str, ...]:
-    if config.script.command:
+    if not sets_lr_schedule(config):
         return (STEPS,) if takes_steps(config.script) else ()
     return SCHEDULE_KEYS if conditions.total_steps else SCHEDULE_KEYS[:1]
 
 
 def _bandwidth(config: RunConfig, transfer_steps: float) -> float:
-    if config.script.command or config.model.own:
+    if not is_built_in_model(config):
         raise ConfigError(
             "transfer_steps needs the size of the model, which is unknown before it is built; give virtual.bandwidth",
             code="conflict",
@@ -135,7 +136,7 @@ def _bandwidth(config: RunConfig, transfer_steps: float) -> float:
 def _planned_steps(config: RunConfig) -> int:
     if config.until.seconds:
         return max(1, round(config.until.seconds / config.virtual.step_s))
-    if config.until.tokens and not config.script.command:
+    if config.until.tokens and plans_tokens(config):
         return math.ceil(config.until.tokens / step_tokens(config))
     if not has_total(merges := nominal_merges(config)):
         raise ConfigError("the length of these runs is unknown before they train; give total_steps", key="total_steps")
@@ -147,7 +148,7 @@ def _budget(config: RunConfig, conditions: Conditions) -> dict[str, Any]:
     unlimited = {"rounds": NO_LIMIT, "until.tokens": 0, "until.seconds": 0.0}
     if conditions.budget == TIME:
         return unlimited | {"until.seconds": steps * config.virtual.step_s}
-    if not config.script.command:
+    if plans_tokens(config):
         return unlimited | {"until.tokens": steps * step_tokens(config)}
     if config.pace != "steps" or conditions.cluster or conditions.scavenged:  # merges do not count tokens then
         raise ConfigError(

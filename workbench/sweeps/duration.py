@@ -12,6 +12,7 @@ from threadpoolctl import threadpool_limits
 
 from workbench.config import RunConfig
 from workbench.config.budgets import ENDS, has_total, merges_in_period, nominal_merges, step_tokens
+from workbench.config.capabilities import knows_step_cost
 from workbench.config.sizes import parameters_of
 from workbench.host.cores import usable_cores
 from workbench.utils.formatting import about, plural
@@ -45,7 +46,7 @@ def is_endless(config: RunConfig) -> bool:
 
 def cpu_seconds(config: RunConfig, flops: float) -> float | None:
     """Return the CPU time of a run on a core of ``flops`` FLOP/s; None if the settings do not tell its size [s]."""
-    if config.model.own or config.data.own or config.script.command or config.until.epochs:
+    if not knows_step_cost(config) or config.until.epochs:
         return None
     merges = nominal_merges(config)
     if not has_total(merges):

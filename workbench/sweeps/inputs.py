@@ -14,6 +14,7 @@ from typing import Any
 import xxhash
 
 from workbench.config import DataConfig, RunConfig, flatten
+from workbench.config.capabilities import opens_corpus
 from workbench.config.footprint import Work
 from workbench.config.keys import SETTINGS, options_of
 from workbench.engine.remote.ray_nodes import accelerator_of
@@ -47,7 +48,7 @@ def _manifest_digest(data: DataConfig) -> str:
 
 def data_digest(config: RunConfig, manifest: Callable[[DataConfig], str] = _manifest_digest) -> str:
     """Return the digests of a run's corpus and of its `named_files`, wherever they lie."""
-    corpus = [] if config.script.command else [manifest(config.data)]
+    corpus = [manifest(config.data)] if opens_corpus(config) else []
     return " ".join([*corpus, *map(content_digest, named_files(config))])
 
 

@@ -26,6 +26,7 @@ from workbench.analysis.run_sets.sweep_files import (
 )
 from workbench.config import RunConfig, flatten
 from workbench.config.aliases import unquoted_numbers, with_known_keys
+from workbench.config.capabilities import plans_tokens
 from workbench.config.keys import METHOD, options_of, resolve_options, slot_of
 from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.load import SCRIPT, TYPED
@@ -209,7 +210,7 @@ class SweepPlan(NamedTuple):
         configs = [cell.config for cell in self.cells if cell.place[-1] == 0]
         swept = [note for config in configs for note in no_effect_notes(config, self.axes)]
         notes = list(dict.fromkeys([*swept, *idle_in_all(configs, "virtual")]))
-        tokens = [_planned_tokens(config) for config in configs if not (config.until.seconds or config.script.command)]
+        tokens = [_planned_tokens(config) for config in configs if plans_tokens(config) and not config.until.seconds]
         has_steps = any(cell.conditions.total_steps for cell in self.cells)  # its arms differ in tokens on purpose
         if tokens and not has_steps and min(tokens) < (1 - WITHIN) * max(tokens):
             notes.append(

@@ -39,6 +39,7 @@ from workbench.analysis.run_sets.sweep_files import (
 from workbench.config import RunConfig, flatten, from_toml, load, registry
 from workbench.config.aliases import documented_key, known_key
 from workbench.config.budgets import check_length
+from workbench.config.capabilities import opens_corpus
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
 from workbench.config.chosen_method import DEFAULT_METHOD
 from workbench.config.derived import SCRIPT_CHECKPOINTS
@@ -378,7 +379,7 @@ def train(order: RunSpec) -> dict[str, Any]:
     folder = Path(order.folder)
     clear(folder)
     config, sources = _load(order)
-    data = {} if config.script.command else {DATA: data_digest(config)}  # it may have changed since the sweep began
+    data = {DATA: data_digest(config)} if opens_corpus(config) else {}  # it may have changed since the sweep began
     with recording(UserFiles(sources, cwd=config.script.cwd)) as inputs:
         result = _trained(order, config)
     if outcome_of(result) != CRASHED:

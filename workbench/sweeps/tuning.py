@@ -10,8 +10,8 @@ from statistics import fmean
 from typing import Any
 
 from workbench.config.aliases import documented_key
+from workbench.config.capabilities import can_scale_batch
 from workbench.config.learning_rates import LEARNING_RATES, effective_values, learning_rates
-from workbench.config.placeholders import takes_batch
 from workbench.errors import ConfigError
 from workbench.sweeps.local_search import LocalSearch
 from workbench.sweeps.search_space import Trial, TuningResult, clipped, is_momentum, trial_at
@@ -114,7 +114,7 @@ def _local(search: GridSearch) -> LocalSearch:
 def _grid_searches(tune: TuneSpec, axes: Sequence[SweepAxis], cells: Sequence[SweepCell]) -> dict[Side, GridSearch]:
     if not tune:
         return {}
-    if tune is True and any(cell.config.script.command and not takes_batch(cell.config.script) for cell in cells):
+    if tune is True and not all(can_scale_batch(cell.config) for cell in cells):
         raise ConfigError(
             "--tune tunes the inner learning rate, which a training script sets itself; name the keys in the sweep's "
             'file, as in tune = ["outer_learning_rate"]',

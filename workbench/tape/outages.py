@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig, from_toml
+from workbench.config.capabilities import makes_batches
 from workbench.config.load import flatten, load, method_keys
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault, FaultPlan
@@ -112,7 +113,7 @@ def outages(
             "--clock virtual"
         )
     length_s = config.until.seconds if clock == REAL else horizon_s(like or config)
-    keep_batch = keep_batch or bool(config.data.own)
+    keep_batch = keep_batch or not makes_batches(config)
     factor = round(length_s / simulated.length_s, 9)
     as_one = config.learners != simulated.config.learners or config.inner.payload == "gradient"
     faults = tuple(stretched(fault, factor, keep_batch) for fault in (simulated.alone if as_one else simulated.faults))

@@ -9,8 +9,8 @@ from typing import Any
 
 from workbench.config import RunConfig
 from workbench.config.aliases import documented_key
+from workbench.config.capabilities import is_built_in_model, steps_in_process
 from workbench.config.requirements import has_rows
-from workbench.config.sizes import is_built_in_model
 from workbench.errors import ConfigError
 from workbench.host.cores import DATA, parse_mesh
 
@@ -45,7 +45,7 @@ def fewer_learners(config: RunConfig, least: int = 1) -> list[Changes]:
 
 def smaller_runs(config: RunConfig) -> list[list[Changes]]:
     """Return the ladders that keep the model: smaller steps, fewer learners, and both."""
-    steps = [] if config.script.command else smaller_steps(config)
+    steps = smaller_steps(config) if steps_in_process(config) else []
     learners = fewer_learners(config, least=2 if has_rows(config.topology) else 1)  # gossip needs a partner
     return [steps, learners, [steps[-1] | changes for changes in learners] if steps else []]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.errors import ConfigError
 from workbench.host.accelerators import (
     TPU,
@@ -38,7 +39,7 @@ def available(config: RunConfig) -> AcceleratorGroup:
     """Return the accelerators that a run may use on this host."""
     if config.machine.accelerator == "cpu":
         return ()
-    return visible() if config.script.command else usable()  # a script has a framework of its own
+    return usable() if steps_in_process(config) else visible()  # a script has a framework of its own
 
 
 def check_accelerator(config: RunConfig) -> None:
@@ -164,12 +165,12 @@ def unused_line(config: RunConfig) -> str:
     """Return a line about accelerators that stay idle although no setting of the run says so, else ""."""
     if config.machine.accelerator == "cpu":
         return ""
-    if not config.script.command and (reason := why_unused()):
+    if steps_in_process(config) and (reason := why_unused()):
         return f"training on the CPU, not on the {visible()[0].name}: {reason}"
     platforms = user_environment().get("JAX_PLATFORMS", "")
     if platforms == "cpu" or not (reason := why_unlisted()):
         return ""
-    if platforms or config.script.command:
+    if platforms or not steps_in_process(config):
         return f"learners get no devices of their own: {reason}"
     return f"training on the CPU: {reason}; with JAX_PLATFORMS=cuda,cpu or tpu,cpu JAX tries it all the same"
 
@@ -178,7 +179,7 @@ def trouble_line(config: RunConfig) -> str:
     """Return what went wrong when the accelerators of a run were listed, or is wrong with their plugin, else ""."""
     if not (devices := available(config)):
         return ""
-    mismatch = "" if config.script.command else mismatch_line(devices[0].platform)
+    mismatch = mismatch_line(devices[0].platform) if steps_in_process(config) else ""
     return "; ".join(filter(None, [devices[0].trouble, mismatch]))
 
 

@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.config.footprint import Work
 from workbench.config.sizes import ModelSizes
 from workbench.host.accelerators import CUDA, SELECTED_BY, TPU, has_plugin, usable, why_unlisted
@@ -243,7 +244,7 @@ def _device_variables(config: RunConfig, role: str, device_slot: int, remote: bo
     if role in (VIRTUAL, REPLAY):
         if (group := placed_devices(config)) != devices:
             variables |= restricted_to(group)
-        elif on_tpu and not config.script.command:
+        elif on_tpu and steps_in_process(config):
             variables |= _this_host_alone(devices)
         return variables | _memory(ON_DEMAND, on_tpu)
     if on_tpu and hosts > 1:  # the slice's own topology connects a learner's hosts
@@ -294,7 +295,7 @@ def _unplaced(config: RunConfig) -> dict[str, str]:
         return ON_CPU
     if not why_unlisted():  # without a GPU, the CUDA plugin prints a traceback unless the CPU is asked for
         return ON_CPU if has_plugin(CUDA) and PLATFORMS not in user_environment() else {}
-    chosen = "" if config.script.command else user_environment().get(PLATFORMS)
+    chosen = user_environment().get(PLATFORMS) if steps_in_process(config) else ""
     return {PLATFORMS: chosen or "cpu"}
 
 
@@ -326,7 +327,7 @@ def _agreed(recorded: Fingerprints, name: str) -> str:
 
 def _too_late(config: RunConfig) -> str:
     """Return what a new run lacks in a process whose backend exists already, else ""."""
-    if config.script.command or not (devices := available(config)):
+    if not steps_in_process(config) or not (devices := available(config)):
         return ""
     import jax
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.config.footprint import Footprint, Work, estimate_footprint
 from workbench.config.sizes import ModelSizes
 from workbench.errors import ConfigError
@@ -53,7 +54,7 @@ class Workload(NamedTuple):
             return ()
         if self.device_counts:
             return available(self.config) if any(self.device_counts) else ()
-        has_processes = self.work == Work.REAL or self.config.script.command
+        has_processes = self.work == Work.REAL or not steps_in_process(self.config)
         return () if has_processes and not group_of(self.config, 0) else available(self.config)
 
     def footprint(self, devices: int) -> Footprint:

@@ -22,6 +22,7 @@ from workbench.algorithms.logged.entries import LogChecker
 from workbench.algorithms.part_errors import keeping_last_error
 from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import RunConfig, flatten, registry
+from workbench.config.capabilities import opens_corpus, steps_in_process
 from workbench.config.custom_code.loading import changed_variables, discard_instances
 from workbench.config.footprint import Work
 from workbench.config.sizes import recorded_sizes
@@ -314,7 +315,7 @@ def train_config(
     began = time.monotonic()
     program = checked_program(config)
     check_placeholders(program)
-    if config.data.source == "path" and not config.script.command:
+    if config.data.source == "path" and opens_corpus(config):
         log_notes(logger, [program.corpus.skipped_files(config.data.path)], logging.WARNING)
     log_notes(logger, data_warnings(program.config.data, program.corpus), logging.WARNING)
     faults = plan_of(faults, program.config)
@@ -378,7 +379,7 @@ def checked_program(config: RunConfig) -> Program:
     config = resolve(config, corpus)
     program, _ = new_program(config, corpus, config.learners, in_one_process=True)
     check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
-    log_notes(logger, [constants_note(config.model), "" if config.script.command else kernel_note(config.model)])
+    log_notes(logger, [constants_note(config.model), kernel_note(config.model) if steps_in_process(config) else ""])
     log_notes(logger, script_warnings(program), logging.WARNING)
     return program
 

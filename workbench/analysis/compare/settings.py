@@ -22,6 +22,7 @@ from workbench.analysis.run_summary import facts, summary
 from workbench.analysis.statistics import in_pairs, mean_difference, mean_interval
 from workbench.analysis.tables import RunLike, Tables, config_of, opened, or_none, tables_of, yardstick
 from workbench.config import RunConfig
+from workbench.config.capabilities import can_scale_batch, plans_tokens, sets_lr_schedule
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
 from workbench.config.combinations import FIXED
 from workbench.config.derived import SCRIPT_CHECKPOINTS
@@ -29,7 +30,7 @@ from workbench.config.emulation import emulated
 from workbench.config.keys import COMMAND
 from workbench.config.load import flatten
 from workbench.config.methods import METHODS, horizon_of, joint_settings, merges_per_period, method_of, step_tokens
-from workbench.config.placeholders import BATCH_ADVICE, PLACEHOLDERS, placeholder_keys, takes_batch
+from workbench.config.placeholders import BATCH_ADVICE, PLACEHOLDERS, placeholder_keys
 from workbench.config.script_trust import command_text
 from workbench.config.validate import idle_beside
 from workbench.errors import ConfigError
@@ -426,7 +427,7 @@ def baseline(run: RunLike) -> RunConfig:
         raise ConfigError(
             f"{tape.name} was imported from another trainer's logs, which do not describe its model and data"
         )
-    if config.script.command and not takes_batch(config.script):
+    if not can_scale_batch(config):
         raise ConfigError(
             f"{tape.name} was trained by a script, which needs a larger batch for a baseline; {BATCH_ADVICE}",
             code="conflict",
@@ -434,7 +435,7 @@ def baseline(run: RunLike) -> RunConfig:
         )
     totals = summary(tape)
     tokens = totals["tokens_processed"] - totals["tokens_rolled_back"]
-    is_measured = config.script.command and tokens
+    is_measured = tokens and not plans_tokens(config)
     steps = round(tokens / (config.learners * _tokens_by_step(tape).mean() if is_measured else step_tokens(config)))
     if steps < 1:
         raise ConfigError(
@@ -452,7 +453,7 @@ def baseline(run: RunLike) -> RunConfig:
             **{key: defaults[key] for key in _NOT_IN_BASELINE},
             **METHODS["data_parallel"].values,
             **joint_settings(flatten(config)),
-            "inner.horizon": 0 if config.script.command else horizon_of(config),
+            "inner.horizon": horizon_of(config) if sets_lr_schedule(config) else 0,
             "rounds": steps,
             "eval_every": max(1, round(every)) if config.eval_every else 0,
             CHECKPOINT_EVERY: 0 if has_preset_checkpoints(config) else config.snapshot_every,  # it has no preset

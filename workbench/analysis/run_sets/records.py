@@ -21,6 +21,7 @@ from workbench.analysis.run_sets.sweep_files import CHAOS, CRASHED, FINISHED
 from workbench.analysis.run_summary import CUT_OFF, STOPPED
 from workbench.analysis.tables import Tables, tables_of, unit_of, yardstick
 from workbench.config import RunConfig, flatten
+from workbench.config.capabilities import opens_corpus
 from workbench.config.emulation import emulated
 from workbench.config.learning_rates import needed_tuning
 from workbench.datasets.batches import tokenizes_in_step
@@ -120,7 +121,7 @@ def _ending(tape: xr.DataTree, tables: Tables, numbers: dict[str, Any]) -> tuple
 
 def _inputs(tape: xr.DataTree, config: RunConfig) -> dict[str, str]:
     """Describe what must be equal for losses to compare. Content counts, not the place of a file."""
-    if config.script.command:  # it reads its own data
+    if not opens_corpus(config):
         measured_on = yardstick(tape)
         return {} if measured_on is None else {"validation set": f"{measured_on.digest[:8]} (of the script)"}
     inputs = {}

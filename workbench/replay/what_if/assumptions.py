@@ -8,6 +8,7 @@ from statistics import median
 from workbench.config import RunConfig
 from workbench.config.aliases import documented_key
 from workbench.config.budgets import horizon_of
+from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.combinations import FIXED
 from workbench.faults.kinds import ENDING_KINDS, Fault
 from workbench.protocol.settings import SECOND
@@ -61,7 +62,7 @@ def assumptions(
 
 def _learning_rates(parent: RunConfig, changes: Changes) -> Iterator[Caveat]:
     config = changes.config
-    if "rounds" not in changes.values or config.script.command or config.inner.schedule == "constant":
+    if "rounds" not in changes.values or not sets_lr_schedule(config) or config.inner.schedule == "constant":
         return
     kept_steps, steps = horizon_of(config), horizon_of(config.set({"inner.horizon": 0}))
     if steps in (kept_steps, horizon_of(parent.set({"inner.horizon": 0}))):

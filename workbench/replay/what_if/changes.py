@@ -18,6 +18,7 @@ from workbench.algorithms.logged.entries import without_entries
 from workbench.config import RunConfig, diff
 from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.budgets import check_length
+from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.combinations import WHOLE, needs_simulation
 from workbench.config.keys import METHOD, SETTINGS, live_keys, setting_of, slot_of
 from workbench.config.methods import horizon_of, method_name
@@ -130,7 +131,7 @@ def changes_of(parent: RunConfig, wanted: Mapping[str, Any]) -> Changes:
         )
     _check_learners(parent, config)
     check_length(config)
-    has_open_schedule = not config.inner.horizon and not config.script.command
+    has_open_schedule = not config.inner.horizon and sets_lr_schedule(config)
     if "rounds" in wanted and "rounds" in values and has_open_schedule:  # more merges, at the tape's learning rates
         config = config.set({"inner.horizon": horizon_of(parent)})
     sent = _share(parent.codec), _share(config.codec)

@@ -11,6 +11,7 @@ from collections.abc import Hashable, Iterator, Mapping, Sequence
 from statistics import median
 from typing import Any
 
+from workbench.config.capabilities import plans_tokens
 from workbench.errors import ConfigError
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.faults.kinds import ENDING_KINDS
@@ -239,7 +240,7 @@ class _EpochReader:
         """Return the factor of a step's sequences and of a work policy on its time, which a simulation applies anew."""
         config, detail = self._parent.config, step.detail
         factor = detail.get("time_factor", 1.0)
-        if config.script.command:  # it chooses its own batch
+        if not plans_tokens(config):
             return factor
         batch = detail["batch"]
         if config.data.own:

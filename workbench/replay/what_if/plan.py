@@ -21,6 +21,7 @@ import xarray as xr
 from workbench.config import RunConfig, from_toml
 from workbench.config.aliases import documented_keys
 from workbench.config.budgets import horizon_of
+from workbench.config.capabilities import checkpoints_all_state
 from workbench.config.combinations import needs_simulation
 from workbench.config.keys import slot_of, value_of
 from workbench.errors import ConfigError
@@ -229,8 +230,8 @@ class Planner:
 
     def _from_checkpoints(self, question: WhatIfQuestion) -> Iterator[WhatIfPlan]:
         """Yield a plan for each checkpoint that was complete before anything changes, newest first."""
-        if self._config.script.command and not question.paired:
-            return  # a script may keep state that no checkpoint holds, and only an effect checks for that
+        if not (checkpoints_all_state(self._config) or question.paired):
+            return  # only an effect checks whether the missing state matters
         # Stored machines have the parent's settings, so a change from the start needs the whole tape.
         reads_all = bool(question.values) and question.from_round is None
         plan: WhatIfPlan | None = None

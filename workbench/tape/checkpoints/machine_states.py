@@ -16,6 +16,7 @@ import msgspec
 
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.config import RunConfig, from_toml
+from workbench.config.capabilities import checkpoints_all_state
 from workbench.config.combinations import needs_simulation
 from workbench.protocol.actions import Action, Send
 from workbench.protocol.events import Received, SettingsRequested
@@ -111,7 +112,7 @@ class _StatesFile(msgspec.Struct):
 
 def merges_at_states(config: RunConfig, checkpoint_merges: int) -> int:
     """Return the merge after which the states for a checkpoint are taken; 0 if the run is read from its start."""
-    if config.script.command or needs_simulation(config):  # no what-if of these begins at a checkpoint
+    if not checkpoints_all_state(config) or needs_simulation(config):  # no what-if of these begins at a checkpoint
         return 0
     lead = max(LEAD_MERGES, LEAD_PERIODS * config.fragments)
     return max(0, checkpoint_merges // lead - 1) * lead
