@@ -6,11 +6,44 @@ import dataclasses
 import functools
 import math
 import operator
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import NoneType
 from typing import Any, Literal, TypeVar, get_args
 
 from workbench.errors import ConfigError
+
+
+@dataclass(frozen=True, kw_only=True)
+class Earlier:
+    """The value of a setting in configurations that were stored before its key existed."""
+
+    beside: str  # an older key, whose presence tells a stored configuration from a few lines of a user
+    value: Any = None
+    same_as: str = ""  # another key, which has the value
+    only_with: tuple[Any, ...] = ()  # a condition in the form of `Setting.acts_with`
+    added_with: str = ""  # a key of the same age, which must be missing too
+
+    def applies_to(self, stored: Mapping[str, Any]) -> bool:
+        """Return whether some values by key, which lack the setting, are of its earlier time."""
+        if self.beside not in stored or self.added_with in stored or (self.same_as and self.same_as not in stored):
+            return False
+        return holds(self.only_with, stored)
+
+    def value_in(self, stored: Mapping[str, Any]) -> Any:
+        return stored[self.same_as] if self.same_as else self.value
+
+
+def holds(condition: tuple[Any, ...], values: Mapping[str, Any]) -> bool:
+    """Return whether values by key meet a condition in the form of `Setting.acts_with`.
+
+    >>> holds(("grace", "fixed"), {"grace": "none"}), holds(("overlap",), {"overlap": 2}), holds((), {})
+    (False, True, True)
+    """
+    if not condition:
+        return True
+    key, *allowed = condition
+    return values.get(key) in allowed if allowed else bool(values.get(key))
 
 
 @dataclass(frozen=True)
@@ -37,6 +70,11 @@ class Setting:
     # an argument and an attribute too.
     name: str = ""
     aliases: tuple[str, ...] = ()  # further keys, from the paper and from other trainers
+    in_baseline: bool = True  # the data-parallel baseline of a run keeps its value, and does not take the default
+    # The next three let a new setting leave the runs and processes of earlier releases as they are.
+    written_if_set: bool = False  # the default is left out of ``config.toml``, so digests and cache keys stay
+    unclaimed: str = ""  # value, as text, that a standalone learner does not send: an older syncer knows no such key
+    earlier: Earlier | None = None  # needed if the default is not what earlier releases did
     kind: type = str  # type of the value; this and the next two follow from the annotation
     optional: bool = False  # the value may be none
     several: bool = False  # the value is a list

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from workbench.config.declaration import LEARNER, setting, with_documented_names
+from workbench.config.declaration import LEARNER, Earlier, setting, with_documented_names
 
 DECODER = ("model.kind", "decoder", "moe")
 EXPERTS = ("model.kind", "moe")
@@ -100,6 +100,7 @@ class ModelConfig:
         "revision of the inner step, which a stored run keeps; a custom model brings 3, which records its metrics",
         1,
         NUMERICS_WITH_METRICS,
+        earlier=Earlier(value=1, beside="model.vocab"),
     )
     precision: str = setting(
         "default",
@@ -162,6 +163,7 @@ class ModelConfig:
         "product, which is fastest and needs most memory",
         choices=("full", "keep_attention", "keep_matmuls"),
         acts_with=("model.remat",),
+        unclaimed="full",
     )
 
     @property
@@ -195,6 +197,7 @@ class DataConfig:
         "their names",
         choices=("tails", "files"),
         acts_with=CUSTOM_DATA,
+        earlier=Earlier(value="files", beside="data.holdout_every"),
     )
     files: str = setting(
         "text",
@@ -202,6 +205,7 @@ class DataConfig:
         "for each class",
         choices=("text", "all", "pictures"),
         acts_with=CUSTOM_DATA,
+        earlier=Earlier(value="all", beside="data.holdout_every", added_with="data.holdout"),
     )
     pixels: int = setting(
         8, "side to which images are scaled [pixels]", 1, 4096, name="image_size", acts_with=("data.files", "pictures")
@@ -238,12 +242,14 @@ class DataConfig:
         choices=("auto", "text", "tokens", "uint16", "uint32", "raw"),
         acts_with=CUSTOM_DATA,
         per_machine=True,
+        earlier=Earlier(value="raw", beside="data.holdout_every", only_with=CUSTOM_DATA, added_with="data.sampling"),
     )
     sampling: str = setting(
         "auto",
         "shuffle: without replacement, disjoint between learners; random: with replacement; auto: shuffle for "
         "data.path, random for built-in data",
         choices=("auto", "shuffle", "random"),
+        earlier=Earlier(value="random", beside="data.holdout_every", only_with=CUSTOM_DATA),
     )
     revision: int = setting(
         2,
@@ -252,6 +258,7 @@ class DataConfig:
         2,
         acts_with=CUSTOM_DATA,
         per_machine=True,
+        earlier=Earlier(value=1, beside="data.holdout_every", only_with=CUSTOM_DATA),
     )
 
     @property
@@ -357,6 +364,8 @@ class InnerConfig:
         "each learner, before its codec, as in DeMo",
         choices=("syncer", "learner"),
         acts_with=("inner.payload", "gradient"),
+        in_baseline=False,
+        unclaimed="syncer",
     )
     grad_reduction: str = setting(
         "step",
@@ -364,6 +373,8 @@ class InnerConfig:
         "for experts, custom models and custom data",
         choices=("step", "micro_batch"),
         acts_with=("inner.mesh",),
+        unclaimed="micro_batch",
+        earlier=Earlier(value="micro_batch", beside="model.vocab", only_with=("inner.mesh",)),
     )
     delay_per: str = setting(
         "model",
@@ -371,12 +382,18 @@ class InnerConfig:
         "in a pipeline that is drained before each merge, as in Ravnest",
         choices=("model", "stage"),
         acts_with=("inner.gradient_delay",),
+        in_baseline=False,
+        written_if_set=True,
+        unclaimed="model",
     )
     schedule_by: str = setting(
         "steps",
         "what advances the learning rate schedule: global steps; or the tokens of all learners, counted at each merge "
         "in steps of the configured batch, so that it ends with until.tokens even if batches grow",
         choices=("steps", "tokens"),
+        in_baseline=False,
+        written_if_set=True,
+        unclaimed="steps",
     )
 
     @property
@@ -389,9 +406,15 @@ class InnerConfig:
 class UntilConfig:
     """Budgets that end a run before its number of merges; the first one reached counts."""
 
-    tokens: int = setting(0, "end after this many tokens, processed by all learners; 0: no limit", 0, 10**18)
-    seconds: float = setting(0.0, "end this long after the start of training [s]; 0: no limit", 0, 1e9)
-    loss: float = setting(0.0, "end at this validation loss [nats]; 0: no limit", 0, 1e3, acts_with=EVALUATED)
+    tokens: int = setting(
+        0, "end after this many tokens, processed by all learners; 0: no limit", 0, 10**18, in_baseline=False
+    )
+    seconds: float = setting(
+        0.0, "end this long after the start of training [s]; 0: no limit", 0, 1e9, in_baseline=False
+    )
+    loss: float = setting(
+        0.0, "end at this validation loss [nats]; 0: no limit", 0, 1e3, acts_with=EVALUATED, in_baseline=False
+    )
     epochs: float = setting(0.0, "passes over the training set; a run stores them as until.tokens; 0: no limit", 0, 1e6)
 
 
@@ -416,7 +439,10 @@ class VirtualConfig:
         0.1, "coefficient of variation of a step's duration", 0, 10, acts_with=("virtual.step_model", "jitter", "heavy")
     )
     slow: tuple[float, ...] = setting(
-        (), "factor on the duration of each learner's steps, as in 1,1,1.22; the rest 1", aliases=("slow",)
+        (),
+        "factor on the duration of each learner's steps, as in 1,1,1.22; the rest 1",
+        aliases=("slow",),
+        in_baseline=False,
     )
     trace: str = setting("", "file with a duration [s] or learner,duration a line; repeated when it ends")
     delay_s: float = setting(0.001, "one-way delay of a message [s]", 0, 1e4)
@@ -425,7 +451,9 @@ class VirtualConfig:
     bandwidth: float = setting(0.0, "bytes per second of each link and direction; 0: unlimited", 0, 1e15)
     start_s: float = setting(0.5, "time from the start of a process to its first message [s]", 0, 1e5)
     merge_s: float = setting(0.002, "duration of a merge [s]", 0, 1e5)
-    far_s: tuple[float, ...] = setting((), "added one-way delay of each learner's link [s], as in 0,0,0.3; the rest 0")
+    far_s: tuple[float, ...] = setting(
+        (), "added one-way delay of each learner's link [s], as in 0,0,0.3; the rest 0", in_baseline=False
+    )
 
 
 @dataclass(frozen=True)
@@ -456,6 +484,7 @@ class MachineConfig:
         1,
         256,
         clock="real",
+        in_baseline=False,
     )
     call_limit_s: float = setting(
         60.0,
@@ -527,6 +556,7 @@ class ScriptConfig:
         0,
         16,
         acts_with=SCRIPTED,
+        written_if_set=True,
     )
     batch_scale: float = setting(
         1.0,
@@ -534,6 +564,7 @@ class ScriptConfig:
         0,
         1e6,
         acts_with=SCRIPTED,
+        unclaimed="1.0",
     )
     steps: int | None = setting(
         None,
@@ -541,4 +572,5 @@ class ScriptConfig:
         0,
         10**9,
         acts_with=SCRIPTED,
+        unclaimed="none",
     )

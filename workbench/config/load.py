@@ -310,15 +310,12 @@ def to_toml(config: RunConfig) -> str:
     return settings_toml(config) + chosen_method_toml(current_method(flatten(config), config.chosen_method))
 
 
-_WRITTEN_IF_SET = ("update_codec", "inner.delay_per", "inner.schedule_by", SCRIPT_CHECKPOINTS)
-"""Keys that are left out at their defaults, since the digests and cache keys of such runs are older than they."""
-
-
 def settings_toml(config: RunConfig) -> str:
     """Return the settings alone as TOML text, which is the same for equal configurations."""
     values = flatten(config)
-    for key in (*_WRITTEN_IF_SET, *(PLACEHOLDERS.keys() - placeholder_keys(config.script.command))):
-        if values[key] == SETTINGS[key].default:
+    unused_placeholders = PLACEHOLDERS.keys() - placeholder_keys(config.script.command)
+    for key, setting in SETTINGS.items():
+        if (setting.written_if_set or key in unused_placeholders) and values[key] == setting.default:
             del values[key]
     script = {key: values.pop(key) for key in list(values) if key.startswith(f"{SCRIPT}.")}
     if config.script == ScriptConfig():  # digests and cache keys of runs without a script are older than the table
@@ -329,32 +326,17 @@ def settings_toml(config: RunConfig) -> str:
 
 def from_toml(text: str) -> RunConfig:
     """Return the configuration in ``text``; a preset in it is only recorded, not looked up."""
-    flat = _with_added_keys(_typed(read_toml(text)))
+    flat = _with_earlier_values(_typed(read_toml(text)))
     return replace(RunConfig(), flat) if METHOD in flat else _build(*split_chosen_method(flat))
 
 
-def _with_added_keys(flat: dict[str, Any]) -> dict[str, Any]:
-    """Complete a configuration from before some keys existed, with their values of that time.
-
-    A replay, a resume and a comparison need the same text and the same held-out sequences. At that time, evaluation
-    batches had the size of training batches, and a folder contributed all its files, of which whole ones were held out.
-    """
-    flat = dict.fromkeys(placeholder_keys(flat.get(COMMAND, ())), AS_TEXT) | flat
-    if "model.numerics" not in flat and "model.vocab" in flat:
-        flat["model.numerics"] = 1
-    if "eval_batch" not in flat and {"eval_batches", "inner.batch"} <= flat.keys():
-        flat["eval_batch"] = flat["inner.batch"]
-    if "max_staleness" not in flat and "anchors_kept" in flat:  # late contributions were dropped
-        flat = {"max_staleness": 0, "early_pull": False} | flat
-    if "data.holdout" not in flat and "data.holdout_every" in flat:
-        flat |= {"data.holdout": "files", "data.files": "all"}
-    if "data.sampling" not in flat and "data.holdout_every" in flat and flat.get("data.source") == "path":
-        flat = {"data.format": "raw", "data.sampling": "random", **flat}
-    if "data.revision" not in flat and "data.holdout_every" in flat and flat.get("data.source") == "path":
-        flat["data.revision"] = 1
-    if "inner.grad_reduction" not in flat and "model.vocab" in flat and flat.get("inner.mesh"):
-        flat["inner.grad_reduction"] = "micro_batch"
-    return flat
+def _with_earlier_values(stored: dict[str, Any]) -> dict[str, Any]:
+    """Complete a configuration from before some keys existed, with their values of that time."""
+    values: dict[str, Any] = dict.fromkeys(placeholder_keys(stored.get(COMMAND, ())), AS_TEXT)
+    for key, setting in SETTINGS.items():
+        if setting.earlier is not None and setting.earlier.applies_to(stored):
+            values[key] = setting.earlier.value_in(stored)
+    return values | stored
 
 
 def preset(name: str) -> RunConfig:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from workbench.config.chosen_method import ChosenMethod
-from workbench.config.declaration import LEARNER, MERGE, POLICY, setting, shared, with_documented_names
+from workbench.config.declaration import LEARNER, MERGE, POLICY, Earlier, setting, shared, with_documented_names
 from workbench.config.groups import (
     EVALUATED,
     DataConfig,
@@ -39,7 +39,7 @@ ADAPTIVE = ("grace", "adaptive")
 class RunConfig:
     """Everything that defines a run; ``workbench train --keys`` lists the settings with their allowed values."""
 
-    preset: str = setting("", "preset that the run began from", per_machine=True)
+    preset: str = setting("", "preset that the run began from", per_machine=True, in_baseline=False)
     learners: int = setting(4, "learners (M)", 1, 4096, aliases=("m", "workers", "replicas"), what_if="start")
     rounds: int = setting(200, "merges until the run is over", 1, 10**9, aliases=("merges",), what_if="schedule")
     period: int = setting(
@@ -100,6 +100,7 @@ class RunConfig:
         "version that contributions are compared with: the current one, or the base of each",
         choices=("current", "base"),
         what_if="start",
+        in_baseline=False,
     )
     anchors_kept: int = setting(
         2, "versions that the syncer keeps for anchor = base", 1, 64, what_if="start", acts_with=("anchor", "base")
@@ -130,7 +131,13 @@ class RunConfig:
         **MERGE,
     )
     outer_momentum: float = setting(
-        0.5, "momentum of the outer optimiser", 0, 0.9999, acts_with=("outer", *WITH_MOMENTUM), **MERGE
+        0.5,
+        "momentum of the outer optimiser",
+        0,
+        0.9999,
+        acts_with=("outer", *WITH_MOMENTUM),
+        in_baseline=False,
+        **MERGE,
     )
     fold: str = setting("overwrite", "how a learner takes in an update", slot="folds", **LEARNER)
     fold_alpha: float = setting(
@@ -150,6 +157,7 @@ class RunConfig:
         slot="codecs",
         live="merge",
         what_if="schedule",
+        in_baseline=False,
     )
     fragmentation: str = setting(
         "balanced",
@@ -226,6 +234,7 @@ class RunConfig:
         10**6,
         acts_with=EVALUATED,
         per_machine=True,
+        earlier=Earlier(same_as="inner.batch", beside="eval_batches"),
     )
     audit_every: int = setting(
         0,
@@ -260,14 +269,18 @@ class RunConfig:
         live="policy",
         what_if="start",
         acts_with=("lead", None),
+        earlier=Earlier(value=0, beside="anchors_kept"),
     )
     early_pull: bool = setting(
         True,
         "pull far and slow learners ahead of the round, and all clean ones when an adaptive grace window ends",
         live="policy",
         what_if="start",
+        earlier=Earlier(value=False, beside="anchors_kept", added_with="max_staleness"),
     )
-    correct: str = setting("none", "correction of each contribution before the merge", slot="corrections", **MERGE)
+    correct: str = setting(
+        "none", "correction of each contribution before the merge", slot="corrections", in_baseline=False, **MERGE
+    )
     pace: str = setting(
         "steps",
         "when a fragment is merged: at its global step, after every K arrivals (asynchronous methods), or in turn "
@@ -280,9 +293,14 @@ class RunConfig:
         "slower learners send after proportionally fewer steps (DyLU)",
         what_if="start",
         acts_with=("pace", "arrivals"),
+        in_baseline=False,
     )
     first_round: int = setting(
-        0, "with one fragment: global step of the first round; 0: after a whole sync_interval", 0, 10**6
+        0,
+        "with one fragment: global step of the first round; 0: after a whole sync_interval",
+        0,
+        10**6,
+        in_baseline=False,
     )
     topology: str = setting(
         "star",
@@ -310,6 +328,9 @@ class RunConfig:
         "error the syncer adds to the next one",
         slot="codecs",
         what_if="start",
+        in_baseline=False,
+        written_if_set=True,
+        unclaimed="f32",
     )
     capture_at: str = setting(
         "pull",
@@ -317,6 +338,8 @@ class RunConfig:
         choices=("pull", "due"),
         what_if="start",
         acts_with=("pace", "steps"),
+        in_baseline=False,
+        unclaimed="pull",
     )
 
     def __post_init__(self) -> None:

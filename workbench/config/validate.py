@@ -8,6 +8,7 @@ from typing import Any
 
 from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.combinations import check_combinations
+from workbench.config.declaration import holds
 from workbench.config.derived import DIGITS_SIDE
 from workbench.config.groups import ModelConfig
 from workbench.config.inner_optimizers import has_own_learning_rate
@@ -325,12 +326,10 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
         return "a custom inner.lr_schedule"
     if key == "data.validation" and values["data.files"] == "pictures":
         return "a folder of images"
-    if not setting.acts_with:
+    if holds(setting.acts_with, values):
         return ""
-    other, *acting = setting.acts_with
+    other = setting.acts_with[0]
     value = values[other]
-    if value in acting or (not acting and value):
-        return ""
     name = documented_key(other)
     return f"{name} = {value:g}" if isinstance(value, float) else f"{name} = {value}"
 

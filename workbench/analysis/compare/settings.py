@@ -27,7 +27,7 @@ from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_ch
 from workbench.config.combinations import FIXED
 from workbench.config.derived import SCRIPT_CHECKPOINTS
 from workbench.config.emulation import emulated
-from workbench.config.keys import COMMAND
+from workbench.config.keys import COMMAND, SETTINGS
 from workbench.config.load import flatten
 from workbench.config.methods import METHODS, horizon_of, joint_settings, merges_per_period, method_of, step_tokens
 from workbench.config.placeholders import BATCH_ADVICE, PLACEHOLDERS, placeholder_keys
@@ -374,29 +374,6 @@ def failures(tapes: Sequence[xr.DataTree]) -> dict[int, str]:
     return endings
 
 
-_NOT_IN_BASELINE = (
-    "preset",
-    "until.tokens",
-    "until.seconds",
-    "until.loss",
-    "virtual.slow",
-    "virtual.far_s",
-    "outer_momentum",
-    "anchor",
-    "codec",
-    "update_codec",
-    "capture_at",
-    "inner.scale_at",
-    "inner.delay_per",
-    "inner.schedule_by",
-    "correct",
-    "dynamic_steps",
-    "first_round",
-    "machine.syncers",
-)
-"""Settings that a baseline has at their defaults."""
-
-
 def baseline(run: RunLike) -> RunConfig:
     """Return the configuration of a data-parallel baseline for a run.
 
@@ -447,10 +424,9 @@ def baseline(run: RunLike) -> RunConfig:
         / config.fragments
         / merges_per_period(config.pace, config.learners, config.quorum)
     )
-    defaults = flatten(RunConfig())
     return config.set(
         {
-            **{key: defaults[key] for key in _NOT_IN_BASELINE},
+            **{key: setting.default for key, setting in SETTINGS.items() if not setting.in_baseline},
             **METHODS["data_parallel"].values,
             **joint_settings(flatten(config)),
             "inner.horizon": horizon_of(config) if sets_lr_schedule(config) else 0,

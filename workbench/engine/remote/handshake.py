@@ -23,8 +23,7 @@ from workbench.config import RunConfig, flatten
 from workbench.config.aliases import documented_key
 from workbench.config.attention import AUTO, XLA, depends_on_device
 from workbench.config.keys import SETTINGS
-from workbench.config.placeholders import BATCH_SCALE, PLACEHOLDERS, STEPS
-from workbench.config.requirements import WHOLE
+from workbench.config.placeholders import PLACEHOLDERS
 from workbench.datasets import Corpus
 from workbench.engine.remote.auth import ClientKeys, host_and_port, secure_client
 from workbench.engine.remote.script_comparison import LENGTH_CLAIMS
@@ -253,17 +252,7 @@ FREE -= frozenset(PLACEHOLDERS)  # a script's paths may differ, but not its batc
 
 
 Claims = Mapping[str, str]
-UNSAID: Claims = {
-    "update_codec": WHOLE,
-    "inner.scale_at": "syncer",
-    "inner.delay_per": "model",
-    "inner.schedule_by": "steps",
-    "capture_at": "pull",
-    "inner.grad_reduction": "micro_batch",
-    "model.remat_policy": "full",
-    BATCH_SCALE: "1.0",
-    STEPS: "none",
-}
+UNSAID: Claims = {key: setting.unclaimed for key, setting in SETTINGS.items() if setting.unclaimed}
 """Values that need no claim, so that a syncer of a release without their keys accepts the learner."""
 
 
