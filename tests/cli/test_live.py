@@ -107,17 +107,17 @@ RAISES = """
         from workbench.engine.transport.learner_end import LearnerWire
         from workbench.training.learner_arithmetic import LearnerArithmetic
 
-        step = LearnerArithmetic.step
+        step = LearnerArithmetic.make_step
 
-        def raising(self, n, *rest, **named):
+        def raising(self, order, *rest):
             if self.learner == 1:
                 # The hardest case: the process dies before any message with its steps has left.
                 LearnerWire.send = lambda *message: None
-            if self.learner == 1 and n == 3:
+            if self.learner == 1 and order.step == 3:
                 raise RuntimeError("planned in step 3")
-            return step(self, n, *rest, **named)
+            return step(self, order, *rest)
 
-        LearnerArithmetic.step = raising
+        LearnerArithmetic.make_step = raising
 """
 
 

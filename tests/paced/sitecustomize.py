@@ -20,7 +20,7 @@ def pace() -> None:
     """Let learners sleep for what is left of a step."""
     from workbench.training.learner_arithmetic import LearnerArithmetic
 
-    step = LearnerArithmetic.step
+    step = LearnerArithmetic.make_step
 
     def paced(self: LearnerArithmetic, *arguments: Any, **named: Any) -> Any:
         until = time.monotonic() + STEP_S
@@ -28,7 +28,7 @@ def pace() -> None:
         time.sleep(max(0.0, until - time.monotonic()))
         return result
 
-    LearnerArithmetic.step = paced  # type: ignore[method-assign]
+    LearnerArithmetic.make_step = paced  # type: ignore[method-assign]
 
 
 gc.set_threshold(50_000)  # these processes are short-lived, and spend their time on imports, which leave no garbage

@@ -9,6 +9,7 @@ import pytest
 from tests.replay.runs import SECOND, config_of, live, replayed, tape_of
 from workbench.algorithms.corruption import Corruption
 from workbench.faults.kinds import RESULT, Fault
+from workbench.protocol.actions import StartStep
 from workbench.protocol.records import Kind, Record
 from workbench.replay.audit import audit
 from workbench.replay.machines import Rerun
@@ -43,15 +44,15 @@ def _is_step(record: Record, process: int) -> bool:
 def test_an_error_that_nobody_injected_is_found_too(
     corpus_path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, every: int, exact: bool
 ) -> None:
-    step = LearnerArithmetic.step
+    step = LearnerArithmetic.make_step
 
-    def broken(self: LearnerArithmetic, n: int, *rest: object, **options: object) -> StepResult:
-        if (self.learner, n) == (2, 9):
+    def broken(self: LearnerArithmetic, order: StartStep) -> StepResult:
+        if (self.learner, order.step) == (2, 9):
             self._on_result.append((1, Corruption("miscompute", seed=3)))
-        return step(self, n, *rest, **options)  # type: ignore[arg-type]
+        return step(self, order)
 
     with monkeypatch.context() as patch:
-        patch.setattr(LearnerArithmetic, "step", broken)
+        patch.setattr(LearnerArithmetic, "make_step", broken)
         run = live(config_of(corpus_path, audit_every=every, rounds=12))
     audit_report = audit(tape_of(run, tmp_path / "run"))
     (wrong,) = audit_report.wrong

@@ -13,6 +13,7 @@ from workbench.algorithms.corruption import AFTER_CODEC
 from workbench.algorithms.logged.entries import LogEntry, entries_in, without_entries
 from workbench.algorithms.trigger import HAS_VARIABLES, SUMMARY, SUMMARY_ERROR, SUMMARY_OF
 from workbench.config import RunConfig
+from workbench.protocol.actions import StartStep
 from workbench.protocol.records import FOLD_ERROR, LOOP_END, RENEWED, Kind, Record, adopts_autosave, learner_of
 from workbench.replay.program import METHODS, ProgramStep, starts_process
 from workbench.replay.report import UNFIT, DifferenceLog
@@ -76,6 +77,20 @@ def state_bytes(executor: LearnerArithmetic, step: ProgramStep, copies: Replayed
     if step.record.kind == Kind.SNAPSHOT_RECORDED:
         held = sorted({(p, copy.n) for p, own in copies.before(step.event).items() for copy in own})
     return executor.hold(held).arrays(executor.fragmentation).to_bytes()
+
+
+def recorded_order(step_ended: Record, rate_scale: float) -> StartStep:
+    """Return the order that makes a recorded step again."""
+    detail = step_ended.detail
+    return StartStep(
+        step_ended.step,
+        step_ended.global_step,
+        detail["batch"],
+        detail["accumulation"],
+        rate_scale,
+        schedule_offset=detail.get("schedule_offset", 0),
+        keeps_variables=HAS_VARIABLES in detail.get("measures", {}),
+    )
 
 
 def adopt_copied(executor: LearnerArithmetic, r: Record, copied: CopiedState) -> list[int]:
@@ -252,12 +267,7 @@ class ReplayedLearner:
         return {name: value for name, value in metrics.items() if name not in (SUMMARY, SUMMARY_ERROR)}
 
     def make_step(self, step: ProgramStep) -> StepResult:
-        r = step.record
-        sizes, offset = (r.detail["batch"], r.detail["accumulation"]), r.detail.get("schedule_offset", 0)
-        keeps_variables = HAS_VARIABLES in r.detail.get("measures", {})
-        return self.executor.step(
-            r.step, r.global_step, self.rate_scale, *sizes, schedule_offset=offset, keeps_variables=keeps_variables
-        )
+        return self.executor.make_step(recorded_order(step.record, self.rate_scale))
 
     def on_update_folded(self, step: ProgramStep, r: Record) -> None:
         p = r.fragment

@@ -42,6 +42,7 @@ from workbench.config.combinations import ALWAYS
 from workbench.config.requirements import ALL_GATHER, WHOLE
 from workbench.errors import ConfigError
 from workbench.faults.active import GRADIENT, OPT_STATE, RESULT, WEIGHTS
+from workbench.protocol.actions import StartStep
 from workbench.protocol.records import FOLD_ERROR
 from workbench.protocol.settings import captures_when_due
 from workbench.training.gradients import PendingGradient, SyncerOptimizer, inner_step_of
@@ -254,13 +255,9 @@ class LearnerArithmetic:
             self._memories[p][step] = memory.tobytes()
         self.publish()
 
-    def begin_step(
-        self, n: int, g: int, rate_scale: float, batch: int, accumulation: int, schedule_offset: int = 0
-    ) -> None:
-        """Let the device start on the next `step`, with these arguments; until that call it counts as in progress."""
-        inner = self.config.inner
-        sizes = (batch or inner.batch, accumulation or inner.accumulation)
-        self.trainer.begin_step(n, max(g + schedule_offset, 0), rate_scale, *sizes)
+    def begin_step(self, n: int, g: int, rate_scale: float, batch: int, accumulation: int) -> None:
+        """Call `dispatch_step` without a machine's order."""
+        self.dispatch_step(StartStep(n, g, batch, accumulation, rate_scale))
 
     def step(
         self,
@@ -270,20 +267,31 @@ class LearnerArithmetic:
         batch: int | None = None,
         accumulation: int | None = None,
         meanwhile: Callable[[], object] = lambda: None,
-        schedule_offset: int = 0,
-        keeps_variables: bool = True,
     ) -> StepResult:
+        """Call `make_step` without a machine's order, for local step ``n`` at global step ``g``."""
+        return self.make_step(StartStep(n, g, batch or 0, accumulation or 0, rate_scale), meanwhile)
+
+    def dispatch_step(self, order: StartStep) -> None:
+        """Let the device start on the next `make_step`; until that call the step counts as in progress."""
+        self.trainer.begin_step(*self._trainer_arguments(order))
+
+    def _trainer_arguments(self, order: StartStep) -> tuple[int, int, float, int, int]:
+        schedule_step = max(order.global_step + order.schedule_offset, 0)
+        batch = order.batch or self.config.inner.batch
+        accumulation = order.accumulation or self.config.inner.accumulation
+        return order.step, schedule_step, order.rate_scale, batch, accumulation
+
+    def make_step(self, order: StartStep, meanwhile: Callable[[], object] = lambda: None) -> StepResult:
         """Make one inner step.
 
-        The own step ``n`` (1 for the first) decides the batch, the global step ``g`` the place on the schedule,
-        which ``schedule_offset`` moves [steps].
-        ``batch`` (sequences in a micro-batch) and ``accumulation`` are by default those of the configuration; another
-        shape is compiled when it first comes. ``meanwhile`` is called when the device has begun and Python has nothing
-        to do but to wait for it. ``keeps_variables`` is for `workbench.algorithms.trigger.summary_of`.
+        The order's local step (1 for the first) decides the batch, and its global step the place on the schedule. A
+        batch or accumulation of 0 is that of the configuration; another shape is compiled when it first comes.
+        ``meanwhile`` is called when the device has begun and Python has nothing to do but to wait for it.
         """
         inner = self.config.inner
-        sizes = (batch or inner.batch, accumulation or inner.accumulation)
-        result = self.trainer.step(n, max(g + schedule_offset, 0), rate_scale, *sizes, meanwhile)
+        n = order.step
+        g = order.global_step
+        result = self.trainer.step(*self._trainer_arguments(order), meanwhile)
         self._n = n
         if self._sends_gradient:
             self._gradient.add(self.trainer.descent, result.tokens)
@@ -297,7 +305,7 @@ class LearnerArithmetic:
         self.keep_due(g)
         if due >= 0 and self._has_trigger:
             with LogCollector() as collector:
-                result.measures.update(self._drift_metrics(due, g + 1, keeps_variables))
+                result.measures.update(self._drift_metrics(due, g + 1, order.keeps_variables))
             self.logged += collector.entries
         if self.logged:
             result.measures.update(with_entries(result.measures, self.logged))

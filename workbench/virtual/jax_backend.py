@@ -171,21 +171,10 @@ class JaxBackend(PayloadStore):
     def begin_step(self, learner: int, order: StartStep) -> None:
         """Give the device a step at its start, so that it has work while the host captures, checks and merges."""
         if len(self.learners) <= self.program.concurrent_steps:
-            self.learners[learner].begin_step(
-                order.step, order.global_step, order.rate_scale, order.batch, order.accumulation, order.schedule_offset
-            )
+            self.learners[learner].dispatch_step(order)
 
     def step(self, learner: int, order: StartStep) -> StepOutput:
-        done = self.learners[learner].step(
-            order.step,
-            order.global_step,
-            order.rate_scale,
-            order.batch,
-            order.accumulation,
-            schedule_offset=order.schedule_offset,
-            keeps_variables=order.keeps_variables,
-        )
-        return StepOutput(*done)
+        return StepOutput(*self.learners[learner].make_step(order))
 
     def publish(self, learner: int, fragment: int) -> None:
         """See `Backend.publish`; a fold renews the host copy of its fragment itself."""

@@ -20,14 +20,14 @@ pytestmark = pytest.mark.usefixtures("one_worker")
 @pytest.fixture
 def shift_loss(monkeypatch):
     """Return a function that multiplies the losses from a local step on."""
-    step = LearnerArithmetic.step
+    step = LearnerArithmetic.make_step
 
     def shift(first_step, factor=1.0001):
-        def shifted(self, n, *arguments, **keywords):
-            done = step(self, n, *arguments, **keywords)
-            return done._replace(loss=done.loss * factor) if n >= first_step else done
+        def shifted(self, order):
+            done = step(self, order)
+            return done._replace(loss=done.loss * factor) if order.step >= first_step else done
 
-        monkeypatch.setattr(LearnerArithmetic, "step", shifted)
+        monkeypatch.setattr(LearnerArithmetic, "make_step", shifted)
 
     return shift
 

@@ -472,20 +472,9 @@ class LearnerDriver:
             self.give(event)
             self.arithmetic.poison(fragment, poison, part)
         start = self.now()
-        has_custom_batches = bool(
-            self.arithmetic.config.data.own
-        )  # such a batch has the size that its function gives it
-        batch = order.batch if has_custom_batches else self.links.sequences(order.batch, order.step)
-        done = self.arithmetic.step(
-            order.step,
-            order.global_step,
-            order.rate_scale,
-            batch,
-            order.accumulation,
-            self._wake_network,
-            order.schedule_offset,
-            order.keeps_variables,
-        )
+        if not self.arithmetic.config.data.own:  # a custom batch has the size that its function gives it
+            order = msgspec.structs.replace(order, batch=self.links.sequences(order.batch, order.step))
+        done = self.arithmetic.make_step(order, self._wake_network)
         self.has_stepped = True
         # The sleep counts as the step's own time, which a slow-down multiplies.
         if (rest_s := self.arithmetic.config.machine.min_step_s - (self.now() - start) / 1e9) > 0:

@@ -14,7 +14,7 @@ import numpy as np
 
 from workbench.algorithms.logged.entries import LogEntry, entries_in, with_entries, without_entries
 from workbench.errors import ConfigError
-from workbench.protocol.actions import Adopt, StartStep
+from workbench.protocol.actions import Adopt
 from workbench.protocol.learner.folding import counters_after, rule_of
 from workbench.protocol.learner.state import DueCopy
 from workbench.protocol.learner.state_copy import due_copies_in
@@ -31,7 +31,7 @@ from workbench.protocol.records import (
     learner_of,
 )
 from workbench.protocol.settings import LearnerSettings
-from workbench.replay.learners import ReplayedCapture, ReplayedCaptures, adopt_copied, state_bytes
+from workbench.replay.learners import ReplayedCapture, ReplayedCaptures, adopt_copied, recorded_order, state_bytes
 from workbench.replay.program import METHODS, Programs, ProgramStep
 from workbench.replay.syncer import CopiedState, StateStore
 from workbench.replay.what_if.past import PastCheck
@@ -349,10 +349,8 @@ class RecomputedLearner:
     on_snapshot_recorded = on_state_copied
 
     def on_step_ended(self, step: ProgramStep, r: Record) -> RecordColumns:
-        d, scale = r.detail, self.settings.rate_scale
-        offset = d.get("schedule_offset", 0)
-        order = StartStep(r.step, r.global_step, d["batch"], d["accumulation"], scale, schedule_offset=offset)
-        done = self._numbers.step(self.learner, order)
+        d = r.detail
+        done = self._numbers.step(self.learner, recorded_order(r, self.settings.rate_scale))
         self._past.step(step, done)
         self._handed_on.states.autosaves.after_step(r, self._numbers.learners[self.learner])
         has_end = LOOP_END in done.measures or LOOP_END in d.get("measures", {})
