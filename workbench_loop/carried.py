@@ -74,8 +74,9 @@ class CarriedState:
         for name, value in self._fingerprints().items() if before else ():
             if before.get(name, value) != value:
                 warn(
+                    "changed_after_step",
                     f"the loop changes {name} after learner.step, so a restart or a resume loses one such change; "
-                    "move that line before learner.step"
+                    "move that line before learner.step",
                 )
 
     def _fingerprints(self) -> dict[str, str]:
@@ -148,8 +149,9 @@ def warn_unless_carried(early_stopping: Any, carry: Sequence[Any]) -> None:
     """Warn of a trainer's callback whose patience does not travel."""
     if not any(carried is early_stopping for carried in carry):
         warn(
+            "lost_state",
             f"a restart or a resume sets the patience of the {type(early_stopping).__name__} back; "
-            "give that callback to join_trainer in carry="
+            "give that callback to join_trainer in carry=",
         )
 
 

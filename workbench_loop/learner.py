@@ -45,11 +45,11 @@ class Learner:
     seed
         Seed of the next step, below 2**32; it differs by learner, rank and ``n``.
     rate_scale
-        Factor on the learning rate that a live change of ``inner.rate`` asks for.
+        Factor of ``inner.learning_rate`` on the script's learning rate. With ``scheduler=`` it is applied for you.
     over
         Whether the run has ended, and the model holds its final weights.
     folder
-        See `folder`.
+        A folder for this copy's files; also ``wl.folder()``, and ``{folder}`` in the script's command.
     """
 
     def __init__(self, state: tuple[Any, Any], session: RunSession | None) -> None:

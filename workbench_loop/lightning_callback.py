@@ -246,5 +246,8 @@ def _examples_in(batch: Any) -> int:
     while isinstance(batch, (Mapping, list, tuple)) and batch:
         batch = next(iter(batch.values() if isinstance(batch, Mapping) else batch))
     if getattr(batch, "ndim", 0) == 2 and str(batch.dtype) in ("torch.int32", "torch.int64"):
-        warn("with Lightning, reported tokens and until.tokens count the sequences of a batch, not their tokens")
+        warn(
+            "sequences_as_tokens",
+            "with Lightning, reported tokens and until.tokens count the sequences of a batch, not their tokens",
+        )
     return batch.shape[0] if getattr(batch, "ndim", 0) else 1

@@ -59,20 +59,26 @@ class LostState:
         for loop in self._loops:
             if names := loop.counters:
                 warn(
+                    "lost_state",
                     f"the loop depends on {_listed(names)}, which a restart or a resume sets back; "
-                    "count by the step that the learner yields, or keep them in a dict that join gets in carry="
+                    "count by the step that the learner yields, or keep them in a dict that join gets in carry=",
                 )
             if names := loop.averages:
-                warn(f"a restart or a resume sets the average {_listed(names)} back; give it to join in carry=")
+                warn(
+                    "lost_state",
+                    f"a restart or a resume sets the average {_listed(names)} back; give it to join in carry=",
+                )
             if loop.streams and not self._keeps_place_in_data:
                 warn(
+                    "lost_position",
                     f"after a restart or a resume the loop reads {_listed(loop.streams)} from the start again; "
-                    "take the batches from learner.batches(loader), and do not shard that by learner"
+                    "take the batches from learner.batches(loader), and do not shard that by learner",
                 )
             if names := loop.changed(self._carried_ids(), with_rates=self._has_stepped and not self._has_rate):
                 warn(
+                    "lost_state",
                     f"training changes the state of {_listed(names)}, which a restart or a resume sets back; count by "
-                    "the step that the learner yields, or give join that state in carry=, as a dict such as vars(x)"
+                    "the step that the learner yields, or give join that state in carry=, as a dict such as vars(x)",
                 )
 
     def _carried_ids(self) -> set[int]:

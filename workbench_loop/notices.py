@@ -16,12 +16,12 @@ FILE_NAME = "workbench-warnings.log"
 _given: set[str] = set()
 
 
-def warn(line: str) -> None:
-    """Say, once, in what way this run differs from the script alone."""
+def warn(code: str, line: str) -> None:
+    """Say, once, in what way this run differs from the script alone; `workbench_loop.codes` has the codes."""
     if line in _given:
         return
     _given.add(line)
-    logger.warning("workbench_loop: %s", line)
+    logger.warning("workbench_loop: %s [%s]", line, code)
     if folder := os.environ.get(FOLDER_VARIABLE):
         store_warning(Path(folder), line)
 

@@ -67,8 +67,9 @@ def warn_of_unequal_params(ranks: TorchRanks, state: ScriptState) -> None:
     for name, of_ranks in zip(names, zip(*digests)):
         if len(set(of_ranks)) > 1:
             warn(
+                "unequal_ranks",
                 f"the ranks have different values in {name}, but merges and restarts give all of them those of rank 0; "
-                "keep the params equal, as DDP does, or shard them with FSDP2"
+                "keep the params equal, as DDP does, or shard them with FSDP2",
             )
             return
 

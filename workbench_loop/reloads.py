@@ -26,8 +26,9 @@ def watch_reloads(began_s: float) -> None:
             path = os.fsdecode(arguments[0])
             if path.endswith(CHECKPOINT_SUFFIXES) and began_s <= os.stat(path).st_mtime < ended_s:
                 warn(
+                    "reloads_checkpoint",
                     f"after its loop the script reads {os.path.basename(path)}, which one learner saved before the "
-                    "last merge; to test and save the run's final weights, skip that load if learner.over"
+                    "last merge; to test and save the run's final weights, skip that load if learner.over",
                 )
 
     sys.addaudithook(on_event)

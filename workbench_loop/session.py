@@ -91,7 +91,7 @@ class RunSession:
             self.refuse(refusal)
 
     def refuse(self, refusal: LoopRefusal) -> NoReturn:
-        logger.error("workbench_loop: %s", refusal)
+        logger.error("workbench_loop: %s [%s]", refusal, refusal.code)
         finish_outputs(has_failed=True)
         self._reply({"kind": "refused", "code": refusal.code, "message": str(refusal)})
         if self._rank > 0:
@@ -181,8 +181,9 @@ class RunSession:
             self.rehearsal.undo()
         if self._is_catching_up:
             warn(
+                "stopped_in_missed_epoch",
                 "the script stopped in an epoch that its learner had missed, and so it saw no progress; "
-                "stop by --until loss=X, or with a patience of more epochs than a learner misses"
+                "stop by --until loss=X, or with a patience of more epochs than a learner misses",
             )
         self.progress.stopped_at = self.progress.global_step
         while not self.is_over:
@@ -369,8 +370,9 @@ class RunSession:
             return True
         if stops := provenance.mentions(sources, provenance.CALLS_STOP):
             warn(
+                "over_not_read",
                 "the loop never reads learner.over, so it fails at the end if the run's length or another learner "
-                "ends the run; write `while not learner.over`, or loop over learner.steps(n)"
+                "ends the run; write `while not learner.over`, or loop over learner.steps(n)",
             )
         return stops
 

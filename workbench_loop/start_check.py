@@ -57,8 +57,9 @@ class StartCheck:
             raise self._refusal("it begins with another opt_state or carried state than the run")
         if self.own.moments != first.moments:
             warn(
+                "unseeded_opt_state",
                 "the script's opt_state at join differs from one start to the next, so its copies begin differently "
-                "and a replay may differ; seed it, or load it from a file that does not change"
+                "and a replay may differ; seed it, or load it from a file that does not change",
             )
 
     def check_loop(self, alone: float | range, unit: str) -> None:
@@ -73,8 +74,9 @@ class StartCheck:
         if self._plan.is_trial and is_resumed and not isinstance(alone, range):
             source = f" (it has read {files_text(self.own.files)})" if self.own.files else ""
             warn(
+                "counts_from_zero",
                 f"the script has resumed{source}, but learner.{unit}({alone}) counts from 0 again; to go on where it "
-                f"stopped, write learner.{unit}(range(done, {alone})), and to begin anew, range(0, {alone})"
+                f"stopped, write learner.{unit}(range(done, {alone})), and to begin anew, range(0, {alone})",
             )
 
     def _refusal(self, difference: str) -> LoopRefusal:

@@ -21,7 +21,10 @@ _ROW_BLOCK = re.compile(r"(.+)\[(\d+):(\d+)\]")
 
 
 class LoopRefusal(ValueError):
-    """Something that would make a run silently wrong. The run prints its line, and the script ends with code 2."""
+    """Something that would make a run silently wrong. The run prints its line, and the script ends with code 2.
+
+    `workbench_loop.codes` declares each ``code``.
+    """
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)

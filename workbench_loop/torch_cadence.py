@@ -85,7 +85,10 @@ class ObservedSchedule:
         if self.cadence == 0 and not progress.epochs_entered:
             if progress.plan.is_trial and not (progress.steps_scheduler or self._calls or self._takes_arguments):
                 self.cadence = NEVER_STEPPED
-                warn(f"the script never steps its {self._name}, so the run steps it once for each update")
+                warn(
+                    "scheduler_never_stepped",
+                    f"the script never steps its {self._name}, so the run steps it once for each update",
+                )
                 return
             self._irregularity = self._irregularity or "is not stepped at each update"
         is_as_alone = progress.plan.learners == 1 and progress.global_step == progress.steps_made
@@ -117,8 +120,9 @@ class ObservedSchedule:
         if place != self._applied:  # else a rate that the script has set by hand stays, as it does alone
             if self._rates.is_overridden():
                 warn(
+                    "rate_beside_scheduler",
                     f"the script sets a learning rate by hand beside its {self._name}, which replaces it at its next "
-                    "step and in a joiner; write the whole schedule as one LambdaLR"
+                    "step and in a joiner; write the whole schedule as one LambdaLR",
                 )
             self._applied = place
             self._rates.set(*place)

@@ -30,8 +30,9 @@ class UnsavedBuffers:
         for key, checksum in self._checksums():
             if self._first.get(key, checksum) != checksum:
                 warn(
+                    "buffer_not_persistent",
                     f"training changes the buffer {key[0]}, which has persistent=False, so no merge, joiner or "
-                    "validation sees that; unless it is a cache, register it with persistent=True"
+                    "validation sees that; unless it is a cache, register it with persistent=True",
                 )
                 return
 

@@ -199,8 +199,10 @@ class TorchState:
             is_wrapper = id(optimizer.param_groups[0]) in joined
             if not is_wrapper and (optimizer.state or self._steps_without_update):
                 warn(
+                    "unjoined_optimizer",
                     f"the script uses a {type(optimizer).__name__} that join did not get, so a restart loses its "
-                    "state and rate; give join all optimisers, and change their param_groups instead of making new ones"
+                    "state and rate; give join all optimisers, and change their param_groups instead of making "
+                    "new ones",
                 )
 
     def schedule_starts(self) -> list[int]:

@@ -166,7 +166,9 @@ def test_lost_slices_cost_time_where_custom_batches_cannot_shrink(simulated: Pat
     simulation = read_simulated(simulated)
     config = config_under(simulation)
     assert outages(simulation, config.set(data=zeros)).faults == outages(simulation, config, keep_batch=True).faults
-    scripted = wb.RunConfig().set(script=["python", "train.py"], learners=config.learners, rounds=config.rounds)
+    scripted = wb.RunConfig().set(
+        {"script.command": ["python", "train.py"]}, learners=config.learners, rounds=config.rounds
+    )
     assert outages(simulation, scripted).faults == outages(simulation, scripted, keep_batch=True).faults
     built_in, custom = (cluster_outages(HARD, run, STEPS, False)[0].faults for run in (config, config.set(data=zeros)))
     assert {fault.kind for fault in built_in} == {"stall", "shrink"}

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-MADE = ("api", "commands", "fault-kinds", "methods", "parts", "settings", "tables", "tape")
-"""Pages made from the code: they hold no commands of their own."""
 PAGES = (ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md")))
+MADE = tuple(page.stem for page in PAGES if "This page is generated from the code" in page.read_text(encoding="utf-8"))
+"""Pages made from the code: they hold no commands of their own."""
 PROGRAMS = ("workbench", "make", "python", "panel", ".", "pip")
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 

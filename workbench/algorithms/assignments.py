@@ -54,7 +54,7 @@ class Assignment(NamedTuple):
     """Work of one learner in each step."""
 
     batch: int  # sequences per micro-batch
-    accumulation: int
+    accumulation: int  # micro-batches per step
     deadline_s: float = 0.0  # time after which the backward pass counts as cut off; 0: none
     slowdown: float = 1.0  # factor on the time of a step; real processes cannot go below 1
     instance: int = -1  # label that a topology sees
@@ -68,13 +68,13 @@ def _no_values() -> np.ndarray:
 class LastMerge:
     """Outer gradients of the merge before a call; arrays are (contributor,)."""
 
-    learners: np.ndarray
-    weights: np.ndarray
-    norms: np.ndarray
-    merged_norms: np.ndarray  # of the average that each contributor got
+    learners: np.ndarray  # ids of the learners that were merged
+    weights: np.ndarray  # their weights
+    norms: np.ndarray  # norms of their outer gradients
+    merged_norms: np.ndarray  # norm of the average that each contributor got
     ages: np.ndarray = field(default_factory=_no_values)  # staleness [versions]
     steps: np.ndarray = field(default_factory=_no_values)  # local steps in each contribution
-    cosines: np.ndarray = field(default_factory=_no_values)  # as in the tape's table of contributions
+    cosines: np.ndarray = field(default_factory=_no_values)  # their cosines, as in the tape's table of contributions
 
     @classmethod
     def of(cls, **columns: Sequence[float]) -> LastMerge:
@@ -116,18 +116,20 @@ class LiveSettings(Mapping[str, Any]):
 class WorkContext(SteeringContext):
     """Read-only facts about the run and its connected learners; sequences are in the order of ``learners``."""
 
-    learners: tuple[int, ...]  # ids, ascending
-    assignments: tuple[Assignment, ...]  # in force
+    learners: tuple[int, ...]  # the ids of the connected learners, ascending
+    assignments: tuple[Assignment, ...]  # their assignments in force
     step_s: tuple[float, ...]  # measured time of a whole step of the configured size, without slowdown; NaN at first
-    batch: int  # ``inner.batch``
-    batch_unit: int  # a batch is a multiple of it; 0: custom data has a size of its own
-    layers: int  # ``model.layers``
-    gradient_delay: int  # ``inner.gradient_delay``
+    batch: int  # the setting ``inner.batch_size``
+    batch_unit: int  # the number of which a batch is a multiple; 0 for custom data, which has a size of its own
+    layers: int  # the setting ``model.layers``
+    gradient_delay: int  # the setting ``inner.gradient_delay``
     allows_deadlines: bool  # whether every step is merged, by a rule that can leave layers out
-    merges: int  # so far
+    merges: int  # the merges so far
     elapsed: float  # share of the run's merges or budget that is used, 0 to 1
-    last_merge: LastMerge | None  # None if the call follows no merge
-    rounds: int = NO_LIMIT  # ``rounds``: the merges of the whole run, unless a budget ends it earlier
+    # the merge before the call. It is None when a learner joins or is lost; ``fragment`` is then -1, and there are no
+    # tensors.
+    last_merge: LastMerge | None
+    rounds: int = NO_LIMIT  # the merges of the whole run, unless a budget ends it earlier
     scripted: bool = False  # whether a training script makes the steps
 
     @property

@@ -12,11 +12,11 @@ import numpy as np
 
 @dataclass(frozen=True)
 class TensorContext:
-    """The tensors of a fragment of n parameters, in the order of the flat vector; a codec's ``decode`` gets this."""
+    """The tensors of a fragment of n parameters, in the flat vector's order; a codec's ``decode`` gets only this."""
 
-    names: tuple[str, ...]
-    shapes: tuple[tuple[int, ...], ...]
-    kinds: tuple[str, ...]
+    names: tuple[str, ...]  # the names of the fragment's tensors
+    shapes: tuple[tuple[int, ...], ...]  # their shapes
+    kinds: tuple[str, ...]  # their kinds: ``embedding``, ``head``, ``matrix``, ``vector`` or ``statistic``
 
     def unflatten(self, flat: np.ndarray) -> dict[str, np.ndarray]:
         """Return the tensors (..., *shape) of an array (..., n) by name."""
@@ -33,18 +33,25 @@ class TensorContext:
 
 @dataclass(frozen=True)
 class PartContext(TensorContext):
-    """Read-only facts that every kind of part gets. A kind that knows more has a subclass."""
+    """Read-only facts that every kind of part gets."""
 
-    fragment: int
-    seed: int  # follows from the run's seed and the call, so a replay has the same
-    learner: int = -1  # whom the call is about; -1 if it is about no single one
-    step: int = 0  # global step
-    version: int = 0  # of the fragment, which the call's round makes
-    elapsed: float | None = None  # share of the run's rounds or budget that is used, 0 to 1; None where it is unknown
+    fragment: int  # the fragment, from 0
+    seed: int  # an integer that follows from the run's seed and the call, so a replay has the same
+    learner: int = -1  # the learner that the call is about, or -1 if it is about all
+    step: int = 0  # the global step; in a learner's ``encode``, its local step
+    version: int = 0  # the version of the fragment that this round makes or has made: 1 at its first merge
+    # the share of the run's rounds or budget that is used, from 0 to 1. A learner computes it from the planned rounds,
+    # and gets ``None`` if their number is unknown, as with a budget of seconds. It is also ``None`` in an
+    # ``update_codec``, and in the merges of a run that began before 0.9.0.
+    elapsed: float | None = None
 
     @property
     def key(self) -> np.ndarray:
-        """The seed as uint32 (2,), for `jax.random` and for `numpy.random.default_rng`."""
+        """The seed as uint32 (2,), for `jax.random` and for `numpy.random.default_rng`.
+
+        Draw random numbers only from it, so that a replay draws the same. It is new for each version, and for each
+        round in a trigger's decision.
+        """
         return np.array([self.seed >> 32 & 0xFFFFFFFF, self.seed & 0xFFFFFFFF], np.uint32)
 
 
@@ -57,24 +64,26 @@ class EncodeContext(PartContext):
 class MergeContext(PartContext):
     """Read-only facts about one merge, for a merge rule, a correction or an outer optimiser."""
 
-    learners: np.ndarray  # (learner,): ids, ascending; the order of the next four, and of the rows of v
-    weights: np.ndarray  # before normalisation
-    ages: np.ndarray  # [versions]
-    steps: np.ndarray  # local steps in each contribution
-    bases: tuple[np.ndarray, ...]  # (n,) each: the version from which v is measured
+    learners: np.ndarray  # (learner,): the ids, ascending, which is the order of such arrays and of the rows of ``v``
+    weights: np.ndarray  # (learner,): the weights before normalisation
+    ages: np.ndarray  # (learner,): the staleness [versions]
+    steps: np.ndarray  # (learner,): the local steps in each contribution
+    bases: tuple[np.ndarray, ...]  # (n,) each: the version from which an outer gradient is measured
     params: np.ndarray  # (n,): the syncer's fragment before the outer step
-    momentum: np.ndarray | None  # (n,): decayed sum of outer gradients before the step; None without ``outer_momentum``
-    momentum_decay: float  # ``outer_momentum``
-    round: int
+    # (n,): the decayed sum of outer gradients before this step, with ``outer`` = ``nesterov``, ``heavy_ball`` or
+    # ``momentum_lookahead``; otherwise ``None``
+    momentum: np.ndarray | None
+    momentum_decay: float  # the setting ``outer_momentum``
+    round: int  # the round
     index: int = -1  # in a correction: the place of its contribution along the learner axis
-    layers: tuple[int, ...] = ()  # block of each tensor, from 0; -1 outside the blocks
+    layers: tuple[int, ...] = ()  # the block of each tensor, from 0; -1 outside the blocks
     # (learner,): share of its last step that each learner had done by its deadline; 1 without one
     progress: np.ndarray = field(default_factory=lambda: np.ones(0))
     _values: tuple[np.ndarray, ...] = field(default=(), repr=False)  # (n,) each: the contributions as decoded
 
     @property
     def outer_grads(self) -> np.ndarray:
-        """The v of all contributions before any correction, float32 (learner, n); computed at each use."""
+        """All outer gradients before any correction, float32 (learner, n); computed at each use."""
         return np.stack([base - values for base, values in zip(self.bases, self._values, strict=True)])
 
 
@@ -93,10 +102,12 @@ class LatestValues(dict[str, Any]):
 class SteeringContext(PartContext):
     """Read-only facts about the run so far, for a trigger's decision or a work policy."""
 
-    settings: Mapping[str, Any] = field(default_factory=dict)  # the live ones in force, with the options of their parts
+    # the live settings in force and the options of their parts, as in ``ctx.settings["quorum"]``
+    settings: Mapping[str, Any] = field(default_factory=dict)
+    # the newest value of each name from ``wb.log``, of any process; a name is missing until it is logged
     logged: Mapping[str, Any] = field(default_factory=LatestValues)
-    loss: float = math.nan  # mean over the learners' last steps
-    validation_loss: float = math.nan  # of the latest evaluation
+    loss: float = math.nan  # the mean loss of the learners' last steps; NaN before the first
+    validation_loss: float = math.nan  # the loss of the latest evaluation; NaN before the first
 
 
 def trial_context(size: int) -> EncodeContext:

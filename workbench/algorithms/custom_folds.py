@@ -32,7 +32,7 @@ class FoldContext(PartContext):
 
     base: np.ndarray  # (n,): the version that the learner took in before
     sent: np.ndarray | None  # (n,): its params in the contribution that the update holds; None if it holds none
-    delay: int | None = None  # local steps since ``sent``
+    delay: int | None = None  # its local steps since ``sent``, or None likewise
 
 
 def apply_fold(

@@ -28,10 +28,10 @@ TOLERANCE = 1e-6
 class TopologyContext(PartContext):
     """Read-only facts about one merge; arrays are (learner,), in the order of a mixing matrix's rows."""
 
-    learners: np.ndarray  # ids, ascending
-    shares: np.ndarray  # weights of the contributions, with sum 1
-    instances: np.ndarray  # `Assignment.instance` of each
-    nbytes: np.ndarray  # size of each contribution [bytes]
+    learners: np.ndarray  # the ids, ascending
+    shares: np.ndarray  # the weights of the contributions, with sum 1
+    instances: np.ndarray  # the label that a work policy has assigned to each learner
+    nbytes: np.ndarray  # the size of each contribution [bytes]
 
     @classmethod
     def of(cls, rows: Sequence[tuple[int, float, int, int]], common: PartContext) -> TopologyContext:

@@ -49,7 +49,8 @@ NUMBER_BYTES = 4
 class DriftContext(PartContext):
     """Read-only facts for ``summarize``; ``seed`` is the same for all learners and steps of a fragment."""
 
-    last_update: np.ndarray | None  # (n,): the base minus the version before it; None if the learner never had that
+    # (n,): the change that the previous merge made; None if the learner never had the version before it
+    last_update: np.ndarray | None
 
 
 class _Half(NamedTuple):

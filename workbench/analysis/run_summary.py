@@ -38,9 +38,14 @@ from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
 from workbench.tape.schema import DROPPED
 
-FINISHED, STOPPED, RUNNING, CUT_OFF = "finished", "stopped", "running", "cut_off"
-"""States of a run: all merges done; ended before; being written; without an end and a writer (killed, or the disk was
-full)."""
+FINISHED = "finished"
+"""The run made all its merges, or spent its budget."""
+STOPPED = "stopped"
+"""The run was ended before it finished."""
+RUNNING = "running"
+"""The tape is still being written."""
+CUT_OFF = "cut_off"
+"""The tape has neither an end nor a writer, because the run was killed or its disk was full."""
 SHOWN = (
     "learners",
     "quorum",

@@ -31,20 +31,25 @@ _PEERS: Requirements = {
     "anchor": (("current",), "no peer keeps old versions"),
     "update_codec": ((WHOLE,), "no syncer sends updates to peers"),
 }
+"""Requirements of any topology but ``star``."""
 _SUMS: Requirements = {
     "merge": (("mean",), "no learner sees all contributions"),
     "correct": (("none",), "no learner sees all contributions"),
     "codec": (("f32",), "sums that are passed on are not compressed again"),
 }
+"""Requirements of any topology but ``star`` and ``all_gather``."""
 _ROWS: Requirements = {
     "weights": (("uniform", "tokens"), "the mixing matrices weigh the contributions"),
     "inner.payload": (("params",), "each learner has params of its own"),
 }
+"""Requirements of any topology but ``star``, ``all_gather`` and ``ring``."""
 _TRIGGERED: Requirements = {
     "pace": (("steps",), "it decides about rounds at fixed steps"),
     "inner.payload": (("params",), "learners without an optimiser do not drift"),
 }
+"""Requirements of any trigger but ``always``."""
 ASSIGNED: Requirements = {"global_batch": ((0,), "both set the learners' batches")}
+"""Requirements of a work policy that assigns work."""
 
 
 def batch_unit(values: Mapping[str, Any]) -> int:

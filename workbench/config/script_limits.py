@@ -29,7 +29,7 @@ from workbench.errors import ConfigError
 RATE = "inner.rate"
 RATE_SCALE_MIN = 0.01
 """A smaller factor at the start of a run is taken for a learning rate, such as the built-in trainer's default."""
-_OWNED_BY_SCRIPT = {
+OWNED_BY_SCRIPT = {
     "model.": "it builds its own model",
     "data.": "it reads its own data",
     "inner.": "it has its own optimiser, schedule and batch",
@@ -47,7 +47,7 @@ def why_ignored(key: str) -> str:
     """Return why a setting has no effect on any script; "" if it has one."""
     if key == RATE:
         return ""
-    return next((reason for start, reason in _OWNED_BY_SCRIPT.items() if key.startswith(start)), "")
+    return next((reason for start, reason in OWNED_BY_SCRIPT.items() if key.startswith(start)), "")
 
 
 def refuse_ignored(keys: Iterable[str]) -> None:

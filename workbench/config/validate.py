@@ -59,7 +59,7 @@ def check_merge(merge: str, quorum: int, learners: int) -> None:
         )
 
 
-def _source_of_staleness(values: Mapping[str, Any]) -> str:
+def source_of_staleness(values: Mapping[str, Any]) -> str:
     """Return the setting that lets stale contributions into a merge, with a remedy; empty if there is none."""
     if values["max_staleness"] and values["lead"] is None:
         return f"max_staleness = {values['max_staleness']} (try max_staleness=0)"
@@ -68,7 +68,7 @@ def _source_of_staleness(values: Mapping[str, Any]) -> str:
 
 def check_staleness(values: Mapping[str, Any]) -> None:
     """Raise `ConfigError` if settings, by key, cannot work with stale contributions."""
-    source = _source_of_staleness(values)
+    source = source_of_staleness(values)
     for key in ("merge", "correct", "outer", "weights", "codec", "fold"):
         part = read_part(values[key])
         if source and not part.options.get("accepts_stale", True):
@@ -106,10 +106,12 @@ _BY_TOKENS: Requirements = {
     "inner.payload": (("params",), "the syncer's optimiser follows the rounds"),
     "data.own": (("",), "the syncer does not know the tokens of a custom batch"),
 }
+"""Requirements of ``inner.schedule_by=tokens``."""
 _STAGES: Requirements = {
     "fragments": ((1,), "the pipeline is drained once in a sync interval"),
     "pace": (("steps",), "the pipeline is drained at the step of a round"),
 }
+"""Requirements of a gradient delay with ``inner.delay_per=stage``."""
 
 
 def _check_protocol(c: RunConfig) -> None:

@@ -13,7 +13,10 @@ from workbench.protocol.records import RENEWED, Kind, Record, learner_of
 from workbench.protocol.syncer import guards
 from workbench.protocol.syncer.state import SyncerState
 
-DIVERGED, STALLED = "diverged", "stalled"
+DIVERGED = "diverged"
+"""The learners' updates stayed NaN, infinite or far too large."""
+STALLED = "stalled"
+"""The run waited for a quorum that could not come."""
 FAILED = (DIVERGED, STALLED)
 """Reasons of RUN_ENDED for a run in which no further merge could follow."""
 ADVICE = (

@@ -6,104 +6,104 @@ from typing import Any, NotRequired, TypedDict
 
 
 class LinkStatus(TypedDict, total=False):
-    """Traffic of a learner's link [B/s]."""
+    """Traffic of a learner's link."""
 
-    up_per_s: float
-    down_per_s: float
-    up_needed_per_s: float  # if the learner were in every merge
-    down_needed_per_s: float
+    up_per_s: float  # bytes per second to the syncer, over the last ten seconds
+    down_per_s: float  # bytes per second to the learner, likewise
+    up_needed_per_s: float  # bytes per second to the syncer if the learner were in every merge
+    down_needed_per_s: float  # bytes per second to the learner, likewise
 
-    # from the kernel, over TCP only
-    rtt_s: float
-    resent: float  # fraction of the outgoing segments
-    speed_per_s: float  # of the last outgoing burst
+    rtt_s: float  # round-trip time; Linux reports this and the next two for other machines
+    resent: float  # share of the syncer's segments that were sent again
+    speed_per_s: float  # bytes per second of the syncer's last burst
 
 
 class StarvedStatus(TypedDict):
     """Reason for which a learner keeps missing merges."""
 
-    cause: str
-    remedy: str
-    rounds: int  # missed
+    cause: str  # why it misses them
+    remedy: str  # what would help
+    rounds: int  # number of rounds that it has missed
 
 
 class LostWork(TypedDict):
     """Learner that loses half of its work, or whose link is too narrow. Steps are those that set the pace."""
 
-    learner: int
-    cause: str  # see `workbench.health.diagnosis`
-    merged_share: float
-    settings: dict[str, Any]  # that would help, by key
+    learner: int  # its id
+    cause: str  # code of the cause, such as ``narrow_link``
+    merged_share: float  # share of its work that was merged
+    settings: dict[str, Any]  # values that would help, by key
 
-    has_custom_fold: NotRequired[bool]  # which may keep the unmerged work, so that the share is a lower bound
+    has_custom_fold: NotRequired[bool]  # whether a fold may keep the unmerged work, so that the share is a lower bound
 
-    # unknown of an unreachable learner
-    bytes_per_s: NotRequired[float | None]  # of its link; None if that is too fast to measure
+    # speed of its link; None if that is too fast to measure. An unreachable learner lacks this and the next four.
+    bytes_per_s: NotRequired[float | None]
     is_upper_bound: NotRequired[bool]  # whether no payload got through in time, so that the link may be slower still
-    needed_bytes_per_s: NotRequired[float]
-    round_trip_steps: NotRequired[float]
+    needed_bytes_per_s: NotRequired[float]  # speed that its link would need
+    round_trip_steps: NotRequired[float]  # round-trip time of its link [steps]
     slowdown: NotRequired[float]  # duration of its own step [steps]
 
     first_s: NotRequired[float]  # on a tape: start of the first window with this cause, from the start of training
-    last_s: NotRequired[float]  # end of the last one
+    last_s: NotRequired[float]  # on a tape: end of the last such window
 
 
 class LongRounds(TypedDict):
     """Rounds that stretch the sync interval."""
 
-    round_steps: float
+    round_steps: float  # duration of a round [steps]
     period: int  # sync interval as it was set [steps]
-    interval_steps: float  # as it is
+    interval_steps: float  # sync interval as it is [steps]
     run_steps: int | None  # length of the run, if that outlasts the learning rate schedule
     schedule_steps: int | None  # length of that schedule
-    settings: dict[str, Any]  # that would help, by key
+    settings: dict[str, Any]  # values that would help, by key
 
 
 class MemberStatus(TypedDict, total=False):
     """Learner as the syncer knows it."""
 
-    connected: bool
-    lost: str  # reason, while it is not connected
-    silent_s: float | None  # since its last message
-    healed: bool
-    counts: bool  # for the quorum
-    stalled: bool
-    quarantined: bool
-    flagged: bool  # against the others in several rounds running
-    step: int  # local step n
-    g: int  # global step
-    behind: float  # versions, the mean over fragments by their sizes
-    starved: StarvedStatus | None
-    fresh_opt_state_at_s: float | None  # its first step, if no peer or checkpoint gave it an opt_state
-    loss: float | None  # of its last step
-    tokens_per_s: float
-    stepped: int  # number of its last process that made a step, 0: none
-    starts: int  # processes that have joined
+    connected: bool  # whether it is connected to the syncer
+    lost: str  # why it is not connected
+    silent_s: float | None  # time since its last message
+    healed: bool  # whether it has recovered its state since it joined
+    counts: bool  # whether it counts toward the quorum
+    stalled: bool  # whether its steps have stopped although it is connected
+    quarantined: bool  # whether it is in quarantine, and so left out of merges
+    flagged: bool  # whether its outer gradient pointed against the others in several rounds running
+    step: int  # its local step
+    g: int  # its global step
+    behind: float  # versions that it lags, as a mean over the fragments by their sizes
+    starved: StarvedStatus | None  # why it keeps missing merges, if it does
+    fresh_opt_state_at_s: float | None  # time of its first step, if no peer or checkpoint gave it an opt_state
+    loss: float | None  # loss of its last step
+    tokens_per_s: float  # its recent throughput
+    stepped: int  # number of its last process that made a step; 0 if none has
+    starts: int  # number of its processes that have joined
     where: str  # host and pid, if it reported them
-    link: LinkStatus
+    link: LinkStatus  # traffic of its link
 
 
 class MergeStatus(TypedDict, total=False):
     """Last merge; empty before the first."""
 
-    round: int
-    fragment: int
-    learners: list[int]
-    time_s: float
+    round: int  # its round
+    fragment: int  # the fragment that was merged
+    learners: list[int]  # ids of the learners in it
+    time_s: float  # its time
 
 
 class CheckpointStatus(TypedDict, total=False):
-    """Protection of the run by checkpoints (docs/reference/status.md)."""
+    """Protection of the run by checkpoints."""
 
-    number: int | None  # of the newest complete one
-    age_s: float | None  # of its cut
-    unprotected_s: float  # training that no checkpoint holds
-    due_s: float | None  # age at which the next should be complete; None without a schedule
+    number: int | None  # the newest complete checkpoint; None if there is none
+    age_s: float | None  # time since its cut
+    unprotected_s: float  # ``age_s``, or the time since training began if there is no checkpoint
+    # age that the schedule allows, including the time that the last one took; None without a schedule
+    due_s: float | None
     saving: int | None  # number of the one in progress
     without: list[str]  # labels of the learners that the newest lacks
-    failed: str  # why the last one was abandoned
+    failed: str  # why the last attempt failed; empty if it succeeded
     cuts_s: dict[str, float]  # times of the recent cuts, by number
-    notices: dict[str, str]  # recent lines, by the seq of their record
+    notices: dict[str, str]  # recent messages about checkpoints, by the sequence number of their record
 
 
 class CheckpointResult(TypedDict):
@@ -122,31 +122,31 @@ class CheckpointAnswer(CheckpointResult):
 class TrainingStatus(TypedDict, total=False):
     """Keys that the supervisor passes on into the status of the run."""
 
-    merges: int
+    merges: int  # merges so far
     declined: int  # rounds in which the trigger saw no need for a merge
-    tokens_merged: int
-    round: int  # last opened
+    tokens_merged: int  # tokens that have entered a merge
+    round: int  # the round that was opened last
     began: bool  # whether rounds may open
-    began_s: float | None
-    gathers: bool  # it has had no quorum yet, and waits for learners to start
-    ending: str  # reason, "" while it goes on
-    quorum: int
-    quorum_lost: bool
-    quorum_lost_since_s: float | None
-    grace: str  # policy
-    window_s: float | None  # last grace window
-    last_merge: MergeStatus
+    began_s: float | None  # time at which training began
+    gathers: bool  # whether it has had no quorum yet, and waits for learners to start
+    ending: str  # why it ends; empty while it goes on
+    quorum: int  # the quorum in force
+    quorum_lost: bool  # whether too few learners are left for a merge
+    quorum_lost_since_s: float | None  # time at which the quorum was lost
+    grace: str  # the grace policy in force
+    window_s: float | None  # length of the last grace window
+    last_merge: MergeStatus  # the last merge
     storage_full: str  # error, while the journal cannot be written
     rule_failed: str  # error of a custom part since the last merge
     log_refusals: list[str]  # why values of ``wb.log`` are not recorded
-    revision: int  # of the settings
+    revision: int  # revision of the live settings
     settings: dict[str, Any]  # live settings in force, by key
-    added: list[int]  # learners
-    removed: list[int]
-    checkpoint: CheckpointStatus
-    lost_work: list[LostWork]  # in the last few sync intervals, like the next
-    long_rounds: LongRounds | None
-    refused: dict[str, int]  # frames and connections, by reason
+    added: list[int]  # ids of the learners that were added
+    removed: list[int]  # ids of the learners that were removed
+    checkpoint: CheckpointStatus  # the run's protection by checkpoints
+    lost_work: list[LostWork]  # learners that lost work in the last few sync intervals
+    long_rounds: LongRounds | None  # whether rounds stretched those intervals, and by how much
+    refused: dict[str, int]  # numbers of refused frames and connections, by reason
 
 
 class SyncerStatus(TrainingStatus, total=False):

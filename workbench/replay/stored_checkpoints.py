@@ -33,10 +33,12 @@ INPUT_EVENTS = 1 << 14
 """Events whose inputs are read at a time."""
 _decode_input = msgspec.msgpack.Decoder(SyncerInput).decode
 
-DAMAGED, MISMATCH, INSUFFICIENT = "damaged", "mismatch", "insufficient"
-"""Reasons to pass over a checkpoint: its files cannot be read, or are not those that the tape records; or what follows
-needs a state that it does not hold.
-"""
+DAMAGED = "damaged"
+"""A file of the checkpoint is missing, or differs from its manifest."""
+MISMATCH = "mismatch"
+"""The checkpoint is intact, but belongs to another journal."""
+INSUFFICIENT = "insufficient"
+"""The checkpoint lacks something that later steps need, such as a learner that was late for it."""
 
 
 class UnusableCheckpoint(Exception):

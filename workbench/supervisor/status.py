@@ -11,15 +11,17 @@ from workbench.protocol.syncer_status import MemberStatus, TrainingStatus
 class ProcessStatus(TypedDict):
     """Process that the supervisor restarts."""
 
-    state: str  # see `ManagedProcess`; also stopped, and of a standalone learner connected, silent, lost or left
-    pid: int  # 0 without a process on this machine
-    number: int  # of its present start
+    # waiting, starting, running, stopped, done, ended, failed or removed; a standalone learner may also be connected,
+    # silent, lost or left
+    state: str
+    pid: int  # its process id; 0 without a process on this machine
+    number: int  # number of its present start
 
 
 class SyncerProcessStatus(ProcessStatus):
     """Syncer as the supervisor knows it."""
 
-    silent_s: float  # since its last status
+    silent_s: float  # time since its last status
 
 
 class LearnerCondition(MemberStatus):
@@ -33,31 +35,31 @@ class LearnerCondition(MemberStatus):
 class LearnerProcessStatus(LearnerCondition, ProcessStatus):
     """Learner as the syncer and the supervisor know it."""
 
-    learner: int
-    label: str
+    learner: int  # its id
+    label: str  # its name, such as ``L2``
     device: str  # its accelerators, "" without any
     faults: list[str]  # the same as ``acting``
     line: str  # error of a process that failed
     line_of: int  # number of that start
     how: str  # end of its last process: exit 0, SIGKILL
-    log: str  # path
+    log: str  # path of its log
 
 
 class MirrorProgress(TypedDict):
     """Keys that the mirror process fills."""
 
-    error: str  # "" while it works
-    checkpoint: int | None  # newest in the mirror
-    term: int  # of the lease, 0 before the log is read
+    error: str  # why the mirror fails; empty while it works
+    checkpoint: int | None  # the newest checkpoint in the mirror
+    term: int  # term of the lease; 0 before the log is read
 
 
 class MirrorStatus(MirrorProgress):
     """Copy of the run in a bucket."""
 
-    url: str
-    standby: bool
+    url: str  # where the mirror is
+    standby: bool  # whether this syncer is a standby that has not taken over yet
     lag_s: float  # age of the newest mirrored event
-    checkpoint_age_s: float | None
+    checkpoint_age_s: float | None  # time since the cut of the newest mirrored checkpoint
 
 
 class RunStatus(TrainingStatus):
@@ -66,16 +68,16 @@ class RunStatus(TrainingStatus):
     rounds: int  # planned merges
     phase: str  # starting, running, storage_full or ending
     run: str  # path of its folder
-    address: str  # for learners of other machines, else ""
-    mirror: MirrorStatus | None
+    address: str  # where learners of other machines connect; empty if none can
+    mirror: MirrorStatus | None  # its mirror, if it has one
     elapsed_s: float  # the run's clock
     skipped: list[str]  # faults that came due while nothing ran
     skipped_files: str  # line on files that are not trained on
     model_note: str  # line on the model, such as on variables that are not among the weights
-    script_finishing: bool  # the code after a script's loop runs
-    val_loss: float | None
+    script_finishing: bool  # whether the code after a script's loop is running
+    val_loss: float | None  # the latest validation loss
     val_merges: int | None  # merges at that evaluation
-    loss_unit: str
-    syncer: SyncerProcessStatus
-    processes: list[int]  # pids
-    learners: list[LearnerProcessStatus]
+    loss_unit: str  # unit of the losses
+    syncer: SyncerProcessStatus  # the syncer's process
+    processes: list[int]  # ids of the run's processes
+    learners: list[LearnerProcessStatus]  # each learner

@@ -30,28 +30,28 @@ PARAM_BYTES = 4
 
 
 class Conditions(NamedTuple):
-    """Conditions of one run; `docs/reference/variables.md` describes the public ones.
+    """Conditions of one run. A user gives those of `CONDITIONS`."""
 
-    total_steps: length of the run if nothing fails or waits; 0: its settings give the length
-    budget: whether the `TOKENS` or the `TIME` of those steps end it
-    cluster: the simulated cluster whose outages the run has
-    faults: JSON of the tables of a scenario, or ""
-    scavenged: learners that join for half of the tokens, as a share of the run's learners
-    transfer_steps: time in which a link carries all params [steps]; 0: ``virtual.bandwidth`` gives it
-    keep_global_batch: whether an arm with other ``learners`` shares out the sweep's global batch
-    cluster_learners: learners into which the cluster is split; a data-parallel run has the failures of all
-    fitted: keys of the learning rate schedule that follow the run's global steps
-    """
-
+    # The length of a run if nothing fails or waits, in place of ``rounds`` and ``until``; with 0 these apply. The
+    # warmup is a tenth of the schedule, unless you set it or train a script.
     total_steps: int = 0
+    # With ``tokens`` a run ends after the tokens of those steps, and with ``time`` after their virtual time.
     budget: str = TOKENS
+    # The simulated cluster whose outages the run has: a name such as ``paper``, a ``wb.Cluster``, or its numbers, as in
+    # ``{ chips = 600000 }``.
     cluster: Cluster | None = None
-    faults: str = ""
+    faults: str = ""  # The tables of a scenario, which are the same for every seed. They are kept as JSON.
+    # Further learners join for the middle half of the tokens, and fetch their state from a peer. A value of 1 doubles
+    # the number of learners.
     scavenged: float = 0.0
+    # The number of steps in whose time a link can carry all params. ``virtual.bandwidth`` overrides it.
     transfer_steps: float = 0.0
+    # Whether runs with another number of ``learners``, and no batch of their own, divide the sweep's global batch among
+    # them. A script needs ``{batch:N}`` for that.
     keep_global_batch: bool = False
+    # The learners into which the cluster is split; a data-parallel run has the failures of all.
     cluster_learners: int = 0
-    fitted: tuple[str, ...] = ()
+    fitted: tuple[str, ...] = ()  # The keys of the learning rate schedule that follow the run's global steps.
 
     @property
     def identity(self) -> str:

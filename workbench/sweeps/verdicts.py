@@ -57,6 +57,8 @@ class Verdict:
         failed in some seeds.
     between : tuple
         Both values.
+    variable, unit : str
+        The variable that is compared, and its unit.
     difference, low, high : float
         Mean of the first value minus that of the second over the pairs, and its interval; NaN if the runs are not
         comparable. Losses of runs with different lengths are taken where the shortest ends.

@@ -11,12 +11,14 @@ from workbench.utils.caveat import Caveat
 class SavingCurve(NamedTuple):
     """The processed tokens that the side ``name`` needs less than the side ``against`` to first reach each target loss.
 
-    target_loss: (target,), falling
-    tokens, low, high: the mean over seeds and its interval, (target,); the interval is NaN with one seed
+    name, against: the side that saves, and the best value, the parent or the unchanged arm
+    target_loss: the targets, (target,), falling
+    tokens, low, high: the mean saving and its interval, (target,); the interval is NaN with one seed
     ratio, ratio_low, ratio_high: the geometric mean over all targets of the tokens of ``name`` over those of
         ``against``, and its interval. Only this one interval is tested, since one of many would exclude 0 by chance.
+        An effect counts the tokens from its fork.
     level: coverage of each interval
-    position: of the side among all sides, so that it has one colour in all figures
+    position: index of the side among all sides, so that it has one colour in all figures
     """
 
     name: str
@@ -66,7 +68,8 @@ class Finding(NamedTuple):
     behind: the sides that the best one is ahead of, beyond seed noise
     not_comparable: code of the caveat for which there is no winner; "" if the sides compare
     proviso: code of the caveat that qualifies the claim itself, if any
-    tokens_saved: by each other side against the best, or by a what-if against its parent; none for sides with failures
+    tokens_saved: the saving of each other side against the best, or of a what-if against its parent; none for sides
+        with failures
     """
 
     claim: str

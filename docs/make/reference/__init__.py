@@ -6,7 +6,22 @@ import os
 import re
 from unittest.mock import patch
 
-from docs.make.reference import api, caveats, commands, fault_kinds, methods, parts, settings, tape
+from docs.make.reference import (
+    api,
+    caveats,
+    commands,
+    context,
+    differences,
+    fault_kinds,
+    methods,
+    parts,
+    refusals,
+    rule_revisions,
+    settings,
+    status,
+    tape,
+    variables,
+)
 
 HELP_WIDTH = "100"
 PAGES = {
@@ -19,6 +34,12 @@ PAGES = {
     "reference/tables": api.tables,
     "reference/api": api.api,
     "reference/caveats": caveats.caveats,
+    "reference/differences": differences.differences,
+    "reference/status": status.status,
+    "reference/context": context.context,
+    "reference/variables": variables.variables,
+    "reference/refusals": refusals.refusals,
+    "reference/rule-revisions": rule_revisions.rule_revisions,
 }
 """Page of ``docs/`` and the function that makes it."""
 

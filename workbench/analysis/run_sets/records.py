@@ -28,8 +28,10 @@ from workbench.datasets.batches import tokenizes_in_step
 from workbench.protocol.divergence import DIVERGED, FAILED
 from workbench.protocol.syncer.budget import REACHED
 
-UNREADABLE, MISSING = "unreadable", "missing"
-"""Outcomes of a folder whose tape cannot be opened, and of settings without a run."""
+UNREADABLE = "unreadable"
+"""The run's tape does not open."""
+MISSING = "missing"
+"""No run has these settings and this seed."""
 FAILURES = (*FAILED, CRASHED, UNREADABLE)
 """Outcomes that count against a side of a verdict."""
 LOSS_GROWTH_MAX = 2.0

@@ -34,8 +34,9 @@ CHAOS = "chaos"
 """Key of random faults, which vary like a setting."""
 ARM = "arm"
 """Dimension of a sweep's named configurations."""
-FINISHED, CRASHED = "finished", "crashed"
-"""Outcomes of a run beside `workbench.protocol.divergence.FAILED`."""
+FINISHED = "finished"
+CRASHED = "crashed"
+"""The run's process died, or raised the error in its ``traceback.txt``. The next call of the sweep tries it again."""
 
 
 class SweepPlace(NamedTuple):

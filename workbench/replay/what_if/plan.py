@@ -53,8 +53,15 @@ from workbench.utils.caveat import Caveat
 
 Result = TypeVar("Result")
 
-RECOMPUTE, BRANCH, SIMULATE = "recompute", "branch", "simulate"
-"""Routes: the recorded schedule with new values; the recording up to a fork, then virtual time; virtual time only."""
+RECOMPUTE = "recompute"
+"""For changes of arithmetic, such as the merge rule, the fold or a learning rate. The recorded schedule is kept and
+everything is recomputed, which gives one exact answer."""
+BRANCH = "branch"
+"""For changes of schedule, such as quorum, grace and faults. The state machines run on their recorded inputs until one
+acts differently. From there virtual time takes over, with the tape's durations."""
+SIMULATE = "simulate"
+"""For other settings, a twin, a changed ``late`` fault, and any change to a parent with gossip, a trigger, a work
+policy or ``inner.schedule_by=tokens``. Virtual time runs from the start."""
 
 AFTER_THE_END = "after_the_end"
 """Code of the error for a fork that nothing follows."""

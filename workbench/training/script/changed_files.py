@@ -34,7 +34,10 @@ def shared_files(run: Path) -> list[str]:
 
 
 def shared_files_warning(run: Path) -> str:
-    """Return a line if several copies have written one file, else ""."""
+    """Return a line if several copies have written one file, else "".
+
+    Save in ``learner.folder`` inside the loop, and save the final weights after it.
+    """
     if not (files := shared_files(run)):
         return ""
     return (

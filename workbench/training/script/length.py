@@ -87,7 +87,12 @@ def _is_fitted(config: RunConfig, steps: int) -> bool:
 
 
 def length_warning(config: RunConfig, steps: int) -> str:
-    """Return a line if the run is not as long as the script's loop of ``steps`` global steps, else ""."""
+    """Return a line if the run is not as long as the script's loop, else "".
+
+    Loop over ``learner.steps`` or ``learner.epochs``, and give the run no other length.
+
+    ``steps`` are the global steps of the loop, or 0 if it states none.
+    """
     if ends_with_loop(config, steps) or _is_fitted(config, steps):
         return ""
     end = "at its budget" if config.rounds == NO_LIMIT else f"after about {horizon_of(config):,} steps"

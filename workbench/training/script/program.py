@@ -25,7 +25,6 @@ from workbench.config.script_limits import check_abilities
 from workbench.datasets import Corpus, ValidationSet
 from workbench.datasets.sampling import FreshData
 from workbench.errors import ConfigError
-from workbench.host.apple import MPS
 from workbench.protocol.records import label_of, process_of
 from workbench.training.checkpoint_files import save_initial
 from workbench.training.frozen_file import save_frozen
@@ -34,7 +33,7 @@ from workbench.training.script import errors
 from workbench.training.script.changed_files import inherit_originals
 from workbench.training.script.devices import NO_DEVICES, device_counts, device_variables, place_copies
 from workbench.training.script.environment import script_environment
-from workbench.training.script.length import awaits_length, ending_after, ends_with_loop, length_warning
+from workbench.training.script.length import awaits_length, ending_after, ends_with_loop
 from workbench.training.script.metrics import logged_by
 from workbench.training.script.process import CopyPlace, ScriptProcess
 from workbench.training.script.protection import FileProtection, with_most_protection
@@ -49,6 +48,7 @@ from workbench.training.script.start import (
     stored_frozen,
     stored_params,
 )
+from workbench.training.script.start_warnings import start_warnings
 from workbench.training.script.startup.workbench_files.seeding import SEED_VARIABLE
 from workbench.training.script.trainer import ScriptTrainer
 from workbench.training.script.trial import after_trial
@@ -159,27 +159,7 @@ class ScriptProgram:
 
     def warnings(self) -> Iterator[str]:
         """Yield a line for each way in which the run differs from the script alone."""
-        if self.description.revision == FIRST_REVISION:
-            yield "the script imports an older copy of workbench_loop, which observes nothing; remove it"
-        elif line := length_warning(self.config, self.steps):
-            yield line
-        if self.config.machine.accelerator == "cpu" and self.description.device == MPS:
-            yield (
-                "the script trains on mps despite machine.accelerator = cpu, because a Mac's GPU cannot be hidden; "
-                "choose the CPU in the script, as with TrainingArguments(use_cpu=True)"
-            )
-        yield from self.description.warnings
-        if self.description.is_recurrent:
-            yield (
-                "the model takes a state from one batch to the next, so learner.batches gives each learner one stretch "
-                "of an epoch; that state begins anew after a kill, and lacks the batches that a slow learner skips"
-            )
-        counters = [name for name in self.description.counters if not name.endswith("num_batches_tracked")]
-        if counters and self.evaluates:
-            yield (
-                f"training changes the integers in {counters[0]}, but validation has their first values; "
-                f"if the loss depends on them, join with statistics={counters!r}"
-            )
+        yield from start_warnings(self.config, self.description)
 
     @cached_property
     def frozen(self) -> dict[str, np.ndarray]:

@@ -49,8 +49,23 @@ def final_warnings(run: Path, tape: xr.DataTree) -> list[str]:
     return [line for line in lines if line and line not in script.get("warnings", ())]
 
 
+def first_batch_warning(trial_digest: str | None, run_digest: str | None) -> str:
+    """Return a line if the first batch of learner 0 differs from that of the trial, else "".
+
+    Seed the code that splits, shuffles or augments the data.
+    """
+    if trial_digest in (None, run_digest):
+        return ""
+    return (
+        "the script's first batch differs from one start to the next, so its copies may overlap or train on each "
+        "other's validation data, and a replay will differ; seed what splits, shuffles or augments the data"
+    )
+
+
 def skipped_batches_warning(global_steps: np.ndarray, step_learners: np.ndarray, learners: int) -> str:
-    """Return a line if the ``learners`` that share the epochs skipped many global steps, else "".
+    """Return a line if slow or dead learners left out a tenth of the batches of the epochs or more, else "".
+
+    No batch is left out if the script reads ``batches`` inside ``steps``.
 
     ``global_steps`` and ``step_learners`` are (step,).
 
@@ -73,7 +88,9 @@ def skipped_batches_warning(global_steps: np.ndarray, step_learners: np.ndarray,
 
 
 def restarted_rate_warning(global_steps: np.ndarray, learning_rates: np.ndarray, processes: np.ndarray) -> str:
-    """Return a line if a restarted copy went back in the schedule, else "".
+    """Return a line if a restarted copy went back in the learning rate schedule, else "".
+
+    Compute the learning rate from the step or the epoch, or put its state into ``carry=``.
 
     The arguments are (step,), in the order of the tape; ``processes`` has a number for each start of a copy.
 
@@ -111,7 +128,11 @@ def _goes_back(history: np.ndarray, rate: float) -> bool:
 
 
 def unequal_rates_warning(global_steps: np.ndarray, learning_rates: np.ndarray) -> str:
-    """Return a line if steps, both (step,), had unequal rates at equal global steps, else "".
+    """Return a line if learners had different learning rates at the same global steps, else "".
+
+    Compute the learning rate from the step or the epoch, and not from a learner's own validation loss.
+
+    Both arguments are (step,).
 
     >>> steps = np.tile(np.arange(5), 2)
     >>> [bool(unequal_rates_warning(steps, rates)) for rates in (0.5**steps, np.repeat([1.0, 0.1], 5), steps * np.nan)]

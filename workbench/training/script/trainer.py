@@ -27,6 +27,7 @@ from workbench.training.disk_arrays import move_to_disk
 from workbench.training.script.metrics import logged_by
 from workbench.training.script.process import ScriptProcess
 from workbench.training.script.rounding import remainders
+from workbench.training.script.run_warnings import first_batch_warning
 from workbench.training.trainer import StepResult
 from workbench_loop.heads import MessageHead
 from workbench_loop.notices import store_warning
@@ -34,10 +35,6 @@ from workbench_loop.notices import store_warning
 LOCK_POLL_S = 0.01
 REPEATED_STEPS = 2
 """Steps that a restored copy repeats. The first shares its random numbers with the code before the loop."""
-UNSEEDED_DATA = (
-    "the script's first batch differs from one start to the next, so its copies may overlap or train on each other's "
-    "validation data, and a replay will differ; seed what splits, shuffles or augments the data"
-)
 
 
 class BoundaryParams:
@@ -178,8 +175,8 @@ class ScriptTrainer:
         self.has_stepped, self._last_loss = True, stepped["loss"]
         self.steps_made += 1
         self._last_orders.append(order)
-        if (n, g) == (1, 0) and self._first_batch not in (None, stepped["batch_digest"]):
-            store_warning(self.process.folder, UNSEEDED_DATA)
+        if (n, g) == (1, 0) and (line := first_batch_warning(self._first_batch, stepped["batch_digest"])):
+            store_warning(self.process.folder, line)
         logged = logged_by(stepped, "step", without=("learning_rate", "grad_norm"))  # these are columns of /steps
         measures: dict[str, Any] = with_entries(stepped["measures"], logged)
         if stepped["batch_digest"] is not None and n <= DIGESTED_STEPS:
