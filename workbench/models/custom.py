@@ -49,13 +49,6 @@ class Model:
     frozen : str or list of str, optional
         Globs of the names of tensors that are not trained, as in ``model.frozen``, which is applied after them.
 
-    Notes
-    -----
-    Frozen tensors are stored once, in ``snapshots/0/frozen.safetensors``, and every checkpoint of the run needs that
-    file. In format 1 it holds float32 tensors by name, with ``workbench_frozen_format`` and ``digest`` as metadata.
-    ``tape.attrs["frozen"]`` has their shapes and digest. A replay and a standalone learner rebuild them from the model
-    and the seed, as they do the initial weights, and check the digest.
-
     Examples
     --------
     >>> Model(linen.Embed(256, 256), kinds={"embedding": "head"}).kinds
