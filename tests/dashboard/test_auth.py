@@ -50,6 +50,19 @@ def test_a_role_needs_its_token_and_a_name_of_this_server(token: str, host: str,
     assert ACCESS.role(token, host) == role
 
 
+def test_the_address_of_a_controlling_tab_controls_only_together_with_its_cookie() -> None:
+    name, value = ACCESS.cookie
+    address = ACCESS.address_token
+    roles = [ACCESS.role(token, "localhost", {name: value}) for token in (address, VIEW, "", value)]
+    assert roles == ["control", "view", None, None]
+    for cookies in ({}, {name: address}, {name: "ü"}):
+        assert ACCESS.role(address, "localhost", cookies) == "view"
+    assert ACCESS.role(address, "other.example", {name: value}) is None
+    for renewed in (new_access(view=VIEW), new_access(control=CONTROL)):
+        assert renewed.role(address, "localhost", {name: value}) is None
+        assert renewed.cookie[0] != name
+
+
 def test_drawn_tokens_differ_and_given_ones_are_checked() -> None:
     access, other = new_access(), new_access()
     assert len({access.view, access.control, other.view, other.control}) == 4

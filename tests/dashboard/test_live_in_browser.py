@@ -271,7 +271,7 @@ def test_a_second_browser_sees_each_command_and_can_press_nothing(
 ) -> None:
     tab, _ = watched
     other = Tab(browser)
-    other.page.goto(tab.page.url.replace(pages.control, pages.view))
+    other.page.goto(re.sub(r"token=[^&]+", f"token={pages.view}", tab.page.url))
     other.cell(0, "training")
     inject(tab, "stall", 0, for_s="1.25")
     clicks(other, "stall L0 (for 1.25 s)").get_by_text("on the tape").wait_for()

@@ -51,11 +51,12 @@ class Passing(WebSocketHandler):
         if self.request.headers.get("Upgrade", "").lower() == "websocket":
             await super().get(*args, **kwargs)
             return
-        response = await AsyncHTTPClient().fetch(
-            self.address("http"), headers={"Host": self.request.host}, raise_error=False, **PATIENT
-        )
+        headers = {"Host": self.request.host, "Cookie": self.request.headers.get("Cookie", "")}
+        response = await AsyncHTTPClient().fetch(self.address("http"), headers=headers, raise_error=False, **PATIENT)
         self.set_status(response.code)
         self.set_header("Content-Type", response.headers.get("Content-Type", "text/plain"))
+        for cookie in response.headers.get_list("Set-Cookie"):
+            self.add_header("Set-Cookie", cookie)
         self.finish(response.body)
 
     async def open(self, *args: str, **kwargs: str) -> None:

@@ -15,6 +15,18 @@ BACKGROUND = "element => getComputedStyle(element).backgroundColor"
 GROUNDS = {"light": "rgb(246, 248, 250)", "dark": "rgb(15, 18, 21)"}
 
 
+def assert_a_cookie_replaces_the_token(page: Any, token: str) -> None:
+    needs_control = page.get_by_role("link", name="new experiment")
+    assert token not in needs_control.get_attribute("href") + page.url
+    cookies = [cookie for cookie in page.context.cookies() if cookie["name"].startswith("workbench-")]
+    assert {(cookie["httpOnly"], cookie["sameSite"]) for cookie in cookies} == {(True, "Lax")}
+    page.reload()
+    needs_control.wait_for()
+    page.context.clear_cookies()  # as for somebody who is sent the address
+    page.reload()
+    page.locator(".badge", has_text="view only").wait_for()
+
+
 def test_the_timeline_is_on_the_first_screen_every_load_has_its_style_and_a_stop_is_announced(
     browser: Any, tmp_path: Path
 ) -> None:
@@ -38,6 +50,7 @@ def test_the_timeline_is_on_the_first_screen_every_load_has_its_style_and_a_stop
             page.get_by_role("link", name=DEMO.name, exact=True).wait_for()
             page.locator(f"html[data-theme={scheme}]").wait_for()
             assert page.locator("body").evaluate(BACKGROUND) == GROUNDS[scheme]
+        assert_a_cookie_replaces_the_token(page, token)
         assert tab.errors == tab.strangers(port) == []
     page.get_by_text("The server of this page does not answer").first.wait_for()
     page.close()
@@ -49,4 +62,6 @@ def test_the_refusal_with_status_403_has_a_token_field_too(pages: Served, browse
     page.get_by_label("token").fill(pages.view)
     page.keyboard.press("Enter")
     page.locator(".badge", has_text="view only").wait_for()
+    page.goto(pages.url(pages.control))
+    assert_a_cookie_replaces_the_token(page, pages.control)
     page.close()

@@ -1,4 +1,8 @@
-"""Access to the pages: two tokens and the host names of this server; other requests are refused with 403."""
+"""Access to the pages: two tokens and the host names of this server; other requests are refused with 403.
+
+A browser exchanges the control token for a cookie and a read-only token, and controls only with both. So its address is
+safe to show. The cookie alone opens nothing, since browsers also send it to other ports, and for pages on other ports.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +34,7 @@ PATCHED_TORNADO = (6, 6, 1)
 """Older releases lack security fixes. They can be installed only because Colab pins one."""
 SERVED_MAX = 100
 """Most servers whose addresses are kept."""
+COOKIE_AGE_S = 30 * 24 * 3600
 
 
 class Access(NamedTuple):
@@ -44,7 +49,20 @@ class Access(NamedTuple):
     control: str
     hosts: tuple[str, ...] = LOOPBACK
 
-    def role(self, token: str, host: str) -> Role | None:
+    @property
+    def address_token(self) -> str:
+        """The token that replaces ``control`` in the address bar; it is read-only without the `cookie`."""
+        return f"read-only-{self._derived('address')}"
+
+    @property
+    def cookie(self) -> tuple[str, str]:
+        """Name and value. Each server has a name of its own, since all ports of a host share their cookies."""
+        return f"workbench-{self._derived('name')[:8]}", self._derived("cookie")
+
+    def _derived(self, purpose: str) -> str:
+        return hmac.new(self.control.encode(), f"{purpose} {self.view}".encode(), "sha256").hexdigest()[:32]
+
+    def role(self, token: str, host: str, cookies: Mapping[str, str] | None = None) -> Role | None:
         """Return the role of a request, ``control`` or ``view``; None if it is refused.
 
         token: as in the address
@@ -52,12 +70,34 @@ class Access(NamedTuple):
         """
         if not 0 < len(token) <= TOKEN_LETTERS_MAX or host_name(host) not in self.hosts:
             return None
-        given = token.encode()
-        may_control = hmac.compare_digest(given, self.control.encode())
-        may_view = hmac.compare_digest(given, self.view.encode())
-        if may_control:
+        if _is_same(token, self.address_token):
+            name, value = self.cookie
+            return "control" if cookies and _is_same(cookies.get(name, ""), value) else "view"
+        if _is_same(token, self.control):
             return "control"
-        return "view" if may_view else None
+        return "view" if _is_same(token, self.view) else None
+
+
+def _is_same(given: str, secret: str) -> bool:
+    return hmac.compare_digest(given.encode(), secret.encode())
+
+
+def set_cookie(access: Access, request: Any) -> bool:
+    """Add the cookie to the response to a session's request; return whether the browser can be expected to keep it."""
+    # Under plain ``panel serve`` an app sees no request handler, only the connection that answers this one request.
+    connection: Any = getattr(request, "connection", None)
+    if not hasattr(connection, "write_headers") or request.headers.get("Sec-Fetch-Dest") == "iframe":
+        return False
+    write_headers = connection.write_headers
+    # Without a path, the browser takes that of the address, with any prefix of a proxy.
+    cookie = f"{'='.join(access.cookie)}; Max-Age={COOKIE_AGE_S}; HttpOnly; SameSite=Lax"
+
+    def write_with_cookie(start_line: Any, headers: Any, chunk: bytes | None = None) -> Any:
+        headers.add("Set-Cookie", f"{cookie}; Secure" if request.protocol == "https" else cookie)
+        return write_headers(start_line, headers, chunk)
+
+    connection.write_headers = write_with_cookie
+    return True
 
 
 def new_access(view: str = "", control: str = "", hosts: tuple[str, ...] = LOOPBACK) -> Access:

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import panel as pn
 
-from workbench.dashboard.auth import Role, token_form
+from workbench.dashboard.auth import Role, set_cookie, token_form
 from workbench.dashboard.components import style
 from workbench.dashboard.components.callbacks import CallbackHost, ServerHost
 from workbench.dashboard.components.widgets import Browser
@@ -114,12 +114,14 @@ def show(site: Site) -> Any:
     area: Any = pn.state.notifications
     if area is not None:  # otherwise Panel keeps it, and the whole document, after the last tab is closed
         document.on_session_destroyed(area._server_destroy)
-    role = site.access.role(token, (request.headers or {}).get("Host", ""))
+    role = site.access.role(token, request.headers.get("Host", ""), request.cookies)
     if role is None:
         document.title = "workbench"
         return style.page(
             style.header("", "", [], current="workbench"), style.card(token_form(request.arguments)), Browser()
         )
+    if role == "control" and set_cookie(site.access, request):
+        token = document.template_variables["address_token"] = site.access.address_token
     address = address_of(request.arguments)
     session = Session(site, role, token, address, unread(request.arguments, address), ServerHost(document))
     pn.config.exception_handler = session.host.failures.report  # of this session alone

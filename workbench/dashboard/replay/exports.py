@@ -173,7 +173,7 @@ class ShareCard:
     async def _make(self, what: str, *how: Any) -> None:
         try:
             access = self._session.site.access
-            asked = made, what, self._recording, *how, (access.view, access.control)
+            asked = made, what, self._recording, *how, (access.view, access.control, access.address_token)
             name, kind, data = await wrap_future(self._session.site.figure_pool.submit(*asked))
         except (ConfigError, TapeError, OSError) as error:
             style.show_banner(self._banner, str(error), bad=True)
