@@ -25,7 +25,7 @@ FOCUSED = """() => {
            seen, top: box.top + window.scrollY, left: box.left };
 }"""
 PLACES = {
-    "start": ("start", "", "Start a tiny run"),
+    "start": ("start", "", "Start a live run"),
     "choice": ("compare", DEMO.name, "name and note"),
     "gone": ("live", DEMO.name, "dark or light"),
 }

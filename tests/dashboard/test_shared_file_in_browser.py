@@ -101,7 +101,7 @@ def test_an_empty_start_page_plays_the_scenes_in_its_theme_and_leads_to_the_demo
         page.goto(f"http://localhost:{port}/dashboard")
         page.get_by_label("token").wait_for()
         page.goto(re.findall(r"with controls: +(\S+)", log.read_text())[0])
-        page.get_by_role("button", name="Start a tiny run").wait_for()
+        page.get_by_role("button", name="Start a live run").wait_for()
         scenes = page.frame_locator("iframe.scenes")
         scenes.get_by_text(first["sentence"]).wait_for()
         slider, end_s = scenes.get_by_role("slider", name="cursor"), first["data"]["window"][1]

@@ -132,6 +132,6 @@ def test_a_page_starts_a_run_under_the_outages_of_its_cluster(tmp_path: Path, mo
     path = site.launch_under(Cluster(chips=1_200_000, learners=4), "decoupled")
     config, plan = asked
     assert path == tmp_path.resolve() / "under-cluster-4-1-1"
-    assert (config.learners, config.until.seconds) == (4, 60) and config.model == site.tiny.model
+    assert (config.learners, config.until.seconds) == (4, 60) and config.preset == site.tiny.preset == "lab-4"
     assert {fault.kind for fault in plan.faults} == {"stall", "shrink"}
     site.close()

@@ -17,13 +17,14 @@ from weakref import WeakSet
 import panel as pn
 
 from workbench.analysis.run_sets.sweep_files import SWEEP
-from workbench.config import RunConfig, preset
+from workbench.config import RunConfig
 from workbench.dashboard import panel_serve
 from workbench.dashboard.alerts import EndWatch, notify
 from workbench.dashboard.auth import Access
 from workbench.dashboard.effect_queue import EffectQueue
 from workbench.dashboard.folders import RunDirectories, changed_s, check_name, demo_folder
 from workbench.dashboard.jobs import Job, WhatIfJob, WhatIfRequest
+from workbench.dashboard.new.questions import QUESTIONS
 from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.tape import being_written
@@ -45,7 +46,8 @@ FORKS_MAX = 2
 """Most what-ifs that are computed at once."""
 TEXT_MAX = 256 << 20
 """Largest uploaded text [bytes]."""
-TINY_RUN = {"learners": 2, "rounds": 300}
+FIRST_RUN_S = 1800
+"""Length of the run that the start page starts [s]; a forgotten one must not fill the disk."""
 UNDER_S, UNDER_MERGES = 60, 100
 """Length of a run under the outages of a cluster [s], and merges of the cluster that are squeezed into it."""
 
@@ -53,7 +55,7 @@ UNDER_S, UNDER_MERGES = 60, 100
 class Site:
     """Shared state of the pages of one server.
 
-    tiny: what "start a tiny run here" starts
+    tiny: the run that the start page starts
     trust: whether pages may execute the commands and custom parts that runs have stored
     command_pool: starts runs and sends clicks to them
     what_if_pool: computes what-ifs, and compares them with their parents
@@ -70,7 +72,7 @@ class Site:
     ) -> None:
         self.folders, self.access, self.trust = folders, access, trust
         self._trust_flag = ["--trust"] if trust else []
-        self.tiny = preset("tiny-4").set(**TINY_RUN) if tiny is None else tiny
+        self.tiny = QUESTIONS["run"].config.ending_at(seconds=FIRST_RUN_S) if tiny is None else tiny
         self.command_pool = ThreadPoolExecutor(2, "command")
         self.tape_pool = ThreadPoolExecutor(1, "tape")
         self.figure_pool = ThreadPoolExecutor(1, "figure")
@@ -115,7 +117,7 @@ class Site:
         """
         from workbench.engine.launch import launch
 
-        parent, stem = self._new_runs(), stem or f"tiny-{config.learners}"
+        parent, stem = self._new_runs(), stem or config.preset or "run"
         config = config.set(period=config.period)  # as the form shows it: data_parallel would else merge more rarely
         with self._lock:
             folder = check_name(parent, name) if name else _free(parent, stem)

@@ -35,7 +35,7 @@ def runs_card(
     if not names:
         where = session.site.folders.description
         hint = f"No run lies below {where} yet. Start one on the first page, or type"
-        code = html("<code>workbench train --preset tiny-4 --out runs/first</code>")
+        code = html("<code>workbench train --preset lab-4 --out runs/first</code>")
         return style.card(html("<h2>Runs</h2><p>{}<br>{}</p>", hint, code))
     table = RunTable(session, names, ticked, folds_studies)
     actions = RunActions(session, table, browser)
@@ -79,26 +79,27 @@ def _starter(session: Session, browser: Browser) -> list[Any]:
 
 
 def _hint(session: Session, **options: Any) -> Any:
-    tiny = session.site.tiny
-    hint = f"A tiny run has {tiny.learners} learners on this machine, and goes on if you close the page."
+    config = session.site.tiny
+    length = f" for {config.until.seconds / 60:g} minutes" if config.until.seconds else ""
+    hint = f"A live run trains {config.learners} learners on this machine{length}, even if you close the page."
     if not session.may_control:
-        hint = "Starting a run needs the address with the control token."
+        hint = "Starting a run needs the link with controls that the server printed."
     return style.pane(html('<p class="quiet">{}</p>', hint), **options)
 
 
 def _start_buttons(session: Session, browser: Browser, is_first: bool) -> tuple[list[Any], Any]:
-    """Return the buttons, none for a viewer, and the pane for a refusal; a tiny run is the best first one."""
+    """Return the buttons, none for a viewer, and the pane for a refusal; a live run is the best first one."""
     answer = style.pane("", visible=False)
     if not session.may_control:
         return [], answer
 
     async def start(_: Any) -> None:
-        tiny.disabled, tiny.name = True, "starting …"
+        live.disabled, live.name = True, "starting …"
         if not await session.start(browser, answer, session.site.launch, session.site.tiny):
-            tiny.disabled, tiny.name = False, "Start a tiny run"
+            live.disabled, live.name = False, "Start a live run"
 
-    tiny = style.button("Start a tiny run", start, primary=is_first, margin=0, width=140)
+    live = style.button("Start a live run", start, primary=is_first, margin=0, width=140)
     new = style.button(
         "New experiment", lambda _: browser.go(session.link(NEW)), primary=not is_first, margin=0, width=140
     )
-    return [tiny, new] if is_first else [new, tiny], answer
+    return [live, new] if is_first else [new, live], answer
