@@ -106,7 +106,7 @@ def test_a_pattern_is_found_stepped_through_and_stands_in_the_link(
 
 def test_lanes_smoothing_and_tables_are_as_the_link_says(tab: Tab, pages: Served, browser: Any) -> None:
     other = Tab(browser)
-    other.page.goto(pages.url(pages.view, "replay", DEMO.name, START, lanes="o3.0_h1", smooth=90))
+    other.page.goto(pages.url(pages.view, "replay", DEMO.name, START, lanes="o3.0_h1", figure="step_times", smooth=90))
     other.at(START)
     until(lambda: lanes(other.page) == [3, 0, 2], "the lanes of the link")
     until(lambda: any("smoothed" in text for text in other.page.evaluate(LEGEND)), "the line is smoothed")

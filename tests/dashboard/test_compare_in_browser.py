@@ -28,7 +28,7 @@ FORK_GUARD_MS = 240_000
 
 
 @pytest.mark.timeout(600)
-def test_a_fork_from_the_cursor_is_laid_beside_its_parent_with_linked_cursors(
+def test_a_fork_from_the_cursor_is_laid_beside_its_parent(
     pages: Served, browser: Any, root: Path, pictures: Path | None
 ) -> None:
     parent, fork = root / "parent", root / "parent-fork-1"
@@ -47,7 +47,6 @@ def test_a_fork_from_the_cursor_is_laid_beside_its_parent_with_linked_cursors(
     page.get_by_text("the validation loss ends").first.wait_for(timeout=FORK_GUARD_MS)
     page.get_by_role("button", name="draw in the timeline").wait_for()  # the link is drawn anew with it
     page.get_by_role("link", name="Compare with the run").click()
-    page.locator("table.then tr[data-event]").nth(1).wait_for()
     comparison = compare(open_tape(parent), open_tape(fork))
     assert comparison.divergences[1] is not None
     page.locator("table.story b").first.wait_for()
@@ -57,11 +56,12 @@ def test_a_fork_from_the_cursor_is_laid_beside_its_parent_with_linked_cursors(
     assert re.search(r"✓ recorded \d+% ≈ re-simulated \d+%", story)
     settings = page.get_by_role("region", name="settings that differ")
     quorum = settings.get_by_role("row").nth(1).inner_text().split("\t")
-    assert quorum[:2] == ["quorum", "2"] and re.fullmatch(r"2, 4 from round \d+", quorum[2]), quorum
+    assert quorum[:2] == ["quorum", "2"] and re.fullmatch(r"2 → 4 at step \d+", quorum[2]), quorum
     merges = page.get_by_role("row", name=re.compile(r"^merges\b")).inner_text()
     assert ("the same" in merges) == (comparison.differences["merges"][1] == 0)
     _assert_linked(tab, parent, fork)
-    page.locator("canvas").nth(1).wait_for()
+    tab.drawn("Throughput")
+    page.get_by_role("img", name="figure: Tokens saved").wait_for()
     assert_accessible(tab, "compare", pictures)
     tab.picture(pictures, "compare")
     activate(page.get_by_role("link", name=f"in {labels[1]}"))  # the figures above it follow the theme
@@ -70,27 +70,17 @@ def test_a_fork_from_the_cursor_is_laid_beside_its_parent_with_linked_cursors(
 
 
 def _assert_linked(tab: Tab, parent: Path, fork: Path) -> None:
-    """Move one cursor: each run stands at its own event of that place."""
+    """Open an address with a place: each run's link leads to its own event of that place."""
     page = tab.page
-    both = [Recording(parent), Recording(fork)]
+    page.goto(f"{page.url}&at=300")
     for axis, words in (("wall", "wall time"), ("tokens", "tokens processed")):
-        page.get_by_label("common axis").select_option(words)
-        page.locator(".ends", has_text=f"{words} of ").wait_for()
-        page.keyboard.press("Home")
-        for _ in range(3):
-            page.keyboard.press("Shift+ArrowRight")
-        page.locator('.strip[aria-valuenow="300"]').wait_for()
-        lines = [recording.timeline(axis) for recording in both]
+        page.get_by_label("curves over").select_option(words)
+        page.wait_for_url(f"**axis={axis}**")
+        lines = [Recording(path).timeline(axis) for path in (parent, fork)]
         low, high = min(line.low for line in lines), max(line.high for line in lines)
-        value = low + 0.3 * (high - low)
-        for line in lines:
-            event = int(np.searchsorted(line.until, value, "right")) - 1
-            page.locator(f'table.then tr[data-event="{event}"]').first.wait_for()
-    page.wait_for_url("**at=300**")
-    page.keyboard.press("Shift+ArrowRight")
-    page.wait_for_url("**at=400**")
-    page.go_back()
-    page.locator('.strip[aria-valuenow="300"]').wait_for()
+        for path, line in zip((parent, fork), lines, strict=True):
+            event = int(np.searchsorted(line.until, low + 0.3 * (high - low), "right")) - 1
+            page.locator(f'.where a[href$="{path.name}&event={event}"]').wait_for()
 
 
 def test_a_question_that_no_tape_can_answer_is_refused_in_a_sentence(pages: Served, browser: Any) -> None:
@@ -155,7 +145,7 @@ def test_runs_are_chosen_from_a_list_and_one_that_is_gone_is_reported(pages: Ser
         shutil.copytree(DEMO, root / copy)
     others = tuple(f"{root.name}/{copy}" for copy in copies)
     page.goto(pages.url(pages.view, "compare", DEMO.name, others=others))
-    page.locator("table.then tr[data-event]").nth(len(others)).wait_for()
+    page.locator("table.story b").nth(len(others)).wait_for()
     for width in (1280, 800, 400):
         page.set_viewport_size({"width": width, "height": 900})
         page.wait_for_function(f"() => document.documentElement.scrollWidth <= {width}")  # figures take their new width

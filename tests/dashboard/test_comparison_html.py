@@ -1,11 +1,13 @@
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import holoviews as hv
+import numpy as np
 import pytest
 
 from tests.analysis.compare.test_comparison import records, run
@@ -13,10 +15,14 @@ from tests.analysis.run_sets.made_runs import made
 from tests.analysis.runs import CONFIG, rec
 from tests.analysis.tapes import taped
 from tests.messages import assert_mentions
+from workbench.cli.main import main
 from workbench.dashboard.compare.tables import LinkedRuns, figures_html, settings_html
-from workbench.dashboard.replay.figures import _group_differences
+from workbench.dashboard.replay.recording import Recording
+from workbench.dashboard.study.figures import FigureChoice, comparison_figures
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
+from workbench.views.figure_style import FigureStyle
+from workbench.views.run_sets import seeds_of_sides
 from workbench.views.summary_table import quantity
 
 
@@ -43,6 +49,16 @@ def test_a_difference_has_the_digits_of_its_figure(less: float, name: str, expec
     assert quantity(name).difference_text(less) == expected
 
 
+def figures_of(runs: Any, x: str = "tokens_processed") -> dict[str, Any]:
+    return comparison_figures(runs.judge, runs.finding, "nats", FigureChoice(x=x))
+
+
+def bars(runs: Any, name: str) -> Any:
+    """Return place, mean and half of the interval of each bar of a figure."""
+    figure = seeds_of_sides(runs.judge, "nats", FigureStyle.of(None, None, "light"))[name]
+    return next(layer for layer in figure if type(layer) is hv.ErrorBars).array()
+
+
 def verdict_of(linked: Any) -> str:
     return " ".join(linked.finding.sentences)
 
@@ -61,10 +77,9 @@ def test_settings_of_every_run_are_reported_in_words(tmp_path: Path) -> None:
 
 def test_over_seeds_leaves_out_a_run_of_the_same_seed(tmp_path: Path) -> None:
     a, b = run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, digest=5)
-    assert "Over seeds" not in figures_html(linked(a, b))
+    assert set(figures_of(linked(a, b))) == {"curves", "savings"}
     c = run(tmp_path / "c", 2.2, CONFIG.set(seed=9), digest=6)
-    html = figures_html(linked(a, b, c))
-    assert "(2 seeds)" in html and "seed: seed 0, b</p>" in html
+    assert bars(linked(a, b, c), "effect")[:, :2] == pytest.approx(np.array([[0, 2.1]]))
     assert verdict_of(linked(a, a)).startswith("No difference")
     d, e = (run(tmp_path / f"d{seed}", 3.0, CONFIG.set(seed=seed, quorum=2), digest=7 + seed) for seed in (0, 9))
     finding = linked(a, c, d, e).finding
@@ -82,10 +97,45 @@ def test_eight_runs_are_two_groups_whose_differences_are_paired_by_seed(tmp_path
     runs = linked(*rda, *mean)
     assert "by 0.020 ± 0.013 nats" in verdict_of(runs) and "4 paired seeds" in verdict_of(runs)
     assert "unequal_tokens" not in dict(runs.comparison.caveats)
-    figure = _group_differences(runs, "merges", "light")
-    (curve,), (band,) = ([layer for layer in figure if type(layer) is kind] for kind in (hv.Curve, hv.Area))
-    last = curve.dimension_values(1)[-1], band.dimension_values(1)[-1], band.dimension_values(2)[-1]
-    assert last == pytest.approx((0.02, 0.01, 0.03))
+    assert bars(runs, "differences")[-1] == pytest.approx((1, 0.02, 0.013), abs=1e-4)
+    assert set(figures_of(runs, "rounds")) == {"curves", "savings", "differences", "effect"}
+
+
+def test_page_and_card_draw_the_tokens_that_a_run_of_half_the_pace_loses(tmp_path: Path) -> None:
+    losses = 6 * 0.98 ** np.arange(21)
+    runs = linked(made(tmp_path / "fast", (losses**2 / 6).tolist()), made(tmp_path / "slow", losses.tolist(), quorum=2))
+    drawn = figures_of(runs)["savings"].renderers[-1].data_source.data
+    slow_tokens = 100 * np.log(drawn["target_loss"] / 6) / np.log(0.98)
+    assert drawn["tokens_saved"] == pytest.approx(-slow_tokens / 2, rel=0.02)
+    assert runs.comparison._repr_html_().count("<img") == 1
+
+
+def test_two_settings_are_one_phrase_and_json_keeps_its_released_names(tmp_path: Path, capsys: Any) -> None:
+    paths = [
+        made(
+            tmp_path / f"{grace}{seed}", [6.0, 2 + quorum + seed * quorum / 100], seed=seed, quorum=quorum, grace=grace
+        )
+        for quorum, grace in ((1, "adaptive"), (2, "none"))
+        for seed in (0, 1)
+    ]
+    assert linked(*paths).finding.behind == ("quorum 2 with grace none",)
+    assert main(["compare", *map(str, paths), "--json"]) == 0
+    finding = json.loads(capsys.readouterr().out)["finding"]
+    assert (finding["leading"], finding["behind"]) == (["quorum 1, adaptive"], ["quorum 2, none"])
+
+
+def test_the_parts_of_the_released_compare_page_still_draw(tmp_path: Path) -> None:
+    from workbench.dashboard.compare.strip import overview
+    from workbench.pages.replay.figures import Overlay
+
+    from workbench.dashboard.components.widgets import Scrubber
+
+    paths = [made(tmp_path / str(quorum), [6.0, 3.0, quorum], quorum=quorum) for quorum in (1, 2)]
+    figures = Overlay(linked(*paths), "tokens", "light")
+    figures.move(100.0)
+    assert figures.differences.renderers[-1].data_source.data["difference"][-1] == 1
+    scrubber = Scrubber(**overview(Recording(paths[0]), "wall"))
+    assert len(scrubber.line) == 20 and "slider" in scrubber._esm
 
 
 def test_a_difference_is_attributed_to_a_what_if_only_if_its_faults_are_the_parents(tmp_path: Path) -> None:
@@ -104,6 +154,7 @@ def test_a_run_that_diverged_wins_no_comparison_and_its_quarantines_are_no_setti
     pair = linked(run(tmp_path / "slow", 2.0), tmp_path / "fast")
     assert list(pair.comparison.settings) == ["inner.rate"]
     assert list(pair.comparison.failed) == [1]
+    assert len(figures_of(pair)["curves"].legend[0].items) == 2
     assert dict(pair.comparison.caveats)["failed_seeds"] not in pair.comparison.unfairness
     assert (pair.comparison.contest, pair.finding.leading) == (None, ())
     assert verdict_of(pair).startswith(f"No winner. {pair.titles[1]} diverged")

@@ -22,7 +22,7 @@ def commands_of(page: str) -> list[Any]:
     return live_page.commands(range(9), may_control=True) if page == "live" else compare_page.COMMANDS
 
 
-SHEETS = {"replay": playback.SHEET, "live": live_page.SHEET, "compare": compare_page.SHEET, "all": widgets.SHEET}
+SHEETS = {"replay": playback.SHEET, "live": live_page.SHEET, "all": widgets.SHEET}
 
 
 def own_keys() -> set[str]:

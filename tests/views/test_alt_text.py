@@ -32,7 +32,8 @@ def test_a_table_holds_what_is_drawn_and_says_what_it_leaves_out() -> None:
 def test_an_image_gets_a_table_of_its_rows() -> None:
     plot = figure()
     plot.image([np.array([[1.0, 3.0], [np.nan, np.nan], [np.nan, 7.0]])], x=0, y=0, dw=2, dh=3)
-    table = figure_table_html(plot, ["L0", "L1", "L2"])
+    plot.yaxis.major_label_overrides = {0: "L0", 1: "L1", 2: "L2"}
+    table = figure_table_html(plot)
     assert "<td>L2</td><td>1</td><td>7</td><td>7</td><td>7</td>" in table
     assert "<td>L0</td><td>2</td><td>1</td><td>2</td><td>3</td>" in table and "L1" not in table
 

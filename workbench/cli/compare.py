@@ -67,7 +67,7 @@ def run_compare(arguments: argparse.Namespace) -> int:
     from workbench.views.cards import names_of
 
     comparison = compare(*arguments.runs, axis=arguments.axis, reach=reach)
-    finding = comparison_finding(comparison, names_of(comparison, comparison.labels))
+    finding = comparison_finding(comparison, names_of(comparison, comparison.labels, as_data=arguments.json))
     lines = chain(output.finding_lines(finding), shown(comparison))
     output.print_result(arguments.json, comparison.to_json() | {"finding": finding.to_json()}, lines)
     return 0

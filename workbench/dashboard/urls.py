@@ -41,7 +41,7 @@ class PageAddress(NamedTuple):
     axis: what labels the axis, of `AXES`; a comparison without one and without a cursor begins with tokens
     figure: the figure of the whole run in the tab of curves; empty for the usual one
     others: further runs, of a comparison
-    at: position of a comparison's cursor on the common axis [1/1000]; -1: at the end
+    at: place on a comparison's common axis at which links open its runs [1/1000]; -1 for none
     low, high: the chosen part of the run [ms from the start of training]; -1 for none
     wide: width of the part that the timeline shows [ms]; -1: the default
     lanes: choice and order of the lanes, written by `LaneChoice.text`; "": all by number

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -29,9 +29,6 @@ if TYPE_CHECKING:
 
 ROWS_MAX = 40
 """Most rows of a layer's table; of more data, evenly spread rows are kept."""
-HEIGHTS = ("low", "high", "rows", "bottom", "top")
-LANE_HIDDEN = (*HEIGHTS, "colour", "alpha", "middle")
-LANE_NAMES = {"time_s": "from [s]", "until_s": "to [s]", "left": "from [s]", "right": "to [s]"}
 HIDDEN = ("index", "level_0")
 
 
@@ -41,8 +38,8 @@ def caption(name: str) -> str:
     return lines[0] if lines else ""
 
 
-def figure_table_html(figure: Any, lanes: Sequence[str] = ()) -> Markup:
-    """Return a table for each layer with data; ``lanes`` names the heights 0, 1, … of a figure with lanes."""
+def figure_table_html(figure: Any) -> Markup:
+    """Return a table for each layer with data."""
     if isinstance(figure, GridPlot):
         panels: list[Any] = [child[0] for child in figure.children if isinstance(child[0], Plot)]
         return join(html("<h3>{}</h3>{}", panel.title.text, figure_table_html(panel)) for panel in panels)
@@ -58,27 +55,18 @@ def figure_table_html(figure: Any, lanes: Sequence[str] = ()) -> Markup:
         source: Any = renderer.data_source
         if "image" in source.data and id(source) not in seen:
             seen.add(id(source))
-            parts += [_image(np.asarray(image, float), _names(figure, lanes)) for image in source.data["image"]]
+            parts += [_image(np.asarray(image, float), _names(figure)) for image in source.data["image"]]
             continue
         columns = {name: np.asarray(values) for name, values in source.data.items() if name not in HIDDEN}
         columns = {name: values for name, values in columns.items() if values.ndim == 1 and values.dtype != object}
         if id(source) not in seen and columns and len(next(iter(columns.values()))):
             seen.add(id(source))
-            label = str(labels.get(id(renderer), "")) or (_words(columns) if lanes else "rows")
-            columns = _with_lanes(columns, lanes) if lanes else columns
-            parts.append(_table(label, columns) if label else "")
+            parts.append(_table(str(labels.get(id(renderer), "")) or "rows", columns))
     return join(parts) or html('<p class="quiet">This figure has no table; its numbers are in the CSV export.</p>')
 
 
-def _words(columns: dict[str, Any]) -> str:
-    """Return the texts of a layer without a name; "" if it has none, such as arrow heads."""
-    return ", ".join(f"{name}, by name" for name, values in columns.items() if values.dtype.kind in "US")
-
-
-def _names(figure: Any, lanes: Sequence[str]) -> dict[int, str]:
-    """Return the names of an image's rows, from the lanes or the axis."""
-    if lanes:
-        return dict(enumerate(lanes))
+def _names(figure: Any) -> dict[int, str]:
+    """Return the names of an image's rows, from the axis."""
     written = [axis.major_label_overrides for axis in figure.left if axis.major_label_overrides]
     return {round(at): str(text) for at, text in (written[0] if written else {}).items()}
 
@@ -93,17 +81,6 @@ def _image(image: Any, names: dict[int, str]) -> str:
             rows.append((_text(names.get(number, number)), *map(_text, stats)))
     heads = ("row", "cells", "least", "mean", "most")
     return data_table(heads, rows, caption="each row of the picture") if rows else ""
-
-
-def _with_lanes(columns: dict[str, Any], lanes: Sequence[str]) -> dict[str, Any]:
-    """Replace heights by names of lanes, and write times as text."""
-    ends = [columns[name] for name in HEIGHTS if name in columns]
-    heights = [values for values in ends if np.issubdtype(values.dtype, np.number)]
-    kept = {LANE_NAMES.get(name, name): values for name, values in columns.items() if name not in LANE_HIDDEN}
-    if not heights:
-        return kept
-    rows = np.rint(np.mean(heights, 0)).astype(int).clip(0, len(lanes) - 1)
-    return {"lane": np.array([lanes[row] for row in rows.tolist()]), **kept}
 
 
 def _table(label: str, columns: dict[str, Any]) -> str:

@@ -15,6 +15,7 @@ from workbench.analysis.compare.injected_faults import (
     ADDED,
     WITHOUT,
 )
+from workbench.analysis.compare.setting_history import SettingHistory
 from workbench.analysis.compare.settings import naming
 from workbench.analysis.compare.standings import comparison_finding
 from workbench.analysis.merge_reasons import Why
@@ -91,7 +92,13 @@ def verdict_card(answer: Verdict) -> str:
 def _finding(finding: Finding) -> list[str]:
     claim, *evidence = finding.sentences
     lead = markup.paragraph(markup.html("<b>{}</b>", claim))
-    return [lead, *map(markup.paragraph, evidence), *_caveats(finding.caveats)]
+    parts: list[str] = [lead, *map(markup.paragraph, evidence), *_caveats(finding.caveats)]
+    if finding.tokens_saved:
+        from workbench.views.savings import tokens_saved  # these load HoloViews and matplotlib
+        from workbench.views.static import image_html
+
+        parts.append(image_html(tokens_saved(finding), "The tokens saved over the target loss"))
+    return parts
 
 
 def _caveats(caveats: Sequence[Caveat]) -> list[str]:
@@ -107,6 +114,8 @@ def _spread(interval: tuple[float, float, float] | None, compared: Quantity) -> 
 
 
 def value_text(value: Any) -> str:
+    if isinstance(value, SettingHistory):
+        value = value.for_readers
     if isinstance(value, dict):
         value = [f"{key} = {item}" for key, item in value.items()]
     if isinstance(value, list | tuple):
@@ -183,8 +192,11 @@ DIGEST = re.compile(r"[_@][0-9a-f]{16}\b")
 """End of the folder of a sweep's run, or of the name of custom code."""
 
 
-def names_of(comparison: Comparison, names: Sequence[str]) -> list[str]:
-    """Return a name for each run: the values of the settings that differ, else the last part of its own name."""
+def names_of(comparison: Comparison, names: Sequence[str], *, as_data: bool = False) -> list[str]:
+    """Return a name for each run: the values of the settings that differ, else the last part of its own name.
+
+    as_data: spell two values as ``compare --json`` does, "rounds 16, adaptive", whose comma would split a sentence
+    """
     varied = naming(comparison.settings, [run["method"] for run in comparison.runs]) or comparison.settings
     own = [DIGEST.sub("", name.rpartition("/")[2]) for name in names]
     if len(own) == 2 and comparison.runs[1]["parent"] == comparison.labels[0]:
@@ -193,11 +205,18 @@ def names_of(comparison: Comparison, names: Sequence[str]) -> list[str]:
         varied = {key: values for key, values in varied.items() if key != "clock"}
     if len(varied) > KEYS_MAX:
         return own
-    labels = [
-        DIGEST.sub("", ", ".join(filter(None, (_value(key, values, number) for key, values in varied.items()))))
-        for number in range(len(own))
-    ]
-    return [text if text and len(text) <= NAME_MAX else name for text, name in zip(labels, own, strict=True)]
+    for number in range(len(own)):
+        parts = {key: text for key, values in varied.items() if (text := DIGEST.sub("", _value(key, values, number)))}
+        if 0 < len(listed := ", ".join(parts.values())) <= NAME_MAX:
+            own[number] = listed if as_data or len(parts) < 2 else _phrase(parts)
+    return own
+
+
+def _phrase(parts: dict[str, str]) -> str:
+    """Join the parts of a name, given by key, as in "rounds 16 with grace adaptive"."""
+    faults = [text for key, text in parts.items() if key in (WITHOUT, ADDED)]
+    settings = {f"{documented_key(key)} ": text for key, text in parts.items() if text not in faults}
+    return " ".join([" with ".join(key + text.removeprefix(key) for key, text in settings.items()), *faults]).strip()
 
 
 def _value(key: str, values: Sequence[Any], number: int) -> str:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-
 import holoviews as hv
 import numpy as np
 import xarray as xr
@@ -66,14 +64,11 @@ def _curves(row: Effect, variable: str) -> tuple[Array, Array, Array]:
 
 
 def effect_card(effect: Effect) -> str:
-    from workbench.views.static import svg_text  # loads matplotlib
+    from workbench.views.static import image_html  # loads matplotlib
 
     figure = difference_figure(effect, "loss_difference", FigureStyle.of(None, 280, "light"))
-    source = base64.b64encode(svg_text(figure).encode()).decode()
-    parts = [markup.paragraph(sentence) for sentence in effect.sentence.splitlines()]
-    parts.append(
-        markup.html('<img style="max-width:100%" alt="{}" src="data:image/svg+xml;base64,{}">', ALT_TEXT, source)
-    )
+    parts: list[str] = [markup.paragraph(sentence) for sentence in effect.sentence.splitlines()]
+    parts.append(image_html(figure, ALT_TEXT))
     parts += map(markup.paragraph, notes_on_logged(effect))
     parts += map(markup.note, notes_on_level(effect))
     parts += [markup.note(f"caveat: {caveat.text}") for caveat in effect.caveats]

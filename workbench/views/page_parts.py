@@ -1,4 +1,4 @@
-"""Parts that all pages and shared files are made of: colours, the heading of a run, buttons, tabs and legends.
+"""Parts that all pages and shared files are made of: colours, the heading of a run, buttons and tabs.
 
 They are plain HTML that loads nothing, with every text escaped. `PARTS_CSS` styles them.
 """
@@ -139,18 +139,3 @@ def tabs_html(names: Iterable[str], chosen: str) -> Markup:
         for name in names
     )
     return html('<div class="tabs" role="tablist">{}</div>', tabs)
-
-
-class LegendEntry(NamedTuple):
-    """A sample of a figure's marks with its meaning; ``colour`` is any CSS colour."""
-
-    label: str
-    colour: str
-    shape: Literal["box", "line", "dashed", "dot"] = "box"
-
-
-def legend_html(entries: Iterable[LegendEntry]) -> Markup:
-    items = join(
-        html('<li><i class="{0.shape}" style="color:{0.colour}"></i>{0.label}</li>', entry) for entry in entries
-    )
-    return html('<ul class="legend" aria-label="legend">{}</ul>', items)

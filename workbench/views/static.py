@@ -5,6 +5,7 @@ A figure is defined once, with Bokeh options. This module translates them.
 
 from __future__ import annotations
 
+import base64
 import io
 import threading
 from collections.abc import Iterator, Mapping
@@ -22,6 +23,7 @@ from matplotlib.ticker import EngFormatter, LogFormatter
 
 from workbench.errors import ConfigError
 from workbench.views.figure_style import HEIGHT, LINE_HEIGHT, PLAIN_HIGH, HatchHook, ThemeHook
+from workbench.views.markup import html
 from workbench.views.palette import Theme, theme_of
 
 METADATA: dict[str, dict[str, None]] = {
@@ -90,6 +92,12 @@ def encode(canvas: Figure, format: str, dpi: int = PIXELS_PER_INCH) -> bytes:
 def svg_text(figure: Any) -> str:
     """Return a figure as an ``<svg>`` element, which is valid as a file and inside HTML."""
     return svg_element(render(figure, "svg"))
+
+
+def image_html(figure: Any, alt_text: str) -> str:
+    """Return a figure as an ``<img>``, which notebook viewers keep where they remove inline SVG."""
+    source = base64.b64encode(svg_text(figure).encode()).decode()
+    return html('<img style="max-width:100%" alt="{}" src="data:image/svg+xml;base64,{}">', alt_text, source)
 
 
 def svg_element(document: bytes) -> str:

@@ -25,6 +25,18 @@ class SettingHistory(str):
         history.changes = changes
         return history
 
+    @property
+    def for_readers(self) -> str:
+        """The text for pages. A round is numbered by its step, which readers would take for a count of rounds.
+
+        >>> SettingHistory(1, [(3, 3420)]).for_readers
+        '1 → 3 at step 3,420'
+        """
+        texts = [_plain(self.first)]
+        for value, step in self.changes:
+            texts.append(f"{_plain(value)} at its end" if step is None else f"{_plain(value)} at step {step:,}")
+        return " → ".join(texts)
+
 
 def values_of(setting: Any) -> list[Any]:
     """Return all values that a setting has had, whether or not it changed."""

@@ -9,6 +9,7 @@ from workbench.analysis.compare.conditions import what_if_conditions
 from workbench.analysis.compare.contest import judge_of
 from workbench.analysis.compare.findings import Wording, as_subject, change_finding, ranking
 from workbench.analysis.compare.injected_faults import ADDED, WITHOUT
+from workbench.analysis.compare.judge import Judge
 from workbench.analysis.compare.setting_history import new_value_text
 from workbench.analysis.compare.settings import NAMES_ONLY, SEEDS
 from workbench.config.aliases import documented_key
@@ -17,12 +18,18 @@ from workbench.utils.finding import Finding
 from workbench.utils.formatting import two_digits
 
 
-def comparison_finding(comparison: Comparison, names: Sequence[str]) -> Finding:
-    """Return which runs are ahead and by how much, given a name for each; the runs of a group may share theirs."""
+def named_judge(comparison: Comparison, names: Sequence[str]) -> Judge:
+    """Return the judge of a comparison's sides, given a name for each run."""
     groups = [row["runs"] for row in comparison.groups]
     members = groups if len(groups) > 1 else [[run] for run in range(len(names))]
     sides = [side._replace(name=as_subject(_name(names, *members[side.label]))) for side in comparison.sides]
-    judge = judge_of(sides, comparison.axis)
+    return judge_of(sides, comparison.axis)
+
+
+def comparison_finding(comparison: Comparison, names: Sequence[str]) -> Finding:
+    """Return which runs are ahead and by how much, given a name for each; the runs of a group may share theirs."""
+    judge = named_judge(comparison, names)
+    groups, sides = comparison.groups, list(judge.sides.values())
     is_sound = dict(comparison.caveats).keys().isdisjoint({"failed_seeds", *NOT_COMPARABLE})
     losses = [run.value for side in sides for run in side.counted]
     if len(groups) == 2 and (conditions := _conditions(comparison)):

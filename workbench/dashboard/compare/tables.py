@@ -1,4 +1,4 @@
-"""Several tapes with one cursor, and their comparison as HTML: origins, divergences, numbers."""
+"""Several tapes, and their comparison as HTML: origins, divergences, numbers."""
 
 from __future__ import annotations
 
@@ -10,20 +10,17 @@ from markupsafe import Markup
 
 from workbench.analysis.compare.comparison import Comparison, compare
 from workbench.analysis.compare.divergence import setting_title
-from workbench.analysis.compare.standings import comparison_finding
-from workbench.analysis.timelines import NAMES, TimeAxis
-from workbench.dashboard.compare.strip import overview
+from workbench.analysis.compare.judge import Judge
+from workbench.analysis.compare.standings import comparison_finding, named_judge
 from workbench.dashboard.components import style
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
 from workbench.dashboard.urls import REPLAY
 from workbench.tape.causality.queries import MEANINGS
 from workbench.utils.finding import Finding
-from workbench.utils.formatting import plural
 from workbench.views.cards import DIGEST, names_of, value_text
-from workbench.views.markup import html, join, table_cell, table_row
-from workbench.views.status import then_cells
-from workbench.views.summary_table import HEADLINE_KEYS, quantity
+from workbench.views.markup import html, join, table_cell
+from workbench.views.summary_table import HEADLINE_KEYS, comparison_row
 
 AXES = ("wall", "tokens", "rounds")
 """Axes on which unrelated runs can be compared."""
@@ -35,7 +32,7 @@ WHOLE_MAX = 16
 
 
 class LinkedRuns:
-    """Several runs with one cursor. Raises ConfigError: too few runs, or too many.
+    """The runs of a comparison. Raises ConfigError: too few runs, or too many.
 
     names: names as in addresses; the first run is the reference
     titles: names made from the settings that differ, which runs of one group of seeds share
@@ -53,6 +50,10 @@ class LinkedRuns:
         return comparison_finding(self.comparison, self._sides)
 
     @property
+    def judge(self) -> Judge:
+        return named_judge(self.comparison, self._sides)
+
+    @property
     def _sides(self) -> list[str]:
         """Names for the verdict: of groups of seeds, if it compares such."""
         of_groups = self.has_seeds and len(self.comparison.groups) > 1 and not self.comparison.failed
@@ -66,34 +67,6 @@ class LinkedRuns:
     def group_title(self, group: int) -> str:
         runs = self.comparison.groups[group]["runs"]
         return self.titles[runs[0]] if len(self.comparison.groups) > 1 else "all seeds"
-
-    def timelines(self, axis: str) -> list[TimeAxis]:
-        return [recording.timeline(axis) for recording in self.recordings]
-
-    def range(self, axis: str) -> tuple[float, float]:
-        """Return the earliest start and the latest end of any run."""
-        lines = self.timelines(axis)
-        return min(line.low for line in lines), max(line.high for line in lines)
-
-    def value(self, axis: str, part: float) -> float:
-        low, high = self.range(axis)
-        return low + part * (high - low)
-
-    def text(self, axis: str, value: float) -> str:
-        return self.timelines(axis)[0].text(value)
-
-    def strip(self, axis: str) -> dict[str, Any]:
-        """Return the overview of the first run on the common axis."""
-        own, line = overview(self.recordings[0], axis), self.timelines(axis)[0]
-        low, high = self.range(axis)
-
-        def moved(x: float) -> float:
-            return (line.low + x * (line.high - line.low) - low) / (high - low)
-
-        marks = [{**mark, "x": moved(mark["x"]), "to": moved(mark["to"])} for mark in own["marks"]]
-        ends = {"low": line.text(low), "high": line.text(high)}
-        line_points = [(moved(x), y) for x, y in own["line"]]
-        return {"marks": marks, "line": line_points, **ends, "legend": f"{NAMES[axis]} of {self.labels[0]}"}
 
 
 def _distinct(titles: Sequence[str], seeds: Sequence[Any] | None, names: Sequence[str]) -> list[str]:
@@ -117,14 +90,25 @@ def story_html(linked: LinkedRuns, session: Session) -> str:
     rows = []
     for number, (label, name, recording) in enumerate(zip(linked.labels, linked.names, linked.recordings, strict=True)):
         link = html('<a href="{}">{}</a>', session.link(REPLAY, name), name)
+        repeat = " (repeats a seed, and so stands alone)" if number in linked.comparison.repeats else ""
+        title = table_cell(html("<b>{}</b>{}", label, repeat), "long")
         parts = table_cell(_parts_at(linked, session, number), "prose")
-        rows.append((_label_cell(label), table_cell(link, "long"), badges_html(recording), parts))
+        rows.append((title, table_cell(link, "long"), badges_html(recording), parts))
     heads = ("run", "folder", "its events", "where it diverges from the first")
-    return html("<h2>Runs</h2>") + style.table("runs", heads, rows, "story")
+    place = _place_html(linked, session) if session.address.at >= 0 else ""
+    return html("<h2>Runs</h2>{}{}", place, style.table("runs", heads, rows, "story"))
 
 
-def _label_cell(label: str) -> str:
-    return table_cell(html("<b>{}</b>", label), "long")
+def _place_html(linked: LinkedRuns, session: Session) -> str:
+    """Return links that open each run at the place of the common axis that the address names."""
+    axes = [recording.timeline(session.address.axis) for recording in linked.recordings]
+    low, high = min(axis.low for axis in axes), max(axis.high for axis in axes)
+    value = low + session.address.at / 1000 * (high - low)
+    links = (
+        html('<a href="{}">{}</a>', session.link(REPLAY, name, axis.event_at(axis.part_of(value))), label)
+        for name, label, axis in zip(linked.names, linked.labels, axes, strict=True)
+    )
+    return html('<p class="where">Open at {}: {}</p>', axes[0].text(value), join(links, " · "))
 
 
 def badges_html(recording: Recording) -> str:
@@ -161,79 +145,11 @@ def settings_html(linked: LinkedRuns) -> str:
 
 
 def figures_html(linked: LinkedRuns) -> str:
-    """Return the final numbers, each with its difference to the first run, and intervals over seeds."""
-    rows = []
-    for name in HEADLINE_KEYS:
-        compared = quantity(name)
-        values = ["–" if run.get(name) is None else compared.text(run[name]) for run in linked.comparison.figures]
-        less = [
-            compared.difference_text(difference)
-            for difference in linked.comparison.differences.get(name, [None] * len(values))
-        ]
-        changes = ["", *(html("<br><span class='quiet'>{}</span>", text) if text else "" for text in less[1:])]
-        rows.append((compared.title(linked.comparison.unit), *map(join, zip(values, changes, strict=True))))
-    table = style.table("numbers at the end", ("", *_heads(linked)), rows, "end")
-    return html("{}<h2>At the end</h2>{}{}", _intervals(linked), table, _validation_sets(linked))
-
-
-def _validation_sets(linked: LinkedRuns) -> str:
-    """Return a line for runs whose losses were measured on another validation set than those of the first."""
-    first, *rest = ((validation_set or {}).get("digest") for validation_set in linked.comparison.yardsticks)
-    others = [label for label, digest in zip(linked.labels[1:], rest, strict=True) if first is None or digest != first]
-    if not others:
-        return ""
-    return html(
-        "<p>Validation losses of {} do not compare with those of {}: they were measured on other sequences. "
-        "To measure a run on the set of another: <code>workbench evaluate RUN --like OTHER</code></p>",
-        "; ".join(others),
-        linked.labels[0],
-    )
+    """Return the final numbers, each with its difference to the first run."""
+    rows = [comparison_row(linked.comparison, key) for key in HEADLINE_KEYS if key in linked.comparison.differences]
+    return html("<h2>At the end</h2>") + style.table("numbers at the end", ("", *_heads(linked)), rows)
 
 
 def _heads(linked: LinkedRuns) -> list[str]:
     width = 80 // len(linked.labels)
     return [html('<th scope="col" style="width:{}%">{}</th>', width, label) for label in linked.labels]
-
-
-def _intervals(linked: LinkedRuns) -> str:
-    """Return runs that differ only in their seed, as mean and interval."""
-    rows = []
-    for index, group in enumerate(linked.comparison.groups):
-        stats = group["figures"].get("val_loss_last") or {}
-        if len(group["runs"]) > 1 and stats.get("mean") is not None:
-            low, high = stats.get("low"), stats.get("high")
-            interval = f" ({low:.4f} to {high:.4f})" if low is not None and high is not None else ""
-            runs = plural(group["n"], "seed")
-            template = "<p><b>{}</b> ({}): validation loss {:.4f}{}</p>"
-            rows.append(html(template, linked.group_title(index), runs, stats["mean"], interval))
-    if rows and linked.comparison.repeats:
-        repeats = "; ".join(linked.labels[number] for number in linked.comparison.repeats)
-        rows.append(html("<p class='quiet'>settings and seed of a run before, so no further seed: {}</p>", repeats))
-    return html("<h2>Over seeds</h2>{}<br>", join(rows)) if rows else ""
-
-
-def then_html(linked: LinkedRuns, session: Session, axis: str, value: float) -> str:
-    rows = []
-    for label, name, recording in zip(linked.labels, linked.names, linked.recordings, strict=True):
-        line = recording.timeline(axis)
-        event = line.event_at(line.part_of(value))
-        moment = recording.tape.wb.at(event)
-        loss = [learner.loss for learner in moment.learners if learner.connected and learner.loss == learner.loss]
-        learners = Markup(" ").join(
-            html("<span class='mark'>{} {} {}</span>", cell["label"], cell["sign"], cell["word"])
-            for cell in then_cells(moment)
-        )
-        cells = (
-            _label_cell(label),
-            f"{event:,}{' (over)' if value > line.high else ''}",
-            html("{:.2f}&nbsp;s", recording.time_s[event]),
-            f"{moment.merges:,}",
-            f"{sum(loss) / len(loss):.3f}" if loss else "–",
-            f"{moment.validation[1]:.3f}" if moment.validation else "–",
-            learners,
-            html("<a href='{}'>open here</a>", session.link(REPLAY, name, event)),
-        )
-        rows.append(table_row(*cells, event=event))
-    heads = ("", "event", "time", "merges", "loss", "validation", "learners", "")
-    where = html("<p class='where'>all cursors at {}</p>", linked.text(axis, value))
-    return where + style.table("the runs at the cursor", heads, rows, "then")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from concurrent.futures import Future
 from functools import partial
 from typing import Any, LiteralString
 
@@ -10,15 +9,13 @@ from bokeh.core.properties import DashPattern
 
 from workbench import views
 from workbench.dashboard.components import style
+from workbench.dashboard.components.drawing import BackgroundDrawing
 from workbench.dashboard.components.select import select
 from workbench.dashboard.components.widgets import DescribedFigure
 from workbench.dashboard.session import Session
-from workbench.errors import ConfigError
-from workbench.tape import TapeError
 from workbench.views.markup import html, join
 from workbench.views.palette import THEMES
 
-NAME = "training curves"
 METRICS = {
     "train_loss": "training loss",
     "val_loss": "validation loss",
@@ -66,9 +63,10 @@ class CurveGrid:
         self._session = session
         self._runs: Any = None
         self._options: dict[str, Any] = {"theme": theme}
-        self._outdated = self._drawing = False
+        self._outdated = False
         self._figures = {name: DescribedFigure(f"{name} curve") for name in METRICS.values()}
         self._status = style.pane(html('<p class="quiet">Drawing …</p>'))
+        self._drawing = BackgroundDrawing(session, self._place, self._status)
         selects = [
             select(label, options, next(iter(options.values())), 165, partial(self._choose, key))
             for key, (label, options) in CHOICES.items()
@@ -99,26 +97,14 @@ class CurveGrid:
         self.show(self._runs)
 
     def _draw(self) -> None:
-        if self._drawing or not self._outdated or self._runs is None or not self.card.visible:
+        if not self._outdated or self._runs is None or not self.card.visible:
             return
         if not self.card.objects:  # a hidden card costs the browser nothing
             self.card[:] = self._parts
-        self._outdated, self._drawing = False, True
-        # Not awaited: that would hold the document's lock, and block the page's other callbacks.
-        self._session.site.figure_pool.submit(_figures, self._runs, dict(self._options)).add_done_callback(self._drawn)
+        self._outdated = False
+        self._drawing.request(_figures, self._runs, dict(self._options))
 
-    def _drawn(self, future: Future[list[Any]]) -> None:
-        self._session.host.soon(partial(self._place, future))
-
-    def _place(self, future: Future[list[Any]]) -> None:
-        self._drawing = False
-        try:
-            figures = future.result()
-        except (ConfigError, TapeError, OSError) as error:
-            style.show_banner(self._status, str(error), bad=True)
-        else:
-            with self._session.host.batch():
-                self._status.object = _take_legend(figures)
-                for place, figure in zip(self._figures.values(), figures, strict=True):
-                    place.show("", figure)
-        self._draw()
+    def _place(self, figures: list[Any]) -> None:
+        self._status.object = _take_legend(figures)
+        for place, figure in zip(self._figures.values(), figures, strict=True):
+            place.show("", figure)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any, ClassVar
 
@@ -66,30 +66,6 @@ class EventList(Component):
     scripts = ("events",)
     rows = param.List(default=[])
     label = param.String(default="events")
-
-
-class Scrubber(Component):
-    """Strip with a draggable handle; its message is ``{"x": 0 to 1, "end": released}``.
-
-    marks: ``x`` and ``to`` (0 to 1), ``kind`` (``fault``, ``setting`` or ``exclusion``), ``name``
-    line: the loss: 0 to 1 along and up
-    low, high, legend: texts at the ends, and between them
-    at: the handle, 0 to 1
-    now, most, value_text: the handle for screen readers: its number, the greatest number, and a description
-    label: name of the strip
-    """
-
-    scripts = ("scrubber",)
-    marks = param.List(default=[])
-    line = param.List(default=[])
-    low = param.String(default="")
-    high = param.String(default="")
-    legend = param.String(default="")
-    at = param.Number(default=0.0)
-    now = param.Integer(default=0)
-    most = param.Integer(default=1)
-    value_text = param.String(default="")
-    label = param.String(default="cursor")
 
 
 class Dial(Component):
@@ -226,30 +202,26 @@ class DescribedFigure:
     """A figure, a sentence about it, and on request its numbers as a table.
 
     which: name of the figure's place on its page, sent by the button: ``{"do": "table", "which": …}``
-    width: least width of the text if it stands beside something [pixels]; a table has a row of its own
     plot, pane: panes of the figure, and of its text
     tabled: whether the table is shown
     """
 
-    def __init__(self, which: str, width: int = 0, **options: Any) -> None:
-        self._which, self._width, self.tabled = which, width, False
-        self._shown: tuple[str, Any, Sequence[str]] = "", None, ()
+    def __init__(self, which: str, **options: Any) -> None:
+        self._which, self.tabled = which, False
+        self._shown: tuple[str, Any] = "", None
         self.plot = pn.pane.Bokeh(None, sizing_mode="stretch_width", margin=0, **options)
         self.pane = style.pane("")
 
-    def show(self, sentence: str, figure: Any, lanes: Sequence[str] = ()) -> None:
-        """Show a figure with its text; ``lanes`` names its rows from bottom to top, if it has any."""
-        self._shown = sentence, figure, lanes
+    def show(self, sentence: str, figure: Any) -> None:
+        self._shown = sentence, figure
         if self.plot.object is not figure:
             self.plot.object = figure
         name, table = f"table: the numbers of the {self._which}", ""
         press = style.do("table", "table", name, rank="quiet", pressed=self.tabled, which=self._which)
         if self.tabled and figure is not None:
-            table = style.region(f"numbers of the {self._which}", figure_table_html(figure, lanes), "scrolled")
+            table = style.region(f"numbers of the {self._which}", figure_table_html(figure), "scrolled")
         caption = html('<span class="quiet grow">{}</span>', sentence) if sentence else ""
-        if self._width:
-            self.pane.styles = {"flex": f"1 1 {'100%' if self.tabled else f'{self._width}px'}", "align-self": "end"}
-        self.pane.object = html('<p class="dos{}">{} {}</p>{}', " small" if self._width else "", caption, press, table)
+        self.pane.object = html('<p class="dos">{} {}</p>{}', caption, press, table)
 
     def turn(self) -> None:
         self.tabled = not self.tabled

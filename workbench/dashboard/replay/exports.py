@@ -13,7 +13,7 @@ from typing import Any
 
 from workbench.dashboard.components import style
 from workbench.dashboard.components.widgets import TAKE, Browser, take_html
-from workbench.dashboard.replay.figure_updates import SMOOTHED
+from workbench.dashboard.replay.figure_updates import SMOOTHED, USUAL_FIGURE
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
 from workbench.dashboard.urls import PageAddress
@@ -118,11 +118,10 @@ def made(
 def code(recording: Recording, at: PageAddress) -> str:
     held = at.event if at.held < 0 else at.held
     time_s = recording.seconds(at.event)
-    figure = at.figure or "loss"
+    figure = at.figure or USUAL_FIGURE
     merge = recording.merge_of(held)
     can_tell_why = merge >= 0 and "why" not in recording.tape.wb.untold
-    more = ', x="time_s"' if figure == "loss" else ""
-    more += f", smooth={at.smooth / 100}" if at.smooth > 0 and figure in SMOOTHED else ""
+    more = f", smooth={at.smooth / 100}" if at.smooth > 0 and figure in SMOOTHED else ""
     lines = [
         "import workbench as wb\n",
         f"tape = wb.open_tape({str(recording.path)!r})",

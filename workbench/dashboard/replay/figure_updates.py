@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import Future
-from functools import partial
 from typing import Any
 
-from workbench.dashboard.components import style
+from workbench.dashboard.components.drawing import BackgroundDrawing
 from workbench.dashboard.components.widgets import DescribedFigure
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
-from workbench.errors import ConfigError
-from workbench.tape import TapeError
 from workbench.views.alt_text import caption
 
 RUN_FIGURES: dict[str, dict[str, Any]] = {
-    "loss": {"x": "time_s"},
     "goodput": {},
     "participation": {},
     "contributions": {},
@@ -29,9 +24,10 @@ RUN_FIGURES: dict[str, dict[str, Any]] = {
     "norms": {},
 }
 """Figures of the whole run, with their options."""
-OVER_TIME = {"loss", "goodput", "participation", "step_times", "behind", "waits", "tokens", "traffic", "norms"}
+USUAL_FIGURE = next(iter(RUN_FIGURES))
+OVER_TIME = {"goodput", "participation", "step_times", "behind", "waits", "tokens", "traffic", "norms"}
 """Figures with time from the start of training on their x axis, where the cursor is shown."""
-SMOOTHED = ("loss", "step_times", "norms")
+SMOOTHED = ("step_times", "norms")
 """Figures whose lines can be smoothed."""
 SMOOTHINGS = {"none": -1, "a little": 60, "more": 90, "much": 97}
 """Degrees of smoothing, in words and in percent."""
@@ -53,11 +49,12 @@ class ReplayFigures:
         chosen: Callable[[float, float], None],
         picked: Callable[[str, float], None],
     ) -> None:
-        self._session, self._recording, self._callbacks = session, recording, (chosen, picked)
+        self._recording, self._callbacks = recording, (chosen, picked)
         self._cursor: tuple[float, tuple[float, float] | None] = 0.0, None
         self._asked = "", -1, ""
         self._run_figure: Any = None
         self.described = DescribedFigure("figure", min_height=RUN_FIGURE_HEIGHT)
+        self._drawing = BackgroundDrawing(session, self._place, self.described.pane)
 
     def move(self, time_s: float, span_s: tuple[float, float] | None) -> None:
         self._cursor = time_s, span_s
@@ -69,21 +66,14 @@ class ReplayFigures:
         asked = name, smooth, theme
         if asked != self._asked:
             self._asked = asked
-            # Not awaited: that would hold the document's lock, and the cursor with it.
-            drawing = self._session.site.figure_pool.submit(_run_figure, self._recording, *asked, *self._callbacks)
-            drawing.add_done_callback(lambda _: self._session.host.soon(partial(self._place, asked, drawing)))
+            self.described.plot.object = None  # a refusal must not stand below another figure
+            self._drawing.request(_run_figure, self._recording, *asked, *self._callbacks)
 
-    def _place(self, asked: tuple[str, int, str], drawing: Future[Any]) -> None:
-        if asked != self._asked:
-            return
-        try:
-            self._run_figure = drawing.result()
-        except (TapeError, ConfigError) as error:
-            self.described.plot.object = None
-            self.described.pane.object = style.banner_html(str(error), bad=True)
-            return
-        self._run_figure.move(*self._cursor)
-        self.described.show(caption(asked[0]), self._run_figure.figure)
+    def _place(self, run_figure: Any) -> None:
+        if run_figure.name == self._asked[0]:
+            self._run_figure = run_figure
+            run_figure.move(*self._cursor)
+            self.described.show(caption(run_figure.name), run_figure.figure)
 
 
 def _run_figure(*arguments: Any) -> Any:

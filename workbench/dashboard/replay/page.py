@@ -20,12 +20,12 @@ from workbench.dashboard.folders import has_live_page
 from workbench.dashboard.layout_files import LOAD_LAYOUT, open_layout
 from workbench.dashboard.replay.exports import ShareCard
 from workbench.dashboard.replay.feed import TimelineFeed, View
-from workbench.dashboard.replay.figure_updates import RUN_FIGURES, SMOOTHED, SMOOTHINGS, ReplayFigures
+from workbench.dashboard.replay.figure_updates import RUN_FIGURES, SMOOTHED, SMOOTHINGS, USUAL_FIGURE, ReplayFigures
 from workbench.dashboard.replay.playback import COMMANDS, SHEET
 from workbench.dashboard.replay.recording import STEPS, EventDetails, Recording
 from workbench.dashboard.replay.result import ResultPanel, interesting_event, worst_fault_s
 from workbench.dashboard.replay.search import EXAMPLE, PatternSearch, event_of, is_meant, known_pattern
-from workbench.dashboard.replay.tabs import USUAL_FIGURE, CurvesTab, EventsTab, settings_html
+from workbench.dashboard.replay.tabs import CurvesTab, EventsTab, settings_html
 from workbench.dashboard.replay.what_if_form import ForkForm
 from workbench.dashboard.session import Session, opening, unread_banner
 from workbench.dashboard.urls import AXES, COMPARE, LIVE, NEW, SHOWN, TABS, PageAddress, address_in
@@ -185,7 +185,7 @@ class ReplayView:
             event=min(asked.event, last) if asked.event >= 0 else self._opening_event,
             held=min(asked.held, last),
             learner=asked.learner if asked.learner in self.recording.tape.wb.learners else -1,
-            figure=asked.figure if asked.figure in CHOICES["figure"][1].values() else "",
+            figure=asked.figure if asked.figure in RUN_FIGURES else "",
             wide=max(asked.wide, VIEW_LEAST_MS) if asked.wide >= 0 else -1,
             lanes=choice_in(asked.lanes).text,
             smooth=min(asked.smooth, SMOOTH_MAX) or -1,

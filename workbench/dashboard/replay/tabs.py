@@ -7,8 +7,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-import panel as pn
-
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.tables import tables_of
 from workbench.config import PRESETS, diff, flatten
@@ -21,7 +19,7 @@ from workbench.dashboard.components.event_text import row_of
 from workbench.dashboard.components.fields import text_of
 from workbench.dashboard.components.metrics import metric_cards_at
 from workbench.dashboard.components.widgets import EventList, LearnerGrid, take_html
-from workbench.dashboard.replay.figure_updates import RUN_FIGURES, ReplayFigures
+from workbench.dashboard.replay.figure_updates import USUAL_FIGURE, ReplayFigures
 from workbench.dashboard.replay.inspector import NOTHING, inspector_html, range_html
 from workbench.dashboard.replay.recording import EventDetails, Recording
 from workbench.dashboard.session import Session
@@ -35,14 +33,8 @@ from workbench.views.palette import THEMES
 from workbench.views.status import then_cells
 from workbench.views.tape_text import change
 
-USUAL_FIGURE = next(iter(RUN_FIGURES))
 VALUE_MAX = 200
 """Longest value that the table of settings shows [characters]; the TOML has it whole."""
-
-
-def _stacked(*parts: Any) -> pn.Column:
-    styles = {"gap": f"{style.SPACE}px"}
-    return pn.Column(*parts, sizing_mode="stretch_width", margin=0, styles=styles, stylesheets=[style.NO_GAP])
 
 
 class CurvesTab:
@@ -62,7 +54,7 @@ class CurvesTab:
             html('<div class="dos"><span class="quiet">Save these figures</span>{}</div>', take_html("png", "svg"))
         )
         more = style.card(html("<h2>More figures</h2>"), style.beside(*selects), described.plot, described.pane)
-        self.layout = _stacked(top, self._grid.card, more, save)
+        self.layout = style.stack(top, self._grid.card, more, save)
 
     def on_message(self, message: dict[str, Any]) -> bool:
         """React to a message of the page's `Browser`; return whether it was meant for this tab alone."""
@@ -109,7 +101,7 @@ class EventsTab:
         learners = style.card(html("<h2>Learners at the cursor</h2>"), self._grid)
         left = style.column(events, learners, share=7)
         right = style.column(style.card(self._inspector), style.card(self._selection), share=5)
-        self.layout = _stacked(self._cards, style.beside(left, right), style.card(story))
+        self.layout = style.stack(self._cards, style.beside(left, right), style.card(story))
 
     def show(self, at: PageAddress, details: EventDetails) -> None:
         recording, self._details = self._recording, details

@@ -241,6 +241,8 @@ def differing(settings: Sequence[Mapping[str, Any]]) -> list[str]:
 def _text(value: Any) -> str:
     if value in (None, ""):
         return "none"
+    if isinstance(value, SettingHistory):
+        return value.for_readers
     return value if isinstance(value, str) else shown(value)
 
 

@@ -1,4 +1,4 @@
-"""The figures of a study: the effect of a setting, its paired differences, the curves, and the tokens saved."""
+"""The figures of a study or a comparison: the effect of a setting, paired differences, curves, and tokens saved."""
 
 from __future__ import annotations
 
@@ -8,13 +8,17 @@ import numpy as np
 import xarray as xr
 from bokeh.core.properties import value
 
+from workbench.analysis.compare.judge import Judge
 from workbench.analysis.run_sets.logged import SUFFIXES
+from workbench.analysis.tables import Array
 from workbench.dashboard.study.reading import RECORDED, WHAT_IF
 from workbench.dashboard.study.results import SETTING_NAMES, readable
+from workbench.utils.finding import Finding
 from workbench.views.curves import X_LABELS
 from workbench.views.figure_style import FigureStyle, rendered
-from workbench.views.run_sets import differences_of_runs, effect, loss_of_runs
-from workbench.views.savings import savings_of_runs
+from workbench.views.run_sets import differences_of_runs, effect, loss_of_runs, seeds_of_sides
+from workbench.views.savings import savings_figure, savings_of_runs
+from workbench.views.training import training_curves
 
 HEIGHT = 330
 SKIPPED_SHARE = 0.25
@@ -52,7 +56,24 @@ def study_figures(runs: xr.Dataset, choice: FigureChoice) -> dict[str, Any]:
     drawn["curves"].title.text = "Logged value by setting" if logged else "Loss by setting"
     if "effect" in drawn:
         drawn["effect"].title.text = f"Effect of {SETTING_NAMES.get(choice.over, choice.over).removesuffix(' [s]')}"
-    _zoom_to_the_end(drawn["curves"], runs[(logged or "loss") + SUFFIXES[choice.x]], choice.x)
+    curves = runs[(logged or "loss") + SUFFIXES[choice.x]].transpose(..., choice.x)
+    _zoom_to_the_end(drawn["curves"], curves[choice.x].values, curves.values)
+    return drawn
+
+
+def comparison_figures(judge: Judge, finding: Finding, unit: str, choice: FigureChoice) -> dict[str, Any]:
+    """Return the same figures for the sides of a comparison; ``differences`` and ``effect`` only if there are seeds."""
+    style, sides = FigureStyle.of(None, HEIGHT, choice.theme), judge.sides.values()
+    tapes = {side.name: [run.tape for run in side.runs] for side in sides}
+    (curves,) = training_curves(tapes, x=choice.x, metrics=["val_loss"], height=HEIGHT, theme=choice.theme)
+    figures = {"curves": curves, "savings": savings_figure(finding.tokens_saved, style)}
+    if any(len(side.by_seed) > 1 for side in sides):
+        figures |= seeds_of_sides(judge, unit, style)
+    drawn = {name: _compact(rendered(figure), "") for name, figure in figures.items()}
+    evaluations = [run.record.curve for side in sides for run in side.runs]
+    at, losses = (np.concatenate([curve[key] for curve in evaluations]) for key in (choice.x, "loss"))
+    shortest = min(max(curve[choice.x], default=np.inf) for curve in evaluations)
+    _zoom_to_the_end(drawn["curves"], at, losses, shortest)
     return drawn
 
 
@@ -63,7 +84,7 @@ def _compact(figure: Any, over: str) -> Any:
         if legend in figure.right:
             figure.right.remove(legend)
             figure.add_layout(legend, "center")
-        for item in legend.items:
+        for item in legend.items if over else ():
             item.label = value(readable(item.label.value.replace("=", " = ")).replace(" = ", " ").replace("(n ", "(n="))
         legend.update(location="top_right", label_text_font_size="11px", background_fill_alpha=0.7)
     if hasattr(ticker := figure.xaxis[0].ticker, "desired_num_ticks"):
@@ -73,12 +94,15 @@ def _compact(figure: Any, over: str) -> Any:
     return figure
 
 
-def _zoom_to_the_end(figure: Any, curves: xr.DataArray, x: str) -> None:
-    """Leave out the first fall of the loss, beside which no difference between settings can be seen."""
-    if not curves.sizes[x]:
-        return
-    late = curves.where(curves[x] >= SKIPPED_SHARE * curves[x].max()).values
+def _zoom_to_the_end(figure: Any, at: Array, losses: Array, end: float = np.inf) -> None:
+    """Leave out the first fall of the loss, beside which no difference between settings can be seen.
+
+    at, losses: (point,) and (..., point)
+    end: of the shortest curve, which must stay in view
+    """
+    start = SKIPPED_SHARE * min(end, float(at.max(initial=0)))
+    late = losses[..., at >= start]
     if np.isfinite(late).any() and (spread := float(np.nanmax(late) - np.nanmin(late))):
         low, high = float(np.nanmin(late)) - 0.05 * spread, float(np.nanmax(late)) + 0.3 * spread
         figure.y_range.update(start=low, end=high)
-        figure.x_range.start = SKIPPED_SHARE * float(curves[x].max())
+        figure.x_range.start = start

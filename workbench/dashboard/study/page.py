@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from asyncio import wrap_future
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -17,9 +16,10 @@ from workbench.dashboard.components.callbacks import Timer
 from workbench.dashboard.components.curve_grid import CurveGrid
 from workbench.dashboard.components.select import select
 from workbench.dashboard.components.tabs import Tabs
-from workbench.dashboard.components.widgets import Browser, DescribedFigure
+from workbench.dashboard.components.widgets import Browser
 from workbench.dashboard.session import Session
 from workbench.dashboard.site import SWEEP
+from workbench.dashboard.study.figure_card import FigureCard
 from workbench.dashboard.study.figures import FigureChoice, study_figures
 from workbench.dashboard.study.finding import Study, study_named
 from workbench.dashboard.study.follow_ups import FollowUp, with_more_seeds, with_tuning
@@ -49,12 +49,6 @@ VARIABLES = {
     "share of tokens merged": "merged_share",
 }
 AXES = {"tokens": "tokens_processed", "training time": "time_s"}
-CAPTIONS = {
-    "differences": "95 % intervals as in the text. Across zero is a tie.",
-    "effect": "Each value alone: seeds, mean, 95 % interval.",
-    "curves": "Mean and range of the seeds, after the first fall.",
-    "savings": "Above zero: reaches that loss earlier. The learning rate schedule shapes it.",
-}
 ADD_SEEDS, TUNE = "add seeds", "tune"
 RUNS, TRAINING_CURVES = "runs", "training curves"
 
@@ -73,7 +67,6 @@ class StudyView:
         self._warnings: list[str] | None = None
         self._timer: Timer | None = None
         self._choice = FigureChoice()
-        self._is_drawing = self._is_outdated = False
         self._browser = Browser()
         self._browser.on_message = self._on_message
         self.heading = style.pane(heading_html(study.folder.name, "… opening", ""))
@@ -83,29 +76,19 @@ class StudyView:
         self._refusal = style.pane("", visible=False)
         self._variable = select("result", VARIABLES, self._choice.variable, 190, partial(self._choose, "variable"))
         self._over = select("setting", {"": ""}, "", 190, partial(self._choose, "over"))
-        self._figures = {name: DescribedFigure(name) for name in CAPTIONS}
-        self._figure_card = self._make_figure_card()
+        axis = select("curves over", AXES, self._choice.x, 150, partial(self._choose, "x"))
+        self._figures = FigureCard(session, [self._variable, self._over, axis])
+        self._figures.card.visible = False
         self._table, self._curves = style.pane(""), CurveGrid(session)
         self._curves.card.visible = False
         self._tabs = Tabs({RUNS: style.card(self._table), TRAINING_CURVES: self._curves.card}, RUNS, self._on_tab)
-
-    def _make_figure_card(self) -> Any:
-        selects = [
-            self._variable,
-            self._over,
-            select("curves over", AXES, self._choice.x, 150, partial(self._choose, "x")),
-        ]
-        panels = [style.column(figure.plot, figure.pane, least=400) for figure in self._figures.values()]
-        card = style.card(style.beside(*selects), style.beside(*panels[:2]), style.beside(*panels[2:]))
-        card.visible = False
-        return card
 
     def layout(self) -> Any:
         self._start_polling()
         parts = [
             self.heading,
             style.card(self.answers, self._refusal, self._stop),
-            self._figure_card,
+            self._figures.card,
             self._tabs.layout,
         ]
         return style.page(self._session.header(), *parts, self._browser)
@@ -221,7 +204,7 @@ class StudyView:
         if self._choice.variable not in results.runs:  # its runs are being trained anew
             self._variable.value = "val_loss"
         self._over.visible = len(results.settings) > 1
-        self._figure_card.visible = bool(results.answers) or bool(groups)
+        self._figures.card.visible = bool(results.answers) or bool(groups)
         self._draw()
 
     def _next_steps_html(self) -> str:
@@ -244,24 +227,8 @@ class StudyView:
             self._draw()
 
     def _draw(self) -> None:
-        if self._results is None or not self._figure_card.visible:
-            return
-        self._is_outdated = self._is_drawing
-        if not self._is_drawing:
-            self._is_drawing = True
-            # Not awaited: that would hold the document's lock, and block the page's other callbacks.
-            drawing = self._session.site.figure_pool.submit(study_figures, self._results.runs, self._choice)
-            drawing.add_done_callback(lambda _: self._session.host.soon(partial(self._place, drawing)))
-
-    def _place(self, drawing: Future[dict[str, Any]]) -> None:
-        self._is_drawing = False
-        figures = drawing.result()
-        with self._session.host.batch():
-            for name, place in self._figures.items():
-                place.plot.visible = place.pane.visible = name in figures
-                place.show(CAPTIONS[name], figures.get(name))
-        if self._is_outdated:
-            self._draw()
+        if self._results is not None and self._figures.card.visible:
+            self._figures.drawing.request(study_figures, self._results.runs, self._choice)
 
     def _on_tab(self, name: str) -> None:
         self._curves.card.visible = name == TRAINING_CURVES
@@ -273,8 +240,7 @@ class StudyView:
             self._follow_up(message["do"])
         if message.get("theme") in THEMES:
             self._choose("theme", message["theme"])
-        if figure := self._figures.get(str(message.get("which"))):
-            figure.turn()
+        self._figures.on_message(message)
 
     def _start_polling(self) -> None:
         if self._timer is None:

@@ -1,28 +1,46 @@
-"""The strip under a comparison's cursor: loss, faults and incomplete merges of a run along one axis."""
+"""The strip under the cursor of earlier releases' compare page, for the apps that import it."""
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import numpy as np
+import param
 
 from workbench.analysis.timelines import TimeAxis
+from workbench.dashboard.components.widgets import Component
 from workbench.dashboard.replay.recording import Recording
 from workbench.protocol.records import Kind
-from workbench.views.page_parts import LegendEntry, legend_html
 from workbench.views.sources import SETTING, EventBand, marks
 
 BINS = 240
 MARKS_MAX = 300
 """Most exclusions that are drawn one by one; of more every n-th is drawn."""
-LEGEND = legend_html(
-    [
-        LegendEntry("training loss", "var(--wb-past)", "line"),
-        LegendEntry("fault", "color-mix(in srgb, var(--wb-fault) 30%, transparent)"),
-        LegendEntry("merge that lacks a learner", "var(--wb-exclusion)"),
-        LegendEntry("change of settings", "var(--wb-quiet)"),
-    ]
-)
+
+
+class Scrubber(Component):
+    """Strip with a draggable handle; its message is ``{"x": 0 to 1, "end": released}``.
+
+    marks: ``x`` and ``to`` (0 to 1), ``kind`` (``fault``, ``setting`` or ``exclusion``), ``name``
+    line: the loss: 0 to 1 along and up
+    low, high, legend: texts at the ends, and between them
+    at: the handle, 0 to 1
+    now, most, value_text: the handle for screen readers: its number, the greatest number, and a description
+    label: name of the strip
+    """
+
+    scripts = (str(Path(__file__).with_name("scrubber")),)
+    marks = param.List(default=[])
+    line = param.List(default=[])
+    low = param.String(default="")
+    high = param.String(default="")
+    legend = param.String(default="")
+    at = param.Number(default=0.0)
+    now = param.Integer(default=0)
+    most = param.Integer(default=1)
+    value_text = param.String(default="")
+    label = param.String(default="cursor")
 
 
 def overview(recording: Recording, axis: str) -> dict[str, Any]:

@@ -1,0 +1,40 @@
+"""The card that holds the figures of a study or a comparison."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from workbench.dashboard.components import style
+from workbench.dashboard.components.drawing import BackgroundDrawing
+from workbench.dashboard.components.widgets import DescribedFigure
+from workbench.dashboard.session import Session
+
+CAPTIONS = {
+    "savings": "Above zero: reaches that loss earlier. The learning rate schedule shapes it.",
+    "differences": "95 % intervals as in the text. Across zero is a tie.",
+    "curves": "After the first fall of the loss. A band is the range of the seeds.",
+    "effect": "Each value alone: seeds, mean, 95 % interval.",
+}
+
+
+class FigureCard:
+    """Figures in rows of two below some selects; ``drawing`` takes a function that returns them by name."""
+
+    def __init__(self, session: Session, selects: list[Any]) -> None:
+        self._figures = {name: DescribedFigure(name) for name in CAPTIONS}
+        self._panels = {name: style.column(figure.plot, figure.pane) for name, figure in self._figures.items()}
+        self._rows, self._refusal = (style.beside(), style.beside()), style.pane("")
+        self.drawing = BackgroundDrawing(session, self._place, self._refusal)
+        self.card = style.card(style.beside(*selects), self._refusal, *self._rows)
+
+    def on_message(self, message: dict[str, Any]) -> None:
+        if figure := self._figures.get(str(message.get("which"))):
+            figure.turn()
+
+    def _place(self, figures: dict[str, Any]) -> None:
+        self._refusal.object = ""
+        for name, figure in figures.items():
+            self._figures[name].show(CAPTIONS[name], figure)
+        panels = [panel for name, panel in self._panels.items() if name in figures]
+        self._rows[0].objects = panels[:2]
+        self._rows[1].objects = panels[2:]
