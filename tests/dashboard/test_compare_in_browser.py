@@ -42,11 +42,10 @@ def test_a_fork_from_the_cursor_is_laid_beside_its_parent(
     page.get_by_label("change", exact=True).select_option("quorum")
     page.get_by_role("textbox", name="to", exact=True).fill("4")
     page.get_by_role("textbox", name="to", exact=True).press("Tab")
-    page.get_by_role("button", name="compute", exact=True).click()
+    page.get_by_role("button", name="save as a run").click()
     page.get_by_role("cell", name="quorum = 4", exact=True).wait_for()
-    page.get_by_text("the validation loss ends").first.wait_for(timeout=FORK_GUARD_MS)
-    page.get_by_role("button", name="draw in the timeline").wait_for()  # the link is drawn anew with it
-    page.get_by_role("link", name="Compare with the run").click()
+    page.get_by_role("link", name="Compare with the run").click(timeout=FORK_GUARD_MS)
+    page.get_by_text("the validation loss ends").wait_for()
     comparison = compare(open_tape(parent), open_tape(fork))
     assert comparison.divergences[1] is not None
     page.locator("table.story b").first.wait_for()

@@ -92,3 +92,16 @@ def test_a_question_may_change_two_settings(form: ForkForm) -> None:
     assert form.questions()[0].changes == (("merge", "median"), ("quorum", "3"))
     for wrong in ("quorum", "quorum=many", "merge=mean"):
         assert list(typed(form, **{"with": wrong})) == ["with"]
+
+
+def test_each_value_asks_for_an_effect_from_the_cursor(form: ForkForm, recording: Recording) -> None:
+    proposed: list[Any] = []
+    form = ForkForm(form._session, recording, proposed.append)
+    form.on_message({"go": True})
+    event = int(recording.places("round")[3])
+    form.move(event)
+    typed(form, change="quorum")
+    form.on_message({"values": {"to": "2, 3"}, "go": True})
+    place = recording.round_of(event), (), recording.seconds(event)
+    assert [change[1:] for change in proposed] == [({"quorum": 2}, *place), ({"quorum": 3}, *place)]
+    assert form.asked == []

@@ -5,6 +5,7 @@ The tests go on from the page that the one before left.
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 from collections.abc import Iterator
@@ -19,17 +20,14 @@ from tests.analysis.runs import CONFIG, SECOND, simulated
 from tests.analysis.tapes import taped
 from tests.dashboard.serving import Served
 from tests.dashboard.tabs import Tab
-from tests.dashboard.timelines import COUNT_ROWS, LOSS_ROWS, DrawnTimeline, cursor_s, drag
+from tests.dashboard.timelines import cursor_s, drag
 from tests.engine.real_runs import tiny, until
 from tests.tapes import DEMO
-from workbench.analysis.compare.comparison import compare
 from workbench.dashboard.replay.recording import Recording
-from workbench.faults.kinds import Fault, FaultPlan
+from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 from workbench.tape import open_tape
 from workbench.tape.notes import write_note
-from workbench.views.cards import named_caveats, names_of
-from workbench.views.timeline.embedding import WHAT_IF
 from workbench.virtual.train import train_virtual
 
 START = 700
@@ -241,31 +239,24 @@ def test_a_long_tape_is_loaded_in_the_parts_that_are_shown(
 
 
 @pytest.mark.timeout(600)
-def test_the_form_computes_the_run_without_the_fault_and_draws_it(
+def test_the_form_asks_for_an_effect_whose_answer_stays(
     tab: Tab, pages: Served, root: Path, pictures: Path | None, request: pytest.FixtureRequest
 ) -> None:
-    run, without, page = root / "killed", root / "killed-fork-1", tab.page
-    kill = Fault("kill", 2 * SECOND, learner=1, for_ns=2 * SECOND)
-    train_virtual(tiny(4, 30, quorum=2, grace="none", eval_every=10), run, FaultPlan((kill,)))
-    for folder in (run, without):
-        request.addfinalizer(lambda folder=folder: shutil.rmtree(folder, ignore_errors=True))
+    run, page = root / "asked", tab.page
+    train_virtual(tiny(2, 8, eval_every=4), run)
+    request.addfinalizer(lambda: shutil.rmtree(run, ignore_errors=True))
     write_note(run, "my note")
-    page.goto(pages.url(pages.control, "replay", f"{root.name}/{run.name}"))
+    page.goto(pages.url(pages.control, "replay", f"{root.name}/{run.name}", tab="what-if"))
     page.locator(".run-heading .state").wait_for()  # what arrives above the button would move it
     page.locator(".run-note", has_text="my note").wait_for()
-    tab.open_tab("what-if")
-    page.get_by_label("without", exact=True).select_option("kill:1")
+    page.get_by_label("change", exact=True).select_option("outer_rate")
+    page.get_by_placeholder("now ").fill("0.1")
     page.get_by_role("button", name="compute").click()
-    page.locator(".tl-verdict", has_text="Computing").wait_for()
-    page.locator(".tl-verdict", has_text="Computing").wait_for(state="detached", timeout=300_000)
-    comparison = compare(open_tape(run), open_tape(without))
-    caveats = named_caveats(comparison, names_of(comparison, [run.name, without.name]))
-    assert page.locator(".tl-caveat").all_inner_texts() == [f"Caveat: {caveat}" for caveat in caveats]
-    assert not places(open_tape(without), Kind.FAULT_INJECTED)
-    drawn = DrawnTimeline(page)
-    assert min(drawn.share_of_axis(WHAT_IF["light"], rows) for rows in (LOSS_ROWS, COUNT_ROWS)) > 0.25
+    answered = """root => root.timeline.state.effects.some(effect => effect.pairs === 5 && !effect.is_open)"""
+    page.wait_for_function(answered, arg=page.locator(".tl").element_handle(), polling=500, timeout=400_000)
+    (stored,) = (json.loads(path.read_text()) for path in run.glob("effects/*/finding.json"))
+    assert "outer_learning_rate = 0.1" in stored["name"] and stored["band"]["t"][0] > 0
     if pictures is not None:
-        page.screenshot(path=pictures / "what-if-not.png")
-    page.get_by_role("button", name="Hide the what-if").click()
-    page.locator(".tl-verdict").wait_for(state="detached")
-    assert DrawnTimeline(page).share_of_axis(WHAT_IF["light"], LOSS_ROWS) == 0
+        page.screenshot(path=pictures / "what-if-form.png", full_page=True)
+    page.reload()
+    page.locator(".tl").get_by_text(stored["name"]).first.wait_for(state="attached")

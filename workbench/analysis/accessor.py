@@ -179,7 +179,7 @@ class TapeAnalyses(TapeAccessor):
         cursor : int, optional
             Event to start at; by default a merge during the most expensive fault.
         out : path, optional
-            Folder for the runs that what-ifs make; ``runs`` by default.
+            Folder for the runs that the what-if form saves; ``runs`` by default.
 
         Returns
         -------

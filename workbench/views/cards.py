@@ -229,16 +229,6 @@ def _value(key: str, values: Sequence[Any], number: int) -> str:
     return value if isinstance(value, str) and value[:1].isalpha() else f"{documented_key(key)} {value}"
 
 
-def verdict(comparison: Comparison, names: Sequence[str]) -> str:
-    """Return the finding as one paragraph, with the names of `names_of`. Show `named_caveats` beside it."""
-    return " ".join(comparison_finding(comparison, names).sentences)
-
-
-def named_caveats(comparison: Comparison, names: Sequence[str]) -> list[str]:
-    """Return the caveats that `verdict` does not state already."""
-    return [caveat.text for caveat in comparison_finding(comparison, names).caveats]
-
-
 FAULTS_NAMED = 6
 
 

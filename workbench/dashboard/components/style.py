@@ -220,17 +220,12 @@ def banner_html(sentence: str, next_step: str = "", *, bad: bool = False) -> str
     return html('<div class="banner{}" role="status"><p>{}</p>{}</div>', " bad" if bad else "", sentence, more)
 
 
-def verdict_html(headline: str, caveats: Iterable[str], css_class: str = "answer") -> str:
-    """Return a verdict with its caveats; no page shows the one without the others."""
-    notes = join(html('<p class="caveat"><b>Caveat:</b> {}</p>', caveat) for caveat in caveats)
-    return html('<p class="{}">{}</p>{}', css_class, headline, notes)
-
-
 def finding_html(finding: Finding) -> str:
     """Return a finding: its claim in bold, and below it the numbers, their basis and the caveats."""
     details = join(html('<span class="evidence">{}</span> ', detail) for detail in finding.details)
     lead = html('<b>{}</b> {}<span class="evidence quiet">{}</span>', finding.claim, details, finding.basis)
-    return verdict_html(lead, (caveat.text for caveat in finding.caveats))
+    notes = join(html('<p class="caveat"><b>Caveat:</b> {}</p>', caveat.text) for caveat in finding.caveats)
+    return html('<p class="answer">{}</p>{}', lead, notes)
 
 
 def metric_card(what: str, number: str, more: str, meaning: str, *, bad: bool = False) -> str:

@@ -29,11 +29,11 @@ from workbench.dashboard.replay.tabs import CurvesTab, EventsTab, settings_html
 from workbench.dashboard.replay.what_if_form import ForkForm
 from workbench.dashboard.session import Session, opening, unread_banner
 from workbench.dashboard.urls import AXES, COMPARE, LIVE, NEW, SHOWN, TABS, PageAddress, address_in
+from workbench.effects.findings import ProposedChange
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, being_written
 from workbench.views.markup import html
 from workbench.views.status import behind_then
-from workbench.views.timeline import WhatIfLine
 
 CURVES, EVENTS, WHAT_IF, SETTINGS, EXPORT = TABS
 DEPTHS = {"past and future hidden": 0, "direct": -1, "2 deep": 2, "3 deep": 3, "4 deep": 4, "6 deep": 6}
@@ -124,8 +124,8 @@ class ReplayView:
         self._note, self._lane_box = style.pane("", visible=False), style.pane("")
         self.result = ResultPanel(session, recording, is_running)
         self.search = PatternSearch(session, recording, self.move, at.find)
-        self.share, self.fork = ShareCard(session, recording, self.browser), ForkForm(session, recording)
-        self.fork.on_lines = self._show_what_ifs
+        self.share = ShareCard(session, recording, self.browser)
+        self.fork = ForkForm(session, recording, self._propose)
         self.tabs = self._make_tabs(theme)
 
     def _make_tabs(self, theme: str) -> Tabs:
@@ -257,8 +257,6 @@ class ReplayView:
         if "logged" in message:
             self._feed.logged = str(message["logged"])
             self._changed()
-        if "what_if" in message:
-            self.timeline.what_if = str(message["what_if"])
         self.effects.on_message(message)
 
     def _on_message(self, message: dict[str, Any]) -> None:
@@ -291,7 +289,6 @@ class ReplayView:
             "choose": lambda: self._choose_options(message),
             "lanes": lambda: self._arrange_lanes(message),
             "ask": lambda: self._ask(text("key"), text("to"), text("without"), text("more")),
-            "draw": lambda: self._draw_what_if(text("name")),
         }
         if what in actions:
             actions[what]()
@@ -378,12 +375,9 @@ class ReplayView:
         else:
             self.fork.fill(key, to, more=more)
 
-    def _draw_what_if(self, name: str) -> None:
-        self.timeline.what_if = name
+    def _propose(self, change: ProposedChange) -> None:
+        self.effects.ask(change)
         self.browser.reveal("timeline")
-
-    def _show_what_ifs(self, lines: list[WhatIfLine], shown: str | None) -> None:
-        self.timeline.param.update(what_ifs=lines, **({} if shown is None else {"what_if": shown}))
 
     def show_banner(self, text: str, *, bad: bool = False) -> None:
         """Show a sentence above the timeline until the cursor moves."""

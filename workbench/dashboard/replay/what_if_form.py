@@ -1,12 +1,12 @@
-"""Form "what if": change something from the cursor or the start on; each value gets its answer here."""
+"""Form "what if": change something from the cursor or the start on; the effect of each value joins the list."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from workbench.analysis.compare.comparison import compare
 from workbench.config.aliases import documented_key
 from workbench.config.keys import CHOICES, parse
 from workbench.dashboard.components import style
@@ -14,14 +14,12 @@ from workbench.dashboard.components.fields import LABELS, Fields, assignments, t
 from workbench.dashboard.jobs import WhatIfJob, WhatIfRequest, page_words
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
-from workbench.dashboard.urls import COMPARE, RUNS_MAX
+from workbench.dashboard.urls import COMPARE
+from workbench.effects.findings import ProposedChange
 from workbench.errors import ConfigError
 from workbench.protocol.records import label_of
-from workbench.tape import TapeError, open_tape
 from workbench.tape.causality.state_at import moments_of
-from workbench.views.cards import named_caveats, names_of, verdict
 from workbench.views.markup import data_table, html, table_cell
-from workbench.views.timeline import WhatIfLine, what_if_line
 
 KEYS = (
     "quorum",
@@ -49,35 +47,24 @@ NOTHING = "nothing"
 CURSOR, START = "the cursor", "the start"
 """Places from which a change may act."""
 POLL_EVERY_MS = 500
-SEEDS_MAX = 5
-
-
-def _title(question: WhatIfRequest) -> str:
-    """Return the name of a question's line.
-
-    >>> _title(WhatIfRequest(without=("kill:1",))), _title(WhatIfRequest((("merge", "mean"),), 57, seeds=3))
-    ('without kill L1', 'merge = mean from step 57, first of 3 seeds')
-    """
-    name = question._replace(without=tuple(fault.replace(":", " L") for fault in question.without)).name
-    since = f" from step {question.from_round:,}" if question.from_round >= 0 else ""
-    seeds = f", first of {question.seeds} seeds" if question.seeds > 1 else ""
-    return name + since + seeds
+ANSWERS = "Its effect joins the list beside the timeline. To look at one such run step by step, save it."
 
 
 class ForkForm:
-    """Form of the what-if, with the answers so far.
+    """Form of the what-if.
 
-    asked: the oldest first
-    on_lines: called with a line for each question whenever one has advanced, and the name of the one to show if new
+    ask_effect: called with each question
+    asked: the what-ifs that are saved as runs, the oldest first
     """
 
-    def __init__(self, session: Session, recording: Recording) -> None:
+    def __init__(
+        self, session: Session, recording: Recording, ask_effect: Callable[[ProposedChange], Any] | None = None
+    ) -> None:
         self._session, self._recording = session, recording
+        self._ask_effect = ask_effect or partial(session.site.effects.ask, recording.path)
         self._event = 0
         self._callback: Any = None
         self.asked: list[WhatIfJob] = []
-        self.on_lines: Callable[[list[WhatIfLine], str | None], None] = lambda lines, name: None
-        self._lines: dict[WhatIfJob, WhatIfLine] = {}
         self._faults = sorted({self._name(event) for event in recording.places("fault").tolist()})
         self._made: list[dict[str, Any]] = [
             {"key": "change", "choices": [NOTHING, *KEYS], "names": LABELS, "about": "a setting"},
@@ -93,9 +80,8 @@ class ForkForm:
                 "choices": [NOTHING, *self._faults],
                 "about": "a fault that is left out of the whole run",
             },
-            {"key": "seeds", "choices": [str(n) for n in range(1, SEEDS_MAX + 1)], "about": "answers to each question"},
         ]
-        self.texts = {"change": NOTHING, "to": "", "with": "", "from": CURSOR, "without": NOTHING, "seeds": "1"}
+        self.texts = {"change": NOTHING, "to": "", "with": "", "from": CURSOR, "without": NOTHING}
         self.fields = Fields(action="compute")
         self.fields.on_message = self.on_message
         self._where, self._results = style.pane(""), style.pane("")
@@ -106,7 +92,8 @@ class ForkForm:
         if not self._session.may_control:
             needs = "a tape that was opened from a run folder" if self._session.embedded else "the link with controls"
             return style.card(head, html('<p class="quiet">View only: a what-if needs {}.</p>', needs), *below)
-        return style.card(head, self.fields, self._where, self._results, *below)
+        save = style.button("save as a run", lambda _: self.save(), margin=(4, 0), width=120)
+        return style.card(head, self.fields, self._where, save, self._results, *below)
 
     def move(self, event: int) -> None:
         if event != self._event:
@@ -138,25 +125,33 @@ class ForkForm:
         if changed:
             self._show()
         questions = self._check()
-        if message.get("go") and questions:
+        if message.get("go"):
             self.ask(questions)
 
     def ask(self, questions: list[WhatIfRequest]) -> None:
-        """Compute the questions, and show the first in the timeline."""
-        site, title = self._session.site, _title(questions[0])
+        if not questions and not self.fields.problems:
+            self._where.object = style.banner_html("Choose a setting and its new value, or a fault to leave out.")
+        for question in questions:
+            values = {key: parse(key, text) for key, text in question.changes}
+            change = ProposedChange(question.name, values, without=question.without)
+            if (step := question.from_round) >= 0:
+                time_s = self._recording.seconds(self._event)
+                change = change._replace(name=f"{change.name} from step {step:,}", from_round=step, time_s=time_s)
+            self._ask_effect(change)
+
+    def save(self) -> None:
+        """Train one run for each question in the fields, into the folder of new runs."""
         try:
-            self.asked += [site.fork(self._recording.path, question, self._answer) for question in questions]
+            self.asked += [self._session.site.fork(self._recording.path, asked, self._link) for asked in self._check()]
         except ConfigError as error:
             self._results.object = style.banner_html(str(error), bad=True)
-            self.on_lines([{"name": title, "verdict": f"✕ {error}", "caveats": []}], title)
             return
         if self._callback is None:
             self._callback = self._session.host.every(self._poll_jobs, POLL_EVERY_MS)
-        self._poll_jobs(title)
 
     def _check(self) -> list[WhatIfRequest]:
         """Return the questions, and show errors at their fields."""
-        self._where.object = html('<p class="quiet">{}</p>', self._acts())
+        self._where.object = html('<p class="quiet">{} {}</p>', self._acts(), ANSWERS)
         try:
             questions, problems = self.questions(), {}
         except ConfigError as error:
@@ -201,11 +196,11 @@ class ForkForm:
         """Return the questions in the fields, one for each value. Raises ConfigError: the questions are not possible
         from this place.
         """
-        key, round_, seeds = self.texts["change"], self._round(), int(self.texts["seeds"])
+        key, round_ = self.texts["change"], self._round()
         without = () if self.texts["without"] == NOTHING else (self.texts["without"],)
         further = self._further_changes()
         if key == NOTHING:
-            return [WhatIfRequest((), -1, without, seeds)]
+            return [WhatIfRequest(without=without)] if without else []
         values = [text.strip() for text in self.texts["to"].split(",") if text.strip()]
         for text in values or [""]:
             parse(key, text)
@@ -216,7 +211,7 @@ class ForkForm:
                 f"{documented_key(key)} would change from round {round_:,} on, but {without[0]} is left out of the "
                 "whole run; ask for one of both, or let the change act from the start"
             )
-        return [WhatIfRequest(((key, text), *further), round_, without, seeds) for text in values]
+        return [WhatIfRequest(((key, text), *further), round_, without) for text in values]
 
     def _further_changes(self) -> list[tuple[str, str]]:
         """Return the keys and values of the field "with". Raises ConfigError: one is invalid."""
@@ -228,47 +223,17 @@ class ForkForm:
             raise ConfigError("choose one setting under change, and only the others here", key="with")
         return list(changes.items())
 
-    def _answer(self, fork: WhatIfJob) -> str:
-        folders, parent = self._session.site.folders, self._session.address.run
-        try:
-            comparison = compare(self._recording.tape, *fork.runs())
-        except (ConfigError, TapeError, OSError) as error:
-            return f"✕ {error}"
-        names = names_of(comparison, [parent, *map(folders.name, fork.runs())])
-        headline, caveats = verdict(comparison, names), named_caveats(comparison, names)
-        drawn = open_tape(fork.runs()[0])
-        self._lines[fork] = what_if_line(drawn, _title(fork.question), headline, caveats)
-        return style.verdict_html(headline, caveats, "")
+    def _link(self, fork: WhatIfJob) -> str:
+        session = self._session
+        if session.embedded:
+            return html("In a cell: <code>wb.compare(tape, {})</code>", repr(os.path.relpath(fork.out)))
+        link = session.link(COMPARE, session.address.run, others=(session.site.folders.name(fork.out),))
+        return html('<a href="{}">Compare with the run</a>', link)
 
-    def _line(self, fork: WhatIfJob) -> WhatIfLine:
-        """Return the line of a question: before its answer only the progress, or why it failed."""
-        if fork in self._lines:
-            return self._lines[fork]
-        verdict = fork.answer or f"Computing: {fork.state} …"
-        return {"name": _title(fork.question), "verdict": verdict, "caveats": []}
-
-    def _poll_jobs(self, shown: str | None = None) -> None:
-        """Show all answers, until the last one is there."""
-        finished = all(fork.answer for fork in self.asked)  # first: an answer may arrive while the rows are made
-        self.on_lines(list({line["name"]: line for line in map(self._line, self.asked)}.values()), shown)
-        rows = [(fork.question.name, table_cell(fork.state, "long"), self._draw_button(fork)) for fork in self.asked]
-        self._results.object = html('<div role="status">{}</div>{}', data_table((), rows), self._beside())
-        if self._callback is not None and finished:
+    def _poll_jobs(self) -> None:
+        # First, since an answer may arrive while the rows are made.
+        if self._callback is not None and all(fork.answer for fork in self.asked):
             self._callback.stop()
             self._callback = None
-
-    def _draw_button(self, fork: WhatIfJob) -> str:
-        title = _title(fork.question)
-        return style.do("draw", "draw", f"draw in the timeline: {title}", name=title) if fork in self._lines else ""
-
-    def _beside(self) -> str:
-        folders = self._session.site.folders
-        done = [path for fork in self.asked if fork.over and not fork.error for path in fork.runs()]
-        names = [folders.name(path) for path in done][-RUNS_MAX + 1 :]
-        if not names:
-            return ""
-        if self._session.embedded:
-            runs = ", ".join(repr(os.path.relpath(path)) for path in done[-RUNS_MAX + 1 :])
-            return html("<p>In a cell: <code>wb.compare(tape, {})</code></p>", runs)
-        link = self._session.link(COMPARE, self._session.address.run, others=tuple(names))
-        return html('<p><a href="{}">Compare with the run</a></p>', link)
+        rows = [(fork.question.name, table_cell(fork.state, "long")) for fork in self.asked]
+        self._results.object = html('<div role="status">{}</div>', data_table((), rows))
