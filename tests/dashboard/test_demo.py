@@ -50,4 +50,4 @@ def test_timelines_never_put_an_effect_before_its_cause(recording: Recording) ->
     middle = recording.count // 2
     assert rank[middle] == len(recording.tape.wb.past(middle))
     merged = recording.tape["events"].dataset["kind"].values == int(Kind.MERGED)
-    assert merged.sum() == recording.numbers()["merge"]
+    assert merged.sum() == len(recording.places("merge"))

@@ -34,7 +34,6 @@ def test_lanes_are_sorted_pinned_and_hidden_and_come_back() -> None:
     assert hidden.rows(range(4)) == (1, 2) and "2 of 4 learners" in lanes_html(hidden, range(4))
     assert press(hidden, "all").rows(range(4)) == (1, 3, 2, 0)
     assert press(hidden, "number").rows(range(4)) == (1, 2)
-    assert press(hidden, "idle").collapsed and not press(press(hidden, "idle"), "idle").collapsed
     assert press(press(hidden, "hidden", 3), "hidden", 0) == pinned
     assert press(choice, "nonsense") == press(choice, "hidden", 9) == choice
 

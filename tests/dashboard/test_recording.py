@@ -32,7 +32,7 @@ def test_stepping_goes_there_and_back_and_stays_at_the_ends(recording: Recording
         while (following := recording.step(at, by, forward=True)) != at:
             places.append(following)
             at = following
-        assert places == np.flatnonzero(kinds == int(kind)).tolist() and len(places) == recording.numbers()[by] > 0
+        assert places == np.flatnonzero(kinds == int(kind)).tolist() and len(places) == len(recording.places(by)) > 0
         assert [recording.step(b, by, forward=False) for b in places[1:]] == places[:-1]
     assert recording.step(0, "event", forward=False) == 0
     assert recording.step(recording.count - 1, "event", forward=True) == recording.count - 1

@@ -117,9 +117,8 @@ def show(site: Site) -> Any:
     role = site.access.role(token, request.headers.get("Host", ""), request.cookies)
     if role is None:
         document.title = "workbench"
-        return style.page(
-            style.header("", "", [], current="workbench"), style.card(token_form(request.arguments)), Browser()
-        )
+        header = style.pane(style.header_html("", (), (), current="workbench"))
+        return style.page(header, style.card(token_form(request.arguments)), Browser())
     if role == "control" and set_cookie(site.access, request):
         token = document.template_variables["address_token"] = site.access.address_token
     address = address_of(request.arguments)

@@ -138,33 +138,14 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
 
 GONE: tuple[str, ...] = ("left", "ended", "removed")
 """Reasons of a planned departure, as opposed to a loss."""
-NOTABLE = frozenset(
-    {
-        Kind.SYNCER_STARTED,
-        Kind.ROUNDS_BEGAN,
-        Kind.LEARNER_ADDED,
-        Kind.LEARNER_JOINED,
-        Kind.LEARNER_HEALED,
-        Kind.LEARNER_LOST,
-        Kind.LEARNER_STARVED,
-        Kind.LEARNER_STALLED,
-        Kind.QUORUM_LOST,
-        Kind.QUORUM_REGAINED,
-        Kind.SELF_STOPPED,
-        Kind.RUN_ENDED,
-        Kind.FRAGMENT_DROPPED,
-        Kind.MERGED,
-        Kind.ROUND_SKIPPED,
-        Kind.ROUND_ABORTED,
-        Kind.SETTING_CHANGED,
-        Kind.SETTING_REFUSED,
-        Kind.PROCESS_STARTED,
-        Kind.PROCESS_ENDED,
-        Kind.FAULT_INJECTED,
-        Kind.FAULT_ENDED,
-        Kind.EVALUATED,
-    }
-)
+NOTABLE = frozenset(map(Kind, SENTENCES)) - {
+    Kind.STEP_ENDED,
+    Kind.FRAGMENT_CAPTURED,
+    Kind.FRAGMENT_ARRIVED,
+    Kind.UPDATE_FOLDED,
+    Kind.ROUND_OPENED,
+    Kind.STORAGE_FREED,
+}
 """Kinds of event that a list shows; the others are routine."""
 
 

@@ -18,7 +18,7 @@ class LaneChoice(msgspec.Struct, frozen=True):
     """Choice and order of the lanes.
 
     order: learners from top to bottom; those that are not named follow by number
-    collapsed: whether times without any activity are compressed
+    collapsed: whether a layout file of an earlier release compressed idle times
     """
 
     order: LearnerIds = ()
@@ -49,7 +49,6 @@ class LaneChoice(msgspec.Struct, frozen=True):
             "late": {"order": tuple(sorted(behind, key=lambda m: (-behind[m], m)))},
             "number": {"order": ()},
             "all": {"pinned": (), "hidden": ()},
-            "idle": {"collapsed": not self.collapsed},
         }
         return msgspec.structs.replace(self, **ways.get(what, {}))
 
@@ -79,7 +78,6 @@ WAYS = (
 """Buttons for all lanes: message, text, meaning."""
 LATE_MAX = 12
 """Most learners whose lateness is named."""
-IDLE = ("idle", "collapse idle times", "collapse idle times: shorten times in which no shown process does anything")
 
 
 def lateness(message: Mapping[str, Any], before: str, behind: Mapping[int, float], when: str = "") -> str:
@@ -96,22 +94,9 @@ def lateness(message: Mapping[str, Any], before: str, behind: Mapping[int, float
     return f"Sorted by versions behind{' ' * bool(when)}{when}, mean over fragments: {listed}{rest}." if listed else ""
 
 
-def lanes_html(
-    choice: LaneChoice,
-    learners: Sequence[int],
-    *,
-    unfolded: bool = False,
-    can_collapse: bool = False,
-    late: str = "",
-    colours: str = "",
-) -> str:
-    """Return the buttons, folded at first.
-
-    ``late`` says how late learners are, if that sorted them; ``colours`` says what the lanes' colours are.
-    """
+def lanes_html(choice: LaneChoice, learners: Sequence[int], *, unfolded: bool = False, late: str = "") -> str:
+    """Return the buttons, folded at first; ``late`` says how late learners are, if that sorted them."""
     ways = join(do("lanes", text, meaning, how=how) for how, text, meaning in WAYS)
-    if can_collapse:
-        ways += do("lanes", IDLE[1], IDLE[2], pressed=choice.collapsed, how=IDLE[0])
     shown = choice.rows(learners)
     left_out = [m for m in learners if m not in shown]
     rows = join(_row(choice, m) for m in (*shown, *left_out))
@@ -119,12 +104,10 @@ def lanes_html(
     pinned = ", ".join(f"L{m}" for m in choice.pinned if m in shown)
     sorted_by = html('<p class="quiet">{}</p>', late) if late and choice.order else ""
     note = html(", {} pinned", pinned) if pinned else ""
-    state = " open" if unfolded else ""
-    note += html(' <span class="quiet small">· {}</span>', colours) if colours else ""
     return html(
         '<details class="lanes"{state}><summary>{summary}</summary><div class="dos">{buttons}</div>{order}'
         '<div class="chips">{chips}</div></details>',
-        state=state,
+        state=" open" if unfolded else "",
         summary=summary + note,
         buttons=ways,
         order=sorted_by,

@@ -13,7 +13,7 @@ from workbench.utils.finding import Finding
 from workbench.views.markup import data_table, html, join
 from workbench.views.page_parts import PARTS_CSS, ButtonRank, button_html, declarations
 
-TEXT, LINE, CARD, PAST, FUTURE = (f"var(--wb-{name})" for name in ("text", "line", "card", "past", "future"))
+LINE, CARD, PAST = (f"var(--wb-{name})" for name in ("line", "card", "past"))
 """Variables of `workbench.views.page_parts.COLOURS` for styles that are written in Python."""
 
 
@@ -143,17 +143,6 @@ def column(*parts: Any, share: int = 1, least: int = 420) -> pn.Column:
     """Return the style of a column of `beside`: its share of the width, and its least width [pixels]."""
     styles = {"flex": f"{share} 1 {least}px", "min-width": "0", "gap": f"{SPACE}px", "height": "auto"}
     return pn.Column(*parts, sizing_mode="stretch_width", margin=0, styles=styles, stylesheets=[NO_GAP])
-
-
-def header(
-    name: str,
-    badges: str | Sequence[str],
-    links: Iterable[tuple[str, str]],
-    pages: Sequence[tuple[str, str]] = (),
-    current: str = "",
-) -> pn.pane.HTML:
-    """Return the header of a page; the arguments are those of `header_html`."""
-    return pane(header_html(name, [badges] if isinstance(badges, str) else badges, links, pages, current))
 
 
 def header_html(

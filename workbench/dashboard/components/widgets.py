@@ -51,7 +51,7 @@ class LearnerGrid(Component):
     chosen: the selected learner, -1 for none
     """
 
-    scripts = ("grid",)
+    scripts = ("make", "grid")
     cells = param.List(default=[])
     chosen = param.Integer(default=-1)
 
@@ -63,7 +63,7 @@ class EventList(Component):
       stands there)
     """
 
-    scripts = ("events",)
+    scripts = ("make", "events")
     rows = param.List(default=[])
     label = param.String(default="events")
 
@@ -88,15 +88,6 @@ class Dial(Component):
     problem = param.String(default="")
     pace = param.Integer(default=40)
 
-
-SHEET = (
-    ("?", "these keys"),
-    ("Ctrl+K", "all commands"),
-    ("T", "dark or light"),
-    ("Tab", "next control"),
-    ("Esc", "close what lies on top"),
-)
-"""Keys of every page, with their meanings."""
 
 PaletteCommand = list[Any]
 """Name of a command, its key (``M``, ``Shift ←``; "" for none), and the message that both send: ``{"do": …}``."""
@@ -142,8 +133,7 @@ class Browser(Component):
 
     place: ``address`` to show in the address line without loading a page; ``replace``: without an entry in the history
     to: address that the browser opens once this is set
-    sheet: keys with what they do, shown on ``?``
-    signs: signs of the states of learners with their meanings, shown there too
+    signs: signs of the states of learners with their meanings, shown on ``?`` below the keys
     commands: offered on Ctrl+K, and run by their keys
     places: example of a place that may be typed there; it comes as ``{"do": "find", "text": …}``. "" on other pages.
     seen: tag of the part to scroll to
@@ -155,10 +145,9 @@ class Browser(Component):
     pong: counts the answers to pings; -1 asks for no more
     """
 
-    scripts = ("known", "palette", "cell", "browser")
+    scripts = ("make", "known", "palette", "cell", "browser")
     place = param.Dict(default={})
     to = param.String(default="")
-    sheet = param.List(default=[list(row) for row in SHEET])
     signs = param.List(default=SIGNS)
     commands = param.List(default=list(COMMON))
     places = param.String(default="")
@@ -191,11 +180,6 @@ class Browser(Component):
     def offer_file(self, name: str, kind: str, data: bytes) -> None:
         self.file = {"name": name, "type": kind, "data": base64.b64encode(data).decode()}
         self.file = {}
-
-
-def sheet_of(*more: tuple[str, str]) -> list[Any]:
-    """Return the keys of a page, after those of every page."""
-    return [list(row) for row in (*more, *SHEET)]
 
 
 class DescribedFigure:

@@ -11,7 +11,7 @@ from workbench.dashboard.components.callbacks import Timer
 from workbench.dashboard.components.curve_grid import CurveGrid
 from workbench.dashboard.components.event_text import preset_words, row_of
 from workbench.dashboard.components.tabs import Tabs
-from workbench.dashboard.components.widgets import COMMON, Browser, EventList, sheet_of, take_commands, take_html
+from workbench.dashboard.components.widgets import COMMON, Browser, EventList, take_commands, take_html
 from workbench.dashboard.layout_files import LOAD_LAYOUT, open_layout
 from workbench.dashboard.live import vitals
 from workbench.dashboard.live.commands import add
@@ -31,13 +31,6 @@ from workbench.views.page_parts import StateTone, heading_html
 from workbench.views.run_heading import heading_of
 from workbench.views.status import Alert, ended_cell, live_cell, state_of
 
-SHEET = (
-    ("1 … 9", "choose L0 … L8"),
-    ("K", "kill the chosen learner, or revive it"),
-    ("← →", "previous, next merge"),
-    ("W S F", "zoom in, zoom out, the whole run so far"),
-    ("End", "back to now"),
-)
 MOVES = (
     ("previous merge", "←", "previous"),
     ("next merge", "→", "next"),
@@ -137,7 +130,7 @@ class LiveView:
         self.tabs = Tabs(
             contents, session.address.tab if session.address.tab in TABS else TABS[0], lambda name: self._refresh()
         )
-        self.browser = Browser(sheet=sheet_of(*SHEET), image_name=session.address.run, share_token=session.share_token)
+        self.browser = Browser(image_name=session.address.run, share_token=session.share_token)
         self.browser.on_message = self._on_message
         self.timer: Timer | None = None
         self._due_s = self._ticked_s = self._drawn_s = 0.0

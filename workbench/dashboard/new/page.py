@@ -56,7 +56,7 @@ OFFERED = {**QUESTIONS, "paper": PAPER_QUESTION}
 class Upload(Component):
     """A button that sends a file in parts: ``{"name", "size", "at", "data"}``; ``status`` stands beside it."""
 
-    scripts = ("upload",)
+    scripts = ("make", "upload")
     status = param.String(default="")
 
 

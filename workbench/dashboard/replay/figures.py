@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-import xarray as xr
 from bokeh.events import SelectionGeometry, Tap
 from bokeh.models import BoxSelectTool
 from bokeh.models.annotations import BoxAnnotation, Span
@@ -54,15 +53,6 @@ class TimeFigure:
         self._range.update(left=left, right=right, visible=span_s is not None)
 
 
-def rendered(tape: xr.DataTree, name: str, theme: str, smooth: int = -1, **options: Any) -> Any:
-    """Return a Bokeh figure of a whole run, smoothed by some percent. This blocks for up to seconds."""
-    if name in RUN_FIGURES:
-        options = {"height": RUN_FIGURE_HEIGHT, **RUN_FIGURES[name], **options}
-    if smooth > 0 and name in SMOOTHED:
-        options["smooth"] = smooth / 100
-    return figure_style.rendered(getattr(views, name)(tape, theme=theme, **options))
-
-
 class RunFigure:
     """One figure of the whole run. Drawing it blocks for up to seconds.
 
@@ -74,7 +64,9 @@ class RunFigure:
         self, recording: Recording, name: str, smooth: int, theme: str, chosen: RangeCallback, picked: PickCallback
     ) -> None:
         self.name = name
-        self.figure = rendered(recording.tape, name, theme, smooth)
+        options = RUN_FIGURES[name] | ({"smooth": smooth / 100} if smooth > 0 and name in SMOOTHED else {})
+        figure = getattr(views, name)(recording.tape, height=RUN_FIGURE_HEIGHT, theme=theme, **options)
+        self.figure = figure_style.rendered(figure)
         if not self.figure.right:
             self.figure.min_border_right = 16
         self._over_time = TimeFigure(self.figure, theme, chosen) if name in OVER_TIME else None

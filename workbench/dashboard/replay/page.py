@@ -15,13 +15,13 @@ from workbench.dashboard.components.layouts import choice_in, lane_commands, lan
 from workbench.dashboard.components.select import select
 from workbench.dashboard.components.tabs import Tabs
 from workbench.dashboard.components.timeline import Timeline
-from workbench.dashboard.components.widgets import COMMON, TAKE, Browser, PaletteCommand, sheet_of, take_commands
+from workbench.dashboard.components.widgets import COMMON, TAKE, Browser, PaletteCommand, take_commands
 from workbench.dashboard.folders import has_live_page
 from workbench.dashboard.layout_files import LOAD_LAYOUT, open_layout
 from workbench.dashboard.replay.exports import ShareCard
 from workbench.dashboard.replay.feed import TimelineFeed, View
 from workbench.dashboard.replay.figure_updates import RUN_FIGURES, SMOOTHED, SMOOTHINGS, USUAL_FIGURE, ReplayFigures
-from workbench.dashboard.replay.playback import COMMANDS, SHEET
+from workbench.dashboard.replay.playback import COMMANDS
 from workbench.dashboard.replay.recording import STEPS, EventDetails, Recording
 from workbench.dashboard.replay.result import ResultPanel, interesting_event, worst_fault_s
 from workbench.dashboard.replay.search import EXAMPLE, PatternSearch, event_of, is_meant, known_pattern
@@ -115,7 +115,7 @@ class ReplayView:
         self._begun_s: float | None = None
         self._late, self._noted_event = "", -1
         name = session.address.run.rpartition("/")[2]
-        self.browser = Browser(sheet=sheet_of(*SHEET), places=EXAMPLE, image_name=name, share_token=session.share_token)
+        self.browser = Browser(places=EXAMPLE, image_name=name, share_token=session.share_token)
         self.browser.on_message, self.browser.commands = self._on_message, commands(recording)
         can_ask = session.may_control and not recording.tape.attrs.get("imported")
         self.timeline = Timeline(can_ask=can_ask, page_keys=not session.embedded, tags=["timeline"])

@@ -44,20 +44,3 @@ COMMANDS: list[PaletteCommand] = [
     ["choose no learner", "0", {"do": "learner", "learner": ""}],
 ]
 """Commands of every tape."""
-SHEET = (
-    ("Space", "play, pause"),
-    ("← →", "previous, next merge"),
-    ("Shift ← →", "previous, next merge that lacks a learner"),
-    ("P N", "previous, next fault"),
-    ("Shift+E E", "previous, next exclusion"),
-    (", .", "previous, next event, of the chosen learner if there is one"),
-    ("Home End", "start, end of the run"),
-    ("W S F", "zoom in, zoom out, the whole run"),
-    ("A D", "show an earlier, a later part"),
-    ("1 … 9", "choose L0 … L8; 0: none"),
-    ("C", "past and future of the event: show, or hide"),
-    ("M", "hold the event's past and future, or follow the cursor"),
-    ("R", "begin a selection at the cursor, end it there"),
-    ("/ G", "a place as merge 7, a pattern as sent, excluded, sent, or a command"),
-    ("Shift+X X", "previous, next match"),
-)

@@ -180,9 +180,6 @@ class Recording:
         """Return a whole column of /events."""
         return self._tables["events"][name]
 
-    def numbers(self) -> dict[str, int]:
-        return {by: len(self.places(by)) for by in (*PLACES, "exclusion")}
-
     def at_time(self, time_s: float) -> int:
         """Return the last event at a time."""
         return max(self._events.everything.count_until(time_s, "right", self._tables.since_began) - 1, 0)

@@ -50,10 +50,8 @@ function connect(model, cell) {
   const dialog = (title, fill) => {
     const before = dialogs.querySelector("dialog.wb[open]");  // a closed one stays until the next frame
     if (before) { before.close(); return; }
-    const box = document.createElement("dialog"), head = document.createElement("h2");
-    const close = document.createElement("button");
-    box.className = "wb"; box.setAttribute("aria-label", title);
-    head.textContent = title; close.textContent = "close";
+    const box = make("dialog", "wb"), head = make("h2", "", title), close = make("button", "", "close");
+    box.setAttribute("aria-label", title);
     close.addEventListener("click", () => box.close());
     box.addEventListener("close", () => box.remove());
     box.append(head); fill(box); box.append(close);
@@ -61,23 +59,15 @@ function connect(model, cell) {
     box.showModal();
   };
   const sheet = () => dialog("Keys of this page", box => {
-    const table = document.createElement("table");
-    for (const [keys, what] of model.sheet) {
-      const row = table.insertRow(), cell = row.insertCell();
-      for (const key of keys.split(" ")) {
-        const kbd = document.createElement("kbd");
-        kbd.textContent = key; cell.append(kbd, " ");
-      }
-      row.insertCell().textContent = what;
-    }
-    const head = document.createElement("h2"), signs = document.createElement("div");
-    head.textContent = "Signs of learners"; signs.className = "signs";
+    const keys = make("ul", "commands keys"), signs = make("div", "signs");
+    const palette = [model.places ? "a command, a place as merge 7, or a pattern" : "all commands", "Ctrl+K /"];
+    keys.append(...[palette, ...model.commands].filter(([, key]) => key).map(commandRow));
     for (const [sign, words] of model.signs) {
-      const entry = document.createElement("span"), mark = document.createElement("b");
-      mark.textContent = sign; mark.setAttribute("aria-hidden", "true");
-      entry.append(mark, " " + words); signs.append(entry);
+      const mark = make("b", "", sign);
+      mark.setAttribute("aria-hidden", "true");
+      signs.appendChild(make("span")).append(mark, " " + words);
     }
-    box.append(table, head, signs);
+    box.append(keys, make("h2", "", "Signs of learners"), signs);
   });
 
   const copied = async (what, text) => {

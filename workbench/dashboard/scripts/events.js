@@ -17,19 +17,16 @@ export function render({ model, el }) {
     list.setAttribute("aria-label", model.label);
     list.tabIndex = model.rows.some(data => data.event >= 0) ? -1 : 0;  // who has no mouse can scroll it
     list.replaceChildren(...model.rows.map(data => {
-      const row = document.createElement("div");
-      row.className = "row " + data.rel + (data.at ? " at" : "");
+      const row = make("div", "row " + data.rel + (data.at ? " at" : ""));
       row.setAttribute("role", "listitem");
       if (data.rel) {
-        const sign = document.createElement("span");
-        sign.className = "sign"; sign.textContent = SIGNS[data.rel]; sign.title = MEANINGS[data.rel];
+        const sign = make("span", "sign", SIGNS[data.rel]);
+        sign.title = MEANINGS[data.rel];
         row.append(sign);
         row.classList.add("signed");
       }
       for (const key of ["time", "who", "text"]) {
-        const cell = document.createElement(key === "time" && data.event >= 0 ? "button" : "span");
-        cell.className = key; cell.textContent = data[key];
-        row.append(cell);
+        row.append(make(key === "time" && data.event >= 0 ? "button" : "span", key, data[key]));
       }
       if (data.event >= 0) {
         const button = row.querySelector("button");

@@ -1,20 +1,18 @@
 export function render({ model, el }) {
-  const grid = document.createElement("div");
-  grid.className = "grid";
+  const grid = make("div", "grid");
   el.append(grid);
-  const part = (name, tag) => { const element = document.createElement(tag || "div"); element.className = name; return element; };
-  const make = number => {
-    const cell = part("cell");
+  const makeCell = number => {
+    const cell = make("div", "cell");
     cell.setAttribute("role", "group");
-    const top = part("top"), label = part("label", "button");
+    const top = make("div", "top"), label = make("button", "label");
     label.type = "button";
     top.append(label);
-    const state = part("state"), numbers = part("numbers"), note = part("note");
+    const state = make("div", "state"), numbers = make("div", "numbers"), note = make("div", "note");
     cell.append(top, state, numbers, note);
     cell.addEventListener("click", () => model.send_msg({ choose: number }));
     return { cell, label, state, numbers, note };
   };
-  const more = part("more");  // where cells have no room for numbers: those of the chosen one
+  const more = make("div", "more");  // where cells have no room for numbers: those of the chosen one
   el.append(more);
   const set = (node, text) => { if (node.textContent !== text) node.textContent = text; };
   const made = [];
@@ -25,7 +23,7 @@ export function render({ model, el }) {
     set(more, many && chosen ? [chosen.label + " " + chosen.word, chosen.numbers, chosen.note].filter(Boolean).join(" · ") : "");
     while (made.length > cells.length) made.pop().cell.remove();
     cells.forEach((data, number) => {
-      if (number === made.length) { const nodes = make(number); made.push(nodes); grid.append(nodes.cell); }
+      if (number === made.length) { const nodes = makeCell(number); made.push(nodes); grid.append(nodes.cell); }
       const nodes = made[number], word = data.label + " " + data.word;
       set(nodes.label, data.label); set(nodes.state, data.sign + " " + data.word);
       set(nodes.numbers, data.numbers); set(nodes.note, data.note); nodes.note.title = data.note;

@@ -1,3 +1,10 @@
+const commandRow = ([text, keys]) => {
+  const row = make("li");
+  row.append(make("span", "", text));
+  for (const key of keys.split(" ").filter(Boolean)) row.append(" ", make("kbd", "", key));
+  return row;
+};
+
 // Everything that can be done on a page, found by typing; what no command is named is handed on as a place to go to.
 const openPalette = (dialog, commands, act, places) => dialog("Commands", box => {
   const input = document.createElement("input"), list = document.createElement("ul");
@@ -23,13 +30,8 @@ const openPalette = (dialog, commands, act, places) => dialog("Commands", box =>
     shown = commands.filter(([text]) => words.every(word => text.toLowerCase().includes(word)));
     if (places && input.value.trim()) shown = [...shown, ["go to " + input.value.trim(), "", { do: "find", text: input.value.trim() }]];
     list.replaceChildren(...shown.map(([text, keys, message], number) => {
-      const row = document.createElement("li"), name = document.createElement("span");
+      const row = commandRow([text, keys]);
       row.id = "wb-command-" + number; row.setAttribute("role", "option");
-      name.textContent = text; row.append(name);
-      for (const key of keys.split(" ").filter(Boolean)) {
-        const kbd = document.createElement("kbd");
-        kbd.textContent = key; row.append(" ", kbd);
-      }
       row.addEventListener("click", () => run(message));
       return row;
     }));

@@ -1,8 +1,7 @@
 const PART = 262144;  // bytes of one message
 export function render({ model, el }) {
-  const button = document.createElement("button"), input = document.createElement("input");
-  const status = document.createElement("span");
-  button.type = "button"; button.className = "do"; button.textContent = "upload dataset";
+  const button = make("button", "do", "upload dataset"), input = make("input"), status = make("span");
+  button.type = "button";
   status.setAttribute("role", "status");
   input.type = "file"; input.hidden = true;
   button.addEventListener("click", () => input.click());
