@@ -117,7 +117,7 @@ def changes_for(config: RunConfig, budget: dict[str, float]) -> dict[str, Any]:
         changes["until.tokens"] = math.ceil(budget["tokens"])
     # The length of an epoch is known at the start.
     if not config.inner.horizon and "epochs" not in budget and sets_lr_schedule(config):
-        steps = horizon_of(config)
+        steps = min(horizon_of(config), NO_LIMIT)  # a run without a limit of rounds plans even more steps
         if "tokens" in budget:
             steps = max(1, math.ceil(budget["tokens"] / step_tokens(config)))
         changes["inner.horizon"] = steps
