@@ -76,7 +76,7 @@ def live(page: Any, address: str, runs: Path) -> None:
         write_note(run.path, "What is the grace window worth?")
         run.wait(rounds=MERGES)
         page.goto(f"{address}&page=live&run={runs.name}/lab&learner=1")
-        page.get_by_label("grace window").select_option("none")
+        page.get_by_label("grace window", exact=True).select_option("none")
         run.wait(rounds=run.status()["merges"] + MERGES)
         page.get_by_role("button", name="What if not?").click()
         page.get_by_role("button", name="Look further").wait_for()
@@ -89,7 +89,7 @@ def study(page: Any, address: str, runs: Path) -> None:
     page.goto(f"{address}&page=new")
     page.get_by_role("button", name="start 15 runs").click()
     page.get_by_role("button", name="Add 5 seeds").wait_for(timeout=600_000)
-    page.get_by_role("img", name="figure: Paired difference").wait_for()
+    page.get_by_role("img", name="figure: Tokens saved").wait_for()
     page.wait_for_timeout(5_000)
     save(page, "study")
 
@@ -97,7 +97,7 @@ def study(page: Any, address: str, runs: Path) -> None:
 def replay(page: Any, address: str, runs: Path) -> None:
     """Show the demo tape as it opens: during its kill."""
     page.goto(f"{address}&page=replay&run={DEMO.name}")
-    page.locator(".tl-finding").wait_for()
+    page.locator(".tl-cost").first.wait_for()
     page.locator(".run-heading .state").wait_for()
     save(page, "replay", 810)
 
@@ -106,7 +106,7 @@ def what_if(page: Any, address: str, runs: Path) -> None:
     """Lay the demo tape beside the same run without its kill."""
     wb.what_if(DEMO, without=["kill"], out=runs / "without-the-kill")
     page.goto(f"{address}&page=compare&run={DEMO.name}&others={runs.name}/without-the-kill")
-    page.locator("canvas").nth(1).wait_for()
+    page.get_by_role("img", name="figure: Tokens saved").wait_for()
     page.wait_for_timeout(3_000)
     save(page, "what-if")
 
