@@ -15,7 +15,7 @@ from workbench.analysis.compare.injected_faults import (
     ADDED,
     WITHOUT,
 )
-from workbench.analysis.compare.setting_history import SettingHistory
+from workbench.analysis.compare.setting_history import for_readers
 from workbench.analysis.compare.settings import naming
 from workbench.analysis.compare.standings import comparison_finding
 from workbench.analysis.merge_reasons import Why
@@ -114,13 +114,11 @@ def _spread(interval: tuple[float, float, float] | None, compared: Quantity) -> 
 
 
 def value_text(value: Any) -> str:
-    if isinstance(value, SettingHistory):
-        value = value.for_readers
     if isinstance(value, dict):
         value = [f"{key} = {item}" for key, item in value.items()]
     if isinstance(value, list | tuple):
         value = ", ".join(map(str, value))
-    text = "–" if value is None else str(value).strip().replace("\n", " ") or "none"
+    text = "–" if value is None else str(for_readers(value)).strip().replace("\n", " ") or "none"
     return text if len(text) <= VALUE_MAX else f"{text[: VALUE_MAX - 1]}…"
 
 
@@ -195,7 +193,7 @@ DIGEST = re.compile(r"[_@][0-9a-f]{16}\b")
 def names_of(comparison: Comparison, names: Sequence[str], *, as_data: bool = False) -> list[str]:
     """Return a name for each run: the values of the settings that differ, else the last part of its own name.
 
-    as_data: spell two values as ``compare --json`` does, "rounds 16, adaptive", whose comma would split a sentence
+    as_data: spell them as ``compare --json`` does, "rounds 16, adaptive", whose comma would split a sentence
     """
     varied = naming(comparison.settings, [run["method"] for run in comparison.runs]) or comparison.settings
     own = [DIGEST.sub("", name.rpartition("/")[2]) for name in names]
@@ -205,6 +203,8 @@ def names_of(comparison: Comparison, names: Sequence[str], *, as_data: bool = Fa
         varied = {key: values for key, values in varied.items() if key != "clock"}
     if len(varied) > KEYS_MAX:
         return own
+    if not as_data:
+        varied = {key: list(map(for_readers, values)) for key, values in varied.items()}
     for number in range(len(own)):
         parts = {key: text for key, values in varied.items() if (text := DIGEST.sub("", _value(key, values, number)))}
         if 0 < len(listed := ", ".join(parts.values())) <= NAME_MAX:

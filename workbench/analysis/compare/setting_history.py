@@ -25,17 +25,21 @@ class SettingHistory(str):
         history.changes = changes
         return history
 
-    @property
-    def for_readers(self) -> str:
-        """The text for pages. A round is numbered by its step, which readers would take for a count of rounds.
 
-        >>> SettingHistory(1, [(3, 3420)]).for_readers
-        '1 → 3 at step 3,420'
-        """
-        texts = [_plain(self.first)]
-        for value, step in self.changes:
-            texts.append(f"{_plain(value)} at its end" if step is None else f"{_plain(value)} at step {step:,}")
-        return " → ".join(texts)
+def for_readers(setting: Any) -> Any:
+    """Return a history as pages word it, and any other value as it is.
+
+    A round is numbered by its step, and readers would take that number for a count of rounds.
+
+    >>> for_readers(SettingHistory(1, [(3, 3420)]))
+    '1 → 3 at step 3,420'
+    """
+    if not isinstance(setting, SettingHistory):
+        return setting
+    texts = [_plain(setting.first)]
+    for value, step in setting.changes:
+        texts.append(f"{_plain(value)} at its end" if step is None else f"{_plain(value)} at step {step:,}")
+    return " → ".join(texts)
 
 
 def values_of(setting: Any) -> list[Any]:

@@ -17,7 +17,7 @@ from workbench.analysis.compare.injected_faults import (
     ADDED,
     WITHOUT,
 )
-from workbench.analysis.compare.setting_history import SettingHistory, values_of
+from workbench.analysis.compare.setting_history import SettingHistory, for_readers, values_of
 from workbench.analysis.compare.settings import settings_of
 from workbench.analysis.metrics.goodput import time_shares
 from workbench.analysis.metrics.rounds import pace
@@ -241,9 +241,7 @@ def differing(settings: Sequence[Mapping[str, Any]]) -> list[str]:
 def _text(value: Any) -> str:
     if value in (None, ""):
         return "none"
-    if isinstance(value, SettingHistory):
-        return value.for_readers
-    return value if isinstance(value, str) else shown(value)
+    return str(for_readers(value)) if isinstance(value, str) else shown(value)
 
 
 def matches(query: str, name: str, run: RunSummary) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+import holoviews as hv
 import numpy as np
 import xarray as xr
 from bokeh.core.properties import value
@@ -66,9 +67,12 @@ def comparison_figures(judge: Judge, finding: Finding, unit: str, choice: Figure
     style, sides = FigureStyle.of(None, HEIGHT, choice.theme), judge.sides.values()
     tapes = {side.name: [run.tape for run in side.runs] for side in sides}
     (curves,) = training_curves(tapes, x=choice.x, metrics=["val_loss"], height=HEIGHT, theme=choice.theme)
-    figures = {"curves": curves, "savings": savings_figure(finding.tokens_saved, style)}
+    savings = [curve._replace(position=list(tapes).index(curve.name)) for curve in finding.tokens_saved]
+    figures = {"curves": curves, "savings": savings_figure(savings, style)}
     if any(len(side.by_seed) > 1 for side in sides):
         figures |= seeds_of_sides(judge, unit, style)
+    for line in curves.traverse(specs=[hv.Curve])[:1]:
+        line.opts(line_width=4, backend="bokeh")  # the first stays visible where another lies on it
     drawn = {name: _compact(rendered(figure), "") for name, figure in figures.items()}
     evaluations = [run.record.curve for side in sides for run in side.runs]
     at, losses = (np.concatenate([curve[key] for curve in evaluations]) for key in (choice.x, "loss"))
