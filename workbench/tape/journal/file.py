@@ -186,9 +186,7 @@ def _read_header(file: Any, path: Path, size: int) -> tuple[dict[str, Any], int]
         if length <= min(HEADER_BYTES_MAX, size - HEAD.size):
             parsed = next_frame(memoryview(head + file.read(length)), 0)
     if parsed is None or parsed[0] != HEADER:
-        raise TapeError(
-            f"{path} is not a journal of this workbench: its first {min(size, HEAD.size)} bytes are not a header"
-        )
+        raise TapeError(f"{path} is not a journal of this workbench, or its header is damaged")
     header = _decode(_header, parsed[1], path)
     if header.get("magic") != MAGIC:
         raise TapeError(f"{path} is not a journal of this workbench: its header lacks {MAGIC!r}")
