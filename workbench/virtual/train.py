@@ -450,9 +450,9 @@ def train_under(
     ``elastic_data_parallel``, each learner suffers the outages of the whole cluster.
 
     A batch holds whole sequences, so its size matches the share of working slices only on average. With 23 of 24 slices
-    and a batch size of 8, every third batch has 7 sequences. A training script needs ``keep_batch``, and a custom data
-    function always has it. Without it, real learners first compile their step for each smaller batch size that the
-    outages will cause.
+    and a batch size of 8, every third batch has 7 sequences. A training script or a custom data function always has
+    ``keep_batch``. Without it, real learners first compile their step for each smaller batch size that the outages will
+    cause.
 
     The runs replay bit for bit, and ``what-if`` can leave an outage out. After an outage of more than three steps it
     may need ``--resimulate``.
