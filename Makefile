@@ -31,7 +31,7 @@ export PYTHONDONTWRITEBYTECODE :=
 .PHONY: help setup demo check bench science format docs reference pictures notebooks cpu-seconds lock clean
 
 help:
-	@echo "make demo    train tiny-4 in real processes, kill two learners, replay the tape, report"
+	@echo "make demo    train tiny-4 in real processes, kill two learners, replay the tape"
 	@echo "make test    the quick tests, one real kill-and-replay and one browser test; make quick is the same"
 	@echo "make test-rest  the other tests of CI: processes, browser, notebooks, long ones, the manual's commands"
 	@echo "make test-slow  soaks, searches, large downloads, and further seeds and variants of tests in CI"
@@ -73,7 +73,6 @@ demo: $(RUNTIME)
 	rm -rf $(DEMO)
 	$(BIN)/workbench train --preset tiny-4 --set machine.min_step_s=0.05 --faults data/demo-faults.toml --out $(DEMO)
 	$(BIN)/workbench replay $(DEMO)
-	$(BIN)/workbench inspect $(DEMO)
 	$(PY) -m tests.benchmarks.bar $(DEMO)
 
 test: $(STAMP)
