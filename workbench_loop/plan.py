@@ -11,7 +11,11 @@ from pathlib import Path
 PLAN_VARIABLE = "WORKBENCH_LOOP_PLAN"
 """Environment variable with the path of the plan, which exists until the copy has joined."""
 FIRST_REVISION = 1
-"""Behaviour of the client that observed nothing. A run keeps the revision that it began with, so that it replays."""
+"""Behaviour of the client that observed nothing. A run keeps the revision that it began with, so that it replays.
+
+Its scheduler steps once for each update, the run chooses a Trainer's examples, and batch statistics are the only
+buffers that are merged.
+"""
 SECOND_REVISION = 2
 """Behaviour of the client whose copies each had their own start, and whose ranks all got the state of rank 0."""
 REVISION = 3

@@ -1,6 +1,6 @@
 """Extents as the root attribute of a closed tape. A reader without them computes them.
 
-See docs/reference/compatibility.md, "Extents of tapes".
+See docs/design/files.md, "Extents of tapes".
 """
 
 from __future__ import annotations
