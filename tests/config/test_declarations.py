@@ -10,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from workbench.config import RunConfig, flatten, from_toml
 from workbench.config.keys import CHOICES, SETTINGS
+from workbench.utils.files import write_toml
 
 ROOT = Path(__file__).parents[2]
 LINE = """
@@ -64,3 +66,26 @@ def test_every_setting_says_what_it_is() -> None:
         if setting.acts_with:
             other, *values = setting.acts_with
             assert set(values) <= {*CHOICES.get(other, [""]), *([None] if SETTINGS[other].optional else [])}, key
+
+
+@pytest.mark.parametrize(
+    ("values", "earlier"),
+    [
+        ({}, {"model.numerics": 1, "max_staleness": 0, "early_pull": False}),
+        ({}, {"early_pull": True}),  # max_staleness, which is as old, is there
+        ({"inner.batch": 6}, {"eval_batch": 6, "data.holdout": "files", "data.files": "all"}),
+        ({}, {"data.revision": 2, "data.format": "auto", "inner.grad_reduction": "step"}),
+        ({"inner.mesh": "data=2"}, {"inner.grad_reduction": "micro_batch"}),
+        (
+            {"data.source": "path", "data.path": "texts"},
+            {"data.revision": 1, "data.format": "raw", "data.sampling": "random"},
+        ),
+    ],
+)
+def test_a_key_that_a_stored_configuration_lacks_has_its_value_of_that_time(values, earlier) -> None:
+    stored = {key: value for key, value in (flatten(RunConfig()) | values).items() if key not in earlier}
+    assert flatten(from_toml(write_toml(stored))) == stored | earlier
+
+
+def test_a_few_lines_are_no_stored_configuration() -> None:
+    assert from_toml("eval_batches = 3") == RunConfig(eval_batches=3)

@@ -12,8 +12,9 @@ import pytest
 from workbench.config import RunConfig
 from workbench.replay.environment import _script_device_lines
 from workbench.training import environment
-from workbench.training.script.program import ScriptProgram
+from workbench.training.script.start_warnings import start_warnings
 from workbench.utils.files import sync_to_disk
+from workbench_loop.plan import LoopShape
 
 F_FULLFSYNC = 51
 
@@ -47,8 +48,8 @@ def test_a_replay_finds_mps_only_on_a_mac(monkeypatch, chip, device, differences
 @pytest.mark.parametrize(("accelerator", "device", "count"), [("cpu", "mps", 1), ("auto", "mps", 0), ("cpu", "cpu", 0)])
 def test_a_script_that_takes_mps_against_the_settings_gets_a_warning(accelerator, device, count):
     config = RunConfig().set({"machine.accelerator": accelerator})
-    program = MagicMock(config=config, steps=0, description=MagicMock(device=device, warnings=[]))
-    assert sum("use_cpu" in line for line in ScriptProgram.warnings(program)) == count
+    description = MagicMock(device=device, warnings=[], shape=LoopShape())
+    assert sum("use_cpu" in line for line in start_warnings(config, description)) == count
 
 
 @pytest.fixture
