@@ -53,7 +53,14 @@ INTRODUCED = {
         "avoids_narrow_donors",
     },
     19: {"awaits_checkpoint_reader"},
-    20: {"policies_steer", "records_progress", "keeps_trigger_variables", "restores_summaries", "triggers_see_losses"},
+    20: {
+        "policies_steer",
+        "records_progress",
+        "keeps_trigger_variables",
+        "restores_summaries",
+        "triggers_see_losses",
+        "guards_first_norms",
+    },
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
 

@@ -53,7 +53,7 @@ class GuardDetail(TypedDict, total=False):
     guard: str  # norm or cosine
     norm: float
     others: float  # median norm of the round's other contributions
-    own: float  # median norm of the learner's earlier ones
+    own: float  # median norm of the learner's earlier ones, if it has any
     cosine: float  # to the mean of the others
     rounds: int  # in a row in which it was against the others
 

@@ -167,6 +167,8 @@ class RuleFlags:
         """Variables of a trigger's factory that one of its functions changes belong to the state of that function."""
         self.restores_summaries: Final = revision >= STATEFUL_PARTS
         """After a resume a trigger decides by the summaries that it had at the checkpoint."""
+        self.guards_first_norms: Final = revision >= STATEFUL_PARTS
+        """The guard on norms judges a learner's first contributions too, and does not wait for three merged ones."""
 
 
 @functools.cache

@@ -11,6 +11,7 @@ from tests.messages import assert_mentions
 from tests.protocol.syncer_harness import MS, Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
+from workbench.protocol import rules
 from workbench.protocol.actions import Merge
 from workbench.protocol.records import Kind, learner_of, process_of
 from workbench.protocol.syncer.state import Member
@@ -129,12 +130,32 @@ def test_a_norm_may_be_larger_in_proportion_to_the_own_steps_it_stands_for() -> 
         assert through(talk) == learners, "with 30 steps against one 300 times the norm is the limit"
 
 
-def test_without_three_norms_of_its_own_there_is_no_verdict() -> None:
+@pytest.mark.parametrize("earlier", range(3))
+@pytest.mark.parametrize(("revision", "merged"), [(rules.NEWEST, [0, 1, 2]), (rules.LARGE_CHECKPOINTS, [0, 1, 2, 3])])
+def test_the_first_three_norms_are_judged_only_in_new_runs(earlier: int, revision: int, merged: list[int]) -> None:
     talk = guarded()
-    for _ in range(2):
+    talk.state.rules = revision
+    for _ in range(earlier):
         whole_round(talk)
     arrive(talk, (1.0, 1.0, 1.0, 1e6))
-    assert through(talk) == [0, 1, 2, 3]
+    assert through(talk) == merged
+
+
+@pytest.mark.parametrize(
+    ("norms", "merged"),
+    [
+        ((1.0, 1.0, 1.0, 9.9), [0, 1, 2, 3]),
+        ((1.0, 1.0, 1e3, 1e3), [0, 1]),
+        ((1e-3, 1.0, 1.0, 1.0), [0, 1, 2, 3]),
+        ((0.0, 0.0, 0.0, 1.0), [0, 1, 2, 3]),
+        ((0.0, 0.0, 1.0, 1e3), [0, 1, 2]),
+    ],
+)
+def test_a_first_norm_is_compared_with_the_others_that_have_moved(norms: tuple[float, ...], merged: list[int]) -> None:
+    talk = guarded()
+    arrive(talk, norms)
+    assert through(talk) == merged
+    assert all(r.detail == {"guard": "norm", "norm": 1e3, "others": 1.0} for r in talk.of(Kind.FRAGMENT_DROPPED))
 
 
 def test_the_own_norms_are_the_last_eight_that_were_merged() -> None:

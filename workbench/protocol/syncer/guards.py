@@ -16,13 +16,13 @@ from workbench.protocol.messages import Join, Message, Metadata
 from workbench.protocol.records import CODEC, UNSET, Kind, label_of, process_of
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import updates
-from workbench.protocol.syncer.state import Member, PullState, Round, SyncerCore, SyncerState, counted
+from workbench.protocol.syncer.state import Contribution, Member, PullState, Round, SyncerCore, SyncerState, counted
 
 HEALED = "it has replaced its state"
 """Reason for which the guard releases a learner."""
 NORMS_KEPT, NORMS_NEEDED = 8, 3
-"""Number of norms kept for each learner and fragment (of its last merged contributions), and the least number needed
-to judge the next one."""
+"""Number of norms kept for each learner and fragment (of its last merged contributions), and the least number that
+runs without ``guards_first_norms`` need to judge the next one."""
 COSINE_LEAST, ROUNDS_RUNNING = -0.3, 3
 """Cosine below which a contribution opposes the others, and rounds in a row after which its learner is flagged."""
 OTHERS_NEEDED = 2
@@ -60,28 +60,38 @@ def refuse_norms(core: SyncerCore, round_: Round) -> None:
     """Refuse contributions far larger than the others of the round and than the learner's earlier ones.
 
     A contribution of more local steps may exceed both in proportion: a learner that returns after a suspension or a cut
-    has trained for longer.
+    has trained for longer. A learner without earlier contributions is compared with the others alone.
     """
     factor = core.state.book.policy.guard_norm
     if not factor:
         return
     here = dict(sorted(round_.here.items()))
+    smallest = min((c.norm for c in here.values()), default=0.0)
     for learner, contribution in here.items():
-        norm, steps = contribution.norm, contribution.steps
+        if contribution.norm <= factor * smallest:  # spares a round of M healthy learners M medians of M norms
+            continue
         member = core.state.members[learner]
         own = member.norms.get(round_.p, [])
-        if len(here) < 2 or len(own) < NORMS_NEEDED:
+        if len(here) < 2 or (len(own) < NORMS_NEEDED and not core.state.flags.guards_first_norms):
             continue
         # Both must hold: a learner whose norms are always larger passes, and so does a jump that all learners share.
-        of_own = median(own)
-        longer_than_before = max(1.0, steps / median(member.norm_steps[round_.p]))
-        if not norm > factor * of_own * longer_than_before:
+        if own and not _exceeds(contribution, factor * median(own), median(member.norm_steps[round_.p])):
             continue
-        others = [c for other, c in here.items() if other != learner]
+        # A norm of 0, as from a learner whose first gradients are still delayed, is no scale to judge by alone.
+        others = [c for other, c in here.items() if other != learner and (own or c.norm > 0.0)]
+        if not others:
+            continue
         of_others = median(c.norm for c in others)
-        longer_than_others = max(1.0, steps / median(c.steps for c in others))
-        if norm > factor * of_others * longer_than_others:
-            _refuse(core, round_, learner, {"guard": "norm", "norm": norm, "others": of_others, "own": of_own})
+        if _exceeds(contribution, factor * of_others, median(c.steps for c in others)):
+            measured: Detail = {"guard": "norm", "norm": contribution.norm, "others": of_others}
+            if own:
+                measured["own"] = median(own)
+            _refuse(core, round_, learner, measured)
+
+
+def _exceeds(contribution: Contribution, norm_limit: float, steps: float) -> bool:
+    """Return whether a norm is above the limit for so many local steps, which rises in proportion to further ones."""
+    return contribution.norm > norm_limit * max(1.0, contribution.steps / steps)
 
 
 def refuse_opposed(core: SyncerCore, round_: Round, done: MergeDone) -> bool:
