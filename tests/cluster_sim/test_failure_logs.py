@@ -162,3 +162,19 @@ def test_an_invalid_failure_log_is_refused_in_one_line(text, message, tmp_path) 
     with pytest.raises(ConfigError) as caught:
         wb.read_failures(tmp_path / "log.csv")
     assert message in str(caught.value) and "\n" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("down", "up", "warnings"),
+    [
+        ("02/03/2026", "03/03/2026", 1),
+        ("02/03/2026", "13/03/2026", 0),
+        ("02/03/2026", "02/03/2026", 0),
+        ("02.03.2026", "03.03.2026", 0),
+        ("2026-03-02", "2026-03-03", 0),
+    ],
+)
+def test_dates_whose_order_of_day_and_month_is_a_guess_warn(down, up, warnings, tmp_path, caplog):
+    (tmp_path / "log.csv").write_text(f"node,time,event\na,{down} 01:00,down\na,{up} 02:00,up\n")
+    wb.read_failures(tmp_path / "log.csv")
+    assert len(caplog.records) == warnings

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import pickle
 import shutil
 import signal
 from pathlib import Path
@@ -16,6 +17,7 @@ import workbench as wb
 from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig
 from workbench.host.worker_pool import WorkerPool, on_all_cores
+from workbench.sweeps.sweep import planned
 from workbench.sweeps.training import RunSpec, SweepCell, axis_of, cells_of, order_of, train
 
 FILE = """
@@ -155,3 +157,29 @@ def test_random_faults_make_other_runs_and_wrong_ones_are_refused_before_any(tmp
         wb.sweep({"merge": ["rda"]}, seeds=1, out=tmp_path, chaos="mtbi=40s,kinds=flood")
     with pytest.raises(ConfigError, match="allowed: 'ray'"):
         wb.sweep({"merge": ["rda"]}, seeds=1, out=tmp_path, on="mars")
+
+
+def test_reading_a_misnamed_variable_warns_and_names_the_right_one(trained, caplog):
+    results = trained[1]
+    np.testing.assert_array_equal(results["staleness"], results["local_steps"])
+    assert 0 < results.sel(merge="rda").mean("seed").participation <= 1
+    assert list(results[["val_loss", "staleness"]]) == ["val_loss", "staleness"]
+    meant = [record.args[-1] for record in caplog.records]
+    assert meant == ["staleness_versions", "participation_of_possible", "staleness_versions"]
+
+
+def test_using_all_variables_at_once_does_not_warn(trained, caplog):
+    results = trained[1]
+    assert "staleness" in results.to_dataframe() and "staleness" in dict(results.items())
+    assert "val_loss" in repr(results) and "staleness" in results._repr_html_()
+    assert wb.verdict(results).pairs == 2
+    restored = pickle.loads(pickle.dumps(results))
+    assert type(restored) is xr.Dataset and restored.identical(results)
+    assert xr.concat([results, restored], "repeat").sizes["repeat"] == 2
+    assert not caplog.records
+
+
+@pytest.mark.parametrize("given", [{}, {"virtual.bandwidth": 1e6}])
+def test_a_bandwidth_that_overrides_transfer_steps_is_named(given):
+    plan = planned({"merge": ["rda", "mean"]}, seeds=1, transfer_steps=2, **given)
+    assert sum("transfer_steps" in warning for warning in plan.warnings()) == len(given)

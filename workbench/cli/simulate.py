@@ -76,7 +76,7 @@ def run_simulate(arguments: argparse.Namespace) -> int:
         description = _described(log)
         cluster = log.cluster(cluster, node_chips=arguments.node_chips)
         if not arguments.json:
-            _show_log(log, description)
+            _show_log(log, description, arguments.node_chips)
     if arguments.paper:
         return _compare_published(cluster.set(**numbers), arguments)
     if arguments.numbers:
@@ -142,11 +142,12 @@ def _described(log: FailureLog) -> dict[str, Any]:
     }
 
 
-def _show_log(log: FailureLog, description: dict[str, Any]) -> None:
+def _show_log(log: FailureLog, description: dict[str, Any], node_chips: int) -> None:
     odd = [f"{number:,} {word(what)}" for what, number in log.counts.items() if number and what != "rows"]
     lines = [
         ("failures", f"{len(log.start_s):,} of {log.nodes:,} nodes in {log.days:.4g} days"),
         ("rate", f"{description['per_1000_node_days']:.3g} per 1,000 days of a node"),
+        ("node", f"taken to have {node_chips:,} chips (--node-chips)"),
         ("away", percent(log.away)),
     ]
     for distribution, fit in description["repair"].items():

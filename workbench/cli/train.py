@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import math
 import sys
+from collections.abc import Collection
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,8 +13,9 @@ from typing import TYPE_CHECKING, Any
 from workbench.cli import options, output
 from workbench.config import RunConfig, flatten, presets
 from workbench.config.aliases import documented_key
-from workbench.config.budgets import has_total
+from workbench.config.budgets import has_total, horizon_of
 from workbench.config.capabilities import opens_corpus
+from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.keys import SETTINGS, allowed
 from workbench.config.load import given_keys, origins, parse_sets, typed_keys
 from workbench.config.methods import planned_merges
@@ -115,7 +117,13 @@ def run_train(arguments: argparse.Namespace) -> int:
         config, arguments.clock, faults, cluster=under, keep_batch=arguments.keep_batch, like=like, given_keys=given
     )
     config = plan.config
-    notes = (*faults.notes, *plan.notes, *_alone(config), _other_outages(run_outages, plan.faults))
+    notes = (
+        *faults.notes,
+        *plan.notes,
+        *_alone(config),
+        _unfitted_schedule(config, given),
+        _other_outages(run_outages, plan.faults),
+    )
     for note in filter(None, notes):
         print(f"workbench: {note}", file=sys.stderr)
     if (arguments.clock == "virtual" and arguments.on) or (arguments.elastic and not arguments.on):
@@ -219,6 +227,18 @@ def _config_under(arguments: argparse.Namespace, under: SimulatedCluster) -> Run
     arguments.sets = [*settings_under(under, arguments.clock, given), *arguments.sets]
     config = options.config_of(arguments)
     return config if "rounds" in given or arguments.until else as_long(under, config)
+
+
+def _unfitted_schedule(config: RunConfig, given: Collection[str]) -> str:
+    """Return a note if a run ends by time alone, so that its learning rate may decay too early or not at all."""
+    if not config.until.seconds or config.until.tokens or "inner.horizon" in given or "rounds" in given:
+        return ""
+    if config.script.command or config.inner.schedule == "constant" or has_own_learning_rate(config.inner.optimizer):
+        return ""
+    return (
+        f"the learning rate schedule lasts {horizon_of(config):,} steps, however many fit into "
+        f"{config.until.seconds:g} s; for another length, add --set inner.decay_steps=N"
+    )
 
 
 def _alone(config: RunConfig) -> list[str]:

@@ -16,6 +16,7 @@ from workbench.config.aliases import documented_key, each_setting, known_key, wi
 from workbench.config.attention import XLA, depends_on_device
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
 from workbench.config.chosen_method import ChosenMethod
+from workbench.config.custom_code.named_files import announce_code, named_code
 from workbench.config.data_paths import missing_paths
 from workbench.config.derived import (
     HUB,
@@ -440,4 +441,5 @@ def _typed(values: Mapping[str, Any]) -> dict[str, Any]:
 
 def _read_file(path: Path) -> dict[str, Any]:
     flat = read_toml(read_text(path, "the configuration"), where=str(path))
+    announce_code(path.absolute(), named_code(flat))
     return _as_asked(from_a_file(with_known_keys(flat, TYPED)))

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config import DataConfig, RunConfig
+from workbench.config.continuation import continuation_warnings
 from workbench.config.footprint import Work
 from workbench.config.sync_interval import allows_rare_hand_overs
 from workbench.datasets.prepare import data_warnings, prepare_data
@@ -129,7 +130,8 @@ def launch(
 
     data_lines = data_note.splitlines()  # a description of the corpus, then warnings about it
     log_notes(logger, data_lines[:1])
-    log_notes(logger, data_lines[1:], logging.WARNING)
+    warnings = [*data_lines[1:], *continuation_warnings(config)]
+    log_notes(logger, warnings, logging.WARNING)
     log_notes(logger, [*plan.notes, *placement_notes])
 
     folder = plan._replace(config=config).create_folder(out)
@@ -141,7 +143,7 @@ def launch(
         save(folder.path / LISTENING_FILE, listening)
     if mirrored is not None:
         save(folder.path / MIRROR_FILE, mirrored)
-    _store_warnings(folder, data_lines[1:])
+    _store_warnings(folder, warnings)
 
     run = Run(folder, start_supervisor(folder, detach))
     if not data_note:  # very many files: they are searched while the supervisor imports JAX
@@ -175,7 +177,8 @@ def _store_warnings(folder: RunFolder, warnings: list[str]) -> None:
     """Keep warnings with the run, for users who do not see the stderr of the process that started it."""
     if warnings:
         folder.logs.mkdir(exist_ok=True)
-        (folder.logs / WARNINGS_LOG).write_text("\n".join(warnings) + "\n", encoding="utf-8", errors="replace")
+        with (folder.logs / WARNINGS_LOG).open("a", encoding="utf-8", errors="replace") as log:
+            log.write("\n".join(warnings) + "\n")
 
 
 def attach(run: str | Path) -> Run:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import warnings
 from contextlib import suppress
@@ -10,6 +11,9 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]
 
+logger = logging.getLogger(__name__)
+
+MONTHS = 12
 _ELAPSED = re.compile(r"(?:(\d{1,6}) days?, )?(\d{1,6}):([0-5]\d):([0-5]\d(?:\.\d+)?)")
 
 
@@ -38,3 +42,13 @@ def parse_dates(texts: pd.Series) -> pd.Series | None:
         with suppress(ValueError), warnings.catch_warnings(action="ignore"):  # rare spellings are slow to read
             return pd.to_datetime(texts, utc=True, **options)  # type: ignore[call-overload]
     return None
+
+
+def warn_if_ambiguous(texts: pd.Series, dates: pd.Series) -> None:
+    """Warn if the result of `parse_dates` could as well have the day first, which would change the times between."""
+    has_year_last = texts.str.match(r"\d{1,2}[/-]\d{1,2}[/-]\d{2}").all()
+    if has_year_last and (dates.dt.day <= MONTHS).all() and dates.dt.normalize().nunique() > 1:
+        logger.warning(
+            "dates such as %r are read with the month first; if the day comes first, write them as in 2026-03-31",
+            texts.iloc[-1][:40],
+        )

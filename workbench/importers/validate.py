@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, NoReturn
 import numpy as np
 
 from workbench.config.keys import shown
-from workbench.importers.dates import elapsed_as_seconds, parse_dates
+from workbench.importers.dates import elapsed_as_seconds, parse_dates, warn_if_ambiguous
 from workbench.importers.detect_fields import OF_VALIDATION, marked, unfolded
 from workbench.importers.field_map import FILE, ISO, UNITS_NS, LogMap
 from workbench.importers.ordering import NUMBER_MAX, TIME_NS_MAX, LogLines
@@ -330,9 +330,11 @@ class _RowReader:
         if not all(isinstance(value, str) and _HAS_DAY.search(value) for value in values):
             return None
         first = self.first_date[0] if self.first_date else values[0]
-        dates = parse_dates(pd.Series([first, *values]).str.strip())
+        texts = pd.Series([first, *values]).str.strip()
+        dates = parse_dates(texts)
         if dates is None or not dates.dt.year.between(1970, 2100).all():
             return None
+        warn_if_ambiguous(texts, dates)
         times: Array = dates.dt.as_unit("ns").astype("int64").to_numpy()
         self.first_date = self.first_date or (first, int(times[0]))
         return times[1:] if times[0] == self.first_date[1] else None  # else day and month were mixed up before

@@ -123,6 +123,13 @@ def _schedule_keys(config: RunConfig, conditions: Conditions) -> tuple[str, ...]
     return SCHEDULE_KEYS if conditions.total_steps else SCHEDULE_KEYS[:1]
 
 
+def ignores_transfer_steps(config: RunConfig, conditions: Conditions) -> bool:
+    """Return whether a given ``virtual.bandwidth`` has overridden a ``transfer_steps`` that could have applied."""
+    if not conditions.transfer_steps or config.script.command or config.model.own:
+        return False
+    return not math.isclose(config.virtual.bandwidth, _bandwidth(config, conditions.transfer_steps))
+
+
 def _bandwidth(config: RunConfig, transfer_steps: float) -> float:
     if not is_built_in_model(config):
         raise ConfigError(

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.config.aliases import documented_key, known_key, unquoted_numbers
+from workbench.config.custom_code.named_files import named_code
 from workbench.config.load import TYPED, from_a_file
 from workbench.errors import ConfigError
 from workbench.sweeps.arms import PAPER, SweepArm, arms_of, split_conditions
@@ -38,6 +39,11 @@ class SweepSpec(NamedTuple):
     arms: Mapping[str, SweepArm] = {}
     question: str = ""
     paper: str = ""
+
+    @property
+    def code(self) -> tuple[str, ...]:
+        """Each ``FILE.py:NAME`` that planning the sweep executes."""
+        return named_code([self.settings, self.fixed, self.tune, [arm.settings for arm in self.arms.values()]])
 
 
 def read_sweep(path: str | Path) -> SweepSpec:

@@ -27,6 +27,8 @@ from workbench.analysis.run_sets.sweep_files import (
 from workbench.config import RunConfig, flatten
 from workbench.config.aliases import unquoted_numbers, with_known_keys
 from workbench.config.capabilities import plans_tokens
+from workbench.config.continuation import continuation_warnings
+from workbench.config.custom_code.named_files import announce_code
 from workbench.config.keys import METHOD, options_of, resolve_options, slot_of
 from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.load import SCRIPT, TYPED
@@ -38,6 +40,7 @@ from workbench.datasets.prepare import data_warnings
 from workbench.errors import ConfigError
 from workbench.protocol.divergence import DIVERGED
 from workbench.sweeps.arms import ArmsSpec, chosen_arms, split_conditions
+from workbench.sweeps.conditions import ignores_transfer_steps
 from workbench.sweeps.dispatch import train_runs
 from workbench.sweeps.duration import workload_text
 from workbench.sweeps.inputs import identities_of
@@ -231,6 +234,9 @@ class SweepPlan(NamedTuple):
                 'name its option, as in tune=["inner.learning_rate", "outer.step_size"], or replace an optax object '
                 "with a function that takes learning_rate and returns it; a schedule needs an option named peak"
             )
+        if any(ignores_transfer_steps(cell.config, cell.conditions) for cell in self.cells):
+            notes.append("transfer_steps has no effect where virtual.bandwidth is given")
+        notes += dict.fromkeys(warning for config in configs for warning in continuation_warnings(config))
         return [*notes, *self.corpus_warnings()]
 
     def corpus_warnings(self) -> list[str]:
@@ -410,7 +416,11 @@ def _spec_with(source: Mapping[str, Any] | str | Path, fixed: Mapping[str, Any])
         settings = {"script.cwd": "", **settings}
     if is_study(source):
         return adapted(study_spec(str(source)), settings, conditions)
-    spec = SweepSpec(dict(source), {}) if isinstance(source, Mapping) else read_sweep(source)
+    if isinstance(source, Mapping):
+        spec = SweepSpec(dict(source), {})
+    else:
+        spec = read_sweep(source)
+        announce_code(Path(source).absolute(), spec.code)
     return spec._replace(
         fixed=spec.fixed | with_known_keys(settings, TYPED), conditions={**spec.conditions, **conditions}
     )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -26,13 +25,12 @@ from workbench.analysis.statistics import widened_level
 from workbench.config.aliases import documented_keys
 from workbench.errors import ConfigError
 from workbench.sweeps.contenders import sides_along, title_of
+from workbench.sweeps.misnamed import warn_if_misnamed
 from workbench.sweeps.pairs import dimension_named, pair_in
 from workbench.sweeps.parity import MARGIN, checked_margin, parity_of, parity_sentence
 from workbench.sweeps.verdict_table import TextTable, verdict_table
 from workbench.utils.caveat import Caveat
 from workbench.utils.finding import Finding
-
-logger = logging.getLogger(__name__)
 
 LEVEL = 0.95
 VERDICTS_MAX = 3
@@ -222,8 +220,8 @@ def _checked(sweep: Any, variable: str, better: str) -> tuple[xr.Dataset, str, s
         variable = logged_variables(runs).get(variable, variable)
     if variable not in known:
         raise ConfigError(f"{variable!r} is not a number of this sweep; allowed: {', '.join(known):.600}")
-    if variable in MISNAMED and (meant := MISNAMED[variable][1]) in known:
-        logger.warning("%s holds %s, as in earlier releases; you may mean %s", variable, MISNAMED[variable][0], meant)
+    if variable in MISNAMED and MISNAMED[variable][1] in known:
+        warn_if_misnamed(variable)
     for axis in (TARGET, *CURVES):
         if axis in runs[variable].dims and runs.sizes[axis] != 1:
             raise ConfigError(f"{variable} has a value for each {axis}; choose one, as in runs.sel({axis}=…)")

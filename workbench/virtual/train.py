@@ -23,6 +23,7 @@ from workbench.algorithms.part_errors import keeping_last_error
 from workbench.algorithms.syncer_arithmetic import load_parts
 from workbench.config import RunConfig, flatten, registry
 from workbench.config.capabilities import opens_corpus, steps_in_process
+from workbench.config.continuation import continuation_warnings
 from workbench.config.custom_code.loading import changed_variables, discard_instances
 from workbench.config.footprint import Work
 from workbench.config.sizes import recorded_sizes
@@ -73,6 +74,7 @@ from workbench.training.attention import kernel_note
 from workbench.training.checkpoint_thinning import make_room_for_journal
 from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import recorded_frozen, save_frozen
+from workbench.training.optimizer_warnings import optimizer_warnings
 from workbench.training.process_setup import VIRTUAL, prepare_process
 from workbench.training.program import run_header
 from workbench.training.programs import new_program, open_program, program_sizes, script_warnings
@@ -316,8 +318,11 @@ def train_config(
     program = checked_program(config)
     check_placeholders(program)
     if config.data.source == "path" and opens_corpus(config):
+        if program.corpus.validation_names and not config.data.validation:  # inferred, and perhaps a test set
+            log_notes(logger, [program.corpus.describe()])
         log_notes(logger, [program.corpus.skipped_files(config.data.path)], logging.WARNING)
     log_notes(logger, data_warnings(program.config.data, program.corpus), logging.WARNING)
+    log_notes(logger, continuation_warnings(program.config), logging.WARNING)
     faults = plan_of(faults, program.config)
     link_notes = narrow_link_notes(program.config, sum(program.fragmentation.sizes), faults.faults, "virtual")
     log_notes(logger, [note.line for note in link_notes], logging.WARNING)
@@ -380,7 +385,7 @@ def checked_program(config: RunConfig) -> Program:
     program, _ = new_program(config, corpus, config.learners, in_one_process=True)
     check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
     log_notes(logger, [constants_note(config.model), kernel_note(config.model) if steps_in_process(config) else ""])
-    log_notes(logger, script_warnings(program), logging.WARNING)
+    log_notes(logger, [*script_warnings(program), *optimizer_warnings(program)], logging.WARNING)
     return program
 
 

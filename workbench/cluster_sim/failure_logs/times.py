@@ -12,7 +12,7 @@ from workbench.cluster_sim.failure_logs.outages import Array
 from workbench.cluster_sim.failure_logs.vocabulary import plain
 from workbench.config.aliases import SECONDS
 from workbench.errors import ConfigError
-from workbench.importers.dates import parse_dates
+from workbench.importers.dates import parse_dates, warn_if_ambiguous
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -74,6 +74,7 @@ def _dates(name: str, texts: pd.Series) -> pd.Series:
     import pandas as pd
 
     if (dates := parse_dates(texts)) is not None:
+        warn_if_ambiguous(texts, dates)
         return dates
     iso = pd.to_datetime(texts, utc=True, format="ISO8601", errors="coerce").notna()
     shape = texts.str.replace(r"\d", "0", regex=True)

@@ -15,6 +15,7 @@ from typing import Any
 
 from workbench.config.custom_code.equivalence import first_difference
 from workbench.config.custom_code.inspection import ORIGIN
+from workbench.config.custom_code.named_files import names_code
 from workbench.config.custom_code.sources import digest_of, line_of, trusted
 from workbench.errors import ConfigError
 from workbench.utils.paths import local_path
@@ -79,9 +80,9 @@ def execute(name: str, source: str) -> Callable[..., Any]:
 def from_file(value: Any) -> Any:
     """Return the function for a text ``FILE.py:NAME``, and any other value unchanged.
 
-    This executes the file. Call it only with values typed by the user, never with values from a file or a message.
+    This executes the file. Call it only with values that the user gave, never with values from a run or a message.
     """
-    if not isinstance(value, str) or not re.search(r"\.py:\w+$", value):
+    if not names_code(value):
         return value
     path, _, name = value.rpartition(":")
     file = local_path(path)

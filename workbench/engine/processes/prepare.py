@@ -50,6 +50,7 @@ from workbench.training.checkpoint_files import (
 )
 from workbench.training.environment import fingerprint
 from workbench.training.frozen_file import save_frozen
+from workbench.training.optimizer_warnings import optimizer_warnings
 from workbench.training.program import enable_compile_cache, run_header
 from workbench.training.programs import new_program, program_sizes, script_warnings
 from workbench.training.room import Demand, check_room
@@ -154,6 +155,7 @@ def prepare(folder: RunFolder) -> PreparedMessage:
     note = note or ("" if elsewhere else kernel_note(config.model))
     link_notes = narrow_link_notes(config, sum(program.fragmentation.sizes), plan.faults, REAL)
     notes = [room_note, note, *(link_note.line for link_note in link_notes), *part_notes(flatten(config), REAL)]
+    notes += optimizer_warnings(program)
     return {
         "prepared": header["fingerprint"],
         "run_id": header["run_id"],

@@ -1,0 +1,51 @@
+"""A run that starts from another run names the flags that restore what it has not inherited."""
+
+from __future__ import annotations
+
+import shlex
+
+import pytest
+
+from workbench.cli import options
+from workbench.config import load, to_toml
+from workbench.config.continuation import continuation_warnings, restoring_flags
+from workbench.config.load import diff
+from workbench.config.methods import METHODS
+from workbench.sweeps.sweep import planned
+
+
+@pytest.fixture
+def corpus(tmp_path):
+    (tmp_path / "my text.txt").write_text("tale " * 1000)
+    return str(tmp_path / "my text.txt")
+
+
+def continued(parent, folder, *flags):
+    (folder / "config.toml").write_text(to_toml(parent))
+    parser = options.Parser()
+    options.add_config(parser)
+    return options.config_of(parser.parse_args(["--model", str(folder), *flags]))
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_the_flags_of_the_warning_restore_the_parents_training(method, corpus, tmp_path):
+    settings = {"model.frozen": "embedding,layers.0.*", "inner.batch": 2, "learners": 8, "seed": 3}
+    parent = load(data=corpus, **settings).set(method=method)
+    (warning,) = continuation_warnings(continued(parent, tmp_path))
+    restored = continued(parent, tmp_path, *shlex.split(warning[warning.index(" --") :]))
+    assert diff(restored, parent).keys() <= {"model.pretrained", "seed", "rounds", "eval_every", "inner.horizon"}
+    assert continuation_warnings(restored) == []
+
+
+def test_what_the_user_has_chosen_is_not_named(corpus, tmp_path):
+    parent = load(data="workbench_manual", method="diloco", **{"data.holdout_every": 5, "model.frozen": "embedding"})
+    config = continued(parent, tmp_path, "--data", corpus, "--method", "local_sgd")
+    assert restoring_flags(config, parent) == ["--set", "model.frozen=embedding"]
+    assert continuation_warnings(continued(parent, tmp_path, "--set", "model.from_scratch=true")) == []
+
+
+def test_the_same_corpus_and_seed_warn_of_repeated_data_once_in_a_sweep(tmp_path):
+    (warning,) = continuation_warnings(continued(load(), tmp_path))
+    assert warning.endswith("--seed 1")
+    assert continuation_warnings(continued(load(), tmp_path, "--seed", "1")) == []
+    assert planned({"merge": ["rda", "mean"]}, seeds=2, model=str(tmp_path)).warnings() == [warning]

@@ -1,0 +1,75 @@
+"""Warnings for a run that starts from the weights of another, but leaves its other settings at their defaults."""
+
+from __future__ import annotations
+
+import shlex
+from contextlib import suppress
+from typing import Any
+
+from workbench.config.aliases import documented_key
+from workbench.config.custom_code.sources import own_names
+from workbench.config.hf.pretrained import INHERITED, parent_settings
+from workbench.config.keys import METHOD, SETTINGS
+from workbench.config.load import diff, from_toml, method_keys, replace, starting_point
+from workbench.config.methods import METHODS
+from workbench.config.schema import RunConfig
+from workbench.errors import ConfigError
+from workbench.utils.files import value_text, write_toml
+
+_CORPUS = frozenset({"data.source", "data.path", "data.own"})
+_DATA = frozenset(key for key in SETTINGS if key.startswith("data.")) - {"data.streams", "data.bos_token"}
+_INNER = frozenset(key for key in SETTINGS if key.startswith("inner."))
+_OF_METHODS = frozenset(key for name in METHODS for key in method_keys(name)) | {"period", "fragments", "data.streams"}
+_LENGTH_AND_DEVICES = frozenset({"rounds", "inner.horizon", "inner.mesh", "inner.donate", "inner.grad_reduction"})
+_RECIPE = (_DATA | _INNER | _OF_METHODS | {"learners", "global_batch", "model.frozen"}) - _LENGTH_AND_DEVICES
+"""Settings that say what is trained, on what and how."""
+
+
+def continuation_warnings(config: RunConfig) -> list[str]:
+    """Return how a run departs unasked from the run that trained its initial weights, or repeats its batches."""
+    name = config.model.pretrained
+    settings = parent_settings(name) if name and not config.model.from_scratch else None
+    if settings is None:
+        return []
+    try:
+        parent = from_toml(write_toml(settings))
+    except ConfigError as error:  # the weights of a later release may be usable all the same
+        return [f"the settings of {name} cannot be compared with those of this run: {error}"]
+    warnings = []
+    if flags := restoring_flags(config, parent):
+        warnings.append(
+            f"this run takes the model of {name}, but not its other settings; to train as it did, add "
+            f"{shlex.join(flags)}"
+        )
+    if config.seed == parent.seed and not _CORPUS & diff(config, parent).keys():
+        warnings.append(
+            f"this run has the corpus and the seed of {name}, so it reads the data in the same order again; for "
+            f"another order, add --seed {parent.seed + 1}"
+        )
+    return warnings
+
+
+def restoring_flags(config: RunConfig, parent: RunConfig) -> list[str]:
+    """Return the arguments of ``workbench train`` that give a run the values of its parent where it chose none."""
+    defaults = starting_point(config)
+    chosen = {*diff(defaults, config), *INHERITED}
+    if chosen & _CORPUS & diff(config, parent).keys():  # the parent's options describe another corpus
+        chosen |= _DATA
+    flags = []
+    if config.method not in (parent.method, defaults.method):
+        chosen |= _OF_METHODS
+    elif config.method != parent.method and parent.data.streams == 1:  # data_parallel would multiply the batch again
+        with suppress(ConfigError):  # the method's settings are then listed one by one
+            config = replace(config, {METHOD: parent.method})
+            flags += ["--method", parent.method]
+    for key, (_, value) in diff(config, parent).items():
+        if key in _RECIPE and key not in chosen:
+            flags += ["--set", f"{documented_key(key)}={_as_typed(value)}"]
+    return flags
+
+
+def _as_typed(value: Any) -> str:
+    if not isinstance(value, str):
+        return "none" if value is None else value_text(value)
+    names = own_names(value)
+    return f"FILE.py:{names[0]}" if names else value
