@@ -1,4 +1,4 @@
-"""The page of a sweep shows the warnings about its corpus."""
+"""The page of a sweep shows the warnings about its corpus, and executes its code only if that is trusted."""
 
 from html import unescape
 from types import SimpleNamespace
@@ -8,10 +8,13 @@ import pytest
 from tests.dashboard.coroutines import run_coroutine
 from tests.datasets.corpora import write
 from tests.datasets.word_corpora import jsonl, texts, word_ids
+from workbench.dashboard.new.page import make
 from workbench.dashboard.notebook import _session
 from workbench.dashboard.site import SWEEP
 from workbench.dashboard.study.finding import study_named
 from workbench.dashboard.study.page import StudyView
+from workbench.dashboard.study.reading import read_study
+from workbench.errors import ConfigError
 from workbench.sweeps.sweep import planned
 
 
@@ -33,3 +36,24 @@ def test_a_leak_is_shown_once_training_has_begun(tmp_path):
         assert "valid.jsonl" in warning and warning in unescape(view.answers.object)
     finally:
         session.site.close()
+
+
+@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
+def test_pages_execute_the_code_of_a_sweeps_file_only_with_trust(tmp_path):
+    rule, executed = tmp_path / "rule.py", tmp_path / "executed"
+    rule.write_text(f"open({str(executed)!r}, 'w').close()\ndef mine(v, w, state):\n    return w @ v\n")
+    folder = write(tmp_path / "sweep", {SWEEP: f'[sweep]\nmerge = ["rda", "{rule}:mine"]\n'.encode()})
+    session = _session("new", folder, tmp_path)
+    site, name = session.site, session.site.folders.name(folder)
+    try:
+        with pytest.raises(ConfigError) as of_study:
+            read_study(study_named(site, name))
+        with pytest.raises(ConfigError) as of_form:
+            make(session._replace(address=session.address._replace(run="sweep")))
+        assert of_study.value.code == of_form.value.code == "untrusted"
+        assert not executed.exists()
+        site.trust = True
+        assert read_study(study_named(site, name)).runs.sizes["merge"] == 2
+        assert executed.exists()
+    finally:
+        site.close()

@@ -174,6 +174,10 @@ class Site:
             jobs += [(folder, fork) for fork in self._forks for folder in (fork.parent, fork.out)]
         return any(not job.over and path.is_relative_to(folder) for folder, job in jobs)
 
+    def trusts_sweep(self, folder: Path) -> bool:
+        """Return whether pages may execute the code in a sweep's file: with ``trust``, or if a page has started it."""
+        return self.trust or folder in self.sweeps
+
     def swept(self, name: str) -> Path:
         """Return the folder of a sweep. Raises ConfigError: there is none of that name."""
         folder = (self._new_runs() / Path(name).name).resolve()
@@ -325,3 +329,13 @@ def _site_of(process: int) -> Site:
     site = Site(RunDirectories([*panel_serve.run_folders(), *demo_folder()]), access_of_environment())
     site.guard(os.environ.get("WORKBENCH_ALERT", ""))
     return site
+
+
+def refuse_code(names: tuple[str, ...]) -> None:
+    """Raise `ConfigError` if the file of an untrusted sweep names any ``FILE.py:NAME``."""
+    if names:
+        raise ConfigError(
+            f"this sweep names Python code, {names[0]!r:.200}, which is executed only if you trust it: start the "
+            "server with workbench serve --trust",
+            code="untrusted",
+        )

@@ -32,7 +32,7 @@ from workbench.dashboard.new.paper_studies import (
 )
 from workbench.dashboard.new.questions import QUESTIONS, Question
 from workbench.dashboard.session import Session
-from workbench.dashboard.site import SWEEP
+from workbench.dashboard.site import SWEEP, refuse_code
 from workbench.dashboard.start.run_list import pace_like
 from workbench.dashboard.urls import STUDY
 from workbench.datasets import check_text, open_text
@@ -110,6 +110,8 @@ class _NewExperimentView:
         name, site = self.session.address.run, self.session.site
         if name in site.all_swept():
             asked = read_sweep(site.swept(name) / SWEEP)
+            if not site.trusts_sweep(site.swept(name)):
+                refuse_code(asked.code)
             varied = with_known_keys(asked.settings, SETTINGS)  # the form's choices are stored keys
             for field, (key, values) in zip(VARY, varied.items(), strict=False):
                 self.begun |= {field: key, f"values of {field}": values_text(key, values)}

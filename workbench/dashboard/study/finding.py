@@ -25,12 +25,14 @@ class Study(NamedTuple):
 
     name: of the sweep's folder, or of the run that the what-ifs ask about
     members: folders of its runs by name, without that run
+    is_trusted: whether the code that its sweep's file names may be executed
     """
 
     name: str
     folder: Path
     members: dict[str, Path]
     is_sweep: bool
+    is_trusted: bool = False
 
     def holds(self, run: Path) -> bool:
         """Return whether a member is a result of the sweep, and neither tuned it nor was trained again."""
@@ -60,7 +62,8 @@ def find_studies(site: Site, names: Iterable[str]) -> list[Study]:
     studies = []
     for (folder, is_sweep), runs in (empty | members).items():
         if is_sweep or len(runs) > 1:
-            studies += _by_swept_settings(Study(site.folders.name(folder), folder, runs, is_sweep))
+            study = Study(site.folders.name(folder), folder, runs, is_sweep, site.trusts_sweep(folder))
+            studies += _by_swept_settings(study)
     return studies
 
 

@@ -34,6 +34,7 @@ from workbench.dashboard.study.results import (
 )
 from workbench.dashboard.urls import COMPARE, NEW, REPLAY, STUDY
 from workbench.errors import ConfigError
+from workbench.sweeps.sweep import SweepPlan
 from workbench.tape import TapeError
 from workbench.utils.files import read_text, typed
 from workbench.views.markup import html, join
@@ -125,7 +126,7 @@ class StudyView:
         if self._results is not None:
             self._study = study_named(self._session.site, self._study.name)
         # Once training has begun the corpus is tokenized, so this only reads the cache.
-        if self._warnings is None and (has_begun or self._study.members) and (plan := plan_of(self._study.folder)):
+        if self._warnings is None and (has_begun or self._study.members) and (plan := self._plan()):
             self._warnings = plan.corpus_warnings()
         state = self._study.state
         if self._study.is_sweep and self._results is not None:
@@ -143,9 +144,12 @@ class StudyView:
         is_ours = parent is not None and folder.parent == parent.resolve() and (folder / SWEEP).is_file()
         return self._session.may_control and is_ours
 
+    def _plan(self) -> SweepPlan | None:
+        return plan_of(self._study.folder, self._study.is_trusted)
+
     def _possible_follow_ups(self) -> dict[str, FollowUp]:
         follow_ups = {}
-        if self._may_change and (plan := plan_of(self._study.folder)):
+        if self._may_change and (plan := self._plan()):
             toml = read_text(self._study.folder / SWEEP, "the sweep")
             with suppress(ConfigError):  # what cannot work is not offered
                 follow_ups[ADD_SEEDS] = with_more_seeds(toml, plan, self._study.folder)
@@ -214,7 +218,7 @@ class StudyView:
         name = site.folders.name(folder)
         command = html("To mail it: <code>workbench share {} --out study.html</code>", typed(name))
         steps = [command] if name == self._study.name else []  # else other sweeps are in its folder too
-        plan = plan_of(folder) if self._may_change else None
+        plan = self._plan() if self._may_change else None
         if plan and not (plan.searches or plan.spec.arms or plan.spec.conditions):  # the form would drop these
             steps.append(
                 html('<a href="{}">Change it, or train its missing runs</a>', self._session.link(NEW, folder.name))

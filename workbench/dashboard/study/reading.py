@@ -16,11 +16,11 @@ from workbench.analysis.compare.findings import unstated
 from workbench.analysis.run_sets.dataset import open_runs
 from workbench.analysis.run_sets.grid import RUN, SEED, on_grid
 from workbench.config.aliases import documented_key
-from workbench.dashboard.site import SWEEP
+from workbench.dashboard.site import SWEEP, refuse_code
 from workbench.dashboard.study.finding import Study, lineage_of
 from workbench.dashboard.study.results import SETTING_NAMES, UNTRAINED
 from workbench.sweeps.outdated import OUTDATED_BY
-from workbench.sweeps.spec import QUESTION
+from workbench.sweeps.spec import QUESTION, read_sweep
 from workbench.sweeps.sweep import SweepPlan, planned
 from workbench.sweeps.verdicts import findings, verdict
 from workbench.tape.notes import read_note
@@ -63,8 +63,10 @@ def read_study(study: Study) -> StudyResults:
         runs = open_runs(_what_ifs(study))
         question = f"What if {study.folder.name} had gone otherwise?"
         return StudyResults(question, runs, _what_if_answers(runs))
-    plan = plan_of(study.folder)
+    plan = plan_of(study.folder, study.is_trusted)
     folders = sorted(filter(study.holds, study.members.values()))
+    if plan is None and not folders and (study.folder / SWEEP).is_file():  # only its plan could show anything
+        refuse_code(read_sweep(study.folder / SWEEP).code)
     runs = on_grid(open_runs(folders if plan is None else _ended_runs(plan, study.folder)))
     has_losses = bool(np.isfinite(runs["val_loss"]).any())
     answers = findings(runs) if has_losses else []
@@ -81,15 +83,15 @@ def _ended_runs(plan: SweepPlan, folder: Path) -> xr.Dataset:
     return runs.assign({RUN: runs[RUN].where(~runs["outcome"].isin(UNTRAINED), "")})
 
 
-def plan_of(folder: Path) -> SweepPlan | None:
-    """Return the plan of a sweep that has its file; one from Python has none."""
+def plan_of(folder: Path, is_trusted: bool = False) -> SweepPlan | None:
+    """Return the plan of a sweep that has its file; none for one from Python, or with untrusted code."""
     file = folder / SWEEP
-    return _plan(file, file.stat().st_mtime_ns) if file.is_file() else None
+    return _plan(file, file.stat().st_mtime_ns, is_trusted) if file.is_file() else None
 
 
 @lru_cache(PLANS_KEPT)
-def _plan(file: Path, changed_ns: int) -> SweepPlan:
-    return planned(file)
+def _plan(file: Path, changed_ns: int, is_trusted: bool) -> SweepPlan | None:
+    return planned(file) if is_trusted or not read_sweep(file).code else None
 
 
 def _settings(runs: xr.Dataset) -> list[str]:
