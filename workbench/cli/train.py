@@ -14,7 +14,7 @@ from workbench.cli import options, output
 from workbench.config import RunConfig, flatten, presets
 from workbench.config.aliases import documented_key
 from workbench.config.budgets import has_total, horizon_of
-from workbench.config.capabilities import opens_corpus
+from workbench.config.capabilities import opens_corpus, sets_lr_schedule
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.keys import SETTINGS, allowed
 from workbench.config.load import given_keys, origins, parse_sets, typed_keys
@@ -233,7 +233,8 @@ def _unfitted_schedule(config: RunConfig, given: Collection[str]) -> str:
     """Return a note if a run ends by time alone, so that its learning rate may decay too early or not at all."""
     if not config.until.seconds or config.until.tokens or "inner.horizon" in given or "rounds" in given:
         return ""
-    if config.script.command or config.inner.schedule == "constant" or has_own_learning_rate(config.inner.optimizer):
+    inner = config.inner
+    if not sets_lr_schedule(config) or inner.schedule == "constant" or has_own_learning_rate(inner.optimizer):
         return ""
     return (
         f"the learning rate schedule lasts {horizon_of(config):,} steps, however many fit into "

@@ -125,7 +125,7 @@ def _schedule_keys(config: RunConfig, conditions: Conditions) -> tuple[str, ...]
 
 def ignores_transfer_steps(config: RunConfig, conditions: Conditions) -> bool:
     """Return whether a given ``virtual.bandwidth`` has overridden a ``transfer_steps`` that could have applied."""
-    if not conditions.transfer_steps or config.script.command or config.model.own:
+    if not conditions.transfer_steps or not is_built_in_model(config):
         return False
     return not math.isclose(config.virtual.bandwidth, _bandwidth(config, conditions.transfer_steps))
 
