@@ -29,7 +29,7 @@ PLACES = {
     "choice": ("compare", DEMO.name, "name and note"),
     "gone": ("live", DEMO.name, "dark or light"),
 }
-STOPS = 23
+STOPS = 32
 CLICK_AND_REDRAW = """async field => {
   const host = document.createElement("div"), root = host.attachShadow({ mode: "open" });
   const draw = () => { root.innerHTML = "<button data-do='nothing'>redrawn</button>"; };
@@ -116,7 +116,7 @@ def test_the_keyboard_reaches_controls_in_order_and_focus_is_seen(tape: Tab) -> 
     unseen = [stop["what"] for stop in stops if not stop["seen"]]
     assert unseen == []
     names = [stop["what"] for stop in stops]
-    wanted = ("runs", "play", "cursor", "zoom in", "next merge", "What if not?", "curves", "export")
+    wanted = ("runs", "play", "cursor", "zoom in", "What if not?", "next merge", "curves", "export")
     places = [next(i for i, name in enumerate(names) if want in name) for want in wanted]
     assert places == sorted(places), names
 

@@ -15,7 +15,7 @@ from workbench.dashboard.live import commands, watcher
 from workbench.dashboard.live.commands import CommandHistory
 from workbench.dashboard.live.controls import Controls, clicks_html
 from workbench.dashboard.live.history import RunHistory
-from workbench.dashboard.live.steering import SettingSelect, actions_for, grace_options, merge_options
+from workbench.dashboard.live.steering import SettingSelect, actions_for, grace_options, merge_options, stale_delay_s
 from workbench.faults.scenario import Storm
 from workbench.protocol.records import SUPERVISOR, SYNCER, Kind, process_of
 from workbench.views.tape_text import REASONS
@@ -115,7 +115,7 @@ def test_buttons_and_form_have_one_target_and_only_what_applies_to_it_is_offered
         assert form.fields.values["of"] == f"L{learner}"
         offered[learner] = re.findall(rf'data-name="(\w+)" data-learner="{learner}"', controls._acts.object)
         assert ("of" in form.fields.problems) == ("kill" not in offered[learner])
-    assert offered == {1: [], 2: ["revive"], 0: ["kill", "slow", "cut"]}
+    assert offered == {1: [], 2: ["revive"], 0: ["kill", "slow", "delay"]}
     assert form.fields.fields[1]["choices"] == ["L0"]
     controls.choose(1)
     assert form.fields.problems.keys() == {"of"}
@@ -130,8 +130,8 @@ STATES = ("running", "removed", "ended")
 @pytest.mark.parametrize(
     ("status", "actions"),
     [
-        ({"acting": ["cut_up"]}, ["kill", "slow", "heal"]),
-        ({"acting": ["slow", "cut"]}, ["kill", "heal"]),
+        ({"acting": ["cut_up"]}, ["kill", "slow", "delay", "heal"]),
+        ({"acting": ["slow", "delay"]}, ["kill", "heal"]),
         ({"quarantined": True}, ["kill", "release"]),
         ({"state": "waiting", "number": 1}, ["revive"]),
     ],
@@ -160,6 +160,20 @@ def test_a_select_keeps_the_choice_until_the_run_has_answered_and_follows_other_
     select.update({"grace": "fixed", "grace_s": 0.125}, 3)
     assert (select.widget.value, len(sent)) == ("125 ms", 2)
     assert merge_options({"merge": "mine(keep=0.5)@0123abcd"})["mine(keep=0.5)"] == {"merge": "mine(keep=0.5)@0123abcd"}
+
+
+@pytest.mark.parametrize("quorum", [1, 2, 3, 4])
+def test_the_merge_menu_takes_back_the_quorum_that_it_raised(quorum: int) -> None:
+    settings = {"merge": "rda", "quorum": quorum}
+    for rule, expected in (("median", max(quorum, 3)), ("rda", quorum)):
+        (values,) = (values for values in merge_options(settings, 4, quorum).values() if values["merge"] == rule)
+        settings |= values
+        assert settings == {"merge": rule, "quorum": expected}
+
+
+@pytest.mark.parametrize(("merges_per_s", "delay_s"), [(4.0, 0.6), (40.0, 0.06), (0.1, 1.0)])
+def test_the_delay_follows_the_sync_interval_up_to_half_of_the_heartbeat_limit(merges_per_s, delay_s) -> None:
+    assert stale_delay_s(RunConfig(fragments=4), SimpleNamespace(merges_per_s=merges_per_s)) == delay_s
 
 
 @pytest.mark.parametrize("kind", list(Kind))

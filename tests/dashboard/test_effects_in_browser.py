@@ -14,6 +14,7 @@ from tests.dashboard.timelines import GUTTER, RIGHT, DrawnTimeline
 from tests.engine.real_runs import tiny
 from tests.replay.runs import SECOND, live, tape_of
 from workbench.analysis.statistics import mean_interval
+from workbench.effects.result import summary_of
 from workbench.faults.kinds import Fault
 from workbench.views.palette import QUIET
 from workbench.views.timeline import timeline_data
@@ -47,22 +48,22 @@ def visit(browser, runs):
 
 
 def choose(page, subject):
-    """Click on the loss just after a fault or a change."""
+    """Open the row of a fault or a change, and return it."""
     page.get_by_role("button", name="show all").click()
+    row = page.locator(".tl-interventions li", has_text=subject["name"])
+    row.locator(".tl-choose").click()
     page.evaluate(THREE_FRAMES)
-    x = DrawnTimeline(page).x(subject.get("start") or subject["t"]) + 8  # the cursor may snap back by 6 pixels
-    page.locator(".tl-tracks").click(position={"x": x, "y": 80})
-    page.locator(".tl-effect h3", has_text=subject["name"]).wait_for()
+    return row
 
 
-def ask(page, pictures, name):
-    activate(page.locator(".tl-effect").get_by_role("button", name="What if not?"))
-    page.locator(".tl-effect[data-open=true]").wait_for()
+def ask(page, row, pictures, name):
+    activate(row.get_by_role("button", name="What if not?"))
+    page.locator("li[data-open=true]").wait_for()
     if pictures is not None:
         page.locator(".tl-progress", has_text=re.compile("pair [345]")).wait_for(timeout=ANSWER_MS)
         page.screenshot(path=pictures / f"{name}-computing.png")
-    page.locator(".tl-effect[data-open=false]").wait_for(timeout=ANSWER_MS)
-    assert page.locator(".tl-progress").text_content() == ""
+    page.locator("li[data-open=true]").wait_for(state="detached", timeout=ANSWER_MS)
+    assert row.locator(".tl-progress").text_content() == ""
     if pictures is not None:
         page.screenshot(path=pictures / f"{name}.png")
 
@@ -101,10 +102,10 @@ def test_a_replay_draws_what_a_kill_and_a_merge_rule_cost(visit, runs, pictures,
     page, data = visit("replay", run), timeline_data(wb.open_tape(run), explained=0)
     page.locator(".run-heading", has_text="merge = mean").wait_for()
     for without, (subject,) in (("kill", data["faults"]), ("merge", data["changes"])):
-        choose(page, subject)
-        page.locator('.tl-effect[data-pairs="0"]').wait_for()
-        ask(page, pictures, f"{size}-{without}")
+        row = choose(page, subject)
+        ask(page, row, pictures, f"{size}-{without}")
         effect = wb.effect(run, without=without, pairs=0)
+        assert row.locator(".tl-cost").inner_text() == summary_of(effect)
         gap = assert_band_shows(page, run, effect)
         if size == "lab-4":
             assert gap > 2 and effect.verdict in ("better", "worse")
@@ -124,7 +125,7 @@ def test_a_live_page_draws_what_no_grace_window_costs_while_the_tape_grows(visit
         activate(page.get_by_role("button", name="What if not?"))
         activate(page.get_by_role("button", name="cancel this question"))
         page.locator(".tl-progress", has_text="Cancelled").wait_for()
-        ask(page, pictures, f"{size}-grace")
+        ask(page, page.locator(".tl-interventions li"), pictures, f"{size}-grace")
         page.get_by_role("button", name="Look further").wait_for()
         run.stop()
     page.get_by_text("stopped by hand").wait_for()  # the axis stands still from now on

@@ -41,7 +41,7 @@ def test_a_fault_says_the_numbers_that_it_acts_with_also_those_that_nobody_gave(
         "slow L0 (until healed, factor 2)": ("slow", {"for_s": 0.0, "factor": 2.0}),
         "delay L0 (for 3 s, 0.2 s longer, give or take 0.1 s)": ("delay", {"jitter_s": 0.1}),
         "kill L0 (down 3 s)": ("kill", {}),
-        "kill L0 (permanent)": ("kill", {"down_s": 0.0}),
+        "kill L0 (until revived)": ("kill", {"down_s": 0.0}),
         "nan L0 (count 1)": ("nan", {}),
     }
     assert [commands.fault(kind, 0, **values).what for kind, values in asked.values()] == list(asked)

@@ -114,7 +114,7 @@ def test_a_run_is_steered_from_a_cell(notebook: Notebook, folder: Path, pictures
     output.get_by_role("button", name="kill L1:").click()
     notebook.page.wait_for_function(f"({DATA})().faults.some(fault => fault.name === 'kill L1')")
     output.get_by_label("merge rule").select_option("mean")
-    output.locator(".effect", has_text="merge = mean").wait_for()
+    output.locator(".tl-interventions li", has_text="merge = mean").wait_for()
     if pictures is not None:
         notebook.page.screenshot(path=pictures / "dashboard.png")
     output.locator(".wb-cell").focus()

@@ -16,7 +16,7 @@ import pytest
 
 from tests.dashboard.live_page import DATA, assert_lines_are_drawn
 from tests.dashboard.serving import Served, panel_served, served
-from tests.dashboard.tabs import Tab
+from tests.dashboard.tabs import Tab, until_equal
 from tests.dashboard.timelines import CONTROLS, CONTROLS_MAX
 from tests.engine.real_runs import GUARD_S, NOTICES_SILENCE, of_kind, records_of, tiny, until
 from workbench.engine.launch import Run, launch
@@ -104,7 +104,7 @@ def test_the_first_screen_has_lanes_cursor_and_why_with_few_controls(browser: An
         all_train(tab)
         page.wait_for_function(f"({CURVE})().length > 10")
         run.cut("L2", for_s=600.0)
-        why = page.locator(".tl-reason", has_text=re.compile(r"L2 missed merge [\d,]+: it was partitioned"))
+        why = page.locator(".tl-reason", has_text="Without L2: it was partitioned")
         why.wait_for()
         page.get_by_text(note).wait_for()
         page.locator(".key-figure[data-figure='tokens merged'] .value", has_text=re.compile(r"^[1-9]")).wait_for()
@@ -114,6 +114,11 @@ def test_the_first_screen_has_lanes_cursor_and_why_with_few_controls(browser: An
         controls = page.evaluate(CONTROLS)
         assert 15 < len(controls) <= CONTROLS_MAX, controls
         assert_lines_are_drawn(page, LEARNERS)
+        page.set_viewport_size({"width": 1366, "height": 650})
+        bottom = "node => node.getBoundingClientRect().bottom"
+        until(lambda: page.locator(".tl-tracks").evaluate(bottom) <= 650, "all lanes fit a low window")
+        shares = page.locator(".tl").evaluate("root => root.timeline.state.merged_shares")
+        assert len(shares) == LEARNERS and 0 < min(shares) <= max(shares) <= 1
         page.set_viewport_size({"width": 1024, "height": 900})
         page.wait_for_function("document.documentElement.scrollWidth <= 1024")
         run.heal("L2")
@@ -130,6 +135,8 @@ def test_a_server_that_is_started_again_is_noticed_and_no_click_counts_twice(
     tab.page.get_by_role("button", name="apply").click()
     tab.open_tab("events")
     tab.page.locator("table.clicks").get_by_text("acts on it").wait_for()
+    tab.page.locator(".tl-name", has_text="quorum = 2").wait_for()
+    interventions = tab.page.locator(".tl-choose").all_inner_texts()
     changes = len(of_kind(records_of(run.path), Kind.SETTING_CHANGED))
     assert tab.errors == tab.strangers(first.port) == []
     stack.close()
@@ -144,6 +151,7 @@ def test_a_server_that_is_started_again_is_noticed_and_no_click_counts_twice(
         tab.cell(0, "training")
         tab.open_tab("settings")
         tab.field("quorum", "2")
+        until_equal(tab.page.locator(".tl-choose").all_inner_texts, interventions, "the list is as it was")
         assert len(of_kind(records_of(run.path), Kind.SETTING_CHANGED)) == changes
     with served(root, Served(first.port, "", "")):  # tokens are drawn anew
         tab.page.get_by_role("alert").get_by_text("This page's address is no longer valid").wait_for()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from concurrent.futures import Future
 from types import SimpleNamespace
 
@@ -11,6 +12,7 @@ from tests.analysis.runs import CONFIG, simulated
 from tests.analysis.tapes import taped
 from workbench.config import to_toml
 from workbench.dashboard.effect_queue import EffectQueue
+from workbench.dashboard.folders import DEMO
 from workbench.dashboard.live import merge_log
 from workbench.dashboard.live import watcher as watching
 from workbench.dashboard.live.feed import LiveTimelineFeed
@@ -21,6 +23,7 @@ from workbench.protocol.records import Kind
 from workbench.tape import open_tape
 from workbench.tape.journal.file import JournalWriter
 from workbench.tape.run_folder import RunFolder
+from workbench.views.timeline.explanation import explain_merge
 
 pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # names that only Panel 2 knows
 
@@ -65,6 +68,7 @@ def test_a_part_older_than_the_history_comes_from_the_tape(tmp_path, monkeypatch
     watcher, later = watcher_of(tmp_path / "run"), []
     for record in simulated():
         watcher.history.note(record)
+    watcher.read_share = 1.0
     site, host = (
         SimpleNamespace(effects=EffectQueue(), tape_pool=SimpleNamespace(submit=at_once)),
         SimpleNamespace(soon=later.append),
@@ -87,8 +91,12 @@ def test_a_part_older_than_the_history_comes_from_the_tape(tmp_path, monkeypatch
     merges = shown(cursor_s=2.5, view=[2.0, 3.0], following=False)["merges"]
     at = merges["missing"].index([1])
     assert 1.0 < merges["t"][at] < 3.5
-    assert merges["why"][at]["lines"][0]["text"] in open_tape(tmp_path / "run").wb.why(merges["number"][at]).sentence
+    assert merges["why"][at] == explain_merge(open_tape(tmp_path / "run"), merges["number"][at])
     assert shown(cursor_s=99.0, following=True)["merges"]["number"] == newest
     assert shown(view=["a", None], following=True)["merges"]["number"] == newest
     whole = shown(view=[0.0, feed.timeline.data["span"][1]], following=True)
     assert whole["merges"]["number"] == list(range(CONFIG.rounds)) and "cursor_s" in feed.timeline.position
+    assert feed.timeline.effects == []
+    shutil.copytree(DEMO / "effects", tmp_path / "run" / "effects")
+    shown()
+    assert [track["pairs"] for track in feed.timeline.effects] == [5] * 5, "answers that others store appear"

@@ -17,7 +17,6 @@ from workbench.analysis.metrics.live_goodput import WINDOW_S, WindowGoodput
 from workbench.analysis.reports import overview
 from workbench.analysis.tables import tables_of, tables_of_records
 from workbench.dashboard.live import loss_curve, merge_log, tracks
-from workbench.dashboard.live.effects import PERIOD_S, effect_html
 from workbench.dashboard.live.history import RunHistory
 from workbench.dashboard.live.tracks import live_tracks
 from workbench.faults.kinds import Fault
@@ -29,8 +28,8 @@ KILL = Fault("kill", 3 * SECOND, learner=1, for_ns=4 * SECOND)
 CUT = (Fault("cut", 6 * SECOND, learner=1, for_ns=6 * SECOND), Fault("slow", 3 * SECOND, 0, 2 * SECOND, factor=3.0))
 
 
-def folded(records, learners=3):
-    history = RunHistory(learners)
+def folded(records, learners=3, settings=None):
+    history = RunHistory(learners, settings)
     for record in records:
         history.note(record)
     return history
@@ -65,6 +64,8 @@ def test_live_tracks_equal_those_of_the_tape(faults, tmp_path: Path) -> None:
     records = simulated(faults)
     taped(tmp_path / "run", records)
     live, replayed = drawn(folded(records)), timeline_data(open_tape(tmp_path / "run"))
+    shares = folded(records).merged_shares(tables_of(open_tape(tmp_path / "run")).sizes)
+    assert shares == pytest.approx(replayed["merged_shares"], abs=1e-4)
     for key in ("number", "count", "missing", "staleness"):
         assert live["merges"][key] == replayed["merges"][key], key
     assert live["merges"]["t"] == pytest.approx(replayed["merges"]["t"], abs=1e-5)
@@ -87,13 +88,36 @@ def test_why_names_the_same_learners_and_causes_as_the_tape(tmp_path: Path) -> N
     taped(tmp_path / "run", records)
     tape, merges, caused = open_tape(tmp_path / "run"), drawn(folded(records))["merges"], 0
     for number, why in zip(merges["number"], merges["why"], strict=True):
-        texts = {line["learner"]: line["text"] for line in why["lines"]}
+        texts = {learner: line["text"] for line in why["lines"] for learner in line["learners"]}
         missed = tape.wb.why(number).missed
         assert texts.keys() == {absent.learner for absent in missed}
         for absent in missed:
-            assert absent.cause in texts[absent.learner] and f"merge {number}:" in texts[absent.learner]
+            assert absent.cause in texts[absent.learner]
             caused += bool(absent.cause)
     assert caused > 10
+
+
+def test_learners_with_one_cause_share_a_line_that_names_the_setting(tmp_path: Path) -> None:
+    config = CONFIG.set(grace="none", quorum=1)
+    records = simulated((), config)
+    live = drawn(folded(records, settings={"grace": "none"}))["merges"]
+    replayed = timeline_data(taped(tmp_path / "run", records, config))["merges"]
+    assert [why["lines"] for why in live["why"]] == [why["lines"] for why in replayed["why"]]
+    alone = live["count"].index(1, CONFIG.fragments)
+    (line,) = live["why"][alone]["lines"]
+    assert line["learners"] == live["missing"][alone] and "grace = none" in line["text"]
+
+
+def test_why_names_the_setting_of_its_time_also_after_a_return_to_a_checkpoint() -> None:
+    def round_at(time_s, revision):
+        yield rec(Kind.ROUND_OPENED, time_s, setting=revision)
+        yield rec(Kind.GRACE_ENDED, time_s, detail={"left_out": {2: "not_fresh"}})
+        yield merged(time_s, [0, 1])
+
+    records = [*round_at(1, 0), changed(2, grace="none"), *round_at(3, 1), *round_at(4, 0)]
+    merges = drawn(folded(records, settings={"grace": "adaptive"}))["merges"]
+    for why, grace in zip(merges["why"], ("adaptive", "none", "adaptive"), strict=True):
+        assert f"grace = {grace}" in why["lines"][0]["text"]
 
 
 def test_a_fault_lasts_until_its_learner_is_merged_again() -> None:
@@ -116,37 +140,15 @@ def test_a_crash_is_drawn_as_a_fault_until_the_learner_is_removed() -> None:
 
 
 @pytest.mark.parametrize("hz", [10, 400])
-def test_the_effect_of_a_change_is_measured_and_stays_at_any_merge_rate(hz: int) -> None:
-    history = folded(
-        [*steady(0, 12, hz, [0, 1], 2.0), changed(12.0, grace_s=1.0), *steady(12, 14, hz, [0, 1, 2], 1.5, 2)]
-    )
-    (effect,) = history.effects()
-    assert not effect.is_final and effect.after.end_s == 14.0
-    for record in [*steady(14, 33, hz, [0, 1, 2], 1.5, 2), *steady(33, 50, hz, [0], 9.0)]:
-        history.note(record)
-    (effect,) = history.effects()
-    assert effect.is_final and effect.after.end_s <= 12 + PERIOD_S
-    for period, expected in ((effect.before, (0, 2 / 3, hz)), (effect.after, (2, 1.0, hz))):
-        merges = period.merges
-        assert (merges.staleness, merges.participation, merges.merges_per_s) == pytest.approx(expected)
-    shown = effect_html(effect, 0.0, brief=True)
-    assert all(f">{text}<" in shown for text in ("0.00", "2.00", "67%", "100%"))
-
-
-def test_the_next_change_ends_a_period_and_markup_in_a_value_stays_text() -> None:
-    first = [*steady(0, 2, 10, [0], 2.0), changed(2.0, merge="<i>mine</i>"), *steady(2, 2.2, 10, [0], 2.0)]
-    newer, older = folded([*first, changed(2.2, quorum=2), *steady(2.2, 4, 10, [0, 1], 1.0)]).effects()
-    assert (older.is_final, older.after, newer.before) == (True, None, None)
-    assert newer.after.merges.learners == 2 and "<i>" not in effect_html(older, 0.0)
+def test_the_recent_merges_are_described_at_any_merge_rate(hz: int) -> None:
+    merges = folded([*steady(0, 2, hz, [0], 2.0), *steady(2, 14, hz, [0, 1], 1.5, 2)]).recent(14.0)
+    assert (merges.staleness, merges.participation, merges.merges_per_s) == pytest.approx((2, 2 / 3, hz))
 
 
 @pytest.mark.parametrize(("faults", "named"), [((), []), ((KILL,), ["kill L1"])])
-def test_live_page_and_tape_name_a_kill_beside_a_change(faults: tuple, named: list[str], tmp_path: Path) -> None:
+def test_the_tape_names_a_kill_beside_a_change(faults: tuple, named: list[str], tmp_path: Path) -> None:
     records = simulated(faults)
     middle = [record for record in records if record.kind == Kind.MERGED][30]
-    at = records.index(middle) + 1
-    history = folded([*records[:at], changed(middle.time_ns / SECOND, quorum=1), *records[at:]])
-    assert history.effects()[0].confounders == named
     taped(tmp_path / "run", records)
     tables = tables_of(open_tape(tmp_path / "run"))
     assert confounders(tables, middle.time_ns, *tables.span_ns) == named

@@ -99,11 +99,13 @@ def test_the_button_of_the_chosen_learner_kills_and_what_came_of_it_is_followed(
     tab.page.keyboard.press("2")
     tab.page.get_by_role("button", name="kill L1:").click()
     until(lambda: not is_alive(pid), "the process is gone")
-    clicks(tab, "kill L1 (down 3 s)").get_by_text("on the tape").wait_for()
+    clicks(tab, "kill L1 (until revived)").get_by_text("on the tape").wait_for()
+    tab.cell(1, "ended")
+    tab.page.get_by_role("button", name="revive L1:").click()
     tab.cell(1, "training")
     merges = run.status()["merges"]
     until(lambda: _merged_since(run, 1, merges), "L1 is merged again")
-    clicks(tab, "kill L1 (down 3 s)").get_by_text("merged again in the round").wait_for()
+    clicks(tab, "revive L1").get_by_text("merged in the round").wait_for()
 
 
 def _merged_since(run: Run, learner: int, merges: int) -> bool:
@@ -159,13 +161,12 @@ def test_a_refused_setting_shows_the_reason_and_resets_its_field(watched: tuple[
     page.locator("#field-quorum-note", has_text="allowed").wait_for(state="detached")
 
 
-def test_the_grace_window_is_changed_beside_the_timeline_and_its_effect_is_shown(watched: tuple[Tab, Run]) -> None:
+def test_the_grace_window_is_changed_beside_the_timeline_and_gets_its_row(watched: tuple[Tab, Run]) -> None:
     tab, run = watched
     tab.open_tab("status")
     tab.page.get_by_label("grace window").select_option("100 ms")
-    effect = tab.page.locator(".effect", has_text="grace_s = 0.1")
-    for quantity, form in (("staleness", r"^\d\.\d\d$"), ("participation", r"\d%$")):
-        effect.locator(f'tr[data-quantity="{quantity}"] td:last-child', has_text=re.compile(form)).wait_for()
+    tab.page.locator(".tl-interventions li", has_text="grace_s = 0.1").get_by_text("What if not?").wait_for()
+    until(lambda: run.status()["settings"]["grace"] == "fixed", "the status has the change")
     assert run.status()["settings"].items() >= {"grace": "fixed", "grace_s": 0.1}.items()
     run.set(grace="adaptive")
     tab.field("grace window", "adaptive")
@@ -214,7 +215,7 @@ def test_a_lasting_fault_is_undone_by_healing(watched: tuple[Tab, Run]) -> None:
     inject(tab, "slow", 0, factor="4", for_s="0")
     clicks(tab, "refused: L0 has this fault already").wait_for()
     buttons = tab.page.locator(".acts button")
-    until(lambda: buttons.all_inner_texts() == ["kill L0", "cut L0", "heal L0"], "healing is offered, slowing is not")
+    until(lambda: buttons.all_inner_texts() == ["kill L0", "delay L0", "heal L0"], "healing replaces slowing")
     tab.page.get_by_role("button", name="heal L0:").click()
     tab.cell(0, "training")
     clicks(tab, "heal L0").get_by_text("its fault is over").wait_for()

@@ -20,7 +20,7 @@ STATUS = {
     "began_s": 3.0,
     "tokens_merged": 4400,
 }
-MERGES = MergeStats(2.0, 1.5, 0.5, 0.25, 1.0, 0.04, 0.07)
+MERGES = MergeStats(2.0, 1.5, 0.5, 0.25, 0.04, 0.07)
 NOW = RecentMetrics(WindowGoodput(0.8, 100.0, {}, (1, 0.2)), MERGES, (-0.01, -0.02, -0.005), 5500)
 
 
@@ -55,12 +55,6 @@ def test_a_silent_learner_is_named_beside_the_numbers_that_lack_it() -> None:
 
 def test_cards_show_participation_staleness_and_the_cost_of_waiting() -> None:
     assert_mentions(status_cards(STATUS, NOW), ">50%<", ">0.25<", ">70 ms<", "40 ms")
-
-
-def test_a_removed_learner_is_not_expected_for_the_quorum() -> None:
-    assert ">3 of 3<" in status_cards(
-        STATUS | {"learners": [*STATUS["learners"], {"learner": 3, "state": "removed"}]}, NOW
-    )
 
 
 @pytest.mark.parametrize(("lag_s", "error", "is_bad"), [(3.2, "", False), (3.2, "down", True), (61.0, "", True)])

@@ -231,7 +231,7 @@ def test_a_long_tape_is_loaded_in_the_parts_that_are_shown(
     tab.at(places(long, Kind.FAULT_INJECTED)[0])
     until(lambda: loaded()[0] > 300, "the part around the fault is loaded")  # it comes after the event
     page.keyboard.press("Shift+ArrowRight")
-    page.locator(".why", has_text="L1 missed").filter(has_text="it was killed").wait_for()
+    page.locator(".why", has_text="Without L1").filter(has_text="it was killed").wait_for()
     assert loaded()[0] > 300 and len(loaded()) < 40
     page.keyboard.press("f")
     until(lambda: loaded() == list(range(400)), "the whole run is loaded")

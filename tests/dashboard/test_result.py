@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 
 from tests.tapes import DEMO
 from workbench.analysis.reports import overview
 from workbench.dashboard.replay.feed import TimelineFeed
 from workbench.dashboard.replay.recording import Recording
-from workbench.dashboard.replay.result import interesting_event, remedies_html, story_html, sums_html, worst_fault_s
+from workbench.dashboard.replay.result import interesting_event, remedies_html, sums_html, worst_fault_s
+from workbench.views.summary_table import summary_rows
 from workbench.views.timeline import timeline_data
 
 
@@ -21,17 +20,11 @@ def recording() -> Recording:
 
 def test_the_result_has_the_numbers_of_the_report(recording: Recording) -> None:
     report = overview(recording.tape)
-    losses = report["validation"]["curve"]["loss"]
-    assert f"{losses[0]:.3f} → {losses[-1]:.3f}" in sums_html(report)
-    story = story_html(report, recording, asks=True)
-    rows = re.findall(r"<tr><td>.*?</tr>", story.partition("</table>")[0])
-    assert len(rows) == len(report["faults"]) == 5
+    assert f">{summary_rows(report)['staleness_versions'].value}<" in sums_html(report)
     spans = timeline_data(recording.tape, explained=0)["faults"]
-    for row, fault, span in zip(rows, report["faults"], spans, strict=True):
-        assert f"<td>{fault['merges_missed']:,}</td>" in row
-        assert f'data-without="{span["incident"]}"' in row
+    for fault, span in zip(report["faults"], spans, strict=True):
+        assert span["name"] in span["outcome"] and f"missed {fault['merges_missed'] or 'no'} " in span["outcome"]
     assert 'data-key="eligibility" data-to="paced"' in remedies_html(report, asks=True)
-    assert "data-without" not in story_html(report, recording, asks=False)
 
 
 def test_the_page_opens_under_the_fault_that_cost_most(recording: Recording) -> None:

@@ -43,7 +43,8 @@ def assert_scrubs(page, scope):
     scope.locator('.tl[data-merge="17"]').wait_for()
     why = tape.wb.why(17)
     shown = [" ".join(text.split()) for text in scope.locator(".tl-reason").all_inner_texts()]
-    assert shown == [why.sentence_of(missed) for missed in why.missed]
+    assert all(missed.cause in text for missed, text in zip(why.missed, shown, strict=True))
+    assert scope.locator(".tl-interventions li").count() == 5
 
 
 def test_the_notebook_is_below_a_megabyte(saved):

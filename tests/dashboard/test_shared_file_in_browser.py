@@ -57,8 +57,8 @@ def test_dragging_and_the_arrow_keys_move_the_cursor_and_why(browser, shared, pi
     for key, expected in (("ArrowRight", merge + 1), ("ArrowRight", merge + 2), ("ArrowLeft", merge + 1)):
         page.keyboard.press(key)
         page.locator(f'.tl[data-merge="{expected}"]').wait_for()
-        reasons = tape.wb.why(expected)
-        assert page.locator(".why p").all_inner_texts() == [reasons.sentence_of(row) for row in reasons.missed] != []
+        (missed,) = tape.wb.why(expected).missed
+        assert missed.cause and missed.cause in page.locator(".why p").inner_text()
     for figure in (page.locator(".tl-tracks"), *page.locator("figure svg").all()):
         assert coloured_width(figure.screenshot()) > DRAWN_FROM
     tab.picture(pictures, "shared")

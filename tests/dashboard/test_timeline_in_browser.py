@@ -92,7 +92,7 @@ def test_lanes_show_steps_faults_and_the_past_and_future_of_the_cursor(show):
     assert crosses[drawn.x(6) : drawn.x(10)].any() and not crosses[drawn.x(11) : drawn.x(38)].any()
 
 
-def test_keys_and_dragging_move_the_cursor_and_change_why(show, tape, data):
+def test_keys_and_dragging_move_the_cursor_and_change_why(show, data):
     page, merges = show(DURING_KILL), data["merges"]
     next_miss = next(number for number in range(23, 86) if merges["missing"][number])
     for keys, merge in (
@@ -104,11 +104,12 @@ def test_keys_and_dragging_move_the_cursor_and_change_why(show, tape, data):
             page.keyboard.press(key)
         at_merge(page, merge)
         assert cursor_s(page) == merges["t"][merge]
-        assert tape.wb.why(merge).sentence.startswith(page.locator(".why").inner_text())
+        assert page.locator(".tl-reason").all_inner_texts() == [line["text"] for line in merges["why"][merge]["lines"]]
     drag(page, page.locator(".tl-overview"), 0.1, 0.7)
     until(lambda: cursor_s(page) == pytest.approx(0.7 * data["span"][1], abs=0.1), "the overview moves the cursor")
     merge = int(np.searchsorted(merges["t"], cursor_s(page), "right")) - 1
-    assert page.locator(".why").inner_text().startswith(f"L3 missed merge {merge}:")
+    assert page.locator(".why").inner_text().startswith("Without L3:")
+    at_merge(page, merge)
     page.locator(".tl-tracks").click(position={"x": DrawnTimeline(page).x(merges["t"][5]) + 2, "y": 100})
     at_merge(page, 5)
     assert cursor_s(page) == merges["t"][5] and "No learner missed" in page.locator(".why").inner_text()
@@ -145,30 +146,29 @@ def test_a_what_if_draws_a_second_line_with_its_caveats_as_text(show, tape):
     assert page.locator(".injected").count() == 0
 
 
-def test_the_cursor_chooses_an_effect_and_a_menu_only_among_simultaneous_ones(show, data):
-    band = {"mean": [0, 1], "low": [0, None], "high": [0, None]}
+def test_each_intervention_has_a_row_with_its_cost_and_a_click_draws_its_band(show, data):
+    faults, band = data["faults"], {"mean": [0, 1], "low": [0, None], "high": [0, None]}
     effects = [
-        {"incident": name, "name": name, "sentence": name, "band": band | {"t": [fork_s, 35]}}
-        for name, fork_s in (("early", 1), ("twin", 20), ("late", 20))
+        {"incident": fault["incident"], "summary": f"cost {number}", "sentence": fault["name"], "pairs": 5}
+        | {"caveats": [], "band": band | {"t": [fault["start"], 38]}}
+        for number, fault in enumerate(faults[:-1])
     ]
     page = show(DURING_KILL, data | {"effects": effects})
-    drawn, menu, on_loss, on_effect = DrawnTimeline(page), page.get_by_label("effect of"), 80, 200
-
-    def click(time_s, y):
-        page.locator(".tl-tracks").click(position={"x": drawn.x(time_s), "y": y})
+    assert page.locator(".tl-time").all_inner_texts() == [f"{fault['start']:.1f} s" for fault in faults]
+    assert page.locator(".tl-cost").all_text_contents() == ["cost 0", "cost 1", "cost 2", "cost 3", ""]
+    for row in (3, 1):
+        page.locator(".tl-choose").nth(row).click()
         page.evaluate(THREE_FRAMES)
-        return page.locator(".tl-finding").inner_text(), menu.is_visible()
-
-    assert click(10, on_loss) == click(30, on_effect) == ("early", False)
-    assert click(30, on_loss) == ("late", True)
-    menu.select_option("twin")
-    assert click(25, on_effect) == ("twin", True)
+        assert (page.locator(".tl-finding").inner_text(), cursor_s(page)) == (faults[row]["name"], faults[row]["start"])
+        drawn = DrawnTimeline(page)
+        first = np.flatnonzero(drawn.mask(WHAT_IF["light"]).any(0))[0]
+        assert first == pytest.approx(drawn.x(faults[row]["start"]), abs=4)
 
 
 def test_the_texts_of_an_effect_stay_text(show, data):
     band = {"t": [1, 9], "mean": [0, 1], "low": [0, None], "high": [0, None]}
     effect = {"incident": MARKUP, "name": MARKUP, "sentence": MARKUP, "caveats": [MARKUP], "pairs": 1, "band": band}
-    page = show(DURING_KILL, data | {"effects": [effect]})
+    page = show(DURING_KILL, data | {"effects": [effect | {"summary": MARKUP, "status": MARKUP}]})
     assert page.locator(".tl-finding").inner_text() == MARKUP
     assert page.locator(".injected, .tl-ask:visible").count() == 0
 
@@ -189,7 +189,7 @@ def test_64_learners_fold_into_a_heat_map_that_shows_a_kill(show, tmp_path, pict
     drawn = DrawnTimeline(page)
     if pictures is not None:
         page.screenshot(path=pictures / "heat-map.png")
-    assert drawn.rgb.shape[0] < 600 and page.locator(".why").inner_text().startswith("L40 missed merge 11")
+    assert drawn.rgb.shape[0] < 600 and page.locator(".why").inner_text().startswith("Without L40:")
     top = LANES_TOP - 32  # the loss is lower beside many lanes
     lanes = drawn.rgb[top + 1 : top + 64 * 4 : 4, drawn.x(1.2) : drawn.x(2.0)].mean(1)
     assert np.flatnonzero(lanes[:, 0] > lanes[:, 2]).tolist() == [40], "one lane is red, and the others are blue"

@@ -19,6 +19,7 @@ CONTROLS_MAX = 25
 CONTROLS = """() => {
   const controls = [], visit = root => root.querySelectorAll("*").forEach(node => {
     if (node.shadowRoot) visit(node.shadowRoot);
+    if (node.closest(".tl-interventions li + li")) return;
     if (node.matches("a[href], button, select, input, textarea, summary, [role=slider]")) controls.push(node);
   });
   visit(window.scope ?? document);
@@ -27,7 +28,7 @@ CONTROLS = """() => {
     return box.width > 0 && box.top < window.innerHeight && node.checkVisibility({ visibilityProperty: true });
   }).map(node => node.ariaLabel || node.textContent);
 }"""
-"""Names of the controls on the first screen, of the page or of the element ``window.scope``."""
+"""Names of the controls on the first screen, of the page or of the element ``window.scope``; a list counts once."""
 
 
 class DrawnTimeline:

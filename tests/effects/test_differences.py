@@ -8,7 +8,7 @@ import xarray as xr
 import workbench as wb
 from workbench.effects.design import Design
 from workbench.effects.differences import differences
-from workbench.effects.result import Effect
+from workbench.effects.result import Effect, summary_of
 from workbench.effects.store import ArmCurve, ArmMetric, ArmPoint
 
 DESIGN = Design("key", "the <kill>", True, fork_merge=10, last_merge=30, to_the_end=True, eval_every=5, fresh_steps={})
@@ -69,6 +69,18 @@ def test_twice_the_progress_saves_half_of_the_tokens():
     assert saved["tokens"] == pytest.approx([5000 * (3 - loss) for loss in saved["target_loss"]], rel=1e-3)
     assert saved["ratio_low"] < 0.5 < saved["ratio_high"] < 0.51
     assert len(wb.views.tokens_saved(effect).traverse(specs=[hv.Area])) == 1
+
+
+def test_a_difference_beyond_the_fall_since_the_fork_is_worth_more_than_its_tokens():
+    effect = effect_of(arm(-0.001), arm(-0.002), arm(0.001))
+    assert effect["difference_in_tokens"].values == pytest.approx([np.nan, np.nan, 1800], nan_ok=True)
+    assert "more than" in effect.sentence and "1,900 tokens" in effect.sentence
+
+
+@pytest.mark.parametrize(("happened", "verb"), [(True, "cost"), (False, "would gain")])
+def test_the_summary_is_about_the_run_with_the_subject(happened, verb):
+    effect = effect_of(arm(0.020), arm(0.021), arm(0.022), design=DESIGN._replace(happened=happened))
+    assert summary_of(effect) == f"{verb} 0.220 ± 0.050"
 
 
 def test_one_diverged_arm_is_not_averaged_away():

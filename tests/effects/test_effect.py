@@ -151,7 +151,7 @@ def test_a_horizon_and_an_unfinished_tape_are_the_beginning_of_the_whole_effect(
 def test_a_later_toggle_and_a_fault_beyond_the_horizon_are_named(run):
     late = [{"kind": "kill", "learner": 0, "at_s": 500}]
     effect = wb.effect(run, outer_learning_rate=0.9, added=late, pairs=1)
-    assert {"changed_again", "after_the_horizon"} <= dict(effect.caveats).keys()
+    assert {"short_horizon", "changed_again", "after_the_horizon"} <= dict(effect.caveats).keys()
 
 
 def test_a_change_acts_after_a_rollback_and_downtime_is_no_training(config, tmp_path):

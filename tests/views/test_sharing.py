@@ -99,7 +99,7 @@ def test_the_command_thins_a_long_run_and_gives_a_range_in_full(tmp_path, monkey
     assert set(range(55, 66)) <= set(merges["number"]) <= set(range(53, 68))
     reasons = wb.open_tape(DEMO).wb.why(58)
     (line,) = merges["why"][merges["number"].index(58)]["lines"]
-    assert line == {"learner": 3, "text": reasons.sentence_of(reasons.missed[0])}
+    assert line["learners"] == [3] and reasons.missed[0].cause in line["text"]
 
 
 def test_a_live_run_and_a_crashed_one(tmp_path, monkeypatch):

@@ -34,9 +34,9 @@ def test_merges_hold_who_is_in_them_and_why(tape, whole):
     assert merges["count"] == included.sum(1).tolist()
     assert merges["missing"] == [np.flatnonzero(row == 0).tolist() for row in included]
     for number, explanation in enumerate(merges["why"]):
-        assert sorted(line["learner"] for line in explanation["lines"]) == merges["missing"][number]
+        assert sorted(m for line in explanation["lines"] for m in line["learners"]) == merges["missing"][number]
         assert sum(weight for _, weight, _ in explanation["taken"]) == pytest.approx(1, abs=0.003)
-    assert tape.wb.why(16).sentence.startswith(merges["why"][16]["lines"][0]["text"])
+    assert tape.wb.why(16).missed[0].cause in merges["why"][16]["lines"][0]["text"]
 
 
 def test_a_fault_lasts_until_its_learner_is_back_in_merges(whole):

@@ -60,7 +60,7 @@ def test_data_that_do_not_fit_are_thinned_and_the_cursor_keeps_its_reasons(tape,
     bundle = tape.wb.show(time_s=float(tape["merges"]["time_s"][16]))._repr_mimebundle_()
     data = state_of(bundle)["data"]
     assert len(json.dumps(data, separators=(",", ":"))) < 36_000 and "tape.wb.show(" in bundle["text/html"]
-    assert data["merges"]["why"][data["merges"]["number"].index(16)]["lines"][0]["learner"] == 1
+    assert data["merges"]["why"][data["merges"]["number"].index(16)]["lines"][0]["learners"] == [1]
 
 
 def test_the_rest_of_an_output_leaves_room_for_the_most_data(tape):

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 import numpy as np
 
 from workbench.config.combinations import ALWAYS
-from workbench.effects.design import has_other_merges
+from workbench.effects.design import Design, has_other_merges
 from workbench.effects.store import ARMS, FINISHED, UNCHANGED, ArmCurve, Pair
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.records import Kind
@@ -24,13 +24,15 @@ LOSS_GAP_MAX = 0.1
 """Share of the recorded loss by which all unchanged arms may miss it, beyond their own spread."""
 
 
-def caveats_of(plan: WhatIfPlan, measured: MeasuredRun, pairs: Mapping[int, Pair]) -> Iterator[Caveat]:
+def caveats_of(plan: WhatIfPlan, design: Design, measured: MeasuredRun, pairs: Mapping[int, Pair]) -> Iterator[Caveat]:
     """Yield what the arms assume, and what is doubtful about them."""
     parent = plan.parent
     arms = [arm for pair in pairs.values() for arm in pair.values()]
     controls = [pair[UNCHANGED] for pair in pairs.values() if pair[UNCHANGED].outcome == FINISHED]
     fork_s = max(0, plan.fork_ns - parent.began_ns) / 1e9
     time_s = fork_s + max((arm.points[-1].time_s for arm in arms if arm.points), default=0.0)
+    if plan.is_changed and pairs and not design.to_the_end:
+        yield Caveat("short_horizon", "the pairs end early, and an effect can fade or change its sign later in a run")
     if plan.is_changed:
         yield from assumptions(measured, parent.config, plan.changes, plan.faults, time_s)
         yield from plan.policy_caveats()

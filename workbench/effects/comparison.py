@@ -23,7 +23,7 @@ from workbench.effects.design import design_of
 from workbench.effects.differences import differences
 from workbench.effects.equivalents import Calibration, with_equivalents
 from workbench.effects.findings import CostBand, EffectFinding, change_incident, fault_incident, write_finding
-from workbench.effects.result import CAVEAT, Effect
+from workbench.effects.result import CAVEAT, Effect, summary_of
 from workbench.effects.store import UNRECORDED, Pair, inputs_of, make_room, read_pairs, write_pair
 from workbench.effects.workers import workload_of
 from workbench.errors import ConfigError
@@ -114,7 +114,8 @@ class PairedComparison(NamedTuple):
         dataset = differences(self.job.design, chosen, unit_of(self.plan.parent.tape))
         dataset.coords["side_effects"] = side_effects_of(self.plan).sentence
         dataset = with_equivalents(dataset, chosen, self.calibration)
-        caveats = {CAVEAT + caveat.code: caveat.text for caveat in caveats_of(self.plan, self.job.measured, chosen)}
+        doubts = caveats_of(self.plan, self.job.design, self.job.measured, chosen)
+        caveats = {CAVEAT + caveat.code: caveat.text for caveat in doubts}
         if changed := changed_inputs(self.inputs):
             caveats = {CAVEAT + "outdated": outdated_text(changed), **caveats}
         return Effect(dataset.data_vars, dataset.coords, {"run": self.job.run, **caveats})
@@ -132,6 +133,7 @@ class PairedComparison(NamedTuple):
             incident=incident,
             name=subject.removeprefix("the "),
             sentence=effect.assign_coords(change=subject).sentence if self.pairs else "",
+            summary=summary_of(effect) if self.pairs else "",
             caveats=[caveat.text for caveat in effect.caveats],
             pairs=len(self.pairs),
             horizon=design.last_merge - design.fork_merge,

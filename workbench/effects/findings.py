@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -57,6 +58,7 @@ class EffectFinding(msgspec.Struct, kw_only=True):
     incident: str  # the one fault or live change that it leaves out; of any other question, that question in words
     name: str
     sentence: str
+    summary: str = ""  # the sentence in a few words; earlier releases stored none
     caveats: list[str]
     pairs: int
     horizon: int  # merges after the fork
@@ -109,6 +111,15 @@ def read_findings(run: Path, epoch: int, run_id: str | None = None) -> list[Effe
     )
     best = {finding.incident: finding for finding in findings if finding.band.t}
     return sorted(best.values(), key=lambda finding: finding.band.t[0])
+
+
+def findings_stamp(run: Path) -> dict[Path, int]:
+    """Return when each finding of a run was written [ns], which tells cheaply whether to read them again."""
+    stamp = {}
+    for path in RunFolder(run).effects.glob(f"*/{FILE}"):
+        with suppress(OSError):  # it has just been set aside
+            stamp[path] = path.stat().st_mtime_ns
+    return stamp
 
 
 def _marked(finding: EffectFinding) -> EffectFinding:

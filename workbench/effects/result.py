@@ -235,14 +235,30 @@ def _sentence(effect: Effect) -> str:
         return (
             f"{subject} {moved} the loss by {sign * mean:+.2g} {unit} {when}, in one sample without an interval{timing}"
         )
-    half = (high - low) / 2
-    digits = max(0, -math.floor(math.log10(max(half, abs(mean) / 1000)))) + 1
     if verdict == UNDECIDED:
-        size = f"{sign * mean:+.{digits}f} ± {half:.{digits}f} {unit}"
+        size = f"{_plus_minus(sign * mean, (high - low) / 2, '+')} {unit}"
         return f"{subject} {made} no clear difference to the loss {when} ({size}){timing}"
-    costs, gains = ("cost", "gained") if happened else ("would cost", "would gain")
-    size = f"{abs(mean):.{digits}f} ± {half:.{digits}f} {unit}"
-    return f"{subject} {costs if sign * mean > 0 else gains} {size} {when}{_worth(effect)}{timing}"
+    return f"{subject} {summary_of(effect)} {unit} {when}{_worth(effect)}{timing}"
+
+
+def summary_of(effect: Effect) -> str:
+    """Return the finding on one change in a few words, such as ``cost 0.018 ± 0.009``."""
+    verdict, (mean, low, high) = effect.verdict, effect.interval
+    if verdict in (WORSE, BETTER, UNDECIDED) and not low < high:
+        return "one sample"
+    if verdict not in (WORSE, BETTER):
+        words = {UNDECIDED: "no clear effect", NO_DIFFERENCE: "no effect"}
+        return words.get(verdict, f"arms {verdict}")
+    if effect["happened"]:
+        verb = "cost" if verdict == BETTER else "gained"
+    else:
+        verb = "would cost" if verdict == WORSE else "would gain"
+    return f"{verb} {_plus_minus(abs(mean), (high - low) / 2)}"
+
+
+def _plus_minus(mean: float, half: float, sign: str = "") -> str:
+    digits = max(0, -math.floor(math.log10(max(half, abs(mean) / 1000)))) + 1
+    return f"{mean:{sign}.{digits}f} ± {half:.{digits}f}"
 
 
 def _worth(effect: Effect) -> str:
@@ -251,13 +267,29 @@ def _worth(effect: Effect) -> str:
     seconds = abs(float(effect.get("equivalent_seconds", math.nan)))
     if math.isfinite(tokens + seconds):
         return f": the equivalent of {_two_digits(tokens)} tokens, or {_two_digits(seconds)} s of training"
-    tokens = float(effect["difference_in_tokens"].values.mean())
+    tokens, amount = float(effect["difference_in_tokens"].values.mean()), "as much as"
+    if not math.isfinite(tokens):
+        tokens, amount = _tokens_at_least(effect), "more than"
     if not math.isfinite(tokens):
         return ": in some pairs more than the loss has fallen since then"
     if tokens * effect.interval[0] <= 0:  # the curves are too rough to convert the difference
         return ""
-    fell = f"as much as the loss fell in the last {_two_digits(abs(tokens))} tokens"
+    fell = f"{amount} the loss fell in the last {_two_digits(abs(tokens))} tokens"
     return f": {fell}, which depends on the learning rate schedule"
+
+
+def _tokens_at_least(effect: Effect) -> float:
+    """Return a bound on the mean ``difference_in_tokens``, or NaN if there is none.
+
+    A pair whose difference exceeds all that its better arm gained since the fork counts with all tokens of that arm.
+    """
+    tokens, sign = effect["difference_in_tokens"].values, np.sign(effect.interval[0])
+    is_beyond = np.isnan(tokens)
+    has_curves = "tokens_processed" in effect and effect.sizes.get("merge")
+    if not has_curves or (sign * effect["final_loss_difference"].values[is_beyond] < 0).any():
+        return math.nan
+    trained = effect["tokens_processed"].sel(arm=UNCHANGED if sign > 0 else CHANGED).fillna(0).max("merge").values
+    return float(np.where(is_beyond, sign * trained, tokens).mean())
 
 
 def _timing(effect: Effect, sign: int) -> str:

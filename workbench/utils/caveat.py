@@ -86,6 +86,8 @@ OF_EFFECTS = {
     "between these arms, for example because the seed also determines the task.",
     "other_merges": "The arms may take different numbers of steps per merge, because of another method or "
     "`pace=any_step`. Compare at equal tokens or equal time.",
+    "short_horizon": "The arms end before the planned end of the run, and an effect can fade or "
+    "[change its sign](../analyse/effects.md#how-long-to-train-the-arms) later.",
     "changed_again": "A later live change of the run replaces the setting in both arms.",
     "after_the_horizon": "The arms end before a fault or a change that you asked about.",
     "run_failed": "The run diverged or stalled after its last merge, which is where the arms end.",

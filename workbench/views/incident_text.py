@@ -142,6 +142,18 @@ def sentences(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[st
     yield from _some([("settings", _changed(row)) for row in incidents["settings_changed"]], rest)
 
 
+def beside_interventions(report: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the incidents of an overview that a timeline's list of interventions lacks."""
+    if not report["ledger"]["balanced"]:
+        yield "token accounting", f"does not balance: {report['ledger']['fault']}"
+    unasked = [row for row in report["incidents"]["settings_changed"] if not row["values"]]
+    yield from sentences({**report["incidents"], "settings_changed": unasked}, rest)
+    idle = (row for row in report["faults"] if not row["effect"])
+    yield from _some([("without effect", f"{named(row)}, {injected_at(row)} ({effect(row)})") for row in idle], rest)
+    if report["faults_unstruck"]:
+        yield "never injected", uninjected_text(report["faults_unstruck"])
+
+
 def surprises(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the incidents of an overview that are no routine, and that the run has not reported as they happened."""
     if report["faults_unstruck"]:

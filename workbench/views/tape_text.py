@@ -157,13 +157,11 @@ def slope(trend: Sequence[Any], loss: float = math.inf) -> str:
     loss: its present value. A loss that would be gone within a minute falls by the second.
 
     >>> slope((-0.01, -0.02, -0.005), 2.0), slope((-0.1, -0.2, -0.05), 2.0), slope((0.0, -0.1, 0.1))
-    ('is falling 0.6 a minute', 'is falling 0.1 a second', 'has no clear trend')
+    ('is falling 0.6 a minute', 'is falling 0.1 a second', '')
     """
     middle, low, high, *_ = trend
-    if math.isnan(low):
+    if math.isnan(low) or low <= 0 <= high:
         return ""
-    if low <= 0 <= high:
-        return "has no clear trend"
     fast = abs(middle) * 60 > loss
     speed = f"{abs(middle):.2g} a second" if fast else f"{abs(middle) * 60:.2g} a minute"
     return f"is {'falling' if middle < 0 else 'rising'} {speed}"

@@ -37,15 +37,11 @@ def membership_change(kind: int, process: int, reason: str, time_s: float) -> In
 def during(
     injected: Iterable[Incident], membership: Iterable[Incident], at_ns: int, low_ns: int, high_ns: int
 ) -> list[str]:
-    """Name the incidents in the two windows that `workbench.analysis.metrics.rounds.around` compares."""
+    """Name the incidents in the two windows that `workbench.analysis.metrics.rounds.around` compares.
+
+    A fault stands for the changes of membership of its target.
+    """
     low_s, high_s = max(low_ns, at_ns - WINDOW_NS) * NS, min(high_ns, at_ns + WINDOW_NS) * NS
-    return incidents_between(injected, membership, low_s, high_s)
-
-
-def incidents_between(
-    injected: Iterable[Incident], membership: Iterable[Incident], low_s: float, high_s: float
-) -> list[str]:
-    """Name the incidents between two times [s]; a fault stands for the changes of membership of its target."""
     acting = [fault for fault in injected if fault.end_s > low_s and fault.start_s < high_s]
     targets = {fault.process for fault in acting}
     names = [f"{fault.what.removesuffix('_syncer')} {label_of(fault.process)}" for fault in acting]

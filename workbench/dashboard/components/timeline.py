@@ -21,28 +21,27 @@ class Timeline(pn.custom.JSComponent):
 
     on_message: gets what the user changed, one or several of: ``cursor_s`` with ``event`` (the merge or fault that it
       snapped to, or None) and ``end`` (False while it is dragged or plays); ``view``; ``learner``; ``selection``;
-      ``what_if``; ``step`` with ``forward`` (to a merge that is not in the data); ``ask``, ``cancel`` and
+      ``step`` with ``forward`` (to a merge that is not in the data); ``ask``, ``cancel`` and
       ``offered`` (each an incident of "What if not?"); ``subject_s`` (a time that a live view should include);
       ``logged`` (the name of the value whose line is needed)
     data: a `TimelineData`; replacing it keeps cursor and zoom
-    what_ifs, what_if: each a `WhatIfLine`, and the name of the one that is shown
     effects: each an `EffectTrack`, which replaces the one that the data have for its incident
+    merged_shares: as in `TimelineData`, which a server sends without them
     focus: what the server knows of one place of the cursor: ``cursor_s``, ``event``, ``merge``, ``cone``, ``held``
     axis: a `TrackLine` with a ``name``, whose values label the axis in place of time; None for time
     cone: whether past and future are shown
     live: cursor and view follow the end of the data until the user moves them
     can_ask: whether "What if not?" is offered
     page_keys: whether keys act wherever the focus is on the page
-    side: shown below "why"
+    side: shown above the list of interventions
     """
 
     on_message: Callable[[dict[str, Any]], None] | None = None
 
     data = param.Dict(default=None, precedence=-1)  # not synced: Bokeh serialises long lists number by number
     data_json = param.String(default="null")
-    what_ifs = param.List(default=[])
-    what_if = param.String(default="")
     effects = param.List(default=[])
+    merged_shares = param.List(default=None)
     focus = param.Dict(default=None)
     axis = param.Dict(default=None)
     learner = param.Integer(default=-1)

@@ -400,7 +400,7 @@ def _numbers(injected: Fault) -> str:
     """
     keys, for_s = keys_of(injected.kind), injected.for_ns / 1e9
     if injected.kind in ENDING_KINDS:
-        length = f"down {for_s:g} s" if for_s else "permanent"
+        length = f"down {for_s:g} s" if for_s else "until revived"
     else:
         length = f"for {for_s:g} s" if for_s else "until healed"
     texts = {

@@ -16,16 +16,16 @@ from workbench.dashboard.components.fields import Fields, field_of, text_of, typ
 from workbench.dashboard.jobs import page_words
 from workbench.dashboard.live import commands
 from workbench.dashboard.live.commands import ControlCommand
-from workbench.dashboard.live.effects import ChangeEffect, effect_html
 from workbench.dashboard.live.steering import (
     ACTIONS,
-    MERGE_RULES,
     SettingSelect,
     action_button,
     actions_html,
     grace_options,
     last_click_html,
     merge_options,
+    rule_html,
+    stale_delay_s,
 )
 from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.session import Session
@@ -94,7 +94,6 @@ class SettingsForm:
             pn.state.notifications.info("No changes to apply.", duration=4000)
 
 
-EFFECTS_SHOWN = 6
 VIEW_ONLY = html("View only. To control the run, open the other link that <code>workbench serve</code> printed.")
 
 
@@ -112,7 +111,7 @@ class Controls:
         self.learner = 0
         self.on_aim: Callable[[int], None] = self.choose
         self._acts, self._outcome, self._stop, self._roster = (style.pane("") for _ in range(4))
-        self._clicks, self._effects, self._rule = (style.pane("") for _ in range(3))
+        self._clicks, self._rule = style.pane(""), style.pane("")
         self._fault_form = FaultForm(watcher.targets, self.send, lambda learner: self.on_aim(learner))
         self._settings_form = SettingsForm(watcher.settings, self.send, flatten(watcher.config))
         self._storm = StormForm(watcher, session)
@@ -120,11 +119,11 @@ class Controls:
             SettingSelect(label, options_of, watcher.settings, self.send)
             for label, key, options_of in (
                 ("grace window", "grace", grace_options),
-                ("merge rule", "merge", lambda settings: merge_options(settings, len(watcher.targets))),
+                ("merge rule", "merge", lambda now: merge_options(now, len(watcher.targets), watcher.config.quorum)),
             )
             if key in watcher.settings
         ]
-        self.changes = style.card(html("<h2>Your changes</h2>"), self._clicks, self._effects)
+        self.changes = style.card(html("<h2>Your changes</h2>"), self._clicks)
         self.side, self.faults, self.settings = style.stack(), style.stack(), style.card()
         if session.may_control:
             self._lay_out()
@@ -135,7 +134,9 @@ class Controls:
         selects = [select.widget for select in self._selects]
         row = pn.Row(*selects, sizing_mode="stretch_width", margin=0, styles={"gap": f"{style.SPACE}px"})
         self._rule.margin = (-style.SPACE, 0, 0, 0)  # it belongs to the menu above it
-        self.side[:] = [self._acts, row, self._rule, self._outcome, self._stop]
+        self._stop.sizing_mode = "fixed"
+        last = pn.Row(self._outcome, self._stop, sizing_mode="stretch_width", margin=self._rule.margin)
+        self.side[:] = [self._acts, row, self._rule, last]
         any_fault = style.card(html("<h2>Inject a fault</h2>"), self._fault_form.panel(), self._roster)
         storm = style.card(html("<h2>Random faults</h2>"), self._storm.panel())
         self.faults[:] = [style.beside(style.column(any_fault), style.column(storm))]
@@ -145,12 +146,12 @@ class Controls:
     def _close(self, reason: str) -> None:
         """Put a sentence in the place of everything that acts on the run."""
         note = html('<p class="quiet">{}</p>', reason)
-        self.side[:] = [self._acts, self._outcome, style.pane(note)]
+        self.side[:] = [self._acts, self._rule, self._outcome, style.pane(note)]
         self.faults[:], self.settings[:] = [style.card(note)], [style.pane(note)]
 
     def end(self) -> None:
         self._close("The run is over.")
-        self.side[:] = [self._outcome]
+        self.side[:] = []
 
     @property
     def may_control(self) -> bool:
@@ -183,7 +184,11 @@ class Controls:
         return f"L{self.learner} has ended: there is no process; revive it first" if state == "ended" else ""
 
     def act(self, name: str, learner: int) -> None:
-        if name in ACTIONS:
+        if name == "delay":
+            with self._watcher.lock:
+                recent = self._watcher.history.recent(self._watcher.history.end_s)
+            self.send(ACTIONS[name].command(learner, delay_s=stale_delay_s(self._watcher.config, recent)))
+        elif name in ACTIONS:
             self.send(ACTIONS[name].command(learner))
 
     def undo(self, number: Any) -> None:
@@ -226,25 +231,14 @@ class Controls:
         self._settings_form.update(watcher.settings)
         for select in self._selects:
             select.update(watcher.settings, watcher.status.get("revision", -1) if watcher.status else -1)
-        self._rule.object = html(
-            '<p class="quiet small">{}</p>', MERGE_RULES.get(watcher.settings.get("merge", ""), "")
-        )
+        self._rule.object = rule_html(watcher.settings)
         self._storm.update()
-        self._show_effects(watcher.history.effects(), watcher.history.began_s or 0.0)
-
-    def _show_effects(self, effects: list[ChangeEffect], began_s: float) -> None:
-        tables = join(effect_html(effect, began_s) for effect in effects[:EFFECTS_SHOWN])
-        self._effects.object = html('<div class="effects">{}</div>', tables)
-        parts = [effect_html(effect, began_s, brief=True) for effect in effects[:1]]
-        for command in self._watcher.commands.kept[-1:] if self._watcher.is_running else ():
-            if not (effects and command.revision >= 0):  # an accepted change of settings has its table
-                parts.insert(0, last_click_html(command))
-        self._outcome.object = join(parts)
+        self._outcome.object = join(map(last_click_html, watcher.commands.kept[-1:]))
 
 
 def clicks_html(kept: list[ControlCommand], *, may_control: bool = False) -> str:
     if not kept:
-        return html('<p class="quiet">Your changes and their effect appear here.</p>')
+        return html('<p class="quiet">Your changes appear here.</p>')
     heads = ("click", "requested", "acknowledged", "seen", "")
     return style.region(
         "your changes",

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import xarray as xr
@@ -18,7 +19,7 @@ from workbench.dashboard.components.timeline import Timeline
 from workbench.dashboard.live.tracks import MERGES_MAX, Window, live_tracks, outline
 from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.session import Session
-from workbench.effects.findings import read_findings
+from workbench.effects.findings import findings_stamp, read_findings
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, open_tape
 from workbench.views.status import state_of
@@ -55,7 +56,7 @@ class LiveTimelineFeed:
         self.timeline = Timeline(live=True, can_ask=session.may_control, page_keys=not session.embedded)
         self.timeline.on_message = self.on_message
         self._effects = EffectFeed(session, watcher.run.path.resolve(), self.timeline)
-        self._has_stored_effects = False
+        self._findings_stamp: dict[Path, int] = {}
         self._subject_s, self._subject_until_s = 0.0, -math.inf
         self.on_learner: Callable[[int], None] = lambda learner: None
         self.on_moved: Callable[[], None] = lambda: None
@@ -109,6 +110,7 @@ class LiveTimelineFeed:
         """Send the data up to a time of the run's clock [s]. Call with the watcher's lock held."""
         history = self._watcher.history
         self._update_effects()
+        self.timeline.merged_shares = history.merged_shares(self._watcher.sizes)
         now_s = LEAST_S if history.began_s is None else max(now_s - history.began_s, LEAST_S)
         if self._following or self._view is None:
             window, explained = (max(self._kept_from_s(), now_s - self._length_s(now_s)), now_s), EXPLAINED_AT_NOW
@@ -123,8 +125,9 @@ class LiveTimelineFeed:
 
     def _update_effects(self) -> None:
         merges = self._watcher.history.merge_events
-        if not self._has_stored_effects and merges and self._watcher.read_share == 1:
-            self._has_stored_effects = True
+        stamp = findings_stamp(self._watcher.run.path)  # a notebook or a command may store answers at any time
+        if stamp != self._findings_stamp and merges and self._watcher.read_share == 1:
+            self._findings_stamp = stamp
             self._effects.add_stored(map(effect_track, read_findings(self._watcher.run.path, merges[-1].epoch)))
         self._effects.update()
         if self._effects.is_busy and time.monotonic() < self._subject_until_s:
@@ -155,7 +158,13 @@ class LiveTimelineFeed:
             reading.add_done_callback(lambda done: self._session.host.soon(partial(self._on_read, done)))
         if self._past is not None:
             whole = outline(self._watcher.history, now_s)
-            self.timeline.data = {**self._past, "span": whole["span"], "overview": whole["overview"]}
+            self.timeline.data = {
+                **self._past,
+                "span": whole["span"],
+                "overview": whole["overview"],
+                "faults": _joined(self._past["faults"], whole["faults"]),
+                "changes": _joined(self._past["changes"], whole["changes"]),
+            }
 
     def _read(
         self, tape: xr.DataTree | None, view: Window, cursor_s: float, learners: list[int]
@@ -163,9 +172,15 @@ class LiveTimelineFeed:
         if tape is None or run_span(tables_of(tape))[1] < view[1]:
             tape = open_tape(self._watcher.run.path)
         known = [learner for learner in learners if learner in tape.wb.learners]
-        limits = {"merges_max": MERGES_MAX, "steps_max": 4000, "explained": EXPLAINED_ON_TAPE}
+        limits: dict[str, Any] = {"merges_max": MERGES_MAX, "steps_max": 4000, "explained": EXPLAINED_ON_TAPE}
         return tape, timeline_data(
-            tape, *_with_margins(view), learners=known, around_s=cursor_s, logged=self._logged, **limits
+            tape,
+            *_with_margins(view),
+            learners=known,
+            around_s=cursor_s,
+            logged=self._logged,
+            with_shares=False,
+            **limits,
         )
 
     def _on_read(self, reading: Future[tuple[xr.DataTree, TimelineData]]) -> None:
@@ -179,6 +194,12 @@ class LiveTimelineFeed:
             if not self._following:
                 self._tape, self._past = tape, past
         self.on_moved()
+
+
+def _joined(recorded: list[Any], newest: list[Any]) -> list[Any]:
+    """Return the faults or changes of a tape, and those that came after it was read."""
+    known = {"", *(row["incident"] for row in recorded)}
+    return [*recorded, *(row for row in newest if row["incident"] not in known)]
 
 
 def _with_margins(view: Window) -> Window:

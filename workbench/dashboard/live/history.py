@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
+from collections.abc import Mapping, Sequence
+from typing import Any
 
-from workbench.analysis.metrics.confounders import MEMBERSHIP, Incident, incidents_between, membership_change
 from workbench.analysis.metrics.live_goodput import WINDOW_S, GoodputTracker
 from workbench.analysis.metrics.rounds import FEWEST
 from workbench.analysis.statistics import ConfidenceInterval, trend
 from workbench.dashboard.components.event_text import NOTABLE
-from workbench.dashboard.live.effects import PERIOD_S, ChangeEffect, PeriodStats
 from workbench.dashboard.live.logged import RecentValues
 from workbench.dashboard.live.loss_curve import LossOverview, StepLog, ValidationLog
-from workbench.dashboard.live.merge_log import MERGES_KEPT, MergeLog, MergeStats, stats_of
-from workbench.dashboard.live.spans import SPANS_KEPT, FaultSpanTracker
+from workbench.dashboard.live.merge_log import MergeLog, MergeStats, stats_of
+from workbench.dashboard.live.spans import FaultSpanTracker
 from workbench.effects.findings import change_incident
 from workbench.protocol.records import DECLINED, Kind, Record, learner_of
 from workbench.views import tape_text
+from workbench.views.timeline.model import SettingChange
 
 EVENTS_KEPT = 40
 CHANGES_KEPT = 100
@@ -31,20 +32,22 @@ class RunHistory:
     end_s: time of the newest step or merge
     records, tokens_processed: so far
     events, merge_events: the newest notable records without merges, and those of merges
-    changes: the newest changes of settings with their effects, the oldest first
+    changes: the newest changes of settings, the oldest first
     """
 
-    def __init__(self, learners: int) -> None:
+    def __init__(self, learners: int, settings: Mapping[str, Any] | None = None) -> None:
         self.began_s: float | None = None
         self.end_s = 0.0
         self.records = self.tokens_processed = 0
         self.steps, self.overview, self.validation = StepLog(), LossOverview(), ValidationLog()
-        self.merges, self.faults, self.goodput = MergeLog(learners), FaultSpanTracker(), GoodputTracker()
+        self.merges = MergeLog(learners, settings or {})
+        self.faults, self.goodput = FaultSpanTracker(), GoodputTracker()
         self.logged = RecentValues()
         self.events: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.merge_events: deque[Record] = deque(maxlen=EVENTS_KEPT)
-        self.changes: deque[ChangeEffect] = deque(maxlen=CHANGES_KEPT)
-        self._membership: deque[Incident] = deque(maxlen=SPANS_KEPT)
+        self.changes: deque[SettingChange] = deque(maxlen=CHANGES_KEPT)
+        self._processed = Counter[int]()  # tokens by learner
+        self._merged = Counter[tuple[int, int]]()  # tokens by learner and fragment
 
     @property
     def complete_from_s(self) -> float:
@@ -61,6 +64,7 @@ class RunHistory:
             self.steps.add(learner_of(record.process), record.detail["start_ns"] / 1e9, end_s, record.value)
             self.overview.add(end_s, record.value)
             self.tokens_processed += record.tokens
+            self._processed[learner_of(record.process)] += record.tokens
             self.end_s = max(self.end_s, end_s)
         elif record.kind == Kind.MERGED:
             self._on_merge(record)
@@ -75,26 +79,22 @@ class RunHistory:
         self.end_s = max(self.end_s, record.time_ns / 1e9)
         merge = self.merges.add(record, self.faults.open)
         self.faults.on_merge(merge.learners, merge.time_s)
-        if self.changes and not (change := self.changes[-1]).is_final:
-            count = self.merges.count - change.first_merge
-            is_full = count >= MERGES_KEPT  # at a high merge rate, before the period's first merges are dropped
-            if is_full or (count >= FEWEST and merge.time_s >= change.time_s + PERIOD_S):
-                self._measure(change, is_final=True)
+        for learner, tokens in zip(merge.learners, record.detail.get("c_tokens", ()), strict=False):
+            self._merged[learner, record.fragment] += tokens
 
     def _on_event(self, record: Record) -> None:
         at_s = record.time_ns / 1e9
         self.events.append(record)
         self.faults.note(record)
-        if record.kind in MEMBERSHIP and record.peer >= 0:
-            self._membership.append(membership_change(record.kind, record.peer, record.reason, at_s))
         if record.kind == Kind.ROUNDS_BEGAN and self.began_s is None:
             self.began_s = at_s
         elif record.kind == Kind.SETTING_CHANGED and record.peer < 0:
             self._on_change(record, at_s)
         elif record.kind == Kind.EVALUATED:
             self.validation.add(self._evaluated_s(record), record.value)
-        elif record.kind == Kind.RUN_ENDED and self.changes:
-            self._measure(self.changes[-1], is_final=True)
+        elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
+            self._processed.clear()
+            self._merged.clear()
 
     def _evaluated_s(self, record: Record) -> float:
         """Return the time of the newest merge in evaluated weights; measuring them may end much later."""
@@ -107,35 +107,19 @@ class RunHistory:
     def _on_change(self, record: Record, at_s: float) -> None:
         values = record.detail.get("values") or {}
         incident = change_incident(record.setting, record.time_ns) if values else ""
-        start_s = max(self.merges.window_start_s(at_s, PERIOD_S, FEWEST), self.began_s or 0.0)
-        if self.changes:
-            self._measure(self.changes[-1], is_final=True)
-            start_s = max(start_s, self.changes[-1].time_s)
-        before = self._period(start_s, at_s)
-        self.changes.append(ChangeEffect(tape_text.values(values), at_s, self.merges.count, before, incident=incident))
+        self.changes.append({"t": at_s, "name": tape_text.values(values), "incident": incident})
 
-    def _measure(self, change: ChangeEffect, *, is_final: bool) -> None:
-        if change.is_final:
-            return
-        end_s = self.merges.merges[-1].time_s if self.merges.merges else change.time_s
-        change.after, change.is_final = self._period(change.time_s, end_s), is_final
-        start_s = change.before.start_s if change.before else change.time_s
-        faults = [Incident(span.process, span.kind, span.start_s, span.back_s) for span in self.faults.spans]
-        change.confounders = incidents_between(faults, self._membership, start_s, end_s)
+    def merged_shares(self, sizes: Sequence[int]) -> list[float | None]:
+        """Return by learner the share of its tokens that were merged, since the last return to a checkpoint if any.
 
-    def _period(self, start_s: float, end_s: float) -> PeriodStats | None:
-        """Describe the time from ``start_s`` to the newest merge or later; None if it has too few merges."""
-        merges = self.merges.since(start_s)
-        stats = stats_of(merges, end_s - start_s)
-        if stats is None or len(merges) < FEWEST:
-            return None
-        return PeriodStats(start_s, end_s, stats)
-
-    def effects(self) -> list[ChangeEffect]:
-        """Return the changes of settings, the newest first, with its effect measured up to now."""
-        if self.changes:
-            self._measure(self.changes[-1], is_final=False)
-        return list(reversed(self.changes))
+        As in the token ledger, fragments are weighted by their ``sizes`` [parameters].
+        """
+        shares: list[float | None] = []
+        for learner in range(max(self._processed, default=-1) + 1):
+            merged = sum(size * self._merged[learner, fragment] for fragment, size in enumerate(sizes))
+            processed = sum(sizes) * self._processed[learner]
+            shares.append(round(min(merged / processed, 1.0), 4) if processed else None)
+        return shares
 
     def recent(self, now_s: float) -> MergeStats | None:
         """Describe the merges of the last `WINDOW_S` seconds, or the last few of a slow run."""

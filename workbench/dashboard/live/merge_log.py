@@ -3,25 +3,26 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import islice, takewhile
 from statistics import fmean, median
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from workbench.dashboard.live.spans import LiveFaultSpan
 from workbench.protocol.records import Kind, Record, learner_of
+from workbench.views.timeline.explanation import NOT_CONNECTED, cause_text
 
 MERGES_KEPT = 4000
 ROUNDS_KEPT = 256
 """Most open rounds whose exclusions are remembered."""
-NOT_CONNECTED = "not_connected"
 
 
 class Absence(NamedTuple):
     """A learner that is not in a merge.
 
-    reason: a key of `workbench.views.tape_text.REASONS`, or `NOT_CONNECTED`
+    reason: in words, with the settings that decided it
     faults: those that it was under, or had not come back from
     """
 
@@ -36,7 +37,6 @@ class LiveMerge(NamedTuple):
     row: its row in the tape's table of merges
     ready_s, quorum_s: when the first learner was ready for it, and when its quorum was
     captured_s, staleness: of each of ``learners``; NaN where a capture was not recorded, and [versions]
-    norm: of the merged outer gradient
     """
 
     row: int
@@ -49,7 +49,6 @@ class LiveMerge(NamedTuple):
     captured_s: tuple[float, ...]
     staleness: tuple[int, ...]
     absences: tuple[Absence, ...]
-    norm: float
     grace_s: float
 
 
@@ -59,14 +58,13 @@ class MergeStats(NamedTuple):
     learners: mean number in a merge
     participation: contributions over merges times learners
     staleness: mean of the contributions [versions]
-    norm, grace_s, latency_s: medians of the outer gradient's norm, the grace window and the sync latency
+    grace_s, latency_s: medians of the grace window and the sync latency
     """
 
     merges_per_s: float
     learners: float
     participation: float
     staleness: float
-    norm: float
     grace_s: float
     latency_s: float
 
@@ -81,21 +79,21 @@ def stats_of(merges: Sequence[LiveMerge], length_s: float) -> MergeStats | None:
         learners=contributions / len(merges),
         participation=contributions / (contributions + sum(len(merge.absences) for merge in merges)),
         staleness=fmean(versions for merge in merges for versions in merge.staleness),
-        norm=median(merge.norm for merge in merges),
         grace_s=median(merge.grace_s for merge in merges),
         latency_s=median(merge.time_s - merge.ready_s for merge in merges),
     )
 
 
 class MergeLog:
-    """Fold of the syncer's records into merges.
+    """Fold of the syncer's records into merges; ``settings`` are the live ones with which the run began.
 
     members: learners of the run, without those that were removed
     count: merges so far
     dropped: time [s] and learner of the newest contributions that were not merged
     """
 
-    def __init__(self, learners: int) -> None:
+    def __init__(self, learners: int, settings: Mapping[str, Any]) -> None:
+        self._revisions = deque([(0, settings)], maxlen=ROUNDS_KEPT)
         self.members = set(range(learners))
         self.merges: deque[LiveMerge] = deque(maxlen=MERGES_KEPT)
         self.dropped: deque[tuple[float, int]] = deque(maxlen=MERGES_KEPT)
@@ -112,14 +110,22 @@ class MergeLog:
             captured_ns = record.detail.get("captured_ns", -1)
             self._captured_s[learner, record.fragment] = captured_ns / 1e9 if captured_ns >= 0 else math.nan
         elif kind == Kind.GRACE_ENDED:
-            left_out = record.detail.get("left_out", {})
-            self._reasons_of(record.round).update({int(key): reason for key, reason in left_out.items()})
+            left_out = dict.fromkeys(self._connected - self._healed, "healing") | record.detail.get("left_out", {})
+            self._reasons_of(record.round).update({int(key): self._words(reason) for key, reason in left_out.items()})
         elif kind in (Kind.FRAGMENT_DROPPED, Kind.REFUSAL_ARRIVED) and record.reason != "duplicate":
-            self._reasons_of(record.round)[learner] = record.reason
+            self._reasons_of(record.round)[learner] = self._words(record.reason)
             if kind == Kind.FRAGMENT_DROPPED:
                 self.dropped.append((record.time_ns / 1e9, learner))
         elif kind in (Kind.LEARNER_ADDED, Kind.LEARNER_JOINED, Kind.LEARNER_HEALED, Kind.LEARNER_LOST):
             self._on_membership(record, learner)
+        elif kind == Kind.SETTING_CHANGED and record.detail.get("values"):
+            self._revisions.append((record.setting, {**self._revisions[-1][1], **record.detail["values"]}))
+        elif kind == Kind.ROUND_OPENED:
+            while len(self._revisions) > 1 and self._revisions[-1][0] > record.setting:  # back at a checkpoint
+                self._revisions.pop()
+
+    def _words(self, reason: str) -> str:
+        return sys.intern(cause_text(reason, self._revisions[-1][1]))  # thousands of absences share a few texts
 
     def _on_membership(self, record: Record, learner: int) -> None:
         if record.kind == Kind.LEARNER_ADDED:
@@ -146,7 +152,7 @@ class MergeLog:
         absences = tuple(
             Absence(
                 learner,
-                reasons.get(learner) or self._reason_without_record(learner),
+                reasons.get(learner) or self._words(self._reason_without_record(learner)),
                 tuple(span for span in faults if learner_of(span.process) == learner),
             )
             for learner in sorted(self.members.difference(learners))
@@ -163,7 +169,6 @@ class MergeLog:
             captured_s=tuple(self._captured_s.get((learner, record.fragment), math.nan) for learner in learners),
             staleness=tuple(record.version - 1 - int(base) for base in bases),
             absences=absences,
-            norm=float(detail.get("norm", math.nan)),
             grace_s=(detail.get("grace_ns", 0) - detail.get("quorum_ns", 0)) / 1e9,
         )
         self.merges.append(merge)

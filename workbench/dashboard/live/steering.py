@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from functools import cache, partial
 from typing import Any, NamedTuple
 
+from workbench.config import RunConfig
 from workbench.config.registry import least_quorum
 from workbench.dashboard.components import style
 from workbench.dashboard.components.select import labelled, select
 from workbench.dashboard.jobs import page_words
 from workbench.dashboard.live import commands
 from workbench.dashboard.live.commands import ControlCommand
+from workbench.dashboard.live.merge_log import MergeStats
 from workbench.faults.kinds import LASTING_KINDS
 from workbench.supervisor.status import LearnerProcessStatus
 from workbench.utils import formatting
@@ -23,19 +26,21 @@ from workbench.views.status import state_of
 class LearnerAction(NamedTuple):
     """A button for the chosen learner; ``command`` makes its request from the learner's id."""
 
-    command: Callable[[int], ControlCommand]
+    command: Callable[..., ControlCommand]
     meaning: str
     rank: ButtonRank = "secondary"
 
 
 ACTIONS = {
     "kill": LearnerAction(
-        partial(commands.fault, "kill", down_s=3.0), "SIGKILL; another process starts after 3 s", "danger"
+        partial(commands.fault, "kill", down_s=0.0), "SIGKILL; it stays down until it is revived", "danger"
     ),
     "slow": LearnerAction(
         partial(commands.fault, "slow", factor=3.0, for_s=0.0), "its steps take three times as long, until it is healed"
     ),
-    "cut": LearnerAction(partial(commands.fault, "cut", for_s=0.0), "its link loses everything, until it is healed"),
+    "delay": LearnerAction(
+        partial(commands.fault, "delay", for_s=0.0), "its messages come late and its work stale, until it is healed"
+    ),
     "heal": LearnerAction(
         commands.heal, "ends its slow-down, partition, delay, packet loss or bandwidth limit", "primary"
     ),
@@ -43,13 +48,21 @@ ACTIONS = {
     "revive": LearnerAction(commands.revive, "starts its process now", "primary"),
     "remove": LearnerAction(commands.remove, "removes it permanently: its id is never given again", "danger"),
 }
+DELAY_INTERVALS = 0.6
+"""Delay of each message [sync intervals]. A round trip then takes between one and two, which makes work stale."""
+
+
+def stale_delay_s(config: RunConfig, recent: MergeStats | None) -> float:
+    """Return a delay that makes work stale at the present pace, but is too short for its learner to count as lost."""
+    interval_s = config.fragments / recent.merges_per_s if recent else math.inf
+    return float(f"{min(DELAY_INTERVALS * interval_s, config.heartbeat_limit_s / 2):.2g}")
 
 
 def actions_for(learner: LearnerProcessStatus) -> list[str]:
     """Return the names of the actions that apply to a learner of a status: faults that it lacks, and their undoing.
 
     >>> actions_for({"state": "running", "connected": True, "healed": True, "acting": ["slow"]})
-    ['kill', 'cut', 'heal']
+    ['kill', 'delay', 'heal']
     """
     state, acting = state_of(learner), learner.get("acting", ())
     if state in ("removed", "left", "lost"):
@@ -59,7 +72,7 @@ def actions_for(learner: LearnerProcessStatus) -> list[str]:
         return ["revive", *heal]
     if state == "quarantined":
         return ["kill", "release", *heal]
-    return ["kill", *(kind for kind in ("slow", "cut") if not any(name.startswith(kind) for name in acting)), *heal]
+    return ["kill", *(kind for kind in ("slow", "delay") if kind not in acting), *heal]
 
 
 def action_button(name: str, learner: int) -> str:
@@ -72,8 +85,8 @@ def actions_html(learner: LearnerProcessStatus, *, may_control: bool) -> str:
     number = learner["learner"]
     buttons = [action_button(name, number) for name in actions_for(learner)] if may_control else []
     return html(
-        '<h2 class="chosen">L{} <span class="quiet">{}</span></h2><div class="dos acts">{}</div>'
-        '<p class="quiet small">Click a name to choose another.</p>',
+        '<div class="chosen"><h2>L{} <span class="quiet">{}</span></h2>'
+        '<span class="quiet small">or click another name</span></div><div class="dos acts">{}</div>',
         number,
         state_of(learner),
         join(buttons),
@@ -104,29 +117,40 @@ def grace_options(settings: Mapping[str, Any]) -> dict[str, SettingValues]:
 
 
 MERGE_RULES = {
-    "rda": "rda averages norms and directions apart.",
-    "mean": "mean is the plain weighted average.",
-    "median": "median ignores a minority of outliers.",
+    "rda": "rda averages norm and direction.",
+    "mean": "mean is the weighted average.",
+    "median": "median ignores a few outliers.",
 }
 """Rules of the menu, each with its explanation. The tab of settings has all rules."""
 
 
-def merge_options(settings: Mapping[str, Any], learners: int = 1) -> dict[str, SettingValues]:
-    """Return the merge rules that so many learners allow, each with the quorum that it needs, and the present one.
+def merge_options(settings: Mapping[str, Any], learners: int = 1, first_quorum: int = 1) -> dict[str, SettingValues]:
+    """Return the merge rules that so many learners allow, and the present one. A choice names the quorum that it sets.
+
+    A quorum that the present rule needed goes back to ``first_quorum``, with which the run began.
 
     >>> merge_options({"merge": "rda", "quorum": 1}, learners=4)["median, with quorum 3"]
     {'merge': 'median', 'quorum': 3}
     >>> list(merge_options({"merge": "rda", "quorum": 1}, learners=2))
     ['rda', 'mean']
     """
+    present = wanted = settings.get("quorum", 1)
+    if settings["merge"] in MERGE_RULES and present == _least_quorum(settings["merge"]):
+        wanted = min(present, first_quorum)
     options: dict[str, SettingValues] = {}
     for rule in MERGE_RULES:
-        if (quorum := _least_quorum(rule)) <= settings.get("quorum", 1):
+        if (quorum := max(wanted, _least_quorum(rule))) == present:
             options[rule] = {"merge": rule}
         elif quorum <= learners:
             options[f"{rule}, with quorum {quorum}"] = {"merge": rule, "quorum": quorum}
     # A custom rule is named without the digest of its code.
     return options | {settings["merge"].partition("@")[0]: {"merge": settings["merge"]}}
+
+
+def rule_html(settings: Mapping[str, Any]) -> str:
+    """Return the quorum in force, which no menu shows, and what the merge rule does."""
+    meaning = MERGE_RULES.get(settings.get("merge", ""), "")
+    return html('<p class="quiet small rule">Quorum {}. {}</p>', settings.get("quorum", 1), meaning)
 
 
 @cache

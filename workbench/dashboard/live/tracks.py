@@ -13,13 +13,12 @@ from workbench.analysis.metrics.logged_series import sorted_names
 from workbench.analysis.tables import Array
 from workbench.dashboard.live.history import RunHistory
 from workbench.dashboard.live.loss_curve import END, START, binned_means
-from workbench.dashboard.live.merge_log import NOT_CONNECTED, Absence, LiveMerge
+from workbench.dashboard.live.merge_log import LiveMerge
 from workbench.dashboard.live.spans import DOWN, LiveFaultSpan
 from workbench.effects.findings import fault_incident
 from workbench.protocol.records import SYNCER, learner_of
-from workbench.views import tape_text
 from workbench.views.status import fault_name
-from workbench.views.timeline.explanation import LINES_MAX
+from workbench.views.timeline.explanation import cause_lines
 from workbench.views.timeline.logged import logged_lines
 from workbench.views.timeline.model import (
     HEAT_MAP_FROM,
@@ -42,7 +41,6 @@ BUSY_CELLS, BUSY_BINS_MAX = 3200, 400
 """Most bins of all lanes together, and of one lane, where steps are not drawn one by one."""
 MARKED_MERGES_MAX = 160
 """Most merges for which lanes get a mark of each contribution; there is no room for more."""
-REASONS = {**tape_text.REASONS, NOT_CONNECTED: "it was not connected"}
 PHRASES = {**FAULT_PHRASES, DOWN: "its process ended"}
 
 Window = tuple[float, float]
@@ -112,10 +110,7 @@ def outline(history: RunHistory, now_s: float) -> TimelineData:
         "lanes": [],
         "overview": _line(*history.overview.line(), origin_s),
         "faults": [_fault(span, origin_s) for span in history.faults.spans],
-        "changes": [
-            {"t": round(change.time_s - origin_s, 4), "name": change.name, "incident": change.incident}
-            for change in history.changes
-        ],
+        "changes": [{**change, "t": round(change["t"] - origin_s, 4)} for change in history.changes],
     }
 
 
@@ -152,19 +147,12 @@ def _merge_track(merges: Sequence[LiveMerge], origin_s: float, explained: int) -
 
 
 def explanation(merge: LiveMerge, origin_s: float) -> MergeExplanation:
-    """Return a sentence for each absent learner, those under a fault first."""
-    absences = sorted(merge.absences, key=lambda absence: not absence.faults)[:LINES_MAX]
-    return {
-        "lines": [{"learner": absence.learner, "text": _sentence(absence, merge.row, origin_s)} for absence in absences]
+    """Return a sentence for each cause of an absence, faults first."""
+    causes = {
+        absence.learner: " and ".join(_cause(span, origin_s) for span in absence.faults[-2:]) or absence.reason
+        for absence in sorted(merge.absences, key=lambda absence: not absence.faults)
     }
-
-
-def _sentence(absence: Absence, merge: int, origin_s: float) -> str:
-    causes = " and ".join(_cause(span, origin_s) for span in absence.faults[-2:])
-    reason = REASONS.get(absence.reason, tape_text.word(absence.reason))
-    if causes and absence.reason == NOT_CONNECTED:
-        reason = ""  # the fault says that already
-    return f"L{absence.learner} missed merge {merge:,}: {'; '.join(filter(None, (causes, reason)))}."
+    return {"lines": cause_lines(causes)}
 
 
 def _cause(span: LiveFaultSpan, origin_s: float) -> str:

@@ -18,16 +18,7 @@ from workbench.utils import formatting
 from workbench.views import tape_text
 from workbench.views.markup import html, join, table_cell, table_row
 from workbench.views.page_parts import KeyFigure
-from workbench.views.status import (
-    LearnerCell,
-    kept_out,
-    losses,
-    mirror_lag,
-    quorum_of,
-    remaining,
-    state_of,
-    troubled,
-)
+from workbench.views.status import LearnerCell, kept_out, losses, mirror_lag, quorum_of, state_of, troubled
 from workbench.views.summary_table import quantity
 
 Status = RunStatus
@@ -43,7 +34,6 @@ HELP = {
     "goodput": f"Useful time over allocated time of the learners that have joined, in the {LAST}. {WHEN}",
     "participation": "Contributions over merges x learners, in the newest merges.",
     "staleness": "Merges of a fragment between a contribution's base and its merge; mean of the newest merges.",
-    "quorum": "Learners that count, of all, and how many are needed for a merge.",
     "tokens per second": f"Tokens trained per second in the {LAST}, summed over the learners. {WHEN}",
     "checkpoint": "Age of the newest complete checkpoint, to which a resume would go back.",
     "mirror": "Time since the mirror last had all events; below it the checkpoint that a failover would go back to.",
@@ -105,6 +95,8 @@ def _learners_sentence(status: Status) -> str:
     states = {learner["learner"]: state_of(learner) for learner in learners}
     if slow := [learner for learner, state in states.items() if state == "slow"]:
         return f"{tape_text.labels(slow)} {'is' if len(slow) == 1 else 'are'} slowed down."
+    if delayed := [learner["learner"] for learner in learners if "delay" in learner.get("acting", ())]:
+        return f"The messages of {tape_text.labels(delayed)} are delayed."
     training = list(states.values()).count("training")
     return f"All {training} learners train." if training > 1 else ""
 
@@ -167,7 +159,6 @@ def status_cards(status: Status, now: RecentMetrics) -> str:
     throughput = "–" if tokens_per_s is None else f"{tokens_per_s:,.0f}"
     cards = [
         *_merge_cards(merges),
-        _quorum_card(status),
         _card("tokens per second", throughput, silent_learners_note(now.shares.unheard) or LAST),
     ]
     if status.get("checkpoint"):
@@ -197,13 +188,6 @@ def _merge_cards(merges: MergeStats | None) -> list[str]:
 def _quorum_note(status: Status) -> str:
     release = f"; release {tape_text.labels(out)} to continue" if (out := kept_out(status)) else ""
     return f"{formatting.plural(status['quorum'], 'learner')} needed{quorum_of(status)[1]}{release}"
-
-
-def _quorum_card(status: Status) -> str:
-    if "quorum" not in status:
-        return _card("quorum", "–", "the syncer is starting")
-    number = f"{quorum_of(status)[0]} of {remaining(status['learners'])}"
-    return _card("quorum", number, _quorum_note(status), bad=bool(status.get("quorum_lost")))
 
 
 def _checkpoint_card(checkpoint: CheckpointStatus) -> str:

@@ -9,7 +9,7 @@ import logging
 import shutil
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +27,7 @@ from workbench.protocol.settings import settings_book_of
 from workbench.supervisor.status import RunStatus
 from workbench.tape import TapeError
 from workbench.tape.journal.file import read_journal
+from workbench.tape.run_files import fragmentation_of_header
 from workbench.views.status import OVER, UNANSWERED_S, Alert, AlertTracker, state_of
 
 TICK_S = 0.05
@@ -96,6 +97,7 @@ class RunWatcher:
     over: exit code and last line of a run that has ended
     final_results: results of a run that has ended, from its tape; None until they have been read
     history: what the journal has said so far
+    sizes: parameters of each fragment; empty until the journal has been opened
     read_share: part of the journal that has been read, 0 to 1; below 1 while a late watcher catches up
     journal_problem: why the journal cannot be read on, or ""
     settings: live settings in force, by key: from the syncer, before its first status from the run's configuration
@@ -112,7 +114,8 @@ class RunWatcher:
         self.status_at_s = time.monotonic()
         self.over: tuple[int, str] | None = None
         self.final_results: FinalResults | None = None
-        self.history = RunHistory(self.config.learners)
+        self.history = self._new_history()
+        self.sizes: Sequence[int] = ()
         self.read_share, self.journal_problem = 0.0, ""
         self._offset, self._reading = 0, threading.Lock()
         self.commands = CommandHistory()
@@ -188,6 +191,9 @@ class RunWatcher:
         self.send(command)
         return not command.refused
 
+    def _new_history(self) -> RunHistory:
+        return RunHistory(self.config.learners, settings_book_of(self.config).in_force())
+
     def _should_watch(self) -> bool:
         return not self._stopping.is_set() and self.run.running and self.run.folder.config.exists()
 
@@ -228,7 +234,7 @@ class RunWatcher:
             try:
                 size = self.run.folder.journal.stat().st_size
                 if size < self._offset:  # a standby has replaced it
-                    self._offset, self.history = 0, RunHistory(self.config.learners)
+                    self._offset, self.history = 0, self._new_history()
                 while self._offset < size and not self._stopping.is_set() and self._read_chunk():
                     self.read_share = 1.0 if size - self._offset < CHUNK_BYTES else self._offset / size
                 self.read_share, self.journal_problem = 1.0, ""
@@ -240,6 +246,8 @@ class RunWatcher:
     def _read_chunk(self) -> bool:
         """Read the next whole frames, and return whether there were any."""
         contents = read_journal(self.run.folder.journal, self._offset, CHUNK_BYTES)
+        if not self.sizes and contents.header.get("manifest"):
+            self.sizes = fragmentation_of_header(contents.header, self.config.fragments).sizes
         with self.lock:
             for record in contents.records:
                 self.history.note(record)

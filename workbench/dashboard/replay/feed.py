@@ -67,6 +67,7 @@ class TimelineFeed:
                 explained=EXPLAINED if recording.count <= LONG_EVENTS else EXPLAINED_OF_LONG,
                 around_s=cursor_s,
                 logged=logged,
+                with_shares=False,
             )
             self._made_for = at.lanes, at.axis, logged
             changes |= {"data": self._data, "axis": self._axis(at.axis, self._data["window"])}

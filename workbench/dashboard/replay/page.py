@@ -122,7 +122,7 @@ class ReplayView:
         self.timeline.on_message = self._on_timeline
         self.effects = EffectFeed(session, recording.path, self.timeline)
         self._note, self._lane_box = style.pane("", visible=False), style.pane("")
-        self.result = ResultPanel(session, recording, is_running)
+        self.result = ResultPanel(session, recording, is_running, self.timeline)
         self.search = PatternSearch(session, recording, self.move, at.find)
         self.share = ShareCard(session, recording, self.browser)
         self.fork = ForkForm(session, recording, self._propose)
@@ -288,7 +288,7 @@ class ReplayView:
             "tab": lambda: self._open(text("name")),
             "choose": lambda: self._choose_options(message),
             "lanes": lambda: self._arrange_lanes(message),
-            "ask": lambda: self._ask(text("key"), text("to"), text("without"), text("more")),
+            "ask": lambda: self.fork.fill(text("key"), text("to"), more=text("more")),
         }
         if what in actions:
             actions[what]()
@@ -366,14 +366,6 @@ class ReplayView:
     def _show_lane_choice(self) -> None:
         learners = self.recording.tape.wb.learners
         self._lane_box.object = lanes_html(choice_in(self.at.lanes), learners, unfolded=True, late=self._late)
-
-    def _ask(self, key: str, to: str, without: str, more: str) -> None:
-        """Ask what a fault cost, or put proposed settings into the form."""
-        if without:
-            self.effects.on_message({"ask": without})
-            self.browser.reveal("timeline")
-        else:
-            self.fork.fill(key, to, more=more)
 
     def _propose(self, change: ProposedChange) -> None:
         self.effects.ask(change)

@@ -1,4 +1,4 @@
-"""The shared file of a run: heading, note, timeline, result, what happened, curves and settings."""
+"""The shared file of a run: heading, note, timeline, result, incidents, curves and settings."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from workbench.tape.run_files import folder_of
 from workbench.utils import formatting
 from workbench.views import incident_text
 from workbench.views.alt_text import caption
-from workbench.views.markup import data_table, html, join
+from workbench.views.markup import html, join
 from workbench.views.page_parts import heading_html
 from workbench.views.run_heading import heading_of, imported_heading
 from workbench.views.sharing import document
@@ -40,7 +40,6 @@ MergeRange = tuple[int | None, int | None]
 
 EXPLAINED_MAX = 1000
 """Most merges whose reasons a file holds."""
-FAULTS_MAX = 20
 TRAINING_CURVES = {
     "val_loss": "Loss of the merged model on the validation set.",
     "train_loss": "Loss on the training batches, averaged over the learners.",
@@ -97,7 +96,7 @@ def run_file(
         heading, details = imported_heading(report), [_curves(tape), _untold(report)]
     else:
         report = overview(tape, written=folder is not None and being_written(folder))
-        story = document.columns(_result(report), _events(report))
+        story = document.columns(_result(report), _incidents(report))
         heading, details = heading_of(report), [story, _curves(tape), _settings(report["run"])]
     top = heading_html(name, heading.state, heading.sentence, heading.figures, tone=heading.tone)
     parts = [
@@ -169,16 +168,9 @@ def _result(report: Report) -> Markup:
     return document.card("Result", document.definitions((row.label, row.line) for row in summary_rows(report).values()))
 
 
-def _events(report: Report) -> Markup:
-    shown, more = formatting.some(report["faults"], FAULTS_MAX)
-    rows = [(incident_text.injected_at(row), incident_text.injected(row), incident_text.effect(row)) for row in shown]
-    faults = data_table(("at", "fault", "effect"), rows, "faults") if rows else html("<p>No fault was injected.</p>")
-    lines = list(incident_text.sentences(_without_messages(report["incidents"])))
-    if report["faults_unstruck"]:
-        lines.append(("never injected", incident_text.uninjected_text(report["faults_unstruck"])))
-    if not report["ledger"]["balanced"]:
-        lines.insert(0, ("token accounting", f"does not balance: {report['ledger']['fault']}"))
-    return document.card("What happened", faults, document.remark(more), document.definitions(lines))
+def _incidents(report: Report) -> Markup:
+    lines = list(incident_text.beside_interventions({**report, "incidents": _without_messages(report["incidents"])}))
+    return document.card("Incidents", document.definitions(lines)) if lines else Markup()
 
 
 def _without_messages(incidents: Report) -> Report:

@@ -29,6 +29,8 @@ def effect_track(finding: EffectFinding) -> EffectTrack:
         "incident": finding.incident,
         "name": finding.name,
         "sentence": finding.sentence,
+        "summary": "outdated" if finding.is_outdated else finding.summary or "answered",
+        "is_whole": finding.is_whole,
         "caveats": finding.caveats,
         "pairs": finding.pairs,
         "horizon": finding.horizon,

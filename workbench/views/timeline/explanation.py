@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import numpy as np
 import xarray as xr
 
@@ -9,19 +12,59 @@ from workbench.analysis.merge_reasons import why
 from workbench.analysis.tables import tables_of
 from workbench.protocol.records import FIRST_LEARNER, SYNCER
 from workbench.tape.causality.queries import index_of
+from workbench.tape.causality.state_at import moments_of
+from workbench.views import tape_text
 from workbench.views.timeline.model import SYNCER_LANE, AbsenceText, EventCone, MergeExplanation
 
 LINES_MAX = 8
-"""Most absent learners whose reasons are kept for one merge."""
+"""Most causes that are kept for one merge."""
+NOT_CONNECTED = "not_connected"
+CAUSES = tape_text.REASONS | dict.fromkeys((NOT_CONNECTED, "down", "disconnected"), "it was not connected")
+DECIDING_KEYS = {
+    "not_fresh": ("grace",),
+    "not_ready": ("grace", "eligibility"),
+    "stale": ("max_staleness",),
+    "not_its_turn": ("quorum",),
+}
+"""The settings behind each reason for an absence that has any."""
+
+
+def cause_text(reason: str, settings: Mapping[str, Any]) -> str:
+    """Return the reason for an absence, with those of the settings in force that decided it.
+
+    >>> cause_text("not_fresh", {"grace": "none"})
+    'the round did not wait (grace = none)'
+    >>> cause_text("not_fresh", {"grace": "fixed", "grace_s": 0.05})
+    'the grace window closed first (grace = fixed, grace_s = 0.05)'
+    """
+    named = {key: settings[key] for key in DECIDING_KEYS.get(reason, ()) if key in settings}
+    text = CAUSES.get(reason, tape_text.word(reason))
+    if "grace" in named:
+        text = "the round did not wait" if named["grace"] == "none" else "the grace window closed first"
+    if named.get("grace") == "fixed":
+        named["grace_s"] = settings["grace_s"]
+    return f"{text} ({tape_text.values(named)})" if named else text
+
+
+def cause_lines(causes: Mapping[int, str]) -> list[AbsenceText]:
+    """Return one line for each of the first causes, which are given by learner."""
+    groups: dict[str, list[int]] = {}
+    for learner, cause in causes.items():
+        groups.setdefault(cause, []).append(learner)
+    return [
+        {"learners": sorted(learners), "text": f"Without {tape_text.labels(sorted(learners))}: {cause}."}
+        for cause, learners in list(groups.items())[:LINES_MAX]
+    ]
 
 
 def explain_merge(tape: xr.DataTree, merge: int, first: int = -1) -> MergeExplanation:
     """Explain a row of /merges; the reason of the learner ``first`` is never left out."""
     reasons = why(tape, merge)
     absent = sorted(reasons.missed, key=lambda missed: (missed.learner != first, not missed.cause))
-    lines: list[AbsenceText] = [
-        {"learner": missed.learner, "text": reasons.sentence_of(missed)} for missed in absent[:LINES_MAX]
-    ]
+    decided = [missed.decided for missed in absent if missed.reason in DECIDING_KEYS and not missed.cause]
+    book = moments_of(tape).settings(min(decided)) if decided else None
+    settings = book.in_force() if book else {}
+    lines = cause_lines({missed.learner: missed.cause or cause_text(missed.reason, settings) for missed in absent})
     # The logs of another trainer give no weights.
     taken = [(row.learner, round(row.weight, 3), row.steps) for row in reasons.taken if np.isfinite(row.weight)]
     return {"lines": lines, "taken": taken, "cone": cone_of(tape, reasons.event)}

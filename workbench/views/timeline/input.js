@@ -54,13 +54,10 @@ const listenToPointer = (overview, tracks, timeline) => {
     if (down.shiftKey) {
       return ({ x }, end) => timeline.select(Math.abs(x - from.x) < 3 ? null : [timeAt(Math.min(x, from.x)), timeAt(Math.max(x, from.x))], end);
     }
-    // Along its own track an effect can be read to the end, past later faults.
-    const { effect } = layoutOf(state), isOnEffect = effect && from.y >= effect.top && from.y < effect.bottom;
-    const subject = isOnEffect ? subjectAtCursor(state)?.incident : "";
     return ({ x }, end) => {
       const time = timeAt(x), times = state.data.merges.t, next = times[lastUpTo(times, time) + 1];
       const near = [times[lastUpTo(times, time)], next].filter(merge => Math.abs(merge - time) <= SNAP * secondsPerPixel());
-      timeline.seek(near.sort((a, b) => Math.abs(a - time) - Math.abs(b - time))[0] ?? time, { end, subject });
+      timeline.seek(near.sort((a, b) => Math.abs(a - time) - Math.abs(b - time))[0] ?? time, { end });
     };
   });
   tracks.addEventListener("pointermove", ({ offsetX, offsetY }) => {
@@ -70,7 +67,9 @@ const listenToPointer = (overview, tracks, timeline) => {
     tracks.style.cursor = offsetX < GUTTER ? "default" : "col-resize";
     tracks.title = fault ? `${fault.name} at ${secondsText(fault.start, 1)}` : "";
     if (fault?.back) tracks.title += `, until ${secondsText(fault.back, 1)}`;
-    if (onName) { tracks.style.cursor = "pointer"; tracks.title = "choose " + laneName(learner); }
+    if (!onName) return;
+    tracks.style.cursor = "pointer";
+    tracks.title = `Choose ${laneName(learner)}. The number is the share of its tokens that were merged, over the whole run.`;
   });
   tracks.addEventListener("wheel", event => {  // the plain wheel is left to the page
     const sideways = event.shiftKey ? event.deltaX || event.deltaY : event.deltaX;

@@ -107,7 +107,6 @@ const drawLanes = (paint, scene) => {
       paint.box(0, place.top, paint.width, 1, palette.grid);
       paint.dot(17, middle, 5, own);
       paint.text(laneName(lane.learner), 28, middle, palette.text, { size: 12, weight: chosen ? 700 : 600 });
-      paint.text(lane.note ?? "", paint.left - 4, middle, palette.quiet, { size: 10, align: "right" });
     } else if (chosen) paint.text(laneName(lane.learner), 56, middle, palette.text, { weight: 700 });
     if (layout.heatMap && row % (8 * Math.ceil(2 / place.height)) === 0) {
       paint.text(laneName(lane.learner), 12, middle + 1, palette.quiet);

@@ -26,9 +26,9 @@ class LoggedLine(TrackLine):
 
 
 class AbsenceText(TypedDict):
-    """The sentence that says why a learner is not in a merge."""
+    """One cause for which learners are not in a merge, as a sentence."""
 
-    learner: int
+    learners: list[int]
     text: str
 
 
@@ -46,7 +46,7 @@ class EventCone(TypedDict):
 class MergeExplanation(TypedDict):
     """The reasons that a merge holds what it holds.
 
-    lines: the absent learners, those under a fault first
+    lines: one for each cause, faults first
     taken: learner, its weight (0 to 1) and its local steps, for each contribution
     """
 
@@ -109,6 +109,7 @@ class FaultSpan(TypedDict):
     key: its name in a what-if, as ``kill:1``
     event: its injection on the tape
     incident: names it alone, for "What if not?"
+    outcome: the merges that its target missed and the phases of its recovery, in words
     """
 
     learner: int
@@ -119,6 +120,7 @@ class FaultSpan(TypedDict):
     back: float | None
     event: NotRequired[int]
     incident: NotRequired[str]
+    outcome: NotRequired[str]
 
 
 class SettingChange(TypedDict):
@@ -127,6 +129,7 @@ class SettingChange(TypedDict):
     t: float
     name: str
     incident: NotRequired[str]
+    outcome: NotRequired[str]
 
 
 class EffectTrack(TypedDict):
@@ -141,6 +144,8 @@ class EffectTrack(TypedDict):
     name: NotRequired[str]
     t: NotRequired[float]
     sentence: NotRequired[str]
+    summary: NotRequired[str]
+    is_whole: NotRequired[bool]
     caveats: NotRequired[list[str]]
     pairs: NotRequired[int]
     horizon: NotRequired[int]
@@ -157,6 +162,7 @@ class TimelineData(TypedDict):
     window: the part that the other tracks cover
     loss, validation: training and validation loss
     logged: each value that the run logged, in the order of the menu
+    merged_shares: by learner, the share of its tokens that were merged in the whole run; None before its first step
     thinned: how the window was thinned; "" if it is complete
     untold: why this tape cannot explain merges; "" if it can
     """
@@ -173,6 +179,7 @@ class TimelineData(TypedDict):
     faults: NotRequired[list[FaultSpan]]
     changes: NotRequired[list[SettingChange]]
     effects: NotRequired[list[EffectTrack]]
+    merged_shares: NotRequired[list[float | None]]
     thinned: NotRequired[str]
     untold: NotRequired[str]
 

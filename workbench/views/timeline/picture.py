@@ -29,10 +29,11 @@ NAMED_MAX, APART_MAX = 12, 200
 """Most faults or changes that are named, and most steps of a lane that are separated by lines."""
 COLUMN_WIDTH, COLUMN_LINES = 30, 26
 """Size of the text beside the tracks [characters, lines]."""
+LISTED_MAX = 6
 
 
 def timeline_png(data: TimelineData, cursor_s: float) -> bytes:
-    """Return the tracks as a PNG, beside the reasons of the merge and the effect at ``cursor_s`` [s]."""
+    """Return the tracks as a PNG, beside the reasons of the merge at ``cursor_s`` [s] and the interventions."""
     canvas = Figure((WIDTH / DPI, HEIGHT / DPI), dpi=DPI, facecolor=LIGHT.ground)
     margins = {"left": 0.11, "right": 0.76, "top": 0.97, "bottom": 0.09, "hspace": 0.14}
     effect = effect_at(data, cursor_s)
@@ -55,13 +56,27 @@ def timeline_png(data: TimelineData, cursor_s: float) -> bytes:
 
     title, *sentences = reasons_at(data, cursor_s)
     lines = "\n\n".join(textwrap.fill(sentence, COLUMN_WIDTH) for sentence in sentences).splitlines()
-    finding = ["", *textwrap.wrap(effect["sentence"], COLUMN_WIDTH, max_lines=COLUMN_LINES // 2)] if effect else []
+    finding = _intervention_lines(data)
     if len(lines) + len(finding) > COLUMN_LINES:
         lines[COLUMN_LINES - len(finding) :] = ["…"]
     lines += finding
     canvas.text(0.78, 0.96, title, va="top", size=11, weight="bold", color=LIGHT.text)
     canvas.text(0.78, 0.9, "\n".join(lines), va="top", size=9, color=LIGHT.text, parse_math=False)
     return _with_few_colours(canvas)
+
+
+def _intervention_lines(data: TimelineData) -> list[str]:
+    """Return the first faults and changes, each with its cost if that is known."""
+    rows = {effect["incident"]: (effect["band"]["t"][0], effect["name"]) for effect in data["effects"]}
+    rows |= {fault["incident"]: (fault["start"], fault["name"]) for fault in data["faults"]}
+    rows |= {change["incident"]: (change["t"], change["name"]) for change in data["changes"] if change["incident"]}
+    costs = {effect["incident"]: effect["summary"] for effect in data["effects"]}
+    lines = ["", "Interventions"] if rows else []
+    for incident, (time_s, name) in sorted(rows.items(), key=lambda row: row[1])[:LISTED_MAX]:
+        lines.append(textwrap.shorten(f"{time_s:.1f} s: {name}", COLUMN_WIDTH, placeholder=" …"))
+        if incident in costs:
+            lines.append(f"    {costs[incident]}")
+    return [*lines, f"and {len(rows) - LISTED_MAX:,} more"] if len(rows) > LISTED_MAX else lines
 
 
 def reasons_at(data: TimelineData, cursor_s: float) -> list[str]:

@@ -56,19 +56,31 @@ const completed = data => {
 const faultEnd = (fault, data) => Math.max(fault.back ?? data.span[1], fault.end ?? data.span[1]);
 
 // Top and height of each track and lane [pixels]. In a recording, the track of an effect takes its room from loss and lanes.
-const layoutOf = ({ data, subjects, live }) => {
-  const count = data.lanes.length, heatMap = count >= HEAT_MAP_FROM, hasEffect = subjects.some(subject => subject.effect);
+// `squeeze` takes each from its usual height (0) to its least (1).
+const squeezedLayout = (state, squeeze) => {
+  const { data, live } = state, effect = chosenOf(state)?.effect, hasEffect = effect?.band || effect?.is_open;
+  const count = data.lanes.length, heatMap = count >= HEAT_MAP_FROM;
   const laneHeight = heatMap ? clamp(Math.floor(256 / count), 1, 12) : clamp(Math.floor((hasEffect && !live ? 140 : 208) / Math.max(count, 1)), 17, 52);
   const layout = { heatMap, lanes: new Map() };
   let top = AXIS_HEIGHT;
-  const next = height => ({ top: (top += height) - height, height, bottom: top });
-  Object.assign(layout, hasEffect ? { loss: next(108), effect: next(116) } : { loss: next(count > 8 ? 124 : 156) });
-  if (data.logged.length) layout.logged = next(96);
-  Object.assign(layout, { staleness: next(54), count: next(54) });
-  layout.lanes.set(SYNCER, next(38));
-  for (const lane of data.lanes) layout.lanes.set(lane.learner, next(laneHeight));
+  const next = (usual, least) => {
+    const height = Math.floor(usual - squeeze * Math.max(usual - least, 0));
+    top += height;
+    return { top: top - height, height, bottom: top };
+  };
+  Object.assign(layout, hasEffect ? { loss: next(108, 76), effect: next(116, 84) } : { loss: next(count > 8 ? 124 : 156, 76) });
+  if (data.logged.length) layout.logged = next(96, 72);
+  Object.assign(layout, { staleness: next(54, 44), count: next(54, 44) });
+  layout.lanes.set(SYNCER, next(38, 30));
+  for (const lane of data.lanes) layout.lanes.set(lane.learner, next(laneHeight, count > 4 ? 17 : 26));
   layout.height = top + 4;
   return layout;
+};
+
+// The layout that fits into `state.room` [pixels], as far as any does.
+const layoutOf = state => {
+  const usual = squeezedLayout(state, 0).height, least = squeezedLayout(state, 1).height;
+  return squeezedLayout(state, clamp((usual - state.room) / (usual - least), 0, 1));
 };
 
 // Drawing on a canvas of a size in CSS pixels, with a time axis from `left` to `right`.

@@ -1,13 +1,15 @@
 // A timeline: its state, what changes it, and its elements. It needs no server.
 const SPEEDS = [0.1, 0.25, 0.5, 1, 2, 5, 10, 100, 1000], LEAST_VIEW_S = 0.02, REPORT_EVERY_MS = 120;
+const ABOVE_TRACKS = 232;  // of a page: its header, its heading, one banner and the overview [pixels]
 const HINT = "Drag the cursor to a merge or a fault. ← → step by merge. Ctrl + wheel zooms. Click a name to choose a learner.";
 
 // options.report: called with what the user changed. With it, a server is expected to supply parts that are not loaded.
-// options.pageKeys: whether keys act without the focus in the timeline
+// options.pageKeys: whether it has the page to itself: keys act wherever the focus is, and the lanes fit the window
 function createTimeline(host, { report = null, pageKeys = false } = {}) {
   const state = {
     data: null, cursor_s: null, view: null, learner: -1, selection: null, playing: false, speed: 1, focus: null, axis: null,
     what_ifs: [], what_if: "", effects: [], subjects: [], subject: "", logged: "", can_ask: false, live: false, following: true, cone: true,
+    merged_shares: null, room: Infinity,
   };
   const timeline = { state }, parts = buildElements(host, timeline);
   const bounds = () => report ? state.data.span : state.data.window;
@@ -38,9 +40,9 @@ function createTimeline(host, { report = null, pageKeys = false } = {}) {
     const outside = state.cursor_s < state.view[0] || state.cursor_s > state.view[1];
     if (outside || centre) setView(state.cursor_s - width() / 2, width());
   };
-  timeline.seek = (time, { end = true, centre = false, event = null, subject = "" } = {}) => {
+  timeline.seek = (time, { end = true, centre = false, event = null } = {}) => {
     const { merges } = state.data, at = lastUpTo(merges.t, time);
-    Object.assign(state, { cursor_s: clamp(time, ...bounds()), following: false, subject });
+    Object.assign(state, { cursor_s: clamp(time, ...bounds()), following: false });
     reveal(centre);
     if (Math.abs(merges.t[at] - state.cursor_s) <= EPSILON_S) event ??= merges.event[at] ?? null;
     if (event !== null && focusOf(state) && state.focus.event !== event) state.focus = null;  // another event of that time
@@ -59,28 +61,31 @@ function createTimeline(host, { report = null, pageKeys = false } = {}) {
   };
   timeline.choose = learner => changed({ learner: state.learner = learner === state.learner && !state.live ? -1 : learner });
   timeline.select = (range, end) => { state.selection = range; if (end) changed({ selection: range }); else redraw(); };
-  // Holds a subject until the user moves the cursor, and brings the whole of its effect into view.
+  // Opens the row of a subject, and brings the whole of its effect into view.
   timeline.showSubject = incident => {
-    const subject = state.subjects.find(each => each.incident === incident);
     state.subject = incident;
+    const subject = chosenOf(state);
     if (!subject) return;
     if (state.live && state.following) return changed({ subject_s: subject.t });
     const end = Math.max(subject.effect?.band?.t.at(-1) ?? subject.t, subject.t), margin = (end - subject.t) / 8 || width() / 4;
     if (subject.t < state.view[0] || end > state.view[1]) setView(subject.t - margin, Math.max(end - subject.t + 1.25 * margin, width()));
-    if (state.cursor_s < state.view[0] || state.cursor_s > state.view[1]) timeline.seek(subject.t, { event: subject.event, subject: incident });
+    if (state.cursor_s < state.view[0] || state.cursor_s > state.view[1]) timeline.seek(subject.t, { event: subject.event });
     else changed({ view: state.view });
   };
-  timeline.ask = ({ incident }) => { timeline.showSubject(incident); changed({ ask: incident }); };
-  timeline.hideWhatIf = () => changed({ what_if: state.what_if = "" });
+  timeline.goToSubject = incident => {
+    timeline.showSubject(incident);
+    const { t, event } = chosenOf(state);
+    if (!state.live || t < state.data.window[0] - 10 * width()) timeline.seek(t, { event });  // live, only what is long past leaves now
+  };
+  timeline.ask = incident => changed({ ask: incident });
   timeline.showLogged = name => changed({ logged: state.logged = name });
-  timeline.cancel = ({ incident }) => changed({ cancel: incident });
+  timeline.cancel = incident => changed({ cancel: incident });
   const updateSubjects = () => {
-    const chosen = () => state.subjects.find(each => each.incident === state.subject);
-    const newest_s = state.subjects.at(-1)?.t, was = chosen();
+    const was = chosenOf(state);
     state.subjects = subjectsOf(state);
-    const effect = chosen()?.effect;
-    if (state.live && state.subjects.at(-1)?.t > newest_s && !effect?.is_open) state.subject = "";  // the new click comes first
-    else if (was && effect?.band && effect.horizon !== was.effect?.horizon) timeline.showSubject(state.subject);
+    state.subject ||= firstChoice(state);
+    const effect = chosenOf(state)?.effect;
+    if ((was || state.live) && effect?.band && effect.horizon !== was?.effect?.horizon) timeline.showSubject(state.subject);
   };
 
   // To the next merge, or the next that lacks a learner. What the data do not hold is asked of the server.
@@ -144,10 +149,12 @@ function createTimeline(host, { report = null, pageKeys = false } = {}) {
     frame = 0;
     if (!state.data || !parts.tracks.clientWidth) return;
     if (state.playing) advance(now);
+    if (pageKeys && window.top === window) state.room = innerHeight - ABOVE_TRACKS;  // a frame may take the height of its content
     showScene(parts, sceneOf(state, parts.root));
-    if (!hasOffered && parts.subject && !parts.ask.hidden) {  // the server may get its workers ready
+    const unasked = !hasOffered && state.can_ask && state.subjects.find(({ effect }) => !effect);
+    if (unasked) {  // the server may get its workers ready
       hasOffered = true;
-      changed({ offered: parts.subject.incident });
+      changed({ offered: unasked.incident });
     }
   };
 
@@ -181,6 +188,7 @@ function createTimeline(host, { report = null, pageKeys = false } = {}) {
   parts.root.addEventListener("keydown", keyListener(timeline.act, KEYS));
   if (pageKeys) document.addEventListener("keydown", keyListener(timeline.act, KEYS), { signal });
   parts.root.addEventListener("transitionend", redraw);  // its colour changes with the theme
+  window.addEventListener("resize", redraw, { signal });
   listenToPointer(parts.overview, parts.tracks, timeline);
   resizing.observe(parts.tracks);
   parts.root.timeline = timeline;
@@ -195,9 +203,8 @@ function buildElements(host, timeline) {
     play: button("", "play", "play", "tl-play"), speed: element("select", "tl-speed"),
     overview: element("canvas", "tl-overview"), tracks: element("canvas", "tl-tracks"), legend: element("div", "tl-legend"),
     title: element("h2"), subtitle: element("p", "tl-quiet"), reasons: element("div", "why"), shares: element("div", "tl-shares"),
-    hide: buttonOf("Hide the what-if", "Hide the what-if", () => timeline.hideWhatIf(), "tl-ask"),
     answer: element("div", "tl-answer"), side: element("div", "tl-side"), hint: element("p", "tl-hint", HINT), shown: {},
-    logged: buildLoggedMenu(timeline),
+    logged: buildLoggedMenu(timeline), interventions: buildInterventions(timeline),
   };
   parts.speed.append(...SPEEDS.map(speed => new Option(speed + "×", speed, false, speed === 1)));
   parts.speed.setAttribute("aria-label", "speed");
@@ -211,7 +218,7 @@ function buildElements(host, timeline) {
   parts.main = element("div", "tl-main", element("div", "tl-bar", parts.play, parts.speed, parts.overview, zoom), parts.tracks, parts.logged, parts.legend);
   parts.main.tabIndex = -1;
   const head = element("div", "tl-head", parts.title, steps, parts.subtitle);
-  const column = element("div", "tl-column", head, parts.reasons, buildEffectCard(parts, timeline), parts.answer, parts.hide, parts.shares, parts.side, parts.hint);
+  const column = element("div", "tl-column", parts.side, parts.interventions.root, parts.answer, head, parts.reasons, parts.shares, parts.hint);
   parts.root = element("div", "tl", parts.main, element("div", "tl-aside", column));
   host.append(element("div", "tl-frame-of-all", parts.root));
   return parts;
@@ -227,7 +234,7 @@ function sceneOf(state, root) {
   // While the server's answer is on its way, the last cone stays: the lanes would flicker without one.
   const cone = focus?.cone ?? (state.focus?.held ? state.focus.cone : merge.why?.cone ?? state.focus?.cone);
   const whatIf = state.what_ifs.find(each => each.name === state.what_if);
-  return { ...state, palette, merge, whatIf, subject: subjectAtCursor(state), cone: state.cone ? cone : null, following: state.live && state.following, layout: layoutOf(state) };
+  return { ...state, palette, merge, whatIf, subject: chosenOf(state), cone: state.cone ? cone : null, following: state.live && state.following, layout: layoutOf(state) };
 }
 
 function showScene(parts, scene) {
@@ -246,8 +253,7 @@ function showScene(parts, scene) {
   fill("shares", [merge, scene.learner], () => sharesOf(scene));
   fill("answer", whatIf && [whatIf.name, whatIf.verdict], () => whatIf ? answerOf(whatIf) : []);
   fill("legend", [!scene.cone, data.thinned, data.faults.length, data.lanes.map(lane => !lane.dropped?.length)], () => legendOf(scene));
-  parts.hide.hidden = !(whatIf && scene.can_ask);
-  showEffectCard(parts, scene, fill);
+  parts.interventions.show(scene);
   showLoggedMenu(parts, scene, fill);
   const [sign, word] = scene.playing ? ["❚❚", "pause"] : ["▶", "play"];
   fill("play", [scene.live, word], () => [scene.live ? "now" : `${sign}\u2002${word}`]);

@@ -102,7 +102,7 @@ const drawLoss = (paint, { data, palette, layout, view, cursor_s, whatIf }) => {
   drawLabel(paint, palette, track, "loss", reading ? lossText(reading.value) : "", reading?.date);
   if (!range) return paint.text("no loss recorded here", paint.left + 8, track.top + 17, palette.quiet);
   const y = loss => track.bottom - 8 - (track.height - 30) * (loss - range[0]) / (range[1] - range[0]);
-  for (const tick of roundTicks(...range, 4)) {
+  for (const tick of roundTicks(...range, track.height > 100 ? 4 : 3)) {
     paint.box(paint.left, Math.round(y(tick)), paint.right - paint.left, 1, palette.grid, 0.7);
     paint.text(numberText(tick, 4), paint.left - 6, y(tick), palette.quiet, { size: 10, align: "right" });
   }
@@ -161,6 +161,19 @@ const drawCount = (paint, { data, palette, layout, view, merge, whatIf }) => {
   });
 };
 
+// Beside each name, the share of the learner's tokens that were merged, above its state. A low lane has room for one.
+const drawMergedShares = (paint, { data, palette, layout, merged_shares }) => {
+  if (layout.heatMap) return;
+  const shares = merged_shares ?? data.merged_shares ?? [], x = paint.left - 6, small = { size: 10, align: "right" };
+  if (shares.length) paint.text("merged", x, layout.lanes.get(SYNCER).bottom - 7, palette.quiet, small);
+  for (const { learner, note } of data.lanes) {
+    const { top, height } = layout.lanes.get(learner), middle = top + height / 2;
+    const hasShare = Number.isFinite(shares[learner]) && (!note || height >= 24), shift = hasShare && note ? 6 : 0;
+    if (hasShare) paint.text(`${Math.round(100 * shares[learner])} %`, x, middle - shift + 1, palette.text, { size: 12, align: "right" });
+    if (note) paint.text(note, x, middle + shift, palette.quiet, small);
+  }
+};
+
 // What runs through all tracks behind them: faults and the selection.
 const drawBands = (paint, { data, palette, layout, selection }) => paint.clipped(AXIS_HEIGHT, layout.height, () => {
   const height = layout.lanes.get(SYNCER).top - AXIS_HEIGHT;
@@ -204,5 +217,5 @@ const drawTracks = (canvas, scene) => {
   const paint = painterOf(canvas, scene.layout.height, scene.view, GUTTER, RIGHT);
   paint.box(0, 0, paint.width, scene.layout.height, scene.palette.ground);  // a saved image has no page behind it
   const layers = [drawAxis, drawBands, drawLoss, drawEffect, drawLogged, drawStaleness, drawCount, drawSyncer, drawLanes, drawFaults, drawArrows];
-  for (const draw of [...layers, drawChanges, drawCursor]) draw(paint, scene);
+  for (const draw of [...layers, drawMergedShares, drawChanges, drawCursor]) draw(paint, scene);
 };

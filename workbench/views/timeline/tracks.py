@@ -9,8 +9,9 @@ import numpy as np
 import xarray as xr
 
 from workbench.analysis import spans
-from workbench.analysis.metrics.faults import fault_spans
+from workbench.analysis.metrics.faults import fault_effects, fault_spans
 from workbench.analysis.metrics.incidents import settings_changed
+from workbench.analysis.metrics.ledger import by_learner, ledger_of
 from workbench.analysis.metrics.logged_series import logged_series
 from workbench.analysis.metrics.participation import first_opened_ns
 from workbench.analysis.metrics.validation import merges_behind
@@ -21,7 +22,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.records import SYNCER, Kind, learner_of
 from workbench.tape.schema import MERGED
 from workbench.tape.slices.extents import covering
-from workbench.views import tape_text
+from workbench.views import incident_text, tape_text
 from workbench.views.status import fault_name
 from workbench.views.timeline.effects import stored_effects
 from workbench.views.timeline.explanation import explain_merge
@@ -64,6 +65,7 @@ def timeline_data(
     explained: int = 200,
     around_s: float | None = None,
     logged: str | None = None,
+    with_shares: bool = True,
 ) -> TimelineData:
     """Return what a timeline draws of a part of a run, with the effects that are stored in its folder.
 
@@ -85,6 +87,8 @@ def timeline_data(
         Explain the merges nearest to this time; by default they are spread over the window.
     logged : str, optional
         The only logged value that gets its points, "" for the first. By default all share a fixed number of points.
+    with_shares : bool
+        Whether each learner's merged share is counted, for which the whole tape is read.
     """
     tables = tables_of(tape)
     span = run_span(tables)
@@ -124,6 +128,8 @@ def timeline_data(
         "thinned": "; ".join(thinned),
         "untold": untold,
     }
+    if with_shares and "merged_share" not in tape.wb.untold:
+        data["merged_shares"] = plain([row["merged_share"] for row in by_learner(ledger_of(tables))])
     if series := logged_series(tables):
         data["logged"] = logged_lines(list(series), series.__getitem__, window, logged)
     return data
@@ -359,6 +365,7 @@ def _faults(tables: Tables) -> list[FaultSpan]:
     def time_s(time_ns: int) -> float:
         return round(float(tables.since_began(time_ns)), TIME_DECIMALS)
 
+    outcomes = sorted((row for row in fault_effects(tables) if row["effect"]), key=lambda row: row["time_s"])
     return [
         {
             "learner": SYNCER_LANE if span.process == SYNCER else learner_of(span.process),
@@ -369,8 +376,9 @@ def _faults(tables: Tables) -> list[FaultSpan]:
             "back": time_s(span.end_ns),
             "event": span.event,
             "incident": fault_incident(span.kind, span.process, span.start_ns),
+            "outcome": f"{incident_text.injected(row)}: {incident_text.effect(row)}",
         }
-        for span in fault_spans(tables)
+        for span, row in zip(fault_spans(tables), outcomes, strict=True)
     ]
 
 
@@ -388,4 +396,6 @@ def _changes(tables: Tables) -> list[SettingChange]:
         time_ns = tables.events.began_ns + round(row["time_s"] / NS)
         incident = change_incident(row["revision"], time_ns) if row["values"] else ""
         changes.append({"t": float(row["time_s"]), "name": tape_text.change(row), "incident": incident})
+        if row.get("rolled_back"):
+            changes[-1]["outcome"] = "undone by a return to a checkpoint"
     return changes

@@ -43,10 +43,10 @@ const reasonsOf = ({ data, merge, learner, palette }) => {
   if (merge.number === undefined) return [sentence(merge.covered ? "No merge yet." : "This part is not loaded.", palette.grid)];
   const number = numberText(merge.number, 0);
   if (!merge.missing.length && !merge.why?.lines.length) return [sentence(`No learner missed merge ${number}.`, palette.grid)];
-  const lines = [...(merge.why?.lines ?? [])].sort((a, b) => (b.learner === learner) - (a.learner === learner)).slice(0, REASONS_SHOWN);
-  const others = merge.missing.filter(absent => !lines.some(line => line.learner === absent));
-  const shown = lines.map(line => sentence(line.text, learnerColour(palette, line.learner)));
-  if (others.length) shown.push(sentence(`${namesText(others)} ${lines.length ? "also " : ""}missed merge ${number}.`, palette.faint));
+  const lines = [...(merge.why?.lines ?? [])].sort((a, b) => b.learners.includes(learner) - a.learners.includes(learner)).slice(0, REASONS_SHOWN);
+  const others = merge.missing.filter(absent => !lines.some(line => line.learners.includes(absent)));
+  const shown = lines.map(({ text, learners }) => sentence(text, learners.length > 1 ? palette.quiet : learnerColour(palette, learners[0])));
+  if (others.length) shown.push(sentence(`${lines.length ? "Also without" : "Without"} ${namesText(others)}.`, palette.faint));
   if (data.untold) shown.push(element("p", "tl-quiet", `This tape cannot say why: ${data.untold}.`));
   return shown;
 };
