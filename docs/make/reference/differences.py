@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections import defaultdict
 from collections.abc import Iterator
+from typing import Any
 
 from docs.make.reference.declarations import paragraphs
 from docs.make.reference.markdown import MADE, inline, listed, table
@@ -19,7 +20,7 @@ from workbench.config.validate import idle_beside, source_of_staleness
 
 CUSTOM = f"custom@{'0' * 16}"
 """A custom function as a stored run names it. Nothing executes it here."""
-TRAINERS = {
+TRAINERS: dict[str, dict[str, Any]] = {
     "custom model": {"model.own": CUSTOM},
     "custom data": {"data.own": CUSTOM},
     "script": {"script.command": ["python", "train.py"]},
