@@ -247,6 +247,8 @@ def test_goodput_is_useful_over_allocated_time() -> None:
     goodput = folded([joined(0), step(0, 0.0, 1.0, injected_s=0.25)]).goodput
     learner = {"learner": 0, "state": "running", "connected": True, "healed": True, "stepped": 1}
     assert goodput.shares(2.0, 0.0, [learner]).goodput == pytest.approx(0.75 / 1.0)
-    for known_idle in ({"stalled": True}, {"state": "stopped"}, {"state": "waiting", "connected": False}):
+    assert goodput.shares(2.0, 0.0, [learner | {"state": "ended", "how": "exit 0"}]).goodput == pytest.approx(0.75)
+    killed = {"state": "ended", "how": "SIGKILL"}
+    for known_idle in (killed, {"stalled": True}, {"state": "stopped"}, {"state": "waiting", "connected": False}):
         assert goodput.shares(2.0, 0.0, [{**learner, **known_idle}]).goodput == pytest.approx(0.75 / 2.0)
     assert goodput.shares(2.0, 0.0, []) == goodput.shares(2.0, None, [learner]) == WindowGoodput(None, None, {})

@@ -21,7 +21,7 @@ STATUS = {
     "tokens_merged": 4400,
 }
 MERGES = MergeStats(2.0, 1.5, 0.5, 0.25, 0.04, 0.07)
-NOW = RecentMetrics(WindowGoodput(0.8, 100.0, {}, (1, 0.2)), MERGES, (-0.01, -0.02, -0.005), 5500)
+NOW = RecentMetrics(WindowGoodput(0.8, 100.0, {}, (1, 0.2)), MERGES, 5500)
 
 
 @pytest.mark.parametrize(
@@ -35,11 +35,13 @@ def test_the_first_budget_decides_the_time_left(settings: dict[str, float], left
 def test_a_healthy_run_blames_no_learner_and_a_failed_one_is_named() -> None:
     config = CONFIG.set(rounds=900)
     sentence, figures = progress_sentence(STATUS, NOW, config), key_figures(STATUS, NOW)
-    assert_mentions(sentence, "100 of 900", "7 min", "falling 0.6")
+    assert_mentions(sentence, "100 of 900", "7 min")
     assert [figure.value for figure in figures] == ["2.000", "80.0 %", "80.0 %"] and "5,500" in figures[2].detail
     assert "L1" not in f"{sentence} {figures}"
     failed = STATUS | {"learners": [STATUS["learners"][0], {"learner": 1, "state": "failed"}]}
     assert "L1 failed" in progress_sentence(failed, NOW, config) and "L1" in key_figures(failed, NOW)[1].detail
+    failed["learners"][1] |= {"state": "ended", "how": "SIGKILL"}
+    assert "L1" in progress_sentence(failed, NOW, config)
 
 
 def test_the_validation_loss_leads_once_trained_weights_were_evaluated() -> None:

@@ -56,6 +56,7 @@ MOVED_MODULES: dict[str, str] = {
     "config.tokenizer": "config.hf.tokenizer",
     "config.variables": "utils.environ",
     "dashboard.compare.strip": "_compat.released_strip",
+    "dashboard.live.effects": "dashboard.live.history",
     "dashboard.live.figures": "dashboard.live.tracks",
     "datasets.pictures": "datasets.images",
     "datasets.preparing": "datasets.prepare",

@@ -62,7 +62,7 @@ class ConfidenceInterval(NamedTuple):
     """A difference of means, or a ratio of geometric means, with its interval.
 
     Unknown numbers are NaN: without runs, or for the interval with fewer than two on either side. ``method`` is
-    ``paired t``, ``Welch t``, ``ratio t``, ``least squares`` or ``none``.
+    ``paired t``, ``Welch t``, ``ratio t`` or ``none``.
     """
 
     middle: float
@@ -145,28 +145,6 @@ def ratio_interval(numerators: Array, denominators: Array, level: float = 0.95) 
     error = _error(numerators - ratio * denominators) / float(denominators.mean())
     half = t_quantile(len(numerators) - 1, level) * error
     return ConfidenceInterval(ratio, ratio - half, ratio + half, "ratio t")
-
-
-def trend(at: Sequence[float] | Array, values: Sequence[float] | Array, level: float = 0.95) -> ConfidenceInterval:
-    """Return the slope of a straight line through points, with its t-interval; NaN for fewer than three places.
-
-    Neighbouring points are averaged in up to `TREND_PARTS` parts first, since noise lasts longer than a point.
-    """
-    x, y = np.asarray(at, float), np.asarray(values, float)
-    known = np.isfinite(x) & np.isfinite(y)
-    parts = np.array_split(np.stack([x[known], y[known]], 1), max(1, min(TREND_PARTS, int(known.sum()))))
-    if len(parts) < 3 or x[known].min() == x[known].max():
-        return UNKNOWN
-    x, y = np.array([part.mean(0) for part in parts]).T
-    away, degrees = x - x.mean(), len(x) - 2
-    slope = float(away @ y / (away @ away))
-    left = y - y.mean() - slope * away
-    half = t_quantile(degrees, level) * math.sqrt(float(left @ left) / degrees / float(away @ away))
-    return ConfidenceInterval(slope, slope - half, slope + half, "least squares")
-
-
-TREND_PARTS = 10
-"""Most parts whose means a trend is drawn through."""
 
 
 def widened_level(level: float, pairs: int) -> float:

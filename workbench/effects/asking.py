@@ -25,6 +25,7 @@ from workbench.effects.findings import HORIZON, PAIRS, CostBand, EffectFinding, 
 from workbench.effects.store import ARMS, ArmCurve, Pair
 from workbench.effects.workers import Background, train_here, workload_of
 from workbench.errors import ConfigError, ReplayDiffers
+from workbench.faults.incident_name import CHANGE
 from workbench.host.worker_pool import POLL_S
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer.budget import REACHED
@@ -37,6 +38,8 @@ from workbench.utils.formatting import plural
 
 HORIZON_MIN, PATIENCE_S = 32, 60.0
 """A question waits until a live run has made so many merges after the incident, but no longer than this [s]."""
+FAULT_HORIZON_MIN = 96
+"""The same after a fault, which acts on one learner only: in ``lab-4`` the cost of a delay is clear after about 70."""
 REOPEN_S = 1.5
 WARM_BYTES_MAX, WARM_MERGES_MAX, WARM_EVENTS_MAX = 1 << 20, 64, 200_000
 """Largest model, longest way to the fork and longest tape for which workers are warmed up before anybody asks."""
@@ -135,10 +138,11 @@ def seconds_left(design: Design, drafts: Sequence[ArmDraft], arms: int, arms_at_
 def _await_merges(run: Path, incident: str, report: ProgressReport) -> None:
     """Wait until the tape of a live run, which lags behind its journal, holds enough merges after an incident."""
     time_ns, until_s = int(incident.rpartition(":")[2]), time.monotonic() + PATIENCE_S
+    wanted = HORIZON_MIN if incident.startswith(f"{CHANGE}:") else FAULT_HORIZON_MIN
     while being_written(run) and time.monotonic() < until_s:
         tables = tables_of(open_tape(run))
-        merged_ns = tables.merged_ns[-HORIZON_MIN:]
-        lacking = HORIZON_MIN - int((merged_ns > time_ns).sum())
+        merged_ns = tables.merged_ns[-wanted:]
+        lacking = wanted - int((merged_ns > time_ns).sum())
         patience_s = PATIENCE_S - max(0, tables.span_ns[1] - time_ns) * NS
         if not lacking or patience_s <= 0:
             return

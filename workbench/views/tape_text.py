@@ -1,8 +1,7 @@
-"""Words for the contents of a tape: reasons, learners, changes of settings, trends, validation sets."""
+"""Words for the contents of a tape: reasons, learners, changes of settings, validation sets."""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -148,23 +147,6 @@ def change(detail: Mapping[str, Any]) -> str:
     if shares:
         return "micro-batches " + ", ".join(f"{label(learner)} {count}" for learner, count in shares.items())
     return values(detail.get("values") or {}) or "no shares of the global batch"
-
-
-def slope(trend: Sequence[Any], loss: float = math.inf) -> str:
-    """Return whether a loss still falls, from its trend; "" if that is unclear.
-
-    trend: slope [1/s], with the ends of its interval, as of `workbench.analysis.statistics.trend`
-    loss: its present value. A loss that would be gone within a minute falls by the second.
-
-    >>> slope((-0.01, -0.02, -0.005), 2.0), slope((-0.1, -0.2, -0.05), 2.0), slope((0.0, -0.1, 0.1))
-    ('is falling 0.6 a minute', 'is falling 0.1 a second', '')
-    """
-    middle, low, high, *_ = trend
-    if math.isnan(low) or low <= 0 <= high:
-        return ""
-    fast = abs(middle) * 60 > loss
-    speed = f"{abs(middle):.2g} a second" if fast else f"{abs(middle) * 60:.2g} a minute"
-    return f"is {'falling' if middle < 0 else 'rising'} {speed}"
 
 
 def validation_set_text(validation_set: Mapping[str, Any] | None) -> str:

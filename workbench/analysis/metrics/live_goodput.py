@@ -122,13 +122,18 @@ def _step(record: Record, before_s: float) -> StepSpan:
     return StepSpan(start_s, end_s, waited_s, injected_s, useful_s, record.tokens)
 
 
+def awaits_revival(learner: Status) -> bool:
+    """Return whether a learner was ended by a fault without a restart. Its time stays allocated, as on the tape."""
+    return learner["state"] == "ended" and learner.get("how", "") not in ("", "exit 0")
+
+
 def _runs(learner: Status) -> bool:
     return learner["state"] in ("running", "silent")
 
 
 def _only_reports_tell(learner: Status) -> bool:
     """Return whether a learner's work is known from its own reports only: it is not gone, stopped or stalled."""
-    left = learner["state"] in ("left", "ended", "removed")
+    left = learner["state"] in ("left", "ended", "removed") and not awaits_revival(learner)
     return left or (
         _runs(learner) and not (learner.get("connected") and (learner.get("stalled") or not learner.get("healed")))
     )

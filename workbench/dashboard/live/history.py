@@ -8,7 +8,6 @@ from typing import Any
 
 from workbench.analysis.metrics.live_goodput import WINDOW_S, GoodputTracker
 from workbench.analysis.metrics.rounds import FEWEST
-from workbench.analysis.statistics import ConfidenceInterval, trend
 from workbench.dashboard.components.event_text import NOTABLE
 from workbench.dashboard.live.logged import RecentValues
 from workbench.dashboard.live.loss_curve import LossOverview, StepLog, ValidationLog
@@ -21,8 +20,6 @@ from workbench.views.timeline.model import SettingChange
 
 EVENTS_KEPT = 40
 CHANGES_KEPT = 100
-TREND_SHARE, TREND_LEAST_S, TREND_MOST_S = 0.25, 10.0, 60.0
-"""The slope of the loss is that of the last part of a run, within these times [s]: its steep start is soon over."""
 
 
 class RunHistory:
@@ -125,8 +122,3 @@ class RunHistory:
         """Describe the merges of the last `WINDOW_S` seconds, or the last few of a slow run."""
         start_s = max(self.merges.window_start_s(now_s, WINDOW_S, FEWEST), self.began_s or 0.0)
         return stats_of(self.merges.since(start_s), now_s - start_s)
-
-    def loss_trend(self, now_s: float) -> ConfidenceInterval:
-        """Return the slope of the training loss at the end of the run so far [1/s]."""
-        length_s = min(max(TREND_SHARE * (now_s - (self.began_s or 0.0)), TREND_LEAST_S), TREND_MOST_S)
-        return trend(*self.steps.losses(now_s - length_s))

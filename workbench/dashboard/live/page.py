@@ -270,7 +270,7 @@ class LiveView:
         if status is None or self.watcher.read_share < 1:
             return vitals.RecentMetrics(history.goodput.shares(now_s, None, []))
         shares = history.goodput.shares(now_s, history.began_s, status["learners"])
-        return vitals.RecentMetrics(shares, history.recent(now_s), history.loss_trend(now_s), history.tokens_processed)
+        return vitals.RecentMetrics(shares, history.recent(now_s), history.tokens_processed)
 
     def _show_banners(self, silent_s: float) -> RunBanner:
         """Show what is wrong with the run and the next step, and return its state."""

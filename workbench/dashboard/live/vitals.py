@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from workbench.analysis.metrics.live_goodput import SILENT_S, WINDOW_S, WindowGoodput
+from workbench.analysis.metrics.live_goodput import SILENT_S, WINDOW_S, WindowGoodput, awaits_revival
 from workbench.config import RunConfig
 from workbench.config.budgets import merges_text
 from workbench.config.methods import NO_LIMIT
@@ -43,15 +43,10 @@ LOST_FROM = 0.01
 
 
 class RecentMetrics(NamedTuple):
-    """Numbers of the last seconds.
-
-    trend: slope of the training loss [1/s], with its interval
-    tokens_processed: in the whole run; None while it is being counted
-    """
+    """Numbers of the last seconds. ``tokens_processed`` is of the whole run, and None while it is being counted."""
 
     shares: WindowGoodput
     merges: MergeStats | None = None
-    trend: Sequence[Any] | None = None
     tokens_processed: int | None = None
 
 
@@ -67,13 +62,8 @@ def silent_learners_note(unheard: dict[int, float]) -> str:
     return f"without {who}, silent for {max(unheard.values()):.0f} s"
 
 
-def _training_loss(status: Status) -> float:
-    last_losses = losses(status["learners"])
-    return sum(last_losses) / len(last_losses) if last_losses else math.nan
-
-
 def progress_sentence(status: Status, now: RecentMetrics, config: RunConfig) -> str:
-    """Return how far the run is, whether its loss falls, and who is in trouble."""
+    """Return how far the run is, and who is in trouble."""
     forms = {"seconds": "{:g} s", "tokens": "{:,.0f} tokens", "loss": "a loss of {:g}"}
     budgets = [form.format(value) for key, form in forms.items() if (value := getattr(config.until, key))]
     progress = merges_text(status["merges"], status["rounds"])
@@ -81,24 +71,28 @@ def progress_sentence(status: Status, now: RecentMetrics, config: RunConfig) -> 
         progress = f"{formatting.plural(status['merges'], 'merge')}, until {' or '.join(budgets)}"
     if math.isfinite(left_s := seconds_left(status, now, config)):
         progress += f", {'at most' if config.until.loss else 'about'} {formatting.about(left_s)} left"
-    slope = tape_text.slope(now.trend, _training_loss(status)) if now.trend is not None else ""
-    loss = f"The loss {slope}." if slope else ""
-    return " ".join(filter(None, (f"{progress}.", loss, _learners_sentence(status))))
+    return f"{progress}. {_learners_sentence(status)}".rstrip()
 
 
 def _learners_sentence(status: Status) -> str:
     if status.get("quorum_lost"):
         return f"Nothing merges: {_quorum_note(status)}."
     learners = status["learners"]
-    if trouble := troubled(learners):
+    killed = [learner["learner"] for learner in learners if awaits_revival(learner)]
+    down = f"{_are(killed)} down until revived" if killed else ""
+    if trouble := ", ".join(filter(None, (down, troubled(learners)))):
         return f"{trouble}."
     states = {learner["learner"]: state_of(learner) for learner in learners}
     if slow := [learner for learner, state in states.items() if state == "slow"]:
-        return f"{tape_text.labels(slow)} {'is' if len(slow) == 1 else 'are'} slowed down."
+        return f"{_are(slow)} slowed down."
     if delayed := [learner["learner"] for learner in learners if "delay" in learner.get("acting", ())]:
         return f"The messages of {tape_text.labels(delayed)} are delayed."
     training = list(states.values()).count("training")
     return f"All {training} learners train." if training > 1 else ""
+
+
+def _are(learners: Sequence[int]) -> str:
+    return f"{tape_text.labels(learners)} {'is' if len(learners) == 1 else 'are'}"
 
 
 def seconds_left(status: Status, now: RecentMetrics, config: RunConfig) -> float:
@@ -118,7 +112,8 @@ def seconds_left(status: Status, now: RecentMetrics, config: RunConfig) -> float
 
 def key_figures(status: Status, now: RecentMetrics) -> list[KeyFigure]:
     """Return loss, goodput and merged tokens."""
-    training, validation = _training_loss(status), status.get("val_loss")
+    last_losses, validation = losses(status["learners"]), status.get("val_loss")
+    training = sum(last_losses) / len(last_losses) if last_losses else math.nan
     training_text = f"{training:.3f}" if math.isfinite(training) else "–"
     loss = KeyFigure("training loss", training_text, "no validation yet", HELP["training loss"])
     if validation is not None and status.get("val_merges"):  # the untrained model's loss says nothing about now
@@ -149,7 +144,7 @@ def _lost(status: Status, now: RecentMetrics) -> str:
     learner, share = now.shares.lost
     if share < LOST_FROM or not 0 <= learner < len(status["learners"]):
         return LAST
-    state = state_of(status["learners"][learner])
+    state = "down" if awaits_revival(status["learners"][learner]) else state_of(status["learners"][learner])
     return LAST if state == "training" else f"{LAST}; L{learner} is {state}"
 
 

@@ -73,9 +73,9 @@ function createTimeline(host, { report = null, pageKeys = false } = {}) {
     else changed({ view: state.view });
   };
   timeline.goToSubject = incident => {
+    const { t, event } = state.subjects.find(each => each.incident === incident);
+    if (!state.live || t < state.view[0]) timeline.seek(t, { event });  // a live view that shows it stays at now
     timeline.showSubject(incident);
-    const { t, event } = chosenOf(state);
-    if (!state.live || t < state.data.window[0] - 10 * width()) timeline.seek(t, { event });  // live, only what is long past leaves now
   };
   timeline.ask = incident => changed({ ask: incident });
   timeline.showLogged = name => changed({ logged: state.logged = name });

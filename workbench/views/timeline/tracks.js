@@ -102,7 +102,7 @@ const drawLoss = (paint, { data, palette, layout, view, cursor_s, whatIf }) => {
   drawLabel(paint, palette, track, "loss", reading ? lossText(reading.value) : "", reading?.date);
   if (!range) return paint.text("no loss recorded here", paint.left + 8, track.top + 17, palette.quiet);
   const y = loss => track.bottom - 8 - (track.height - 30) * (loss - range[0]) / (range[1] - range[0]);
-  for (const tick of roundTicks(...range, track.height > 100 ? 4 : 3)) {
+  for (const tick of roundTicks(...range, 4)) {
     paint.box(paint.left, Math.round(y(tick)), paint.right - paint.left, 1, palette.grid, 0.7);
     paint.text(numberText(tick, 4), paint.left - 6, y(tick), palette.quiet, { size: 10, align: "right" });
   }
