@@ -24,7 +24,7 @@ def test_the_site_builds_with_the_api_reference_and_the_notebooks(tmp_path):
     assert (tmp_path / "scenes.html").read_text(encoding="utf-8") == scenes_file()
 
     page = (tmp_path / "reference" / "api.html").read_text(encoding="utf-8")
-    documented = set(re.findall(r'id="workbench\.[\w.]*\.(\w+)"', page))
+    documented = set(re.findall(r'id="workbench(?:_loop)?\.[\w.]*\.(\w+)"', page))
     public = {name for module in (wb, wb.views, wl) for name in module.__all__ if callable(getattr(module, name))}
     assert public | {"kill", "why", "staleness"} <= documented
     assert "<strong>worth</strong>" in page  # an argument of wb.plan, as napoleon renders it
