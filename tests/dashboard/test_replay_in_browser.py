@@ -252,11 +252,11 @@ def test_the_form_asks_for_an_effect_whose_answer_stays(
     page.get_by_label("change", exact=True).select_option("outer_rate")
     page.get_by_placeholder("now ").fill("0.1")
     page.get_by_role("button", name="compute").click()
-    answered = """root => root.timeline.state.effects.some(effect => effect.pairs === 5 && !effect.is_open)"""
-    page.wait_for_function(answered, arg=page.locator(".tl").element_handle(), polling=500, timeout=400_000)
+    answered = page.locator('.tl-interventions li[data-pairs="5"]:not([data-open="true"])')
+    answered.wait_for(timeout=400_000)
     (stored,) = (json.loads(path.read_text()) for path in run.glob("effects/*/finding.json"))
     assert "outer_learning_rate = 0.1" in stored["name"] and stored["band"]["t"][0] > 0
     if pictures is not None:
         page.screenshot(path=pictures / "what-if-form.png", full_page=True)
     page.reload()
-    page.locator(".tl").get_by_text(stored["name"]).first.wait_for(state="attached")
+    assert stored["summary"] in answered.inner_text()

@@ -70,8 +70,9 @@ def test_places_and_times_belong_together(edges: list[float], times: list[float]
     places = gaps.shown(ordered)
     assert (np.diff(places) >= -1e-9).all()
     outside = ~((ordered[:, None] > ends[:, 0] + 0.1 - 1e-6) & (ordered[:, None] < ends[:, 1] + 1e-6)).any(1)
-    assert np.allclose([gaps.meant(place) for place in places[outside].tolist()], ordered[outside])
-    assert NONE.shown(3.5) == NONE.meant(3.5) == 3.5
+    removed_s = (ordered[:, None] > ends[:, 1]) @ (ends[:, 1] - ends[:, 0] - 0.1)
+    assert np.allclose((places + removed_s)[outside], ordered[outside])
+    assert NONE.shown(3.5) == 3.5
 
 
 def test_lanes_with_narrow_gaps_say_the_real_times(idle: Tables) -> None:

@@ -11,10 +11,9 @@ from workbench.dashboard.compare.tables import OF_CURVES, LinkedRuns
 from workbench.dashboard.replay.figures import cursor
 from workbench.views import figure_style
 from workbench.views.curves import X_LABELS
-from workbench.views.figure_style import FigureStyle, axis, chart, line
+from workbench.views.figure_style import FigureStyle, Series, axis, chart, line, series_layers
 from workbench.views.palette import line_colour, line_dash
 from workbench.views.sources import plain_name
-from workbench.views.training import Series, series_layers
 
 HEIGHT = 250
 NO_COMMON = "the evaluations of the runs do not overlap"

@@ -29,7 +29,7 @@ from workbench.protocol.syncer.fresh_opt_states import fresh_opt_state_line
 from workbench.supervisor.status import LearnerProcessStatus, RunStatus
 from workbench.utils.files import typed
 from workbench.utils.interrupts import Terminated
-from workbench.views.checkpoint_text import checkpoint_age_text, checkpoint_ages
+from workbench.views.checkpoint_text import checkpoint_ages
 from workbench.views.status import (
     STATES,
     kept_out,
@@ -251,7 +251,7 @@ def line(status: Status) -> str:
         f"to go on: {to_type}" if (to_type := remedy(status)) else "",
         f"mirror {lag}" if (lag := mirror_lag(status)) else "",
         states,
-        checkpoint_age_text(status) if status.get("began") else "",
+        f"checkpoint {ages}" if status.get("began") and (ages := checkpoint_ages(status)) else "",
     ]
     return ", ".join(part for part in parts if part)
 

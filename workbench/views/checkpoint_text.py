@@ -27,16 +27,6 @@ def checkpoint_ages(status: RunStatus) -> str:
     return text
 
 
-def checkpoint_age_text(status: RunStatus) -> str:
-    """Return `checkpoint_ages` as a phrase of its own.
-
-    >>> checkpoint_age_text({"checkpoint": {"number": None, "age_s": None, "saving": 1, "without": []}})
-    'checkpoint none yet, saving 1'
-    """
-    ages = checkpoint_ages(status)
-    return f"checkpoint {ages}" if ages else ""
-
-
 def _aged(number: int | None, age_s: float | None) -> str:
     if number is None:
         return "none yet"

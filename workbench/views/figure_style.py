@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
@@ -16,7 +16,7 @@ from bokeh.models.glyph import Glyph
 from workbench.analysis.tables import Array
 from workbench.protocol.records import label_of
 from workbench.views.jupyter import ensure_scripts
-from workbench.views.palette import VERMILLION, Theme, apply_theme, theme_of
+from workbench.views.palette import VERMILLION, Theme, apply_theme, line_colour, line_dash, theme_of
 from workbench.views.sources import SETTING, EventBand
 
 HEIGHT = 260
@@ -195,6 +195,31 @@ def line(
     return hv.Curve((at, values), *dims(*axes), label=label).opts(
         color=colour, line_width=width, backend="bokeh", **options
     )
+
+
+class Series(NamedTuple):
+    """A line with its band, all (point,); ``number`` chooses its colour."""
+
+    number: int
+    label: str
+    x: Array
+    mean: Array
+    low: Array
+    high: Array
+    high_name: str = "maximum"
+
+
+def series_layers(
+    series: Series, axes: tuple[AxisSpec, AxisSpec], theme: Theme, dash: str = ""
+) -> Iterator[hv.Element]:
+    """Yield the band of a series, if it has any width, and its line."""
+    colour, dash = line_colour(theme, series.number), dash or line_dash(theme, series.number)
+    if (series.high > series.low).any():
+        band = hv.Area((series.x, series.low, series.high), *dims(*axes, series.high_name), label=series.label)
+        yield band.opts(color=colour, fill_alpha=0.18, line_alpha=0, backend="bokeh")
+    yield line(series.x, series.mean, axes, series.label, colour, width=1.5, line_dash=dash, tools=["hover"])
+    if len(series.x) == 1:
+        yield hv.Scatter((series.x, series.mean), *dims(*axes)).opts(color=colour, size=5, backend="bokeh")
 
 
 def _grounds(

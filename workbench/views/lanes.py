@@ -294,12 +294,6 @@ class IdleGaps(NamedTuple):
         position = np.asarray(time_s, float) - gone
         return float(position) if np.ndim(time_s) == 0 else position
 
-    def meant(self, place: float) -> float:
-        """Return the time at a place of the picture."""
-        edges = self.shown(self.end_s) if len(self.end_s) else self.end_s
-        before = edges <= place
-        return float(place + (self.end_s - self.start_s - self.kept_s)[before].sum())
-
 
 NONE = IdleGaps(np.zeros(0), np.zeros(0), 0.0)
 

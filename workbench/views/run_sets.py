@@ -23,8 +23,8 @@ from workbench.errors import ConfigError
 from workbench.sweeps.pairs import dimension_named
 from workbench.sweeps.verdicts import judged_losses, pair_level, verdict
 from workbench.views.effects import difference_figure
-from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line
-from workbench.views.palette import line_colour, line_dash
+from workbench.views.figure_style import AxisSpec, FigureStyle, Series, axis, chart, dims, line, series_layers
+from workbench.views.palette import line_colour
 from workbench.views.sources import plain_name
 
 SIDE = "configuration"
@@ -76,17 +76,15 @@ def loss_of_runs(
     axes = axis(x, x_label, points, room=0.02), axis("loss", title if logged else f"{title} [{unit}]", values)
     layers: list[hv.Element] = []
     for number, (label, at, curves) in lines.items():
-        colour, dash = line_colour(style.theme, number), line_dash(style.theme, number)
+        colour, dash = number, ""
         if colour_by in apart:
             sizes = [runs.sizes[dim] for dim in apart]
             index = [int(place) for place in np.unravel_index(number, sizes)]
-            colour = line_colour(style.theme, index.pop(apart.index(colour_by)))
+            colour = index.pop(apart.index(colour_by))
             sizes.pop(apart.index(colour_by))
             dash = DASHES[int(np.ravel_multi_index(index, sizes)) % len(DASHES)] if index else DASHES[0]
-        if len(curves) > 1:
-            band = hv.Area((at, curves.min(0), curves.max(0)), *dims(*axes, "maximum"), label=label)
-            layers.append(band.opts(color=colour, fill_alpha=0.18, line_alpha=0, backend="bokeh"))
-        layers.append(line(at, curves.mean(0), axes, label, colour, line_dash=dash, tools=["hover"]))
+        series = Series(colour, label, at, curves.mean(0), curves.min(0), curves.max(0))
+        layers += series_layers(series, axes, style.theme, dash)
     return chart(layers, style, "Validation loss", axes, empty="nothing was evaluated")
 
 

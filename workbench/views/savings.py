@@ -13,8 +13,7 @@ from workbench.analysis.run_sets.grid import SEED
 from workbench.effects.result import Effect
 from workbench.sweeps.verdicts import findings, verdict
 from workbench.utils.finding import Finding, SavingCurve
-from workbench.views.figure_style import FigureStyle, axis, chart, dims, line
-from workbench.views.palette import line_colour, line_dash
+from workbench.views.figure_style import FigureStyle, Series, axis, chart, line, series_layers
 from workbench.views.sources import plain_name
 
 
@@ -59,13 +58,8 @@ def savings_figure(curves: Sequence[SavingCurve], style: FigureStyle) -> hv.Over
     if curves:
         layers.append(line(np.array([axes[0].low, axes[0].high]), np.zeros(2), axes, "", style.theme.text, width=1))
     for curve in curves:
-        colour = line_colour(style.theme, curve.position)
-        dash = line_dash(style.theme, curve.position)
-        label = plain_name(curve.name)
         at, tokens, low, high = np.array([curve.target_loss, curve.tokens, curve.low, curve.high])
-        if np.isfinite(low).all():
-            band = hv.Area((at, low, high), *dims(*axes, "upper end"), label=label)
-            layers.append(band.opts(color=colour, fill_alpha=0.18, line_alpha=0, backend="bokeh"))
-        layers.append(line(at, tokens, axes, label, colour, line_dash=dash, tools=["hover"]))
+        series = Series(curve.position, plain_name(curve.name), at, tokens, low, high, "upper end")
+        layers += series_layers(series, axes, style.theme)
     title = f"Tokens saved against {plain_name(curves[0].against)}" if curves else "Tokens saved"
     return chart(layers, style, title, axes, empty="no comparable curves with enough evaluations")

@@ -202,10 +202,9 @@ def summary_rows(report: Report) -> dict[str, SummaryRow]:
 def _training(report: Report) -> Iterator[SummaryRow]:
     validation = report["validation"]
     losses, accuracy = validation["curve"]["loss"], validation["accuracy"]
-    caption = validation["unit"] if accuracy is None else f"{validation['unit']}, accuracy {accuracy:.1f} %"
     first = f"{losses[0]:.3f} → " if len(losses) > 1 else ""
     value = f"{first}{losses[-1]:.3f}" if losses else "–"
-    yield SummaryRow("val_loss", value, formatting.short_unit(validation["unit"]), caption=caption)
+    yield SummaryRow("val_loss", value, formatting.short_unit(validation["unit"]))
     if accuracy is not None:
         yield SummaryRow("accuracy", f"{accuracy:.1f} %", "of the validation images")
     if epochs := report.get("epochs"):
@@ -216,11 +215,7 @@ def _merges(run: Report) -> SummaryRow:
     value = f"{run['merges']:,}"
     if run["merges_wanted"] > run["merges"] and has_total(run["merges_wanted"]):
         value += f" of {run['merges_wanted']:,}"
-    state = {"running": "so far, ", "cut_off": "cut off, "}.get(run["state"], "")
-    if run["state_reason"] in FAILED:
-        state = f"✕ {run['state_reason']}, "
-    clock = " of virtual time" if run["clock"] == "virtual" else ""
-    return SummaryRow("merges", value, caption=f"{state}in {seconds(run['duration_s'])}{clock}")
+    return SummaryRow("merges", value)
 
 
 def _merged_share(ledger: Report, learners: Sequence[Report]) -> SummaryRow:
@@ -232,16 +227,14 @@ def _merged_share(ledger: Report, learners: Sequence[Report]) -> SummaryRow:
         details = (f"lowest: {label(learner)} with {percent(share)}",)
     if unknown := sum(row["share"] for row in ledger["reasons"] if row["reason"] == CUSTOM_FOLD):
         details += (f"the custom fold may have kept {percent(unknown)} more",)
-    caption = "; ".join([f"of {ledger['processed']:,.0f} tokens", *details])
-    return SummaryRow("merged_share", percent(ledger["shares"]["merged"]), "of the tokens processed", details, caption)
+    return SummaryRow("merged_share", percent(ledger["shares"]["merged"]), "of the tokens processed", details)
 
 
 def _goodput(goodput: Report) -> SummaryRow:
     by_share = sorted(((share or 0.0, cause) for cause, share in goodput["badput"].items()), reverse=True)
     causes = [f"{cause} {percent(share)}" for share, cause in by_share if share >= BADPUT_MIN]
     details = (f"badput: {', '.join(causes)}",) if causes else ()
-    caption = ", ".join(causes[:2]) or "no time lost"
-    return SummaryRow("goodput", percent(goodput["goodput"]), details=details, caption=caption)
+    return SummaryRow("goodput", percent(goodput["goodput"]), details=details)
 
 
 def _merge_availability(report: Report) -> SummaryRow:

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import holoviews as hv
 import numpy as np
 
-from workbench.analysis.tables import Array, Tables, unit_of
+from workbench.analysis.tables import Tables, unit_of
 from workbench.analysis.training_metrics import X_AXES, MetricCurve, curve_of, over_seeds
 from workbench.errors import ConfigError
 from workbench.views.curves import X_LABELS
-from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line
+from workbench.views.figure_style import FigureStyle, Series, axis, chart, series_layers
 from workbench.views.lines import check_smooth, smoothed
-from workbench.views.palette import Theme, line_colour, line_dash
 from workbench.views.seed_groups import seed_groups
 from workbench.views.sources import FigureSource, marks, tables
 
@@ -30,17 +29,6 @@ NOISY = ("train_loss", "grad_norm", "throughput")
 LOGARITHMIC = ("train_loss", "val_loss", "grad_norm")
 HEIGHT, LEGEND_ROW, LEGEND_MARGIN = 260, 22, 80
 """Heights of a panel, of a legend entry, and of what surrounds the legend [pixels]."""
-
-
-class Series(NamedTuple):
-    """A line with its band, all (point,); ``number`` chooses its colour."""
-
-    number: int
-    label: str
-    x: Array
-    mean: Array
-    low: Array
-    high: Array
 
 
 def training_curves(
@@ -137,14 +125,3 @@ def _series(groups: Mapping[str, Sequence[Tables]], metric: str, x: str, smooth:
             curves = [MetricCurve(at, np.where(np.isnan(y), np.nan, smoothed(y, smooth))) for at, y in curves]
         if curves:
             yield Series(number, f"{label} (n={len(curves)})" if len(runs) > 1 else label, *over_seeds(curves))
-
-
-def series_layers(series: Series, axes: tuple[AxisSpec, AxisSpec], theme: Theme) -> Iterator[hv.Element]:
-    """Yield the band of a series, if it has any width, and its line."""
-    colour, dash = line_colour(theme, series.number), line_dash(theme, series.number)
-    if (series.high > series.low).any():
-        band = hv.Area((series.x, series.low, series.high), *dims(*axes, "maximum"), label=series.label)
-        yield band.opts(color=colour, fill_alpha=0.18, line_alpha=0, backend="bokeh")
-    yield line(series.x, series.mean, axes, series.label, colour, width=1.5, line_dash=dash, tools=["hover"])
-    if len(series.x) == 1:
-        yield hv.Scatter((series.x, series.mean), *dims(*axes)).opts(color=colour, size=5, backend="bokeh")

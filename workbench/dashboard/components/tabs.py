@@ -44,10 +44,6 @@ class Tabs:
         self.choose(str(message.get("name")))
         return True
 
-    def commands(self) -> list[list[Any]]:
-        """Return an entry for each tab, for the list on Ctrl+K."""
-        return [[f"open the tab: {name}", "", {"do": "tab", "name": name}] for name in self.contents]
-
     def _show(self) -> None:
         self._row.object = tabs_html(self.contents, self.chosen)
         self._body[:] = [self.contents[self.chosen]] if self.chosen else []

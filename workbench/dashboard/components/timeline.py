@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Mapping
 from typing import Any, ClassVar
 
 import msgspec
 import panel as pn
 import param
 
-from workbench.dashboard.components.callbacks import after_event
 from workbench.dashboard.components.style import WIDGET_SHEET
-from workbench.dashboard.components.widgets import script
+from workbench.dashboard.components.widgets import Component, script
 from workbench.views.timeline.embedding import timeline_css, timeline_script
 
 
-class Timeline(pn.custom.JSComponent):
+class Timeline(Component):
     """Tracks, lanes, cursor and "why". The browser moves cursor and view by itself, and reports them afterwards.
 
     on_message: gets what the user changed, one or several of: ``cursor_s`` with ``event`` (the merge or fault that it
@@ -35,8 +33,6 @@ class Timeline(pn.custom.JSComponent):
     page_keys: whether keys act wherever the focus is on the page
     side: shown above the list of interventions
     """
-
-    on_message: Callable[[dict[str, Any]], None] | None = None
 
     data = param.Dict(default=None, precedence=-1)  # not synced: Bokeh serialises long lists number by number
     data_json = param.String(default="null")
@@ -58,7 +54,7 @@ class Timeline(pn.custom.JSComponent):
     _stylesheets: ClassVar[list[str]] = [WIDGET_SHEET, timeline_css()]
 
     def __init__(self, **options: Any) -> None:
-        super().__init__(**{"sizing_mode": "stretch_width", "margin": 0, **options})
+        super().__init__(**{"margin": 0, **options})
         self._encode()
 
     @param.depends("data", watch=True)
@@ -78,7 +74,3 @@ class Timeline(pn.custom.JSComponent):
     def show(self, incident: str) -> None:
         """Choose a row of the list of interventions."""
         self._send_msg({"show": incident})
-
-    def _handle_msg(self, data: Any) -> None:
-        if isinstance(data, dict) and self.on_message is not None:
-            after_event(self, partial(self.on_message, data))

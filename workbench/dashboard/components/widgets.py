@@ -34,7 +34,8 @@ class Component(pn.custom.JSComponent):
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
-        cls._esm, cls._stylesheets = script(*cls.scripts), [WIDGET_SHEET, sheet(cls.scripts[-1])]
+        if cls.scripts:
+            cls._esm, cls._stylesheets = script(*cls.scripts), [WIDGET_SHEET, sheet(cls.scripts[-1])]
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**{"sizing_mode": "stretch_width", **options})

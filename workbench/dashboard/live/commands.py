@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from workbench.config.aliases import documented_key
-from workbench.dashboard.components.event_text import missed_by
+from workbench.dashboard.components.event_text import NOTABLE, missed_by
 from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.faults.kinds import (
     CONTRIBUTION,
@@ -28,25 +28,7 @@ ControlReply = ControlAnswer
 EffectMatcher = Callable[[Record, ControlReply], str]
 """Function that returns the text of a record that shows a stage, "" for other records."""
 
-SHOWING = frozenset(
-    {
-        Kind.LEARNER_ADDED,
-        Kind.LEARNER_JOINED,
-        Kind.LEARNER_LOST,
-        Kind.SYNCER_STARTED,
-        Kind.FAULT_INJECTED,
-        Kind.FAULT_ENDED,
-        Kind.FAULT_APPLIED,
-        Kind.FRAGMENT_DROPPED,
-        Kind.ROUND_SKIPPED,
-        Kind.MERGED,
-        Kind.PROCESS_STARTED,
-        Kind.PROCESS_ENDED,
-        Kind.SETTING_CHANGED,
-        Kind.SETTING_APPLIED,
-        Kind.RUN_ENDED,
-    }
-)
+SHOWING = NOTABLE | {Kind.FAULT_APPLIED, Kind.SETTING_APPLIED}
 """Kinds of record that a stage may wait for."""
 
 

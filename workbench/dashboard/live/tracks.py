@@ -17,6 +17,7 @@ from workbench.dashboard.live.merge_log import LiveMerge
 from workbench.dashboard.live.spans import DOWN, LiveFaultSpan
 from workbench.effects.findings import fault_incident
 from workbench.protocol.records import SYNCER, learner_of
+from workbench.views.lines import covered
 from workbench.views.status import fault_name
 from workbench.views.timeline.explanation import cause_lines
 from workbench.views.timeline.logged import logged_lines
@@ -202,13 +203,7 @@ def _lanes(
 def _busy(steps: Array, window: Window, bins: int) -> Array:
     """Return the share of time in steps, in equal bins of the window."""
     edges_s = np.linspace(*window, max(bins, 20) + 1)
-    if not len(steps):
-        return np.zeros(len(edges_s) - 1)
-    lengths_s = steps[:, END] - steps[:, START]
-    worked_s = np.cumsum(lengths_s)
-    corners_s = np.maximum.accumulate(steps[:, [START, END]].ravel())
-    worked_until_s = np.interp(edges_s, corners_s, np.stack([worked_s - lengths_s, worked_s], 1).ravel())
-    return np.minimum(np.diff(worked_until_s) / np.diff(edges_s), 1.0)
+    return covered(steps[:, START], steps[:, END], edges_s)
 
 
 def _mark_contributions(lane: LearnerLane, history: RunHistory, merges: Sequence[LiveMerge], window: Window) -> None:

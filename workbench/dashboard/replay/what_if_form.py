@@ -67,7 +67,7 @@ class ForkForm:
         self.asked: list[WhatIfJob] = []
         self._faults = sorted({self._name(event) for event in recording.places("fault").tolist()})
         self._made: list[dict[str, Any]] = [
-            {"key": "change", "choices": [NOTHING, *KEYS], "names": LABELS, "about": "a setting"},
+            {"key": "change", "choices": [NOTHING, *KEYS], "names": LABELS, "wide": True, "about": "a setting"},
             {
                 "key": "to",
                 "wide": True,
@@ -82,7 +82,7 @@ class ForkForm:
             },
         ]
         self.texts = {"change": NOTHING, "to": "", "with": "", "from": CURSOR, "without": NOTHING}
-        self.fields = Fields(action="compute")
+        self.fields = Fields(action="compute", primary=True)
         self.fields.on_message = self.on_message
         self._where, self._results = style.pane(""), style.pane("")
         self._show()

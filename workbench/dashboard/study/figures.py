@@ -71,8 +71,8 @@ def comparison_figures(judge: Judge, finding: Finding, unit: str, choice: Figure
     figures = {"curves": curves, "savings": savings_figure(savings, style)}
     if any(len(side.by_seed) > 1 for side in sides):
         figures |= seeds_of_sides(judge, unit, style)
-    for line in curves.traverse(specs=[hv.Curve])[:1]:
-        line.opts(line_width=4, backend="bokeh")  # the first stays visible where another lies on it
+    for line in [layer for layer in curves if type(layer) is hv.Curve][:1]:
+        line.opts(line_width=3.5, backend="bokeh")  # the first stays visible where another lies on it
     drawn = {name: _compact(rendered(figure), "") for name, figure in figures.items()}
     evaluations = [run.record.curve for side in sides for run in side.runs]
     at, losses = (np.concatenate([curve[key] for curve in evaluations]) for key in (choice.x, "loss"))
@@ -90,7 +90,8 @@ def _compact(figure: Any, over: str) -> Any:
             figure.add_layout(legend, "center")
         for item in legend.items if over else ():
             item.label = value(readable(item.label.value.replace("=", " = ")).replace(" = ", " ").replace("(n ", "(n="))
-        legend.update(location="top_right", label_text_font_size="11px", background_fill_alpha=0.7)
+        corner = "bottom_right" if figure.y_range.start < -figure.y_range.end else "top_right"  # far from zero
+        legend.update(location=corner, label_text_font_size="11px", background_fill_alpha=0.7)
     if hasattr(ticker := figure.xaxis[0].ticker, "desired_num_ticks"):
         ticker.desired_num_ticks = 4
     if figure.xaxis[0].axis_label == over:
