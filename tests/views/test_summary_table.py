@@ -4,6 +4,7 @@ from workbench.analysis.reports import overview
 from workbench.analysis.tables import tables_of_records
 from workbench.cli.overview import vitals
 from workbench.dashboard.replay.result import CARDS, sums_html
+from workbench.views.run_heading import heading_of
 from workbench.views.summary_table import quantity, summary_rows
 
 
@@ -14,5 +15,6 @@ def test_terminal_and_page_show_the_labels_and_values_of_the_summary():
     for key in ("merged_share", "goodput", "participation_of_possible"):
         label, value = quantity(key).label, f"{numbers[key] * 100:.1f} %"
         assert lines[label].startswith(value)
-        assert f'>{label}</div><div class="number">{value}<' in page
+        is_in_card = f'>{label}</div><div class="number">{value}<' in page
+        assert is_in_card if key in CARDS else value in [figure.value for figure in heading_of(report).figures]
     assert all(summary_rows(report)[key].help for key in CARDS)

@@ -229,6 +229,11 @@ def _value(key: str, values: Sequence[Any], number: int) -> str:
     return value if isinstance(value, str) and value[:1].isalpha() else f"{documented_key(key)} {value}"
 
 
+def verdict(comparison: Comparison, names: Sequence[str]) -> str:
+    """Return the finding as one paragraph, with the names of `names_of` and without its caveats."""
+    return " ".join(comparison_finding(comparison, names).sentences)
+
+
 FAULTS_NAMED = 6
 
 
