@@ -402,6 +402,9 @@ class Run(FaultActions):
         if not self.running:
             raise ConfigError(f"{self.path} is over: {self.outcome()[1] or 'it ended as it should'}")
 
+    def __fspath__(self) -> str:
+        return str(self.path)
+
     def _repr_html_(self) -> str:
         return display.html(self)
 

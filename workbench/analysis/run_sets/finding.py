@@ -51,10 +51,10 @@ def _each(source: Any) -> Iterator[RunSource]:
         yield from (Path(folder) for folder in source.values.ravel().tolist() if folder and isinstance(folder, str))
     elif isinstance(getattr(source, "runs", None), list):  # the children of a what-if
         yield from _each(source.runs)
-    elif isinstance(source, str | os.PathLike):
-        yield from _at(os.fspath(source))
     elif isinstance(getattr(source, "path", None), Path):  # a launched or a virtual run
         yield source.path
+    elif isinstance(source, str | os.PathLike):
+        yield from _at(os.fspath(source))
     elif hasattr(type(source), "tape"):
         yield source.tape
     elif isinstance(source, Iterable) and not isinstance(source, bytes | dict | xr.Dataset):
