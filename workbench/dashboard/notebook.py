@@ -14,6 +14,7 @@ import xarray as xr
 from workbench.dashboard.auth import new_access
 from workbench.dashboard.components import style
 from workbench.dashboard.components.callbacks import KernelHost, ServerHost
+from workbench.dashboard.components.pane_thread import serve_while_busy
 from workbench.dashboard.components.widgets import Browser
 from workbench.dashboard.folders import RunDirectories
 from workbench.dashboard.live.page import LiveView
@@ -166,6 +167,7 @@ class Dashboard(pn.viewable.Viewer):
         view.chose = lambda learner: self.param.update(learner=learner)
         self.param.watch(lambda _: session.host.soon(lambda: view.choose(self.learner)), "learner")
         self._layout = _EmbedFrame(session, view.browser, view.parts(), run.path).layout
+        serve_while_busy(self._layout)
 
     def __panel__(self) -> Any:
         jupyter.ensure_scripts()

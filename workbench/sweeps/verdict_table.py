@@ -36,7 +36,7 @@ def verdict_table(judge: Judge, finding: Finding, wording: Wording, margin: floa
     if finding.not_comparable:
         return ()
     best, *others = (judge.contenders[label] for label in judge.ranked(between))
-    rows = [(best.name, _result(best, finding), _mean(best), "", "", "", *_costs(best))]
+    rows: list[tuple[str, ...]] = [(best.name, _result(best, finding), _mean(best), "", "", "", *_costs(best))]
     for side in others:
         ruling = judge.rule(best.label, side.label)
         parity = PARITY[parity_of(judge.rule(*(between or (side.label, best.label))).gap, margin)] if margin else ""

@@ -6,10 +6,13 @@ deleting it removes them from the notebook, and every figure would be blank afte
 
 from __future__ import annotations
 
+import base64
+import gzip
 import os
+import re
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import cache
 from importlib.util import find_spec
@@ -22,6 +25,13 @@ NEEDS_WIDGETS = (
     "This output is not connected to the kernel: in VS Code, live panes need the package jupyter_bokeh. "
     "Type %pip install jupyter_bokeh, and restart the kernel."
 )
+JAVASCRIPT = "application/javascript"
+SCRIPT = re.compile(f'(?<=<script type="{JAVASCRIPT}">).*(?=</script>)', re.DOTALL)
+COMPRESSED_MIN = 100_000
+"""Length from which a script is stored compressed [characters]."""
+DECOMPRESS = """new Response(
+  new Blob([Uint8Array.from(atob("{}"), c => c.charCodeAt(0))]).stream().pipeThrough(new DecompressionStream("gzip"))
+).text().then(window.eval);"""
 
 _is_static = ContextVar("is_static", default=False)
 
@@ -44,7 +54,8 @@ class _ScriptLoader:
             return
         # A reloaded page is a new session, and has no scripts if the outputs were cleared or not saved.
         if force or self._removed or header["session"] != self._session:
-            _load_extension()
+            with _compressing(self._shell.display_pub):
+                _load_extension()
             self._cell, self._session, self._removed = request["metadata"].get("cellId"), header["session"], False
 
     def _before_cell(self, info: Any) -> None:
@@ -57,14 +68,19 @@ class _ScriptLoader:
             self.ensure()
 
 
-@cache
-def _scripts() -> _ScriptLoader | None:
+def kernel_shell() -> Any:
+    """Return IPython's shell if this process is a notebook's kernel, else None."""
     if "IPython" not in sys.modules:
         return None
     from IPython import get_ipython
 
     shell = get_ipython()
-    return _ScriptLoader(shell) if hasattr(shell, "kernel") else None
+    return shell if hasattr(shell, "kernel") else None
+
+
+@cache
+def _scripts() -> _ScriptLoader | None:
+    return _ScriptLoader(shell) if (shell := kernel_shell()) else None
 
 
 def _load_extension() -> None:
@@ -81,6 +97,29 @@ def _load_extension() -> None:
         # HoloViews chooses widgets even then, and no figure could be shown.
         pn.config.comms = "default"  # type: ignore[misc]
     hv.Store.set_current_backend(backend)  # the user may have chosen another one for their own plots
+
+
+def _compressed(script: str) -> str:
+    """Return a shorter script that runs the given one, a moment later."""
+    return DECOMPRESS.format(base64.b64encode(gzip.compress(script.encode(), mtime=0)).decode())
+
+
+@contextmanager
+def _compressing(publisher: Any) -> Iterator[None]:
+    """Publish long scripts once and compressed; Panel would store 3 MB under each of two MIME types."""
+    import panel as pn
+
+    def compress(message: dict[str, Any]) -> dict[str, Any]:
+        script = message["content"].get("data", {}).get(JAVASCRIPT, "")
+        if len(script) >= COMPRESSED_MIN and pn.config.comms == "default":  # widgets do not wait for the scripts
+            message["content"]["data"] = {JAVASCRIPT: _compressed(script)}
+        return message
+
+    with ExitStack() as stack:
+        if hasattr(publisher, "register_hook"):  # not under %%capture
+            publisher.register_hook(compress)
+            stack.callback(publisher.unregister_hook, compress)
+        yield
 
 
 @contextmanager
@@ -138,7 +177,10 @@ def mimebundle(pane: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     from panel.io.notebook import patch_inline_stylesheets
 
     if pn.config.comms not in WIDGET_COMMS:
-        return pane._repr_mimebundle_() or ({}, {})
+        data, metadata = pane._repr_mimebundle_() or ({}, {})
+        if "text/html" in data:
+            data["text/html"] = SCRIPT.sub(lambda script: _compressed(script[0]), data["text/html"])
+        return data, metadata
     widget = pn.ipywidget(pane)
     widget.combine_events = False  # else clicks and pings wait in the browser while any cell runs
     # Panel leaves the style sheets of a widget on its CDN.

@@ -76,7 +76,7 @@ class KernelHost:
     """The `CallbackHost` of a notebook cell.
 
     Callbacks run on the event loop that receives the output's messages, so they never race with Panel's handling of
-    those. In JupyterLab that is the loop of a subshell, which also runs while a cell does. Until the first message
+    those. For a live pane that is the loop of `pane_thread`, which also runs while a cell does. Until the first message
     callbacks wait, so a notebook that is executed without a browser does no work for them.
     """
 
