@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator
+from types import ModuleType
 from typing import Any
 
 from docs.make.reference.declarations import codes, constants, paragraphs
@@ -13,7 +14,16 @@ from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS
 from workbench.config.script_limits import OWNED_BY_SCRIPT, check_abilities, why_ignored
 from workbench.errors import ConfigError
-from workbench.training.script import changed_files, errors, length, run_warnings, start_warnings
+from workbench.training.script import (
+    changed_files,
+    errors,
+    length,
+    placeholder_trials,
+    protection,
+    run_warnings,
+    start_warnings,
+    unguarded,
+)
 from workbench_loop.codes import REFUSALS, WARNINGS
 from workbench_loop.notices import FILE_NAME
 
@@ -40,6 +50,12 @@ If a copy of [your script](../train/own-loop.md) cannot go on, the `code` of the
     yield glossary("code", codes(errors))
     yield "\nThe script's log has each refusal of the client, with its code in brackets:"
     yield glossary("code", REFUSALS)
+    yield "\n### Placeholders\n\nBefore a new run or a sweep trains, further trials each change one value."
+    yield _rules(placeholder_trials, start=2)
+    yield "\n### Writes of native code"
+    yield _rules(protection, start=2)
+    yield "\nBefore Linux 5.13, or without Landlock, the kernel cannot deny the writes of a replay, what-if or effect."
+    yield _rules(unguarded, start=1)
     yield f"""
 ## Warnings about a script
 
@@ -59,6 +75,11 @@ standalone learner, and on Ray in the learner's log."""
     yield f"\nA very small factor is refused for any script:\n\n- {_message({'inner.rate': 0.001}, is_able=True)}"
     yield "\n## Settings that conflict\n\nThe parts of some methods need more, which their messages say."
     yield table(("with", "the setting", "must be", "because"), _requirements())
+
+
+def _rules(module: ModuleType, start: int) -> str:
+    """Return the docstring of a module as Markdown, from the paragraph ``start`` on."""
+    return "\n" + "\n\n".join(paragraphs(module)[start:]).replace("``", "`")
 
 
 def _warning(function: Any) -> tuple[str, str]:

@@ -37,6 +37,7 @@ from workbench.training.script.length import awaits_length, ending_after, ends_w
 from workbench.training.script.metrics import logged_by
 from workbench.training.script.process import CopyPlace, ScriptProcess
 from workbench.training.script.protection import FileProtection, with_most_protection
+from workbench.training.script.run_warnings import changed_code_warning, outdated_carry_warning
 from workbench.training.script.side_state import checkpointed_opt_state, has_weights, save_counters
 from workbench.training.script.start import (
     ScriptDescription,
@@ -244,9 +245,8 @@ class ScriptProgram:
         if self.run is None or not self.description.has_side_state:
             return []
         opt_state, checkpoint = checkpointed_opt_state(self.run)
-        if not (opt_state and has_weights(self.run, checkpoint, weights)):
-            source = f"checkpoint {checkpoint}" if opt_state else "its start"
-            line = f"no learner was left, so the code after the loop had the carry= and integer buffers of {source}"
+        is_current = bool(opt_state) and has_weights(self.run, checkpoint, weights)
+        if line := outdated_carry_warning(is_current, f"checkpoint {checkpoint}" if opt_state else "its start"):
             store_warning(trainer.process.folder, line)
         return opt_state
 
@@ -290,9 +290,9 @@ class ScriptProgram:
             (description.versions, process.joined["versions"]),
         ):
             for name in sorted(recorded.keys() & present.keys() - self._warned):
-                if recorded[name] != present[name]:
+                if line := changed_code_warning(name, recorded[name], present[name]):
                     self._warned.add(name)
-                    logger.warning("the script's %s is not that with which the run began", name)
+                    logger.warning("%s", line)
         return process
 
 

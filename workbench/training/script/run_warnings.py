@@ -62,6 +62,25 @@ def first_batch_warning(trial_digest: str | None, run_digest: str | None) -> str
     )
 
 
+def outdated_carry_warning(is_current: bool, source: str) -> str:
+    """Return a line if no learner is left at the end, and no checkpoint has the final weights, else "".
+
+    The code after the loop then has older ``carry`` objects and integer buffers, so do not rely on an EMA that it
+    saves.
+    """
+    if is_current:
+        return ""
+    return f"no learner was left, so the code after the loop had the carry= and integer buffers of {source}"
+
+
+def changed_code_warning(name: str, recorded: str, present: str) -> str:
+    """Return a line if a module of the script or the version of a library has changed since the run began, else "".
+
+    Restore it, or a replay may differ.
+    """
+    return "" if recorded == present else f"the script's {name} is not that with which the run began"
+
+
 def skipped_batches_warning(global_steps: np.ndarray, step_learners: np.ndarray, learners: int) -> str:
     """Return a line if slow or dead learners left out a tenth of the batches of the epochs or more, else "".
 
