@@ -11,10 +11,11 @@ import workbench as wb
 from tests.analysis.runs import CONFIG, EVERY_FAULT, SECOND, simulated
 from tests.analysis.tapes import taped
 from tests.tapes import DEMO
+from workbench.analysis import reports
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.protocol.rules import NEWEST
-from workbench.views.run_heading import run_heading
+from workbench.views.run_heading import heading_of, imported_heading
 from workbench.views.timeline import merge_window, timeline_data, timeline_html, what_if_line
 
 
@@ -115,12 +116,12 @@ def test_text_cannot_end_the_element_of_the_data(tape, whole):
 
 
 def test_the_heading_has_the_figures_of_the_summary(tape, tmp_path):
-    heading, summary = run_heading(tape), tape.wb.summary()
+    heading, summary = heading_of(reports.overview(tape)), tape.wb.summary()
     expected = [summary["val_loss_last"], 100 * summary["goodput"], 100 * summary["merged_share"]]
     assert [float(figure.value.rstrip(" %")) for figure in heading.figures] == pytest.approx(expected, rel=1e-3)
     assert (heading.state, heading.tone) == ("finished", "") and "86 merges" in heading.sentence
     early = taped(tmp_path / "run", simulated()[:30])
-    assert (run_heading(early).tone, run_heading(early, written=True).tone) == ("bad", "live")
+    assert [heading_of(reports.overview(early, written=written)).tone for written in (False, True)] == ["bad", "live"]
 
 
 def test_an_import_without_syncs_has_its_losses_and_nothing_that_its_log_cannot_tell(tmp_path):
@@ -130,4 +131,4 @@ def test_an_import_without_syncs_has_its_losses_and_nothing_that_its_log_cannot_
     data = json.loads(json.dumps(timeline_data(imported), allow_nan=False))
     assert data["loss"]["y"] == pytest.approx([1 / step for step in range(1, 9)], abs=1e-4)
     assert np.diff(data["validation"]["t"]) == pytest.approx(np.ones(7), abs=1e-3)
-    assert data["effects"] == [] and run_heading(imported).state == "imported"
+    assert data["effects"] == [] and imported_heading(reports.imported(imported)).state == "imported"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 import re
 import signal
 import subprocess
@@ -129,22 +128,11 @@ class WhatIfJob(Job):
 
     def run(self) -> None:
         super().run()
-        if self.error:
-            self.answer = f"✕ {page_words(self.error)}"
-            return
-        try:
-            self.answer = self._describe(self)
-        except Exception as error:  # nobody awaits this thread, and the page would say "comparing" for ever
-            logging.getLogger(__name__).exception("a what-if could not be compared")
-            self.answer = f"✕ {type(error).__name__}: {error}; workbench doctor checks the installation"
+        self.answer = f"✕ {page_words(self.error)}" if self.error else self._describe(self)
 
     @property
     def state(self) -> str:
-        now = self.progress or "reading the tape" if self.begun else "waits for the others"
-        return self.answer or ("comparing" if self.over else now)
-
-    def runs(self) -> list[Path]:
-        return [self.out] if self.question.seeds == 1 else [self.out / f"seed-{n}" for n in range(self.question.seeds)]
+        return self.answer or (self.progress or "reading the tape" if self.begun else "waits for the others")
 
 
 def progress_text(line: str) -> str | None:

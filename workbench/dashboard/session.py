@@ -74,16 +74,13 @@ class Session(NamedTuple):
 
     def header(self, name: str = "", badges: str | Sequence[str] = "", *links: tuple[str, str]) -> Any:
         """Return the header of this tab's page; a page with a heading of its own gives no ``name``."""
-        return style.pane(self.header_html(name, badges, *links))
-
-    def header_html(self, name: str = "", badges: str | Sequence[str] = "", *links: tuple[str, str]) -> str:
         badges = [badges] if isinstance(badges, str) else list(badges)
         if self.embedded:
-            return style.header_html(name, badges, ())
+            return style.pane(style.header_html(name, badges, ()))
         if not self.may_control and VIEW_ONLY not in badges:
             badges.append(VIEW_ONLY)
         pages = [(text, self.link(page)) for page, text in MAIN_PAGES.items() if page != NEW or self.may_control]
-        return style.header_html(name, badges, links, pages, MAIN_PAGES.get(self.address.page, ""))
+        return style.pane(style.header_html(name, badges, links, pages, MAIN_PAGES.get(self.address.page, "")))
 
     async def start(self, browser: Browser, answer: Any, start: Callable[..., Path], *given: Any) -> bool:
         """Start a run in another thread, open its page, and return whether it runs; if not, ``answer`` says why."""

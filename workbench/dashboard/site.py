@@ -58,7 +58,7 @@ class Site:
     tiny: the run that the start page starts
     trust: whether pages may execute the commands and custom parts that runs have stored
     command_pool: starts runs and sends clicks to them
-    what_if_pool: computes what-ifs, and compares them with their parents
+    what_if_pool: computes the what-ifs that are saved as runs
     effects: answers "What if not?"
     tape_pool, figure_pool, ledger_pool: read tapes, draw their figures, and count their tokens: one at a time each
     estimate_pool, simulation_pool: simulate clusters, roughly and exactly
@@ -126,7 +126,7 @@ class Site:
         return run.path.resolve()
 
     def launch_under(self, cluster: Cluster, method: str) -> Path:
-        """Start a tiny run with the learners of a cluster under its outages; return the run's folder.
+        """Start a short run with the learners of a cluster under its outages; return the run's folder.
 
         Raises ConfigError: there is no folder for it, or the cluster hardly trains.
         """

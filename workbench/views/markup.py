@@ -139,11 +139,10 @@ def data_table(heads: Sequence[str], rows: Iterable[Iterable[str]], css_class: s
     )
 
 
-def table_row(*cells: str, **data: object) -> Markup:
-    """Return a row of `data_table`, with data attributes."""
-    attributes = join(html(' data-{}="{}"', name, value) for name, value in data.items())
+def table_row(*cells: str) -> Markup:
+    """Return a row of `data_table`."""
     content = join(cell if _is_cell(cell) else html("<td>{}</td>", cell) for cell in cells)
-    return html("<tr{}>{}</tr>", attributes, content)
+    return html("<tr>{}</tr>", content)
 
 
 def table_cell(content: str, css_class: str = "num") -> Markup:

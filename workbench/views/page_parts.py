@@ -103,7 +103,6 @@ def button_html(
     *,
     rank: ButtonRank = "secondary",
     pressed: bool | None = None,
-    disabled: str = "",
     **data: object,
 ) -> Markup:
     """Return a button whose ``do`` and ``data`` become data attributes, which the page's script sends.
@@ -114,16 +113,12 @@ def button_html(
         Tooltip and accessible name; it should begin with ``text``.
     pressed
         State of a toggle; None for other buttons.
-    disabled
-        The reason that it cannot be pressed now, shown on hover.
     """
     attributes = [html(' data-{}="{}"', key, str(value)) for key, value in data.items()]
-    if title or disabled:
-        attributes.append(html(' title="{}" aria-label="{}"', disabled or title, title or text))
+    if title:
+        attributes.append(html(' title="{0}" aria-label="{0}"', title))
     if pressed is not None:
         attributes.append(html(' aria-pressed="{}"', str(pressed).lower()))
-    if disabled:
-        attributes.append(html(" disabled"))
     css_class = "do" if rank == "secondary" else f"do {rank}"
     return html('<button type="button" class="{}" data-do="{}"{}>{}</button>', css_class, do, join(attributes), text)
 

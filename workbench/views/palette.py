@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 
 from workbench.errors import ConfigError
 
-BLACK = "#000000"
 ORANGE = "#E69F00"
 SKY = "#56B4E9"
 GREEN = "#009E73"

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
 STEPPING = ("training", "slow", "stalled", "syncing", "quarantined")
 
-Status = RunStatus
-
 
 def run_card(run: Run) -> str:
     title = str(run.path)
@@ -38,7 +36,7 @@ def run_card(run: Run) -> str:
     return markup.card(title, "run", status_parts(status))
 
 
-def status_of(run: Run) -> Status | None:
+def status_of(run: Run) -> RunStatus | None:
     if not (run.path / CONTROL_FILE).exists():
         return None
     try:
@@ -47,7 +45,7 @@ def status_of(run: Run) -> Status | None:
         return None
 
 
-def status_parts(status: Status) -> list[str]:
+def status_parts(status: RunStatus) -> list[str]:
     merges, wanted = int(status["merges"]), int(status["rounds"])
     loss = status.get("val_loss")
     lines = [
@@ -66,7 +64,7 @@ def status_parts(status: Status) -> list[str]:
     ]
 
 
-def _quorum(status: Status) -> str:
+def _quorum(status: RunStatus) -> str:
     if "quorum" not in status:
         return ""
     available, missing = states.quorum_of(status)

@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-import xarray as xr
-
-from workbench.analysis.reports import imported, overview
 from workbench.protocol.divergence import FAILED
 from workbench.utils.formatting import percent, plural, seconds
 from workbench.views import incident_text, tape_text
@@ -24,13 +21,6 @@ class RunHeading(NamedTuple):
     sentence: str
     figures: Sequence[KeyFigure]
     tone: StateTone = ""
-
-
-def run_heading(tape: xr.DataTree, written: bool = False) -> RunHeading:
-    """Return the heading of a tape; ``written``: its run goes on. This reads the whole run."""
-    if tape.attrs.get("imported"):
-        return imported_heading(imported(tape))
-    return heading_of(overview(tape, written=written))
 
 
 def heading_of(report: Report) -> RunHeading:

@@ -43,7 +43,7 @@ COLOURS = {word: colour for word, (_, colour) in STATE_STYLES.items()}
 LOST_AS = {"heartbeat": "silent", "ended": "ended", "left": "left", "removed": "removed"}
 """State of a learner without a connection, by the reason for its loss."""
 OVER = ("left", "ended", "removed")
-"""States that are final."""
+"""States that are final. They are also the reasons of a planned departure, as opposed to a loss."""
 FOR_GOOD = ("left", "ended", "removed", "failed", "quarantined")
 """States that end only on request: such learners are not waited for."""
 

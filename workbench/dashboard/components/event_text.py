@@ -13,7 +13,7 @@ from workbench.config.script_trust import value_as_text
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, Record, label_of
 from workbench.views import tape_text
-from workbench.views.status import fault_name
+from workbench.views.status import OVER, fault_name
 from workbench.views.tape_text import because
 
 
@@ -104,7 +104,7 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
     Kind.ROUNDS_BEGAN: lambda e: f"training began with {e.value:.0f} learners",
     Kind.LEARNER_JOINED: lambda e: f"joined: {because(e.reason)}",
     Kind.LEARNER_HEALED: lambda e: "is in sync: holds all weights and has made a step",
-    Kind.LEARNER_LOST: lambda e: f"{'has left' if e.reason in GONE else 'lost'}: {because(e.reason)}",
+    Kind.LEARNER_LOST: lambda e: f"{'has left' if e.reason in OVER else 'lost'}: {because(e.reason)}",
     Kind.LEARNER_STARVED: lambda e: f"missed {e.steps:,} rounds running, most often: {because(e.reason)}",
     Kind.LEARNER_STALLED: lambda e: f"stalled: no step for {e.value:.2f} s",
     Kind.LEARNER_ADDED: lambda e: f"{label_of(e.peer)} was added to the run",
@@ -136,8 +136,6 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
     Kind.EVALUATED: lambda e: f"validation loss {e.value:.3f} after {e.steps:,} merges",
 }
 
-GONE: tuple[str, ...] = ("left", "ended", "removed")
-"""Reasons of a planned departure, as opposed to a loss."""
 NOTABLE = frozenset(map(Kind, SENTENCES)) - {
     Kind.STEP_ENDED,
     Kind.FRAGMENT_CAPTURED,

@@ -94,8 +94,8 @@ def lateness(message: Mapping[str, Any], before: str, behind: Mapping[int, float
     return f"Sorted by versions behind{' ' * bool(when)}{when}, mean over fragments: {listed}{rest}." if listed else ""
 
 
-def lanes_html(choice: LaneChoice, learners: Sequence[int], *, unfolded: bool = False, late: str = "") -> str:
-    """Return the buttons, folded at first; ``late`` says how late learners are, if that sorted them."""
+def lanes_html(choice: LaneChoice, learners: Sequence[int], *, late: str = "") -> str:
+    """Return the buttons; ``late`` says how late learners are, if that sorted them."""
     ways = join(do("lanes", text, meaning, how=how) for how, text, meaning in WAYS)
     shown = choice.rows(learners)
     left_out = [m for m in learners if m not in shown]
@@ -105,9 +105,8 @@ def lanes_html(choice: LaneChoice, learners: Sequence[int], *, unfolded: bool = 
     sorted_by = html('<p class="quiet">{}</p>', late) if late and choice.order else ""
     note = html(", {} pinned", pinned) if pinned else ""
     return html(
-        '<details class="lanes"{state}><summary>{summary}</summary><div class="dos">{buttons}</div>{order}'
+        '<details class="lanes" open><summary>{summary}</summary><div class="dos">{buttons}</div>{order}'
         '<div class="chips">{chips}</div></details>',
-        state=" open" if unfolded else "",
         summary=summary + note,
         buttons=ways,
         order=sorted_by,

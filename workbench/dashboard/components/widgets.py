@@ -76,7 +76,6 @@ class Dial(Component):
     stops: values of the slider
     at: the stop that is nearest to the value
     hint, problem: the line below; a problem takes the place of the hint
-    pace: least time between two messages while it is dragged [ms]
     """
 
     scripts = ("dial",)
@@ -87,7 +86,6 @@ class Dial(Component):
     at = param.Integer(default=0)
     hint = param.String(default="")
     problem = param.String(default="")
-    pace = param.Integer(default=40)
 
 
 PaletteCommand = list[Any]

@@ -144,8 +144,6 @@ SEEN_LIMIT_S = 30.0
 QUICK_S = 10.0
 """Time after a click in which its effect is polled quickly [s]."""
 
-Status = RunStatus
-
 
 class ControlCommand:
     """One click.
@@ -265,7 +263,7 @@ class ControlCommand:
         self._newest = text
         self.stage_texts.append(text)
 
-    def on_status(self, status: Status, asked_s: float) -> None:
+    def on_status(self, status: RunStatus, asked_s: float) -> None:
         """Check a status for effects without a record; ``asked_s`` is the time of its request [s, monotonic]."""
         if self.done or self.refused or self._answer is None:
             return
@@ -280,7 +278,7 @@ class ControlCommand:
         elif not self.stage_texts and asked_s - self.answered_s > SEEN_LIMIT_S:
             self._unseen = f"nothing in {SEEN_LIMIT_S:.0f} s; what did not reach this page is on the tape"
 
-    def _acts(self, status: Status) -> bool:
+    def _acts(self, status: RunStatus) -> bool:
         targets = [learner for learner in status.get("learners", ()) if learner["learner"] == self.injected["learner"]]
         return not targets or self.injected["kind"] in targets[0].get("acting", ())
 
@@ -292,7 +290,7 @@ class ControlCommand:
         self._end("the run is over" if stops else "no more before the run was over")
 
 
-def _syncers(status: Status) -> int:
+def _syncers(status: RunStatus) -> int:
     """Return the number of the syncer's process; -1 while none runs."""
     syncer = status.get("syncer")
     return int(syncer["number"]) if syncer and syncer.get("state") == "running" else -1
@@ -351,7 +349,7 @@ class CommandHistory:
             for command in self.kept:
                 command.note(record, self.began_s, self.round)
 
-    def on_status(self, status: Status, asked_s: float) -> None:
+    def on_status(self, status: RunStatus, asked_s: float) -> None:
         self.round = max(self.round, int(status.get("round", -1)))
         self._syncers = max(self._syncers, _syncers(status))
         for command in self.kept:

@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from workbench.analysis.presence import acted
 from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol.records import SYNCER, Kind, Record, learner_of
+from workbench.views.status import OVER
 
 SPANS_KEPT = 300
 """Most spans that are kept after their end."""
 DOWN = "down"
 """Kind of the span of a process that ended although no fault was injected."""
 SAME_OUTAGE_S = 1.0
-LEFT_FOR_GOOD = ("removed", "left", "ended")
 
 
 @dataclass(slots=True)
@@ -69,7 +69,7 @@ class FaultSpanTracker:
             joiner = max(process, SYNCER)
             self._joined_s[joiner] = at_s
             self._end(lambda span: span.process == joiner and span.ends_process, at_s)
-        elif record.kind == Kind.LEARNER_LOST and record.reason in LEFT_FOR_GOOD:
+        elif record.kind == Kind.LEARNER_LOST and record.reason in OVER:
             self._close(lambda span: span.process == process, at_s)
         elif record.kind == Kind.RUN_ENDED:
             self._close(lambda span: True, at_s)

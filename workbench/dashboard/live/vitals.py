@@ -21,8 +21,6 @@ from workbench.views.page_parts import KeyFigure
 from workbench.views.status import LearnerCell, kept_out, losses, mirror_lag, quorum_of, state_of, troubled
 from workbench.views.summary_table import quantity
 
-Status = RunStatus
-
 LAST = f"last {WINDOW_S:.0f} s"
 WHEN = (
     "Work counts at the time when it was done, even if it is reported later. A learner without a report for "
@@ -62,7 +60,7 @@ def silent_learners_note(unheard: dict[int, float]) -> str:
     return f"without {who}, silent for {max(unheard.values()):.0f} s"
 
 
-def progress_sentence(status: Status, now: RecentMetrics, config: RunConfig) -> str:
+def progress_sentence(status: RunStatus, now: RecentMetrics, config: RunConfig) -> str:
     """Return how far the run is, and who is in trouble."""
     forms = {"seconds": "{:g} s", "tokens": "{:,.0f} tokens", "loss": "a loss of {:g}"}
     budgets = [form.format(value) for key, form in forms.items() if (value := getattr(config.until, key))]
@@ -74,7 +72,7 @@ def progress_sentence(status: Status, now: RecentMetrics, config: RunConfig) -> 
     return f"{progress}. {_learners_sentence(status)}".rstrip()
 
 
-def _learners_sentence(status: Status) -> str:
+def _learners_sentence(status: RunStatus) -> str:
     if status.get("quorum_lost"):
         return f"Nothing merges: {_quorum_note(status)}."
     learners = status["learners"]
@@ -95,7 +93,7 @@ def _are(learners: Sequence[int]) -> str:
     return f"{tape_text.labels(learners)} {'is' if len(learners) == 1 else 'are'}"
 
 
-def seconds_left(status: Status, now: RecentMetrics, config: RunConfig) -> float:
+def seconds_left(status: RunStatus, now: RecentMetrics, config: RunConfig) -> float:
     """Return the time until the first budget is spent at the present rates [s]; inf if that is unknown."""
     estimates = [math.inf]
     is_triggered = bool(status.get("declined"))  # then the pace of merges says nothing about the rounds that are left
@@ -110,7 +108,7 @@ def seconds_left(status: Status, now: RecentMetrics, config: RunConfig) -> float
     return max(0.0, min(estimates))
 
 
-def key_figures(status: Status, now: RecentMetrics) -> list[KeyFigure]:
+def key_figures(status: RunStatus, now: RecentMetrics) -> list[KeyFigure]:
     """Return loss, goodput and merged tokens."""
     last_losses, validation = losses(status["learners"]), status.get("val_loss")
     training = sum(last_losses) / len(last_losses) if last_losses else math.nan
@@ -127,7 +125,7 @@ def key_figures(status: Status, now: RecentMetrics) -> list[KeyFigure]:
     ]
 
 
-def _goodput_figure(status: Status, now: RecentMetrics) -> KeyFigure:
+def _goodput_figure(status: RunStatus, now: RecentMetrics) -> KeyFigure:
     """Return the goodput; while learners are silent only its lower bound is known, at which they did nothing."""
     goodput, unheard = now.shares.goodput, list(now.shares.unheard)
     if goodput is None or not unheard:
@@ -139,7 +137,7 @@ def _goodput_figure(status: Status, now: RecentMetrics) -> KeyFigure:
     return KeyFigure("goodput", f"≥ {bound}", f"no report from {who}", HELP["goodput"])
 
 
-def _lost(status: Status, now: RecentMetrics) -> str:
+def _lost(status: RunStatus, now: RecentMetrics) -> str:
     """Name the learner that loses most time, if something is wrong with it."""
     learner, share = now.shares.lost
     if share < LOST_FROM or not 0 <= learner < len(status["learners"]):
@@ -148,7 +146,7 @@ def _lost(status: Status, now: RecentMetrics) -> str:
     return LAST if state == "training" else f"{LAST}; L{learner} is {state}"
 
 
-def status_cards(status: Status, now: RecentMetrics) -> str:
+def status_cards(status: RunStatus, now: RecentMetrics) -> str:
     """Return the numbers that the heading has no room for."""
     merges, tokens_per_s = now.merges, now.shares.tokens_per_s
     throughput = "–" if tokens_per_s is None else f"{tokens_per_s:,.0f}"
@@ -180,7 +178,7 @@ def _merge_cards(merges: MergeStats | None) -> list[str]:
     ]
 
 
-def _quorum_note(status: Status) -> str:
+def _quorum_note(status: RunStatus) -> str:
     release = f"; release {tape_text.labels(out)} to continue" if (out := kept_out(status)) else ""
     return f"{formatting.plural(status['quorum'], 'learner')} needed{quorum_of(status)[1]}{release}"
 
@@ -196,7 +194,7 @@ def _checkpoint_card(checkpoint: CheckpointStatus) -> str:
     return _card("checkpoint", age, ", ".join(filter(None, notes)), bad=bool(checkpoint.get("failed")))
 
 
-def _mirror_card(status: Status) -> str:
+def _mirror_card(status: RunStatus) -> str:
     mirror, checkpoint = status["mirror"], "no checkpoint yet"
     assert mirror is not None
     if mirror["checkpoint"] is not None:

@@ -85,8 +85,6 @@ WARNINGS_EVERY_S = 10.0
 CHUNK_BYTES = 256 << 10
 """Part of the journal that is read at once, which bounds memory and the time for which the lock is held."""
 
-Status = RunStatus
-
 
 class RunWatcher:
     """Present knowledge of one running run.
@@ -110,7 +108,7 @@ class RunWatcher:
         self.run = run
         self.config = from_toml(run.folder.config.read_text(encoding="utf-8"))
         self.lock = threading.Lock()
-        self.status: Status | None = None
+        self.status: RunStatus | None = None
         self.status_at_s = time.monotonic()
         self.over: tuple[int, str] | None = None
         self.final_results: FinalResults | None = None

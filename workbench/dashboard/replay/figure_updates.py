@@ -9,22 +9,12 @@ from workbench.dashboard.components.drawing import BackgroundDrawing
 from workbench.dashboard.components.widgets import DescribedFigure
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
+from workbench.views import FIGURES
 from workbench.views.alt_text import caption
 
-RUN_FIGURES: dict[str, dict[str, Any]] = {
-    "goodput": {},
-    "participation": {},
-    "contributions": {},
-    "staleness": {"measure": "versions"},
-    "step_times": {},
-    "behind": {},
-    "waits": {},
-    "tokens": {},
-    "traffic": {},
-    "norms": {},
-}
-"""Figures of the whole run, with their options."""
-USUAL_FIGURE = next(iter(RUN_FIGURES))
+RUN_FIGURES = [name for name in FIGURES if name not in ("swimlanes", "loss")]
+"""Figures of the whole run that neither the timeline nor the training curves show."""
+USUAL_FIGURE = RUN_FIGURES[0]
 OVER_TIME = {"goodput", "participation", "step_times", "behind", "waits", "tokens", "traffic", "norms"}
 """Figures with time from the start of training on their x axis, where the cursor is shown."""
 SMOOTHED = ("step_times", "norms")

@@ -11,7 +11,7 @@ from bokeh.models import BoxSelectTool
 from bokeh.models.annotations import BoxAnnotation, Span
 
 from workbench import views
-from workbench.dashboard.replay.figure_updates import OVER_TIME, RUN_FIGURE_HEIGHT, RUN_FIGURES, SMOOTHED
+from workbench.dashboard.replay.figure_updates import OVER_TIME, RUN_FIGURE_HEIGHT, SMOOTHED
 from workbench.dashboard.replay.recording import Recording
 from workbench.views import figure_style
 from workbench.views.palette import YELLOW, theme_of
@@ -64,7 +64,7 @@ class RunFigure:
         self, recording: Recording, name: str, smooth: int, theme: str, chosen: RangeCallback, picked: PickCallback
     ) -> None:
         self.name = name
-        options = RUN_FIGURES[name] | ({"smooth": smooth / 100} if smooth > 0 and name in SMOOTHED else {})
+        options = {"smooth": smooth / 100} if smooth > 0 and name in SMOOTHED else {}
         figure = getattr(views, name)(recording.tape, height=RUN_FIGURE_HEIGHT, theme=theme, **options)
         self.figure = figure_style.rendered(figure)
         if not self.figure.right:

@@ -365,7 +365,7 @@ class ReplayView:
 
     def _show_lane_choice(self) -> None:
         learners = self.recording.tape.wb.learners
-        self._lane_box.object = lanes_html(choice_in(self.at.lanes), learners, unfolded=True, late=self._late)
+        self._lane_box.object = lanes_html(choice_in(self.at.lanes), learners, late=self._late)
 
     def _propose(self, change: ProposedChange) -> None:
         self.effects.ask(change)

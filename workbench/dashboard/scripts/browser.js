@@ -78,15 +78,13 @@ function connect(model, cell) {
       pre.textContent = text; pre.tabIndex = 0; box.append(pre);
     });
   };
-  const save = (name, href) => {
+  const save = (name, blob) => {
     const link = document.createElement("a");
-    link.download = name; link.href = href; document.body.append(link); link.click(); link.remove();
+    link.download = name; link.href = URL.createObjectURL(blob); document.body.append(link); link.click(); link.remove();
+    setTimeout(() => URL.revokeObjectURL(link.href), 10000);
   };
   const saveImages = async type => {
-    const figures = [];
-    for (const view of viewsOf(each => each.model.type === "Figure")) {
-      if (view.el.getClientRects().length) figures.push(view);
-    }
+    const figures = viewsOf(each => each.model.type === "Figure" && each.el.getClientRects().length > 0);
     figures.sort((a, b) => a.el.getBoundingClientRect().top - b.el.getBoundingClientRect().top);
     const images = figures.map(view => () => view.export(type).to_blob());
     for (const view of type === "png" ? viewsOf(each => each.shadow_el?.querySelector(".tl-tracks")) : []) {
@@ -94,9 +92,7 @@ function connect(model, cell) {
     }
     let number = 0;
     for (const image of images) {
-      const link = URL.createObjectURL(await image());
-      save(model.image_name + (images.length > 1 ? "-" + ++number : "") + "." + type, link);
-      setTimeout(() => URL.revokeObjectURL(link), 10000);
+      save(model.image_name + (images.length > 1 ? "-" + ++number : "") + "." + type, await image());
     }
   };
 
@@ -241,9 +237,7 @@ function connect(model, cell) {
   model.on("file", () => {
     if (!model.file.data) return;
     const bytes = Uint8Array.from(atob(model.file.data), char => char.charCodeAt(0));
-    const link = URL.createObjectURL(new Blob([bytes], { type: model.file.type }));
-    save(model.file.name, link);
-    setTimeout(() => URL.revokeObjectURL(link), 10000);
+    save(model.file.name, new Blob([bytes], { type: model.file.type }));
   });
   if (cell) {
     watchKernel(model, cell, wear);

@@ -1,3 +1,4 @@
+const SEND_EVERY_MS = 40;  // while it is dragged
 export function render({ model, el }) {
   const make = (tag, set) => Object.assign(document.createElement(tag), set);
   const box = make("div", { className: "row" }), name = make("label", { htmlFor: "typed" });
@@ -34,7 +35,7 @@ export function render({ model, el }) {
     held = true;
     typed.value = model.stops[range.value]; delete typed.dataset.dirty;
     voice();
-    if (!waiting) waiting = setTimeout(() => send(typed.value, false), model.pace);
+    if (!waiting) waiting = setTimeout(() => send(typed.value, false), SEND_EVERY_MS);
   });
   range.addEventListener("change", () => { held = false; send(model.stops[range.value], true); });
   typed.addEventListener("input", () => { typed.dataset.dirty = "1"; });

@@ -48,7 +48,6 @@ def _tab(scene: DemoScene) -> TimelineTab:
         "data": scene["data"],
         "cursor_s": scene["cursor_s"],
         "what_ifs": scene["what_ifs"],
-        "what_if": next((line["name"] for line in scene["what_ifs"]), ""),
         "speed": scene["speed"],
         "playing": True,
     }

@@ -10,7 +10,7 @@ for (const tabbed of document.querySelectorAll(".tabbed")) {
       texts[number].hidden = number !== chosen;
     });
     const state = states[chosen], playing = Boolean(state.playing) && mayMove;
-    const fresh = { cursor_s: null, view: null, selection: null, learner: -1, what_ifs: [], what_if: "", subject: "" };
+    const fresh = { cursor_s: null, view: null, selection: null, learner: -1, what_ifs: [], subject: "" };
     timeline.update({ ...fresh, ...state, playing, ...(playing ? { cursor_s: state.data.window[0] } : {}) });
   };
   tabs.forEach((tab, number) => {

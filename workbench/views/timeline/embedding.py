@@ -72,7 +72,6 @@ def timeline_html(
         "view": view,
         "learner": learner,
     }
-    state["what_if"] = what_ifs[0]["name"] if what_ifs else ""
     # Without a literal "<", no text of a user can end the element.
     text = json.dumps({**state, "playing": play}, separators=(",", ":"), allow_nan=False).replace("<", "\\u003c")
     return html('<div data-timeline><script type="application/json">{}</script></div>', Markup(text))

@@ -185,7 +185,7 @@ class TimelineData(TypedDict):
 
 
 class WhatIfLine(TypedDict):
-    """A what-if, drawn as a second line; it has no lines while it is computed, and ``verdict`` is its progress.
+    """A what-if, drawn as a second line.
 
     count: learners in its merges
     """

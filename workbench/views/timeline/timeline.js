@@ -8,7 +8,7 @@ const HINT = "Drag the cursor to a merge or a fault. ← → step by merge. Ctrl
 function createTimeline(host, { report = null, pageKeys = false } = {}) {
   const state = {
     data: null, cursor_s: null, view: null, learner: -1, selection: null, playing: false, speed: 1, focus: null, axis: null,
-    what_ifs: [], what_if: "", effects: [], subjects: [], subject: "", logged: "", can_ask: false, live: false, following: true, cone: true,
+    what_ifs: [], effects: [], subjects: [], subject: "", logged: "", can_ask: false, live: false, following: true, cone: true,
     merged_shares: null, room: Infinity,
   };
   const timeline = { state }, parts = buildElements(host, timeline);
@@ -233,7 +233,7 @@ function sceneOf(state, root) {
   const merge = mergeAtCursor(state.data, state.cursor_s, focus);
   // While the server's answer is on its way, the last cone stays: the lanes would flicker without one.
   const cone = focus?.cone ?? (state.focus?.held ? state.focus.cone : merge.why?.cone ?? state.focus?.cone);
-  const whatIf = state.what_ifs.find(each => each.name === state.what_if);
+  const [whatIf] = state.what_ifs;
   return { ...state, palette, merge, whatIf, subject: chosenOf(state), cone: state.cone ? cone : null, following: state.live && state.following, layout: layoutOf(state) };
 }
 

@@ -167,13 +167,8 @@ def merge_window(tape: xr.DataTree, first: int, last: int) -> Window:
 
 def merge_facts(tape: xr.DataTree, merge: int) -> dict[str, Any]:
     """Return ``number``, ``t``, ``count`` and ``missing`` of one merge, as `MergeTrack` has them for many."""
-    tables, rows = tables_of(tape), np.array([merge])
-    return {
-        "number": merge,
-        "t": plain(_merged_s(tables, rows), TIME_DECIMALS)[0],
-        "count": int(_included(tables, rows).sum()),
-        "missing": _missing(tables, rows)[0],
-    }
+    track: Any = _merge_track(tables_of(tape), np.array([merge]))
+    return {key: track[key][0] for key in ("number", "t", "count", "missing")}
 
 
 def run_span(tables: Tables) -> Window:
@@ -212,12 +207,8 @@ def _included(tables: Tables, rows: Array) -> Array:
     return included
 
 
-def _missing(tables: Tables, rows: Array) -> list[list[int]]:
-    """Return the members of the run that some merges lack."""
-    return [np.flatnonzero(absent).tolist() for absent in _is_missing(tables, rows)]
-
-
 def _is_missing(tables: Tables, rows: Array) -> Array:
+    """Return the members of the run that some merges lack, (row, learner)."""
     merged_ns, is_missing = _recorded_ns(tables, rows), ~_included(tables, rows)
     for learner, presence in enumerate(presences(tables)):
         joined_ns = presence.first_joined_ns if learner >= tables.config.learners else 0
@@ -259,7 +250,7 @@ def _merge_track(tables: Tables, rows: Array) -> MergeTrack:
         "grace_end": plain(np.where(grace_ns >= 0, tables.since_began(grace_ns), np.nan)),
         "count": _included(tables, rows).sum(1).tolist(),
         "staleness": plain(_staleness(tables, rows)),
-        "missing": _missing(tables, rows),
+        "missing": [np.flatnonzero(absent).tolist() for absent in _is_missing(tables, rows)],
     }
 
 
