@@ -130,7 +130,7 @@ STATES = ("running", "removed", "ended")
 @pytest.mark.parametrize(
     ("status", "actions"),
     [
-        ({"acting": ["cut_up"]}, ["kill", "slow", "delay", "heal"]),
+        ({"acting": ["cut_up"]}, ["kill", "slow", "heal"]),
         ({"acting": ["slow", "delay"]}, ["kill", "heal"]),
         ({"quarantined": True}, ["kill", "release"]),
         ({"state": "waiting", "number": 1}, ["revive"]),

@@ -279,7 +279,7 @@ def test_a_second_browser_sees_each_command_and_can_press_nothing(
     other.page.locator(".row", has_text="fault: stall L0 for 1.25 s").wait_for()
     for opened in ("faults", "settings"):
         other.open_tab(opened)
-        for name in ("stop the run", "inject", "apply", "kill"):
+        for name in ("stop the run", "inject", "apply", "kill L0:", "What if not?"):
             assert other.page.get_by_role("button", name=name).count() == 0
     assert other.page.get_by_label("grace window").count() == 0
     other.close(pages.port)

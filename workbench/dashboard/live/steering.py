@@ -72,7 +72,8 @@ def actions_for(learner: LearnerProcessStatus) -> list[str]:
         return ["revive", *heal]
     if state == "quarantined":
         return ["kill", "release", *heal]
-    return ["kill", *(kind for kind in ("slow", "delay") if kind not in acting), *heal]
+    kinds = ("slow",) if state == "partitioned" else ("slow", "delay")
+    return ["kill", *(kind for kind in kinds if kind not in acting), *heal]
 
 
 def action_button(name: str, learner: int) -> str:
