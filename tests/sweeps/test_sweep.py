@@ -174,7 +174,8 @@ def test_using_all_variables_at_once_does_not_warn(trained, caplog):
     assert "val_loss" in repr(results) and "staleness" in results._repr_html_()
     assert wb.verdict(results).pairs == 2
     restored = pickle.loads(pickle.dumps(results))
-    assert type(restored) is xr.Dataset and restored.identical(results)
+    xr.testing.assert_identical(results, restored)
+    assert type(results) is xr.Dataset and xr.Dataset({"staleness": 1, "val_loss": 2}).staleness == 1
     assert xr.concat([results, restored], "repeat").sizes["repeat"] == 2
     assert not caplog.records
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import sys
+from collections.abc import Callable
 from typing import Any
 
 import xarray as xr
@@ -21,28 +23,30 @@ def warn_if_misnamed(variable: Any) -> None:
         logger.warning("%s holds %s, as in earlier releases; you may mean %s", variable, *MISNAMED[variable])
 
 
-class SweepDataset(xr.Dataset):
-    """Dataset of a sweep, which warns when the user's code reads one of `MISNAMED`. It pickles as a plain Dataset."""
+@functools.cache
+def warn_on_access() -> None:
+    """From now on, log a warning when the user's code reads one of `MISNAMED` from the Dataset of a sweep.
 
-    __slots__ = ()
-    __module__ = "xarray"  # hvPlot recognises xarray's objects by it
+    xarray has no hook for this. A subclass would break released programs, since `xarray.testing` demands equal types.
+    """
+    for method in ("__getitem__", "__getattr__"):
+        setattr(xr.Dataset, method, _with_warning(getattr(xr.Dataset, method)))
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        return xr.Dataset, (dict(self.data_vars.variables), xr.Coordinates(self.coords), self.attrs)
 
-    def __getitem__(self, key: Any) -> Any:
-        selected = super().__getitem__(key)
-        _warn_reader(key if isinstance(key, list) else [key])
-        return selected
-
-    def __getattr__(self, name: str) -> Any:
-        value = super().__getattr__(name)
-        _warn_reader([name])
+def _with_warning(read: Callable[[xr.Dataset, Any], Any]) -> Callable[[xr.Dataset, Any], Any]:
+    @functools.wraps(read)
+    def read_and_warn(dataset: xr.Dataset, key: Any) -> Any:
+        value = read(dataset, key)
+        for name in key if isinstance(key, list) else [key]:
+            if _is_misnamed(dataset, name):
+                package = sys._getframe(1).f_globals.get("__name__", "").partition(".")[0]
+                if package not in _READING_EVERY_VARIABLE:
+                    warn_if_misnamed(name)
         return value
 
+    return read_and_warn
 
-def _warn_reader(names: list[Any]) -> None:
-    reader = sys._getframe(2).f_globals.get("__name__", "")
-    if reader.partition(".")[0] not in _READING_EVERY_VARIABLE:
-        for name in names:
-            warn_if_misnamed(name)
+
+def _is_misnamed(dataset: xr.Dataset, name: Any) -> bool:
+    """Return whether a name misleads here. In an effect it means what it says, and has no twin beside it."""
+    return isinstance(name, str) and name in MISNAMED and {MISNAMED[name][1], "val_loss"} <= set(dataset.variables)
