@@ -95,6 +95,18 @@ def test_a_proposed_change_has_one_row_with_its_failure_and_then_with_its_answer
         timeline.show.assert_called_with(incident)
 
 
+def test_a_mistyped_change_can_be_dismissed_but_not_by_a_viewer(queue, monkeypatch):
+    monkeypatch.setattr(asking, "answer", Mock(side_effect=ConfigError("too many")))
+    for quorum in (8, 9):
+        queue.ask(DEMO, ProposedChange(str(quorum), {"quorum": quorum}))
+    until(lambda: not queue.open_questions(), "both have failed")
+    for may_control, left in ((False, ["8", "9"]), (True, ["8"])):
+        feed, timeline = feed_of(queue, may_control)
+        feed.update()
+        feed.on_message({"cancel": "9"})
+        assert [track["incident"] for track in timeline.effects] == left
+
+
 @pytest.mark.parametrize(("sound", "damaged"), [(b"}}", b""), (b"The", b"\xff"), (b'"mean":[0.0,', b'"mean":[')])
 def test_a_damaged_finding_is_left_out(tmp_path, finding, sound, damaged):
     file = tmp_path / "effects/key/finding.json"

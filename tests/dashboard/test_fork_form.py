@@ -69,6 +69,19 @@ def test_several_values_are_several_questions(form: ForkForm, recording: Recordi
     assert "quorum = 'many'" in typed(form, to="1, many")["to"]
 
 
+@pytest.mark.parametrize("separator", [",", ";"])
+def test_the_options_of_a_value_stay_together(form: ForkForm, separator: str) -> None:
+    codecs = ["int4(block=64, feedback=False)", "bf16"]
+    form.fill("codec", separator.join(codecs))
+    assert [dict(question.changes)["codec"] for question in form.questions()] == codecs
+
+
+def test_saving_an_empty_form_says_what_is_missing(form: ForkForm) -> None:
+    assert "banner" not in form._where.object
+    form.save()
+    assert "banner" in form._where.object and form.asked == []
+
+
 def test_a_question_about_the_whole_run_is_put_into_the_fields(form: ForkForm, recording: Recording) -> None:
     form.move(recording.count - 1)
     form.fill("eligibility", "paced")

@@ -10,12 +10,13 @@ import workbench as wb
 from tests.training.test_process_setup import host  # noqa: F401
 from workbench.dashboard.folders import DEMO
 from workbench.effects import workers
-from workbench.effects.asking import seconds_left
+from workbench.effects.asking import answer, seconds_left
 from workbench.effects.calibration import calibrated
 from workbench.effects.comparison import comparison_of, planner_of
 from workbench.effects.drafts import ArmDraft, DraftWriter, read_drafts
-from workbench.effects.findings import read_findings, write_finding
+from workbench.effects.findings import ProposedChange, read_findings, write_finding
 from workbench.effects.store import ArmCurve
+from workbench.errors import ConfigError
 from workbench.host.worker_pool import WorkerPool
 from workbench.replay.what_if.plan import WhatIfQuestion
 from workbench.views.timeline import timeline_data
@@ -26,6 +27,13 @@ def kill():
     planner = planner_of(DEMO, False)
     comparison = comparison_of(planner, WhatIfQuestion(without=("kill",), paired=True), None)
     return calibrated(planner, [comparison], pairs=0, train=pytest.fail)[0]
+
+
+def test_a_page_trains_nothing_for_a_value_that_the_run_has(kill):
+    same = ProposedChange("same", {"quorum": kill.plan.parent.config.quorum})
+    with mock.patch("workbench.effects.asking.train_here", pytest.fail), pytest.raises(ConfigError) as refusal:
+        answer(DEMO, same, mock.Mock(), is_beside_run=False)
+    assert refusal.value.code == "conflict"
 
 
 def test_every_fault_of_the_demo_tape_has_the_finding_of_its_pairs(kill):

@@ -289,6 +289,12 @@ def _checked(key: str, kind: type, value: Any) -> Any:
     raise ConfigError(f"{documented_key(key)} = {shown(value)} {wrong}; allowed: {allowed(key)}", code=code, key=key)
 
 
+def split_values(text: str) -> list[str]:
+    """Split several typed values at semicolons if there are any, and otherwise at the commas outside parentheses."""
+    words = text.split(";") if ";" in text else re.split(r",(?![^()]*\))", text)
+    return [word.strip() for word in words if word.strip()]
+
+
 def parse(key: str, text: str) -> Any:
     """Return the value in a text as typed in a shell or a form; the name of a part may still be that of a file."""
     setting, text = setting_of(key), text.strip()

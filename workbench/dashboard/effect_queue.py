@@ -82,6 +82,8 @@ class EffectQuestion:
             self.problem, self.is_open = problem, False
 
     def cancel(self) -> None:
+        """Stop an open question, or dismiss the problem of a closed one."""
+        self.problem = ""
         self.close("Cancelled.")
 
     def report(
@@ -174,7 +176,7 @@ class EffectQueue:
             )
             question.close()
         except CancelledError:
-            question.cancel()
+            question.close("Cancelled.")
         except (ConfigError, ReplayDiffers, TapeError, OSError, WorkerDied) as error:
             question.close(f"No answer: {page_words(str(error))}.")
         except Exception as error:  # nobody awaits this thread, and the page would show progress for ever

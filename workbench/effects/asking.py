@@ -91,6 +91,9 @@ def answer(
     planner = planner_of(run, trust)
     horizon_max = horizon or (None if _has_reached_its_end(planner) else HORIZON)
     comparison = comparison_of(planner, _question(planner, incident), horizon_max)
+    plan = comparison.plan
+    if not (plan.changes.values or plan.faults.gone):
+        raise ConfigError("the run already has these settings, so there is nothing to compare", code="conflict")
     if missing := comparison.missing(PAIRS):
         check_room_for(planner.tape, Work.EFFECT)
         _train(comparison, missing, report, is_beside_run)

@@ -53,9 +53,11 @@ class EffectFeed:
             self.ask(incident)
         elif INCIDENT.fullmatch(incident := str(message.get("offered"))):
             self._queue.warm_up(self._run, incident)
-        for question in self._awaited:
-            if question.incident == message.get("cancel"):
-                question.cancel()
+        elif "cancel" in message:
+            for question in [*self._queue.failed_questions(self._run), *self._awaited]:
+                if question.incident == message["cancel"]:
+                    question.cancel()
+            self.update()
 
     def update(self) -> None:
         """Show how far the questions are, and go on doing so while one is open."""
@@ -95,5 +97,5 @@ class EffectFeed:
         if finding is not None and is_open:
             track = effect_track(msgspec.structs.replace(finding, band=question.band or finding.band))
         elif isinstance(question.subject, ProposedChange):
-            track = {"name": question.subject.name, "t": question.subject.time_s, **track}
+            track = {"name": f"what if: {question.subject.name}", "t": question.subject.time_s, **track}
         return {**track, "status": question.status, "is_open": is_open}

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from workbench.config import PRESETS, RunConfig, diff
 from workbench.config.aliases import documented_key
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints, preset_interval
-from workbench.config.keys import CHOICES, COMMAND, METHOD, SETTINGS, flatten, parse
+from workbench.config.keys import CHOICES, COMMAND, METHOD, SETTINGS, flatten, parse, split_values
 from workbench.config.load import starting_point
 from workbench.config.methods import METHODS, method_of
 from workbench.config.placeholders import takes_batch
@@ -297,8 +297,7 @@ def _chaos_spec(word: str) -> str:
 
 def _values(key: str, text: str) -> list[Any]:
     """Return the values of a sweep parameter; semicolons separate values that have commas."""
-    words = [word.strip() for word in text.split(";" if ";" in text else ",") if word.strip()]
-    if len(words) < 2:
+    if len(words := split_values(text)) < 2:
         examples = {**CHOICES, METHOD: METHODS, CHAOS: ("none", "60s", "15s")}.get(key, ())
         raise ConfigError(f"two values or more, separated by commas{': ' if examples else ''}{', '.join(examples)}")
     if key == CHAOS:

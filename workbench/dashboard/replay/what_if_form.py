@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from workbench.config.aliases import documented_key
-from workbench.config.keys import CHOICES, parse
+from workbench.config.keys import CHOICES, parse, split_values
 from workbench.dashboard.components import style
 from workbench.dashboard.components.fields import LABELS, Fields, assignments, text_of
 from workbench.dashboard.jobs import WhatIfJob, WhatIfRequest, page_words
@@ -68,18 +68,10 @@ class ForkForm:
         self._faults = sorted({self._name(event) for event in recording.places("fault").tolist()})
         self._made: list[dict[str, Any]] = [
             {"key": "change", "choices": [NOTHING, *KEYS], "names": LABELS, "wide": True, "about": "a setting"},
-            {
-                "key": "to",
-                "wide": True,
-                "about": "one value, or several with commas between them: each gets its answer",
-            },
+            {"key": "to", "wide": True, "about": "one value, or several separated by commas"},
             {"key": "with", "wide": True, "hint": "quorum=3, outer_lr=0.5", "about": "further changes, for each value"},
             {"key": "from", "choices": [CURSOR, START], "about": "where the change begins to act"},
-            {
-                "key": "without",
-                "choices": [NOTHING, *self._faults],
-                "about": "a fault that is left out of the whole run",
-            },
+            {"key": "without", "choices": [NOTHING, *self._faults], "about": "a fault to leave out of the whole run"},
         ]
         self.texts = {"change": NOTHING, "to": "", "with": "", "from": CURSOR, "without": NOTHING}
         self.fields = Fields(action="compute", primary=True)
@@ -124,13 +116,11 @@ class ForkForm:
         self.texts |= texts | ({"to": ""} if changed else {})
         if changed:
             self._show()
-        questions = self._check()
+        questions = self._check(is_submitted=bool(message.get("go")))
         if message.get("go"):
             self.ask(questions)
 
     def ask(self, questions: list[WhatIfRequest]) -> None:
-        if not questions and not self.fields.problems:
-            self._where.object = style.banner_html("Choose a setting and its new value, or a fault to leave out.")
         for question in questions:
             values = {key: parse(key, text) for key, text in question.changes}
             change = ProposedChange(question.name, values, without=question.without)
@@ -142,25 +132,25 @@ class ForkForm:
     def save(self) -> None:
         """Train one run for each question in the fields, into the folder of new runs."""
         try:
-            self.asked += [self._session.site.fork(self._recording.path, asked, self._link) for asked in self._check()]
+            for question in self._check(is_submitted=True):
+                self.asked.append(self._session.site.fork(self._recording.path, question, self._link))
         except ConfigError as error:
-            self._results.object = style.banner_html(str(error), bad=True)
-            return
-        if self._callback is None:
+            self._where.object = style.banner_html(str(error), bad=True)
+        if self.asked and self._callback is None:
             self._callback = self._session.host.every(self._poll_jobs, POLL_EVERY_MS)
 
-    def _check(self) -> list[WhatIfRequest]:
+    def _check(self, is_submitted: bool = False) -> list[WhatIfRequest]:
         """Return the questions, and show errors at their fields."""
         self._where.object = html('<p class="quiet">{} {}</p>', self._acts(), ANSWERS)
         try:
             questions, problems = self.questions(), {}
         except ConfigError as error:
             field = "to" if self.texts["to"] else "change"
-            if error.key == "with":
-                field = "with"
-            questions, problems = [], {field: page_words(str(error))}
+            questions, problems = [], {"with" if error.key == "with" else field: page_words(str(error))}
         incomplete = self.texts["change"] != NOTHING and not self.texts["to"].strip()
         self.fields.problems = {} if incomplete else problems
+        if is_submitted and not (questions or self.fields.problems):
+            self._where.object = style.banner_html("Choose a setting and its new value, or a fault to leave out.")
         return questions
 
     def _acts(self) -> str:
@@ -201,7 +191,7 @@ class ForkForm:
         further = self._further_changes()
         if key == NOTHING:
             return [WhatIfRequest(without=without)] if without else []
-        values = [text.strip() for text in self.texts["to"].split(",") if text.strip()]
+        values = split_values(self.texts["to"])
         for text in values or [""]:
             parse(key, text)
         if round_ is None:

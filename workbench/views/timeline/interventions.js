@@ -34,7 +34,7 @@ const basisOf = ({ pairs, caveats, is_whole }) => {
 const detailsOf = ({ outcome, effect = {} }) => [
   ...(effect.sentence ? [element("p", "tl-finding", effect.sentence)] : []),
   ...(effect.pairs && !effect.is_open ? [basisOf(effect)] : []),
-  ...(outcome ? [sentenceOf(outcome)] : []),
+  ...(outcome ? [sentenceOf(outcome.replace(/(\d) s\b/g, "$1\u00a0s"))] : []),
 ];
 
 // A row keeps its elements, so that no update takes the focus or swallows a click.
@@ -44,7 +44,7 @@ const buildRow = (incident, timeline) => {
     details: element("div", "tl-details"), progress: element("p", "tl-progress"),
     ask: buttonOf(QUESTION, "", () => timeline.ask(incident), "tl-ask"),
     again: buttonOf("", "", () => timeline.ask(incident), "tl-ask"),
-    cancel: buttonOf("Cancel", "cancel this question", () => timeline.cancel(incident), "tl-ask"),
+    cancel: buttonOf("", "", () => timeline.cancel(incident), "tl-ask"),
   };
   row.choose = element("button", "tl-choose", row.time, " ", row.name, " ", row.cost);
   row.choose.addEventListener("click", () => timeline.goToSubject(incident));
@@ -59,8 +59,8 @@ const buildRow = (incident, timeline) => {
 const showRow = (row, subject, isChosen, canAsk) => {
   const { name, t, happened, outcome, effect = {} } = subject, isOpen = Boolean(effect.is_open);
   const mayAsk = canAsk && happened && !isOpen, time = secondsText(t, t < 100 ? 1 : 0);
-  const cost = effect.pairs && !isOpen ? effect.summary : "";
-  for (const [part, text = ""] of Object.entries({ time, name, cost, progress: effect.status, again: effect.again })) {
+  const cost = effect.pairs && !isOpen ? effect.summary : "", cancel = isOpen ? "Cancel" : "Dismiss";
+  for (const [part, text = ""] of Object.entries({ time, name, cost, cancel, progress: effect.status, again: effect.again })) {
     if (row[part].textContent !== text) row[part].textContent = text;
   }
   for (const button of [row.ask, row.again]) {
@@ -68,7 +68,8 @@ const showRow = (row, subject, isChosen, canAsk) => {
   }
   row.ask.hidden = !mayAsk || effect.pairs > 0;
   row.again.hidden = !(mayAsk && isChosen && effect.pairs && effect.again);
-  row.cancel.hidden = !(canAsk && isOpen);
+  row.cancel.setAttribute("aria-label", `${cancel} this question`);
+  row.cancel.hidden = !(canAsk && effect.status);
   row.choose.setAttribute("aria-expanded", isChosen);
   Object.assign(row.item.dataset, { pairs: effect.pairs ?? 0, open: isOpen });
   const shown = JSON.stringify(isChosen && [outcome, effect.sentence, effect.caveats, isOpen]);

@@ -118,7 +118,7 @@ const drawLanes = (paint, scene) => {
 
 // A frame while a fault acts, and a dashed one until its target is back in merges.
 const drawFaults = (paint, { data, palette, layout, view }) => {
-  const labelled = new Map();
+  const labelled = new Map(), labels = [];
   for (const fault of data.faults) {
     const place = layout.lanes.get(fault.learner), until = faultEnd(fault, data);
     if (!place || fault.start > view[1] || until < view[0]) continue;
@@ -136,9 +136,12 @@ const drawFaults = (paint, { data, palette, layout, view }) => {
       if (bar.height < 12 || left < (labelled.get(fault.learner) ?? 0)) return;
       const x = Math.min(left, paint.right - width), middle = bar.top + bar.height / 2, height = Math.min(bar.height - 2, 16);
       labelled.set(fault.learner, x + width);
-      paint.box(x, middle - height / 2, width, height, palette.ground, 0.92);
-      paint.text(name, x + 4, middle + 0.5, palette.fault, { weight: 600 });
+      labels.push({ name, x, middle, width, height });
     });
+  }
+  for (const { name, x, middle, width, height } of labels) {  // last, so that no later frame strikes through them
+    paint.box(x, middle - height / 2, width, height, palette.ground, 0.92);
+    paint.text(name, x + 4, middle + 0.5, palette.fault, { weight: 600 });
   }
 };
 
