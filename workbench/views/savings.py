@@ -53,7 +53,7 @@ def savings_of_runs(runs: xr.Dataset, over: str, style: FigureStyle) -> hv.Overl
 def savings_figure(curves: Sequence[SavingCurve], style: FigureStyle) -> hv.Overlay:
     losses = [loss for curve in curves for loss in curve.target_loss]
     shown = [0.0, *(tokens for curve in curves for tokens in (*curve.tokens, *curve.low, *curve.high))]
-    axes = axis("target_loss", "target loss", losses, room=0.02), axis("tokens_saved", "tokens saved", shown)
+    axes = axis("target_loss", "target loss", losses, room=0.02), axis("tokens_saved", "tokens saved", shown, room=0.2)
     layers: list[hv.Element] = []
     if curves:
         layers.append(line(np.array([axes[0].low, axes[0].high]), np.zeros(2), axes, "", style.theme.text, width=1))
