@@ -15,7 +15,7 @@ GUTTER, RIGHT = 112, 12
 LOSS_ROWS, COUNT_ROWS, LANES_TOP = slice(46, 182), slice(237, 290), 328
 """Rows of the loss below its key, of the track "in merges", and the first row of learners, with up to 8 of them."""
 LANES = "root => root.timeline.state.data.lanes.map(lane => lane.learner)"
-CONTROLS_MAX = 25
+CONTROLS_MAX = 26
 CONTROLS = """() => {
   const controls = [], visit = root => root.querySelectorAll("*").forEach(node => {
     if (node.shadowRoot) visit(node.shadowRoot);
