@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import nbformat
+from docutils.utils.math.latex2mathml import tex2mathml
 from sphinx.application import Sphinx
 
 import workbench as wb
@@ -120,10 +121,18 @@ def add_notebooks(app: Sphinx, name: str, source: list[str]) -> None:
             source[0] += "".join(f"\n{block}\n" for block in markdown_blocks(cell))
 
 
+def as_mathml(formula: re.Match[str]) -> str:
+    """Return a formula between dollar signs as MathML, which a browser sets without a script."""
+    return re.sub(r"\n\s*", "", tex2mathml(formula[2], formula[1] == "$$"))
+
+
 def markdown_blocks(cell: nbformat.NotebookNode) -> Iterator[str]:
     """Yield a cell and its outputs as Markdown, with headings one level lower."""
     if cell.cell_type == "markdown":
-        yield re.sub(r"^#", "##", cell.source, flags=re.MULTILINE)
+        text = re.sub(r"(\$\$?)([^$]+)\1", as_mathml, re.sub(r"^#", "##", cell.source, flags=re.MULTILINE))
+        for name, data in cell.get("attachments", {}).items():
+            text = text.replace(f"attachment:{name}", f"data:image/png;base64,{data['image/png']}")
+        yield text
         return
     yield f"```python\n{cell.source}\n```"
     for output in cell.outputs:

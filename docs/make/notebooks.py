@@ -5,6 +5,7 @@ A stored notebook shows its results on GitHub, which runs no scripts. Only timel
 
 from __future__ import annotations
 
+import base64
 import io
 import os
 import re
@@ -17,6 +18,7 @@ import nbformat
 from nbclient import NotebookClient
 from nbclient.exceptions import CellExecutionError
 
+from docs.make import diagrams
 from workbench.views.timeline_output import MARK
 
 ROOT = Path(__file__).parents[2]
@@ -25,7 +27,10 @@ HTML_MAX, TEXT_MAX = 12_000, 2_500
 """Longest stored outputs [characters]; longer HTML gives way to its plain text, and longer text is cut."""
 WIDGET = "application/vnd.jupyter.widget-view+json"
 TIMEOUT_S = 1800
-PRELUDE = f"import runpy; runpy.run_path({__file__!r})['display_statically'](get_ipython())"
+PRELUDE = f"""import sys
+sys.path.append({str(ROOT)!r})
+from docs.make.notebooks import display_statically
+display_statically(get_ipython())"""
 INTERACTIVE = "*Live controls appear here when you run this cell.*"
 
 
@@ -70,9 +75,17 @@ def refresh(client: NotebookClient, path: Path) -> None:
     for count, cell in enumerate((cell for cell in notebook.cells if cell.cell_type == "code"), 1):
         cell.execution_count = count
         cell.outputs = [stored for output in cell.outputs if (stored := static_output(output))]
+    attach_diagrams(notebook)
     notebook.metadata = {"kernelspec": notebook.metadata.kernelspec, "language_info": {"name": "python"}}
     nbformat.write(notebook, path)
     print(f"{path.name}: {path.stat().st_size / 1000:.0f} kB", flush=True)
+
+
+def attach_diagrams(notebook: Any) -> None:
+    """Store each diagram in the cell that shows it, so that a notebook needs no file beside it."""
+    for cell in notebook.cells:
+        if names := re.findall(r"\(attachment:([\w.]+)\)", cell.source):
+            cell.attachments = {name: {"image/png": base64.b64encode(diagrams.render(name)).decode()} for name in names}
 
 
 def static_output(output: Any) -> Any:

@@ -18,10 +18,8 @@ from tests.engine.real_runs import until
 from workbench.dashboard.server import _free_port
 
 ROOT = Path(__file__).parents[2]
-SETTINGS = {
-    "apputils-extension/notification": {"fetchNews": "false", "checkForUpdates": False},
-    "notebook-extension/tracker": {"windowingMode": "none"},  # cells outside the window stay in the document
-}
+OFFLINE = {"apputils-extension/notification": {"fetchNews": "false", "checkForUpdates": False}}
+ALL_CELLS_DRAWN = {"notebook-extension/tracker": {"windowingMode": "none"}}
 PREFIX = "/user/ada/"
 """The path under which JupyterHub would serve it."""
 FLAGS = [
@@ -64,13 +62,15 @@ class Notebook:
 
 
 @contextmanager
-def opened_notebook(page: Any, folder: Path, cells: Sequence[str]) -> Iterator[Notebook]:
+def opened_notebook(
+    page: Any, folder: Path, cells: Sequence[str], settings: dict[str, Any] = ALL_CELLS_DRAWN
+) -> Iterator[Notebook]:
     """Start JupyterLab in a folder, with settings of its own, and open a new notebook of these cells."""
     notebook = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(source) for source in cells])
     notebook.metadata.kernelspec = {"name": "python3", "display_name": "Python 3"}
     nbformat.write(notebook, folder / "test.ipynb")
     home, token = folder / ".jupyter", secrets.token_hex(16)
-    for name, values in SETTINGS.items():
+    for name, values in (OFFLINE | settings).items():
         path = home / "lab" / "user-settings" / "@jupyterlab" / f"{name}.jupyterlab-settings"
         path.parent.mkdir(parents=True)
         path.write_text(json.dumps(values))

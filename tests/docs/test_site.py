@@ -33,5 +33,6 @@ def test_the_site_builds_with_the_api_reference_and_the_notebooks(tmp_path):
     notebooks = [path.read_text(encoding="utf-8") for path in (ROOT / "notebooks").glob("*.ipynb")]
     sections = (ROOT / "docs" / "analyse" / "notebooks.md").read_text(encoding="utf-8").count("\n## ")
     assert page.count("<h2>") == sections + len(notebooks)
-    pictures = page.count('alt="Figure of the cell above"') + page.count('alt="Timeline from ')
+    assert page.count('display="block"') == sum(text.count('"$$') for text in notebooks)  # formulas
+    pictures = page.count('src="data:image/png')
     assert pictures == sum(text.count('"image/png"') for text in notebooks)

@@ -7,44 +7,27 @@ from __future__ import annotations
 
 import ast
 import json
-import os
 import re
 import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import nbformat
 import pytest
 from nbclient import NotebookClient
 
 from tests.notebooks.ideas import IDEAS
+from tests.notebooks.outputs import ANSWERS, QUICKSTART, text_of
 
 NOTEBOOKS = sorted((Path(__file__).parents[2] / "notebooks").glob("*.ipynb"))
 LIMIT_S = 90.0
 """Time limit of a notebook on two free cores [s]; the guard against hangs is ten times that."""
-ANSWERS = {
-    "00_quickstart": ("stopped, ", "✕ down", "L1 missed merge ", "it was killed at "),
-    "01_reading_a_tape": ("it was killed at 15.0 s", "✓ bit-exact", "The kill of L1"),
-    "02_grace_window": ("0.1 s ties with 0.3 s", "is ahead of 0 s"),
-    "03_merge_rules": ("kills: rda is ahead of mean", "corruption: rda, median and mean tie", "on the way, median"),
-    "04_stale_work": ("Setting max_staleness = 0 would", "stale_gain"),
-    "05_custom_parts": ("✓ bit-exact", "gated and mean tie"),
-    "06_methods": ("Finding: slow links: muloco* ends lowest",),
-    "07_million_chips": ("Take 8 learners: 89%",),
-    "08_pretraining": ("Finding: the validation loss went from 6.", "model.safetensors", " bits per byte"),
-    "09_convex_methods": ("LoCoDL, k = 2 is within 0.005 after 0.01 MB", "tau = 0.1 is within 0.005 never"),
-    "10_paper_studies": ("Parity of no grace and ", "goodput 84 %, score 54.4"),
-}
-REAL = ("00_quickstart",)
-"""Notebooks that start real processes."""
 STUDIES = ("02_grace_window", "03_merge_rules", "04_stale_work", "05_custom_parts", "10_paper_studies")
 """Notebooks whose answers take many runs. CI executes them with `FEWER_RUNS`, and `make test-slow` as they are."""
 FEWER_RUNS = {
     "seeds=3": "seeds=2",
     "seeds=5": "seeds=2",
-    "pairs=5": "pairs=2",
     "[0.015, 0.03, 0.06]": "[0.015, 0.03]",
     "20_000": "2_000",
     'preset="lab-4"': 'preset="lab-4", rounds=12',
@@ -101,11 +84,11 @@ def test_notebook_is_stored_as_a_short_paper(notebook: Path) -> None:
     others = "".join(output for output in outputs if "wb-timeline" not in output)
     assert notebook.stat().st_size < 1_000_000
     assert len(others) < 250_000 and "<script" not in others
-    assert re.findall(r"/(?:tmp|home|root|usr|var|Users)/|site-packages", "\n".join(_texts(stored))) == []
+    assert re.findall(r"/(?:tmp|home|root|usr|var|Users)/|site-packages", text_of(stored)) == []
     assert stored.cells[0].source.startswith("# ")
     assert stored.cells[0].source.splitlines()[0].endswith("?")
     assert '"image/png"' in text and "## Conclusion" in text
-    assert [words for words in ANSWERS[notebook.stem] if words not in "\n".join(_texts(stored))] == []
+    assert [words for words in ANSWERS[notebook.stem] if words not in text_of(stored)] == []
 
 
 def test_notebook_uses_only_the_public_api(notebook: Path) -> None:
@@ -131,17 +114,18 @@ def test_notebook_uses_only_the_public_api(notebook: Path) -> None:
 
 @pytest.mark.timeout(12 * LIMIT_S)
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.slow if name in STUDIES else ()) for name in ANSWERS]
+    "name",
+    [pytest.param(name, marks=pytest.mark.slow if name in STUDIES else ()) for name in ANSWERS if name != QUICKSTART],
 )
 def test_notebook_runs_to_its_end_and_answers_its_question(name: str, kernel: tuple[NotebookClient, Path]) -> None:
     output = execute(name, kernel, {} if name in STUDIES else {"pairs=5": "pairs=2"})
     assert [words for words in ANSWERS[name] if words not in output] == []
 
 
-@pytest.mark.parametrize(("name", "answers"), list(zip(STUDIES, (1, 2, 2, 1, 1), strict=True)))
+@pytest.mark.parametrize(("name", "answers"), list(zip(STUDIES, (1, 2, 1, 1, 1), strict=True)))
 def test_a_study_with_fewer_runs_reaches_its_verdicts(name, answers, kernel):
     output = execute(name, kernel, FEWER_RUNS)
-    assert len(re.findall("ahead of|within seed noise|by the end|stale_gain", output)) >= answers
+    assert len(re.findall("result validation loss .*? difference to ", output)) == answers
 
 
 @pytest.mark.timeout(12 * LIMIT_S)
@@ -171,33 +155,6 @@ def execute(name: str, kernel: tuple[NotebookClient, Path], replacements: dict[s
             cell.source = cell.source.replace(old, new)
         client.execute_cell(cell, index)
     print(f"{notebook.stem}: {time.perf_counter() - start:.0f} s (on two free cores: under {LIMIT_S:.0f} s)")
-    output = "\n".join(_texts(made))
+    output = text_of(made)
     assert list(folder.iterdir()) == []
-    runs = set(re.findall(r"<Run (\S+),", output))
-    assert len(runs) == (notebook.stem in REAL)
-    for run in runs:
-        assert not Path(run).exists()
-        assert [pid for pid in os.listdir("/proc") if pid.isdigit() and run in _command_line(pid)] == []
     return output
-
-
-def _texts(made: Any) -> list[str]:
-    """Return the outputs that a reader sees as text, without figures."""
-    texts = []
-    for cell in made.cells:
-        for output in cell.get("outputs", ()):
-            data = output.get("data", {})
-            plain = (
-                re.sub(r"(?s)<script.*?</script>|<[^>]+>", " ", data.get("text/html", ""))
-                if "text/html" in data
-                else ""
-            )
-            texts += [output.get("text", ""), data.get("text/plain", ""), re.sub(r"\s+", " ", plain)]
-    return texts
-
-
-def _command_line(pid: str) -> str:
-    try:
-        return Path("/proc", pid, "cmdline").read_bytes().decode(errors="replace")
-    except OSError:
-        return ""
