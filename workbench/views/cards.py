@@ -77,11 +77,15 @@ def what_if_card(answer: WhatIf) -> str:
     return markup.card(str(answer.path), "what if", parts)
 
 
+WITHIN_NUMBER = re.compile(r"(?<=[\d±]) |(?<=\d to) ")
+"""A space before a number's unit or inside its interval, where a line must not break."""
+
+
 def verdict_card(answer: Verdict) -> str:
     finding = answer.finding
     parts: list[str] = [markup.paragraph(markup.html("<b>{}</b>", finding.claim))]
     if answer.table:
-        heads, *rows = answer.table
+        heads, *rows = ([WITHIN_NUMBER.sub("\N{NO-BREAK SPACE}", text) for text in row] for row in answer.table)
         parts.append(markup.table(heads, rows, right=[column > 1 for column in range(len(heads))]))
     if finding.details:
         parts.append(markup.details("in words", markup.join(map(markup.paragraph, finding.details))))
