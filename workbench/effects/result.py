@@ -92,10 +92,7 @@ class Effect(xr.Dataset):
             return PENDING
         if failures := [outcome for outcome in FAILED if (trained["outcome"] == outcome).any()]:
             return failures[0]
-        gap = Judge(list(_sides(trained)), Criterion(level=self.level)).rule(CHANGED, UNCHANGED).gap
-        if gap.is_won("lower") or gap.is_won("higher"):
-            return WORSE if gap.difference.middle > 0 else BETTER
-        return UNDECIDED if gap.difference.middle or gap.difference.high > 0 else NO_DIFFERENCE
+        return _verdict_on(trained, trained["final_loss_difference"].values)
 
     @property
     def tokens_saved(self) -> tuple[SavingCurve, ...]:
@@ -189,9 +186,16 @@ def notes_on_level(effect: Effect) -> list[str]:
     return [f"± gives the {100 * effect.level:.4g} % interval, so that those of all changes hold together at 95 %."]
 
 
-def _sides(effect: Effect) -> Iterator[Side]:
+def _verdict_on(effect: Effect, differences: np.ndarray) -> str:
+    """Judge the changed arm by a difference in loss, (pair,)."""
+    gap = Judge(list(_sides(effect, differences)), Criterion(level=effect.level)).rule(CHANGED, UNCHANGED).gap
+    if gap.is_won("lower") or gap.is_won("higher"):
+        return WORSE if gap.difference.middle > 0 else BETTER
+    return UNDECIDED if gap.difference.middle or gap.difference.high > 0 else NO_DIFFERENCE
+
+
+def _sides(effect: Effect, differences: np.ndarray) -> Iterator[Side]:
     """Yield both arms. A selection may lack their last losses, so the differences are added to a typical loss."""
-    differences = effect["final_loss_difference"].values
     unchanged = np.full(len(differences), float(abs(effect["loss"]).min().fillna(0)))
     for arm, losses in ((CHANGED, unchanged + differences), (UNCHANGED, unchanged)):
         runs = [SideRun(pair, loss) for pair, loss in enumerate(losses)]
@@ -237,22 +241,44 @@ def _sentence(effect: Effect) -> str:
         )
     if verdict == UNDECIDED:
         size = f"{_plus_minus(sign * mean, (high - low) / 2, '+')} {unit}"
+        if average := _average_cost(effect):
+            over = f"on average over {effect.sizes['merge']:,} evaluations {when}"
+            return f"{subject} {average} {unit} {over}; the last alone shows no clear difference ({size}){timing}"
         return f"{subject} {made} no clear difference to the loss {when} ({size}){timing}"
     return f"{subject} {summary_of(effect)} {unit} {when}{_worth(effect)}{timing}"
 
 
 def summary_of(effect: Effect) -> str:
     """Return the finding on one change in a few words, such as ``cost 0.018 ± 0.009``."""
-    verdict, (mean, low, high) = effect.verdict, effect.interval
+    verdict, (_, low, high) = effect.verdict, effect.interval
     if verdict in (WORSE, BETTER, UNDECIDED) and not low < high:
         return "one sample"
-    if verdict not in (WORSE, BETTER):
-        words = {UNDECIDED: "no clear effect", NO_DIFFERENCE: "no effect"}
-        return words.get(verdict, f"arms {verdict}")
+    if verdict in (WORSE, BETTER):
+        return _cost_text(effect, *effect.interval)
+    if verdict == UNDECIDED and (average := _average_cost(effect._trained)):
+        return f"{average} on average"
+    return {UNDECIDED: "no clear effect", NO_DIFFERENCE: "no effect"}.get(verdict, f"arms {verdict}")
+
+
+def _average_cost(effect: Effect) -> str:
+    """Return the cost over all evaluations since the fork, if that is clear and the arms end before the run does.
+
+    Until the learning rate has decayed, a single evaluation varies by more than the loss of one learner costs.
+    """
+    if effect["to_the_end"] or "loss_difference" not in effect or effect.sizes.get("merge", 0) < 2:
+        return ""
+    averages = effect["loss_difference"].mean("merge", skipna=False).values
+    if not np.isfinite(averages).all() or _verdict_on(effect, averages) not in (WORSE, BETTER):
+        return ""
+    return _cost_text(effect, *mean_interval(averages.tolist(), effect.level))
+
+
+def _cost_text(effect: Effect, mean: float, low: float, high: float) -> str:
+    """Word a clear difference, the changed arm minus the unchanged one, as what its subject does."""
     if effect["happened"]:
-        verb = "cost" if verdict == BETTER else "gained"
+        verb = "cost" if mean < 0 else "gained"
     else:
-        verb = "would cost" if verdict == WORSE else "would gain"
+        verb = "would cost" if mean > 0 else "would gain"
     return f"{verb} {_plus_minus(abs(mean), (high - low) / 2)}"
 
 
