@@ -39,7 +39,7 @@ from workbench.utils.formatting import plural
 HORIZON_MIN, PATIENCE_S = 32, 60.0
 """A question waits until a live run has made so many merges after the incident, but no longer than this [s]."""
 FAULT_HORIZON_MIN = 96
-"""The same after a fault, which acts on one learner only: in ``lab-4`` the cost of a delay is clear after about 70."""
+"""The same after a fault, which acts on one learner only, so that its cost takes longer to show."""
 REOPEN_S = 1.5
 WARM_BYTES_MAX, WARM_MERGES_MAX, WARM_EVENTS_MAX = 1 << 20, 64, 200_000
 """Largest model, longest way to the fork and longest tape for which workers are warmed up before anybody asks."""

@@ -275,10 +275,8 @@ def _average_cost(effect: Effect) -> str:
 
 def _cost_text(effect: Effect, mean: float, low: float, high: float) -> str:
     """Word a clear difference, the changed arm minus the unchanged one, as what its subject does."""
-    if effect["happened"]:
-        verb = "cost" if mean < 0 else "gained"
-    else:
-        verb = "would cost" if mean > 0 else "would gain"
+    if_lower, if_higher = ("cost", "gained") if effect["happened"] else ("would gain", "would cost")
+    verb = if_lower if mean < 0 else if_higher
     return f"{verb} {_plus_minus(abs(mean), (high - low) / 2)}"
 
 
