@@ -92,7 +92,7 @@ def test_a_proposed_change_has_one_row_with_its_failure_and_then_with_its_answer
         feed.update()
         (track,) = timeline.effects
         assert (track["incident"], "no corpus" in track.get("status", "")) == (incident, has_failed)
-        timeline.show.assert_called_with(incident)
+        timeline.select_incident.assert_called_with(incident)
 
 
 def test_a_mistyped_change_can_be_dismissed_but_not_by_a_viewer(queue, monkeypatch):

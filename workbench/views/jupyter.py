@@ -177,7 +177,8 @@ def mimebundle(pane: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     from panel.io.notebook import patch_inline_stylesheets
 
     if pn.config.comms not in WIDGET_COMMS:
-        data, metadata = pane._repr_mimebundle_() or ({}, {})
+        bundle: tuple[dict[str, Any], dict[str, Any]] = pane._repr_mimebundle_() or ({}, {})
+        data, metadata = bundle
         if "text/html" in data:
             data["text/html"] = SCRIPT.sub(lambda script: _compressed(script[0]), data["text/html"])
         return data, metadata

@@ -72,7 +72,7 @@ class EffectFeed:
             self._timeline.effects = tracks
         if self._shown is not None and (incident := self._shown[0].incident) != self._shown[1]:
             self._shown = self._shown[0], incident
-            self._timeline.show(incident)
+            self._timeline.select_incident(incident)
         if self._awaited and self._timer is None:
             self._timer = self._session.host.every(self.update, POLL_MS)
         elif not self._awaited and self._timer is not None:

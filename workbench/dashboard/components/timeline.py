@@ -71,6 +71,6 @@ class Timeline(Component):
         """Do what a key does, such as ``play`` or ``closer``."""
         self._send_msg({"act": action})
 
-    def show(self, incident: str) -> None:
+    def select_incident(self, incident: str) -> None:
         """Choose a row of the list of interventions."""
         self._send_msg({"show": incident})
