@@ -124,9 +124,9 @@ class ForkForm:
         for question in questions:
             values = {key: parse(key, text) for key, text in question.changes}
             change = ProposedChange(question.name, values, without=question.without)
-            if (step := question.from_round) >= 0:
+            if (round_ := question.from_round) >= 0:
                 time_s = self._recording.seconds(self._event)
-                change = change._replace(name=f"{change.name} from step {step:,}", from_round=step, time_s=time_s)
+                change = change._replace(name=f"{change.name} from round {round_:,}", from_round=round_, time_s=time_s)
             self._ask_effect(change)
 
     def save(self) -> None:
