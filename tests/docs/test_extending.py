@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import linecache
+from pathlib import Path
 from typing import Any
 
 import numpy as np
+import optax
 import pytest
 
+import workbench as wb
 from tests.docs.blocks import ROOT, blocks
 from tests.replay.runs import live, replayed
 from workbench.config.load import asked, build
@@ -62,6 +65,39 @@ def test_the_sync_interval_grows(names: dict[str, Any]) -> None:
     assert [record.round for record in run.records if record.kind == Kind.MERGED] == [4, 12, 24, 40]
 
 
+def test_a_custom_fold_does_not_count_the_steps_that_it_keeps(names: dict[str, Any]) -> None:
+    def keeping(local, update, ctx):
+        return update + (local - (ctx.base if ctx.sent is None else ctx.sent))
+
+    def counted_steps(fold: Any) -> int:
+        small = {"learners": 3, "rounds": 6, "period": 4, "fragments": 1, "eval_every": 0}
+        run = live(build(asked({**small, "model": names["net"], "data": names["waves"], "fold": fold})))
+        return sum(record.steps for record in run.records if record.kind == Kind.FRAGMENT_CAPTURED)
+
+    assert counted_steps(keeping) < counted_steps("delay_corrected")
+
+
+@pytest.mark.usefixtures("optimized_xla")  # a fused step must not look like a fold
+def test_the_proximal_anchor_is_the_last_update(names: dict[str, Any], tmp_path: Path) -> None:
+    proximal = names["proximal"]
+
+    def probed(learning_rate):
+        optimizer = proximal(learning_rate)
+
+        def update(grads, opt_state, params):
+            updates, opt_state = optimizer.update(grads, opt_state, params)
+            wb.log(anchor=opt_state[0]["out"])
+            return updates, opt_state
+
+        return optax.GradientTransformation(optimizer.init, update)
+
+    small = {"method": "diloco", "learners": 2, "rounds": 3, "period": 4, "eval_every": 0}
+    inner = {"optimizer": probed, "lr_schedule": "constant"}
+    tape = wb.train_virtual(out=tmp_path / "run", model=names["net"], data=names["waves"], inner=inner, **small).tape
+    anchors = tape.wb.logged()["anchor"].sel(learner=0, step=slice(5, 12))
+    np.testing.assert_array_equal(anchors, np.repeat([tape.wb.weights(merge)["out"] for merge in (0, 1)], 4, axis=0))
+
+
 def test_the_metric_reads_a_tape(names: dict[str, Any]) -> None:
     assert 0 < names["spread"](open_tape(ROOT / "data" / "demo-tape")) < 1
 
@@ -70,3 +106,14 @@ def test_the_optimizer_remembers(names: dict[str, Any]) -> None:
     delta = np.ones(3, np.float32)
     first, velocity = names["heavy"](np.zeros(3), delta, None)
     assert np.allclose(first, -0.5) and np.allclose(names["heavy"](first, delta, velocity)[0], -0.5 - 0.95)
+
+
+def test_the_count_of_a_policys_failures_is_a_lower_bound(
+    names: dict[str, Any], tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    def too_many(ctx):
+        return {"quorum": 9}
+
+    small = {"learners": 3, "rounds": 4, "period": 4, "fragments": 1, "eval_every": 0}
+    wb.train_virtual(out=tmp_path / "run", model=names["net"], data=names["waves"], work=too_many, **small)
+    assert caplog.text.count("at least 1 call") == 1

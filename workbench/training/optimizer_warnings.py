@@ -35,7 +35,8 @@ def _params_copy_warning(program: TrainingProgram) -> str:
         return ""
     return (
         f"{read_part(config.inner.optimizer).name} keeps a copy of the params in opt_state, which no merge updates, so "
-        "its steps may work against the merges; choose an optimiser without such a copy, such as adamw or muon"
+        "its steps may work against the merges; choose an optimiser without such a copy, such as adamw or muon, "
+        'unless it renews the copy itself (docs/extend/extending.md, "An inner optimiser")'
     )
 
 

@@ -496,9 +496,8 @@ def finish(
     if isinstance(world.arithmetic, JaxBackend):
         log_notes(logger, changed_variables(), logging.WARNING)
     if writer.failure_count:
-        logger.warning(
-            "%s of a part failed; the first was in %s", plural(writer.failure_count, "call"), writer.first_failure
-        )
+        calls = plural(writer.failure_count, "call")  # a policy's repeated failure is recorded once
+        logger.warning("at least %s of a part failed; the first was in %s", calls, writer.first_failure)
     if writer.has_lost_checkpoint:
         log_notes(logger, [last_checkpoint_failure(run.tape)], logging.WARNING)
     if world.finished == INTERRUPTED:

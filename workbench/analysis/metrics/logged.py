@@ -88,7 +88,7 @@ def logged(source: TableSource, *names: str, per: str | None = None) -> xr.Datas
     The part that logs a value decides its ``per``:
 
     - ``merge``: merge rule, outer optimiser and schedule, update codec, topology, policy
-    - ``contribution``: correction, weights, codec
+    - ``contribution``: correction and weights in one row, and the codec's ``encode`` in another
     - ``round``: a trigger's decision, and the parts of a merge that was skipped
     - ``fold``: fold
     - ``step``: loss, model, data source, inner optimiser, inner schedule, a trigger's summary, a script's ``step``
