@@ -38,6 +38,10 @@ def test_a_word_wider_than_the_terminal_loses_nothing():
     assert "".join("".join(printed([output.pairs("", [("path", "x" * 200)])])).split()) == "path" + "x" * 200
 
 
+def test_a_long_path_does_not_wrap_the_labels():
+    assert printed([output.pairs("", [("write speed", "x" * 75)])])[0].startswith("write speed  x")
+
+
 def test_a_tuned_sweep_has_whole_numbers_under_documented_names():
     means = {"val_loss": 2.5, "tokens": 1_401_635, "merged_share": 0.9, "participation_of_possible": 0.9}
     means |= {"staleness_versions": 0.1, "tuned outer_rate": 0.7, "tuned inner.rate": 0.00125, "failure": ""}

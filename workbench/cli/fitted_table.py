@@ -16,6 +16,8 @@ from rich.table import Table
 from rich.text import Text
 
 COLUMN_GAP = 2
+LABEL_WIDTH_MAX = 20
+"""Widest column of labels that never wraps [cells]."""
 
 
 class _TextColumn(NamedTuple):
@@ -45,6 +47,9 @@ class FittedTable:
             _TextColumn.of(head, [row[index] if index < len(row) else "" for row in rows])
             for index, head in enumerate(heads)
         ]
+        # In a list of labels and values, the second line of a label would read as another label.
+        if heads and not any(heads) and (labels := self._columns[0]).full_width <= LABEL_WIDTH_MAX:
+            self._columns[0] = labels._replace(min_width=labels.full_width)
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         for index, columns in enumerate(_blocks(self._columns, options.max_width)):
