@@ -216,6 +216,17 @@ def test_the_work_that_a_custom_fold_may_keep_is_not_called_lost(tmp_path):
     assert "custom_fold" in dict(wb.verdict(wb.open_runs(runs), "merged_share").caveats)
 
 
+def test_a_custom_fold_is_compared_with_a_built_in_one_under_a_caveat(tmp_path):
+    custom, corrected, blended = (
+        wb.train_virtual(small(), tmp_path / str(number), fold=rule)
+        for number, rule in enumerate((fold, "delay_corrected", "blend"))
+    )
+    assert "fold_counts" in dict(wb.verdict(wb.open_runs([custom, corrected])).caveats)
+    assert "fold_counts" not in dict(wb.verdict(wb.open_runs([custom, blended])).caveats)
+    assert "fold_counts" in dict(wb.what_if(corrected, fold=fold, out=tmp_path / "what-if").caveats)
+    assert "fold_counts" in dict(wb.effect(corrected, fold=fold, pairs=0).caveats)
+
+
 def test_a_state_may_have_the_learners_of_the_context_as_keys(tmp_path):
     def counting(v, w, ctx, state):
         counts = state or {}

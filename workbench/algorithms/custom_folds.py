@@ -5,7 +5,8 @@ is read-only. It returns the learner's next fragment (n,). Its ``ctx`` is a `Fol
 
 A learner's first update of each fragment overwrites it without calling the fold, and so does one that replaces corrupt
 weights. A learner may miss versions, if a newer update arrives before it has folded the last. If a standalone learner
-lacks the fold's source, its process ends with that error.
+lacks the fold's source, its process ends with that error. If the update holds a stale contribution, the learner may
+have folded another version since it sent that, and ``local - ctx.sent`` then includes an outer step.
 
 After a fold, the steps and tokens that weigh the next outer gradient begin at 0. In the ledger, tokens that the syncer
 has merged stay ``merged``. The others are ``blended`` with the reason ``custom``, because the ledger cannot see what a

@@ -15,7 +15,7 @@ from workbench.replay.what_if.assumptions import assumptions
 from workbench.replay.what_if.live_changes import live_changes_of
 from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.plan import SIMULATE, WhatIfPlan
-from workbench.replay.what_if.side_effects import side_effects_of
+from workbench.replay.what_if.side_effects import side_effect_caveats
 from workbench.utils.caveat import Caveat
 
 TOKENS_GAP_MAX = 0.1
@@ -36,7 +36,7 @@ def caveats_of(plan: WhatIfPlan, design: Design, measured: MeasuredRun, pairs: M
     if plan.is_changed:
         yield from assumptions(measured, parent.config, plan.changes, plan.faults, time_s)
         yield from plan.policy_caveats()
-        yield from side_effects_of(plan).caveats()
+        yield from side_effect_caveats(plan)
     # In the run's own environment an arm stops unless it has the tape's weights, so this needs another one.
     if unequal := sum(len({arm.start_digest for arm in pair.values()}) > 1 for pair in pairs.values()):
         yield Caveat(

@@ -15,12 +15,13 @@ from workbench.analysis.compare.gaps import Contender, Gap, TokenCurve, gap_betw
 from workbench.analysis.compare.point import TOKENS, common_point, cut_at, interpolation_error, schedule_caveats
 from workbench.analysis.compare.run_pairs import NEGLIGIBLE, loop_caveats, related_tapes, run_pairs, start_caveats
 from workbench.analysis.compare.settings import LEVEL
-from workbench.analysis.compare.sides import Side
+from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.run_sets.curves import COSTS, CURVES
 from workbench.analysis.run_sets.grid import RUN
 from workbench.analysis.run_sets.logged import judged_as
 from workbench.analysis.statistics import UNKNOWN, mean_difference, widened_level
 from workbench.config.custom_code.sources import own_names
+from workbench.config.fold_counts import fold_caveats
 from workbench.utils.caveat import NOT_COMPARABLE, Caveat
 
 LAST_LOSS = "val_loss"
@@ -167,6 +168,7 @@ class Judge:
         for run, other in run_pairs(first, second):
             yield from start_caveats(run, other)
             yield from loop_caveats(run, other)
+            yield from fold_caveats(_fold_of(run), _fold_of(other))
             if not (tapes := related_tapes(run, other)):
                 continue
             if variable == LAST_LOSS and not self.point:
@@ -182,7 +184,11 @@ class Judge:
 
 def _has_custom_fold(side: Side) -> bool:
     """Return whether the merged share of a side is only a lower bound."""
-    return any(own_names(str((run.record.settings or {}).get("fold", ""))) for run in side.runs)
+    return any(own_names(_fold_of(run)) for run in side.runs)
+
+
+def _fold_of(run: SideRun) -> str:
+    return str(run.settings.get("fold", ""))
 
 
 def _lacks_folders(side: Side) -> bool:

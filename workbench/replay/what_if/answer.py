@@ -25,7 +25,7 @@ from workbench.replay.what_if.result import (
     words_of,
 )
 from workbench.replay.what_if.routes import MergeCallback, program_of, reach_fork
-from workbench.replay.what_if.side_effects import side_effects_of
+from workbench.replay.what_if.side_effects import side_effect_caveats, side_effects_of
 from workbench.replay.what_if.simulation import run_to_end
 from workbench.tape import open_tape
 from workbench.tape.branch import share_checkpoint
@@ -152,7 +152,7 @@ class _Children:
             caveats += assumptions(fork.measured, parent.config, plan.changes, plan.faults, time_s)
             caveats += plan.policy_caveats()
             caveats += baseline.wb.what_if_caveats(tapes)
-            caveats += [caveat for caveat in self.side_effects.caveats() if caveat.code not in dict(caveats)]
+            caveats += [caveat for caveat in side_effect_caveats(self.plan) if caveat.code not in dict(caveats)]
         tape_events = parent.omitted + len(parent.records)
         shared_events = tape_events if event is None else event
         words = ""

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 from workbench.algorithms.outer import OUTER_OPTIMIZERS
 from workbench.algorithms.part_state import keeps_state
 from workbench.config import flatten
+from workbench.config.fold_counts import fold_caveats
 from workbench.config.keys import slot_of, with_options
 from workbench.config.outer_step import step_length_change
 from workbench.protocol.records import Kind
@@ -28,6 +29,7 @@ from workbench.protocol.settings import MERGE_KEYS, is_another_part, live_value
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
 from workbench.replay.what_if.renumbering import changes_up_to, in_force
+from workbench.utils.caveat import Caveat
 from workbench.utils.side_effects import PARTS, SideEffects
 
 
@@ -45,6 +47,13 @@ def side_effects_of(plan: WhatIfPlan) -> SideEffects:
     reset = tuple(key for key in PARTS if any(_resets(key, switch) for switch in late))
     lengths = (step_length_change(switch.before, switch.after) for switch in switches)
     return SideEffects(reset, next(filter(None, lengths), ""))
+
+
+def side_effect_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
+    """Yield for each side effect how to ask without it."""
+    yield from side_effects_of(plan).caveats()
+    for switch in _switches(plan):
+        yield from fold_caveats(switch.before["fold"], switch.after["fold"])
 
 
 def _switches(plan: WhatIfPlan) -> Iterator[_Switch]:
