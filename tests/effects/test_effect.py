@@ -143,6 +143,7 @@ def test_a_horizon_and_an_unfinished_tape_are_the_beginning_of_the_whole_effect(
     os.truncate(run / "journal", (run / "journal").stat().st_size * 7 // 8)
     unfinished = wb.effect(run, **question)
     assert [bool(effect["to_the_end"]) for effect in (whole, short, unfinished)] == [True, False, False]
+    assert ["short_horizon" in dict(effect.caveats) for effect in (whole, short, unfinished)] == [False, True, True]
     assert short["horizon"] == 4 < unfinished["horizon"] < whole["horizon"]
     for effect in (short, unfinished):
         np.testing.assert_array_equal(effect["loss"][..., :4], whole["loss"][..., :4])
@@ -151,7 +152,7 @@ def test_a_horizon_and_an_unfinished_tape_are_the_beginning_of_the_whole_effect(
 def test_a_later_toggle_and_a_fault_beyond_the_horizon_are_named(run):
     late = [{"kind": "kill", "learner": 0, "at_s": 500}]
     effect = wb.effect(run, outer_learning_rate=0.9, added=late, pairs=1)
-    assert {"short_horizon", "changed_again", "after_the_horizon"} <= dict(effect.caveats).keys()
+    assert {"changed_again", "after_the_horizon"} <= dict(effect.caveats).keys()
 
 
 def test_a_change_acts_after_a_rollback_and_downtime_is_no_training(config, tmp_path):
