@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from threading import Event
 from types import SimpleNamespace
 
 import panel as pn
@@ -35,6 +36,24 @@ def test_a_visitor_starts_the_imports_once_the_page_has_loaded(site):
     assert site.preloads == []
     pn.state._on_load(document)
     assert [type(preload.exception()) for preload in site.preloads] == [ImportError, ImportError]
+
+
+def test_a_page_is_not_imported_during_a_preload(site, monkeypatch):
+    is_preloading, has_page, overlaps = Event(), Event(), []
+
+    def slow_import(module):
+        if module == "page":
+            has_page.set()
+        elif not is_preloading.is_set():
+            is_preloading.set()
+            overlaps.append(has_page.wait(0.2))
+
+    monkeypatch.setattr(site_module, "import_module", slow_import)
+    site.get_ready()
+    is_preloading.wait()
+    site_module.import_in_turn("page")
+    site.preloads[-1].result()
+    assert overlaps == [False]
 
 
 def test_warming_up_waits_for_the_imports(site):

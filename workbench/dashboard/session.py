@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from asyncio import wrap_future
 from collections.abc import Callable, Sequence
-from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -16,7 +15,7 @@ from workbench.dashboard.components import style
 from workbench.dashboard.components.callbacks import CallbackHost, ServerHost
 from workbench.dashboard.components.widgets import Browser
 from workbench.dashboard.failures import cause_of, failure_html
-from workbench.dashboard.site import Site
+from workbench.dashboard.site import Site, import_in_turn
 from workbench.dashboard.urls import (
     AXES,
     COMPARE,
@@ -123,7 +122,7 @@ def show(site: Site) -> Any:
     pn.config.exception_handler = session.host.failures.report  # of this session alone
     document.title = f"{session.address.run or 'runs'} – workbench"
     try:
-        page = import_module(f"workbench.dashboard.{address.page}.page").make(session)
+        page = import_in_turn(f"workbench.dashboard.{address.page}.page").make(session)
     except (ConfigError, TapeError, OSError) as error:
         return style.page(*error_page_parts(session, str(error)))
     except Exception as error:

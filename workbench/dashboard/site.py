@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
@@ -280,7 +281,7 @@ class Site:
             return
         self.effects.may_warm_up = True
         modules = ("workbench.dashboard.replay.figures", "workbench.dashboard.new.page")
-        self.preloads = [self.figure_pool.submit(import_module, module) for module in modules]
+        self.preloads = [self.figure_pool.submit(import_in_turn, module) for module in modules]
 
     def close(self) -> None:
         """Detach from all runs; they continue."""
@@ -293,6 +294,19 @@ class Site:
         for threads in vars(self).values():
             if isinstance(threads, ThreadPoolExecutor):
                 threads.shutdown(wait=False, cancel_futures=True)
+
+
+_IMPORTING = threading.Lock()
+
+
+def import_in_turn(module: str) -> ModuleType:
+    """Import the module of a page while no other is being imported.
+
+    If one thread imports a package and another one of its submodules, each can hold the lock that the other needs, and
+    Python then raises in one of them.
+    """
+    with _IMPORTING:
+        return import_module(module)
 
 
 def _free(parent: Path, stem: str) -> Path:
