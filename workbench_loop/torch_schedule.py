@@ -27,7 +27,11 @@ class GlobalStepSchedule:
     def __init__(self, scheduler: Any) -> None:
         kind = type(scheduler).__name__
         if is_instance_of(scheduler, "ReduceLROnPlateau") or is_instance_of(scheduler, "GreedyLR"):
-            raise LoopRefusal("scheduler_type", f"{kind} follows the loss, not the step, so learners would disagree")
+            raise LoopRefusal(
+                "scheduler_type",
+                f"{kind} follows the loss, not the step, so learners would disagree; "
+                "remove it, or use a schedule of the step or epoch, such as CosineAnnealingLR",
+            )
         if not (hasattr(scheduler, "optimizer") and hasattr(scheduler, "get_last_lr")):
             raise LoopRefusal("scheduler_type", f"scheduler= needs one of torch.optim.lr_scheduler, and got a {kind}")
         self._scheduler = scheduler

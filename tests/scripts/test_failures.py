@@ -1,11 +1,13 @@
 """Scripts that cannot train, in virtual time: one line with the cause and a log, and no process left."""
 
+import sys
 import tempfile
 from pathlib import Path
 
 import pytest
 
 import workbench as wb
+from tests.loop_client.fake_run import write_script
 from tests.scripts.runs import SMALL, command, copies
 from workbench.protocol.same_data import SAME_DATA
 from workbench.training.script import errors
@@ -45,6 +47,19 @@ def test_a_script_that_fails_is_named_with_its_cause(tmp_path, flaw, code, named
     error = failure_of(tmp_path, command("--flaw", flaw, *words))
     assert error.code == code
     assert named in str(error)
+    assert "never returns from join" not in str(error)
+
+
+def test_an_evaluation_that_uses_a_name_from_after_join_is_told_to_define_it_earlier(tmp_path):
+    source = """
+        params = {name: np.ones(2, np.float32) for name in "abcd"}
+        learner = wl.join(params, evaluate=lambda _: defined_later)
+        defined_later = 1.0
+        for _ in learner.steps(20):
+            learner.step(np.random.rand(), 1)
+    """
+    error = failure_of(tmp_path, [sys.executable, str(write_script(tmp_path, source))])
+    assert "'defined_later' is not defined; this copy never returns from join" in str(error)
 
 
 @pytest.mark.parametrize(("flaw", "tensor"), [("other_shape", "second"), ("other_name", "bias")])

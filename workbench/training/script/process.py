@@ -52,6 +52,7 @@ SOCKET_ROOT_MAX = 80
 """Longest folder for a socket, whose whole path may have 103 bytes on macOS [bytes]."""
 _EXCEPTION = re.compile(r"^(?:\[rank\d+\]: *)?(?!\S*ChildFailedError)([\w.]*(?:Error|Exception)\b.*)$", re.MULTILINE)
 """Last line of a traceback; that of ``torchrun`` itself says nothing."""
+_UNDEFINED = re.compile(r"\b(?:Name|Attribute)Error\b")
 
 
 class CopyPlace(NamedTuple):
@@ -323,7 +324,10 @@ class ScriptProcess:
             what = f"failed before join{self._cause(code)}" if code else "ended without calling workbench_loop.join"
             self.fail(errors.NEVER_JOINED, what)
         if code:
-            self.fail(errors.RAISED, f"failed in {doing}{self._cause(code)}{self._collision()}")
+            cause = self._cause(code)
+            if doing == "evaluate" and _UNDEFINED.search(cause):
+                cause += "; this copy never returns from join, so define all that evaluate= uses before that call"
+            self.fail(errors.RAISED, f"failed in {doing}{cause}{self._collision()}")
         advice = f"loop over {LOOPS}, and call learner.stop() before a break or an exit"
         self.fail(errors.ENDED, f"ended by itself in {doing}, before the last merge; {advice}")
 
