@@ -163,6 +163,11 @@ def test_the_past_of_a_merge_is_what_comparing_all_clocks_says(tab: Tab, tape: x
         assert why == str(tape.wb.why(int(np.flatnonzero(tape["merges"].dataset["event"].values == merge)[0])))
 
 
+def test_a_replay_opens_with_the_row_of_the_fault_at_its_cursor(tab, pages):
+    tab.page.goto(pages.url(pages.view, "replay", DEMO.name))
+    tab.page.locator(".tl-interventions li:has([aria-expanded=true])", has_text="kill L1").wait_for()
+
+
 def test_a_link_opens_the_same_view_in_another_browser_and_back_goes_back(
     tab: Tab, browser: Any, pages: Served, tape: xr.DataTree
 ) -> None:

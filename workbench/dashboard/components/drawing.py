@@ -28,7 +28,8 @@ class BackgroundDrawing:
         self._newest.add_done_callback(lambda drawing: self._session.host.soon(partial(self._finish, drawing)))
 
     def _finish(self, drawing: Future[Any]) -> None:
-        if drawing.cancelled():
+        is_outrun = self._newest is not None and self._newest is not drawing and self._newest.done()
+        if drawing.cancelled() or is_outrun:
             return
         try:
             with self._session.host.batch():
