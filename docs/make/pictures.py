@@ -30,7 +30,6 @@ from workbench.views.simulation_card import goodput_svg
 FOLDER = Path(__file__).parents[1] / "pictures"
 DEMO = Path(__file__).parents[2] / "data" / "demo-tape"
 WIDTH, HEIGHT = 1440, 900
-COLOURS = 128
 BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 WAIT_MS = 180_000
 ANIMATION_WIDTH, FRAMES_PER_SCENE, FRAME_S = 960, 14, 0.3
@@ -63,10 +62,10 @@ def served(runs: Path) -> Iterator[str]:
 
 
 def save(page: Any, name: str, height: int = HEIGHT) -> None:
-    """Save the visible part of a page with few colours, as a small PNG."""
+    """Save the visible part of a page as a PNG; a palette would give thin lines the colours of others."""
     picture = Image.open(BytesIO(page.screenshot(clip={"x": 0, "y": 0, "width": WIDTH, "height": height})))
     path = FOLDER / f"{name}.png"
-    picture.convert("RGB").quantize(COLOURS, dither=Image.Dither.NONE).save(path, optimize=True)
+    picture.convert("RGB").save(path, optimize=True)
     print(f"{path.relative_to(FOLDER.parents[1])}: {path.stat().st_size / 1000:.0f} kB", flush=True)
 
 
@@ -90,7 +89,7 @@ def study(page: Any, address: str, runs: Path) -> None:
     page.get_by_role("button", name="start 15 runs").click()
     page.get_by_role("button", name="Add 5 seeds").wait_for(timeout=600_000)
     page.get_by_role("img", name="figure: Tokens saved").wait_for()
-    page.wait_for_timeout(5_000)
+    page.wait_for_timeout(20_000)  # the figures follow the text
     save(page, "study")
 
 
