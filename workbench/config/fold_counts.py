@@ -11,7 +11,7 @@ _KEPT_STEPS = {
     "delay_corrected": "counts the steps that it keeps",
     "overwrite": "may keep and count the steps of a slow learner",
 }
-"""What built-in folds do that a custom one cannot, since the protocol does not see what that keeps."""
+"""Behaviour of built-in folds that a custom one lacks, since the protocol cannot see which steps it keeps."""
 
 
 def fold_caveats(first: str, second: str) -> Iterator[Caveat]:
