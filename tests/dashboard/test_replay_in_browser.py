@@ -164,7 +164,7 @@ def test_the_past_of_a_merge_is_what_comparing_all_clocks_says(tab: Tab, tape: x
 
 
 def test_a_replay_opens_with_the_row_of_the_fault_at_its_cursor(tab, pages):
-    tab.page.goto(pages.url(pages.view, "replay", DEMO.name))
+    tab.page.goto(pages.url(pages.view, "replay", "demo-tape"))  # this one has stored effects
     tab.page.locator(".tl-interventions li:has([aria-expanded=true])", has_text="kill L1").wait_for()
 
 
