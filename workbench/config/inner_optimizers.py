@@ -8,12 +8,15 @@ from typing import Any
 
 from workbench.config import registry
 from workbench.config.aliases import documented_key, nearest, word_of
+from workbench.config.calling import CTX
 from workbench.config.custom_code.inspection import signature_of
 from workbench.errors import ConfigError
 
 OPTIMIZER, SCHEDULE = "inner.optimizer", "inner.schedule"
 FINISHED = "optax_optimizer"
 """Name of the part that rebuilds a finished optimiser, such as ``optax.adam(1e-3)``."""
+FINISHED_BY = f"{FINISHED}_from_"
+"""Start of the name of a function that takes no learning rate, so that the setting tells without executing it."""
 EXAMPLES = {
     OPTIMIZER: "def optimizer(learning_rate): return optax.lion(learning_rate)",
     SCHEDULE: "def schedule(step): return 1e-3 / (1 + step)",
@@ -21,7 +24,8 @@ EXAMPLES = {
 
 
 def has_own_learning_rate(optimizer: str) -> bool:
-    return optimizer.startswith(f"{FINISHED}@")
+    """Return whether a stored optimiser is a finished one, or a function that takes no learning rate."""
+    return optimizer.startswith((f"{FINISHED}@", FINISHED_BY))
 
 
 def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
@@ -36,13 +40,36 @@ def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
         return _from_text(key, built_in, names[0])
     if key == SCHEDULE and callable(value) and getattr(value, "__module__", "").startswith("optax."):
         return str(registry.rebuilt_part(value, "optax_schedule"))
-    try:
-        if key == OPTIMIZER or not registry.returns_another(value):
-            signature_of(value).bind(0)
-    except TypeError as error:
-        line = f"{documented_key(key)} needs a function of one argument, as in {EXAMPLES[key]}"
-        raise ConfigError(line, code="wrong_type", key=key) from error
+    if key == OPTIMIZER:
+        return _from_factory(value)
+    if not callable(value) or not (registry.returns_another(value) or _accepts(value, 0)):
+        raise _wrong_arguments(key)
     return str(registry.custom_part(value))
+
+
+def _from_factory(function: Any) -> str:
+    """Return the stored value of a function that returns an optimiser; it may take a learning rate, and ``ctx``."""
+    if not callable(function):
+        raise _wrong_arguments(OPTIMIZER)
+    context = {CTX: None} if registry.takes_context(function) else {}
+    if _accepts(function, 0, **context):
+        return str(registry.custom_part(function))
+    if _accepts(function, **context):
+        return str(registry.custom_part(function, prefix=FINISHED_BY))
+    raise _wrong_arguments(OPTIMIZER)
+
+
+def _accepts(function: Any, *args: Any, **keywords: Any) -> bool:
+    try:
+        signature_of(function).bind(*args, **keywords)
+    except TypeError:
+        return False
+    return True
+
+
+def _wrong_arguments(key: str) -> ConfigError:
+    line = f"{documented_key(key)} needs a function of one argument, as in {EXAMPLES[key]}"
+    return ConfigError(line, code="wrong_type", key=key)
 
 
 def _from_text(key: str, built_in: tuple[str, ...], text: str) -> str:

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 from workbench.config.aliases import documented_key, unquoted_numbers, word_of
 from workbench.config.calling import ARGUMENTS, can_call, is_state_or_context
 from workbench.config.custom_code.capture import capture_function, capture_functions, capture_optax, part_name
-from workbench.config.custom_code.inspection import innermost, signature_of
+from workbench.config.custom_code.inspection import CELL, ORIGIN, innermost, signature_of
 from workbench.config.custom_code.loading import from_file as from_file
 from workbench.config.custom_code.loading import instance_of
 from workbench.config.custom_code.loading import line_about as line_about
@@ -201,11 +201,11 @@ def returns_another(function: Any) -> bool:
     return all(p.kind is p.KEYWORD_ONLY for p in signature_of(function).parameters.values())
 
 
-def custom_part(function: Any) -> PartSpec:
+def custom_part(function: Any, prefix: str = "") -> PartSpec:
     """Keep the source of a function in this process; return its part for a setting.
 
     For several functions, such as ``(init, loss)``, and for an optax optimiser, it is a function that returns them.
-    Options have defaults that are numbers, text or truth values.
+    Options have defaults that are numbers, text or truth values. A ``prefix`` goes before a function's name.
     """
     if hasattr(function, "update") and not callable(function):
         return rebuilt_part(function, "optimizer")
@@ -222,7 +222,10 @@ def custom_part(function: Any) -> PartSpec:
                 raise ConfigError(
                     f"{part_name(function)}: the option {name} needs a default that is a number, text, True or False"
                 )
-    return PartSpec(part_name(function), options, keep_source(source))
+    name = part_name(function)
+    if prefix:
+        source += f"\n\n{ORIGIN}{CELL}, line 1\n{prefix}{name} = {name}\n"
+    return PartSpec(prefix + name, options, keep_source(source))
 
 
 def rebuilt_part(value: Any, name: str) -> PartSpec:
