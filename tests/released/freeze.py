@@ -62,6 +62,58 @@ def lookup(rngs):
     table = nnx.Sequential(nnx.Embed(256, 4, rngs=rngs), nnx.Linear(4, 256, rngs=rngs))
     return Model(table, kinds={"*.kernel": "head"})
 """
+STATEFUL = """
+import jax
+import numpy as np
+import optax
+from flax import nnx
+
+import workbench as wb
+
+
+class Stateful(nnx.Module):
+    def __init__(self, rngs):
+        self.projection = jax.random.normal(rngs.params(), (3, 4))
+        self.norm = nnx.BatchNorm(4, momentum=0.9, rngs=rngs)
+        self.offset = nnx.Param(jax.numpy.zeros(4))
+        self.hidden = nnx.Linear(4, 4, rngs=rngs)
+        self.head = nnx.Linear(4, 1, rngs=rngs)
+
+    def __call__(self, x):
+        x = jax.nn.tanh(self.hidden(self.norm(x @ self.projection)) + self.offset[...])
+        self.offset[...] -= 0.1 * jax.lax.stop_gradient(x.mean((0, 1)))
+        return self.head(x)[..., 0]
+
+
+def stateful(rngs):
+    def loss(model, batch):
+        errors = (model(batch["x"]) - batch["y"]) ** 2
+        return (errors * batch["loss_mask"]).sum() / batch["loss_mask"].sum()
+
+    return Stateful(rngs), loss
+
+
+def padded(seed, learner, n):
+    x = np.random.default_rng([seed, learner + 1, n]).standard_normal((2, 6, 3), np.float32)
+    lengths = np.array([[1 + n % 6], [1 + 5 * (n % 2)]])
+    return {"x": x, "y": np.sin(x.sum(-1)), "loss_mask": (np.arange(6) < lengths).astype(np.float32)}
+
+
+def masked_momentum(learning_rate):
+    def decayed(params):
+        return {name: name == "hidden.kernel" for name in params}
+
+    return optax.chain(
+        optax.add_decayed_weights(0.5, mask=decayed),
+        optax.scale_by_schedule(optax.linear_schedule(0.1, 1.0, 20)),
+        optax.sgd(learning_rate, momentum=0.9),
+    )
+
+
+def logged_mean(v, w, ctx):
+    wb.log(elapsed=ctx.elapsed, norms=np.linalg.norm(v, axis=1).mean(keepdims=True))
+    return w @ v
+"""
 RESUMED = (
     "custom_model",
     "custom_data",
@@ -75,6 +127,7 @@ RESUMED = (
     "update_codec",
     "script",
     "long_rounds",
+    "numerics_3",
 )
 """Runs that keep their checkpoints."""
 FOR_SAMPLES = ("imported_rule", "published_model", "update_codec")
@@ -88,11 +141,11 @@ fault = [
 """
 
 
-def custom_parts():
+def custom_parts(source=CUSTOM, cell=1):
     """Define the custom functions as a notebook cell does, so that the runs name no file of this machine."""
-    name, namespace = "<ipython-input-1>", {"__name__": "__main__"}
-    linecache.cache[name] = (len(CUSTOM), None, CUSTOM.splitlines(keepends=True), name)
-    exec(compile(CUSTOM, name, "exec"), namespace)
+    name, namespace = f"<ipython-input-{cell}>", {"__name__": "__main__"}
+    linecache.cache[name] = (len(source), None, source.splitlines(keepends=True), name)
+    exec(compile(source, name, "exec"), namespace)
     return namespace
 
 
@@ -122,7 +175,26 @@ def train_long_rounds(small):
     wb.train_virtual(config, "long_rounds", faults=[{"kind": "stall", "learner": 1, "at_s": 0.5, "for_s": 0.25}])
 
 
-SCENARIOS = {"optax_switch": train_optax_switch, "long_rounds": train_long_rounds}
+def train_numerics_3(small):
+    """Train a custom model with what is particular to ``model.numerics=3``.
+
+    A param that the forward pass writes is not kept, and a random constant has a fixed key. Micro-batches of unequal
+    token counts weigh the same. The optimiser sees flat names, and its schedule counts its own steps.
+    The merge rule adds the records that are new in rule revision 20: its progress, and its logged values.
+    """
+    import workbench as wb
+    from workbench.config import load
+
+    parts = custom_parts(STATEFUL, cell=2)
+    settings = {key: value for key, value in small.items() if not key.startswith("model.")}
+    settings |= {"learners": 2, "quorum": 1, "seed": 1, "snapshot_every": 4, "eval_batches": 3, "inner.accumulation": 2}
+    config = load(**settings, model=parts["stateful"], data=parts["padded"], merge=parts["logged_mean"])
+    config = config.set({"inner.optimizer": parts["masked_momentum"]})
+    assert config.model.numerics == 3
+    wb.train_virtual(config, "numerics_3", faults=[{"kind": "kill", "learner": 1, "at_merge": 5, "down_s": 0.1}])
+
+
+SCENARIOS = {"optax_switch": train_optax_switch, "long_rounds": train_long_rounds, "numerics_3": train_numerics_3}
 """Runs that need more than a configuration."""
 
 

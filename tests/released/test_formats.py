@@ -41,6 +41,14 @@ def test_stored_machine_states_lead_to_those_that_the_journal_yields(commit, tmp
     assert msgspec.msgpack.encode(states_after(folder, config, 9)) == msgspec.msgpack.encode(from_journal)
 
 
+@pytest.mark.usefixtures("among_its_runs")
+@pytest.mark.parametrize("commit", ["c42e15c8"])
+def test_the_logged_values_of_a_merge_rule_stay(commit):
+    logged = wb.open_tape("numerics_3").wb.logged(per="merge")
+    assert logged["elapsed"].values.tolist() == pytest.approx([merge / 12 for merge in range(12)])
+    assert logged["norms"].values[0].tolist() == pytest.approx([0.41374701])
+
+
 def test_a_checkpoint_in_format_2_keeps_its_values():
     folder = SAMPLES / "checkpoint-2"
     assert read_part(folder, 1, "syncer")["theta/0"].tolist() == [1, 2, 3, 4, 5, 6]
