@@ -10,9 +10,11 @@ import sys
 from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
+from types import SimpleNamespace
 from urllib.parse import urlsplit
 
 import pytest
+from tornado.httputil import HTTPHeaders, HTTPServerRequest, RequestStartLine
 from tornado.iostream import StreamClosedError
 from tornado.websocket import WebSocketClosedError
 
@@ -20,7 +22,7 @@ from tests.dashboard.coroutines import run_coroutine
 from tests.dashboard.serving import Served, served
 from tests.engine.real_runs import until
 from workbench.config import ConfigError
-from workbench.dashboard.auth import Access, LastServerState, host_name, is_loopback, new_access
+from workbench.dashboard.auth import Access, AuthProvider, LastServerState, host_name, is_loopback, new_access
 from workbench.dashboard.folders import RunDirectories
 from workbench.dashboard.server import without_leavers
 from workbench.dashboard.urls import PageAddress, address_in, address_of, token_of, unread
@@ -61,6 +63,23 @@ def test_the_address_of_a_controlling_tab_controls_only_together_with_its_cookie
     for renewed in (new_access(view=VIEW), new_access(control=CONTROL)):
         assert renewed.role(address, "localhost", {name: value}) is None
         assert renewed.cookie[0] != name
+
+
+@pytest.mark.parametrize(
+    ("token", "cookie", "user"),
+    [
+        (CONTROL, "", "control"),
+        (ACCESS.address_token, "=".join(ACCESS.cookie), "control"),
+        (ACCESS.address_token, "", "view"),
+        (ACCESS.address_token, 'broken; ="; expires=1', "view"),
+        (VIEW, "=".join(ACCESS.cookie), "view"),
+        ("", "=".join(ACCESS.cookie), None),
+    ],
+)
+def test_the_user_to_whom_panel_binds_a_session_is_the_role_of_its_page(token, cookie, user) -> None:
+    start_line = RequestStartLine("GET", f"/ws?token={token}", "HTTP/1.1")
+    request = HTTPServerRequest(start_line=start_line, headers=HTTPHeaders(Host="localhost", Cookie=cookie))
+    assert AuthProvider(ACCESS).get_user(SimpleNamespace(request=request)) == user
 
 
 def test_drawn_tokens_differ_and_given_ones_are_checked() -> None:

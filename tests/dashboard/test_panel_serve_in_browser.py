@@ -27,6 +27,18 @@ def assert_a_cookie_replaces_the_token(page: Any, token: str) -> None:
     page.locator(".badge", has_text="view only").wait_for()
 
 
+def assert_the_first_page_controls_without_the_cookie(page: Any, pages: Served) -> None:
+    def drop_cookie(route: Any) -> None:
+        page.context.clear_cookies()
+        route.continue_()
+
+    page.route("**/bokeh.min.js*", drop_cookie)  # after the page has come, and before its socket opens
+    page.goto(pages.url(pages.control))
+    page.get_by_role("link", name="new experiment").wait_for()
+    assert pages.control not in page.url
+    assert page.context.cookies() == []
+
+
 def test_the_timeline_is_on_the_first_screen_every_load_has_its_style_and_a_stop_is_announced(
     browser: Any, tmp_path: Path
 ) -> None:
@@ -64,4 +76,5 @@ def test_the_refusal_with_status_403_has_a_token_field_too(pages: Served, browse
     page.locator(".badge", has_text="view only").wait_for()
     page.goto(pages.url(pages.control))
     assert_a_cookie_replaces_the_token(page, pages.control)
+    assert_the_first_page_controls_without_the_cookie(page, pages)
     page.close()

@@ -171,7 +171,10 @@ class AuthProvider(NullAuth):
 
     @property
     def get_user(self) -> Callable[[Any], Any]:  # type: ignore[override]
-        """Function that returns what a request may do."""
+        """Function that returns what a request may do.
+
+        Panel 1.12 takes this role for the user, and lets a WebSocket join only a session that the same user has made.
+        """
         return self._role
 
     @property
@@ -180,8 +183,9 @@ class AuthProvider(NullAuth):
         return _refuse
 
     def _role(self, handler: Any) -> str | None:
-        arguments: Mapping[str, list[bytes]] = handler.request.arguments
-        return self._access.role(token_of(arguments), handler.request.headers.get("Host", ""))
+        request = handler.request
+        cookies = {name: morsel.value for name, morsel in request.cookies.items()}
+        return self._access.role(token_of(request.arguments), request.headers.get("Host", ""), cookies)
 
 
 def _refuse(handler: Any) -> NoReturn:
