@@ -13,7 +13,9 @@ import pytest
 import workbench as wb
 from tests.docs.blocks import ROOT, blocks
 from tests.replay.runs import live, replayed
+from workbench.algorithms.custom_parts import outer_step
 from workbench.config.load import asked, build
+from workbench.config.registry import read_part
 from workbench.protocol.records import Kind
 from workbench.tape.reader import open_tape
 
@@ -106,6 +108,14 @@ def test_the_optimizer_remembers(names: dict[str, Any]) -> None:
     delta = np.ones(3, np.float32)
     first, velocity = names["heavy"](np.zeros(3), delta, None)
     assert np.allclose(first, -0.5) and np.allclose(names["heavy"](first, delta, velocity)[0], -0.5 - 0.95)
+
+
+def test_primal_averaging_is_judged_at_its_average(names: dict[str, Any]) -> None:
+    part = read_part(build(asked({"outer": names["primal_averaging"]})).outer)
+    theta, memory, delta = np.zeros(3, np.float32), b"", np.ones(3, np.float32)
+    for _ in range(2):
+        theta, memory, eval_params = outer_step(part, theta, delta, memory)
+    assert np.allclose(eval_params, 0.7 * -0.6 + 0.3 * -4) and np.allclose(theta, (eval_params - 4) / 2)
 
 
 def test_the_count_of_a_policys_failures_is_a_lower_bound(

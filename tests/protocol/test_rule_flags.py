@@ -61,6 +61,7 @@ INTRODUCED = {
         "triggers_see_losses",
         "guards_first_norms",
     },
+    21: {"keeps_eval_params"},
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
 

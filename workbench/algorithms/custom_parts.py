@@ -4,7 +4,8 @@
 float32 are shares with sum 1. It returns delta (n,).
 
 ``outer(theta, delta, *, options)``: theta (n,) float32 is the syncer's fragment. It returns the next theta (n,). A
-function that takes only options returns an optax optimiser instead, whose gradient is delta.
+function that takes only options returns an optax optimiser instead, whose gradient is delta. The state of either may
+have evaluation params (`workbench.algorithms.eval_params`).
 
 ``weights(steps, tokens, age, *, options)`` returns the weight of a contribution, a number of at least 0.
 
@@ -20,17 +21,19 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import logging
 import math
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 import numpy as np
 from threadpoolctl import ThreadpoolController
 
 from workbench.algorithms.context import MergeContext, PartContext
+from workbench.algorithms.eval_params import averages, eval_params_of
 from workbench.algorithms.logged.collector import separate_call
 from workbench.algorithms.part_errors import note_error
 from workbench.algorithms.time_limit import TimeLimitExceeded, limited
@@ -47,6 +50,8 @@ from workbench.config.registry import (
     without_options,
 )
 from workbench.errors import ConfigError
+
+logger = logging.getLogger(__name__)
 
 _ABSENT = object()
 _PLAIN = (type(None), bool, int, float, str)
@@ -298,6 +303,14 @@ def apply_rule(
     return vector_of(FOLDER, part, delta, v.shape[1]), kept
 
 
+class OuterResult(NamedTuple):
+    """Result of an outer step with a function; arrays are float32 (n,)."""
+
+    theta: np.ndarray
+    memory: bytes  # packed state, never empty
+    eval_params: np.ndarray | None  # of an optimiser that averages
+
+
 def apply_outer(
     part: PartSpec,
     theta: np.ndarray,
@@ -306,25 +319,67 @@ def apply_outer(
     ctx: MergeContext | None = None,
     shaped: bool = False,
 ) -> tuple[np.ndarray, bytes]:
-    """Make an outer step with a function; return the next theta (n,) and packed memory, which is never empty.
+    """Return what training needs of an `outer_step`: the next theta (n,) and the packed state."""
+    result = outer_step(part, theta, delta, memory, ctx, shaped)
+    return result.theta, result.memory
+
+
+def outer_step(
+    part: PartSpec,
+    theta: np.ndarray,
+    delta: np.ndarray,
+    memory: bytes,
+    ctx: MergeContext | None = None,
+    shaped: bool = False,
+    keeps_eval_params: bool = True,
+) -> OuterResult:
+    """Make an outer step with a function.
 
     ``theta`` and ``delta`` are float32 (n,): the syncer's fragment, read-only, and the outer gradient. Memory and
     errors are as in `apply_rule`. With ``shaped`` an optax optimiser gets the tensors of ``ctx``, not one vector.
+    Without ``keeps_eval_params``, as in old runs, an optimiser that averages only causes a warning.
     """
     state = memory_of(part, memory)
+    tensors = None
     with running(OUTER, part) as function:
         if returns_another(function):
             optimizer, _ = call(function, Arguments(()), (), ctx, None, part.options)
-            after, state = _transformed(optimizer, theta, delta, state, ctx if shaped else None)
+            tensors = ctx if shaped else None
+            after, opt_state, state = _transformed(optimizer, theta, delta, state, tensors)
         else:
             after, state = call(function, ARGUMENTS[OUTER], (theta, delta), ctx, state, part.options)
-    return vector_of(OUTER, part, after, theta.size), packed(OUTER, part, state)
+            opt_state = state
+    result = OuterResult(vector_of(OUTER, part, after, theta.size), packed(OUTER, part, state), None)
+    if not averages(opt_state):
+        return result
+    if not keeps_eval_params:
+        _warn_of_training_params(part.name)
+        return result
+    return result._replace(eval_params=_flat_eval_params(part, opt_state, result.theta, tensors))
+
+
+def _flat_eval_params(part: PartSpec, opt_state: Any, theta: np.ndarray, ctx: MergeContext | None) -> np.ndarray:
+    """Return the evaluation params (n,) of an opt_state whose params are the tensors of ``ctx``, or else one vector."""
+    with running(OUTER, part):
+        eval_params: Any = eval_params_of(opt_state, theta if ctx is None else ctx.unflatten(theta))
+        flat = eval_params if ctx is None else ctx.flatten(eval_params)
+    # NaN shows in the validation loss. Refusing it would skip the round, and so change the training.
+    return vector_of(OUTER, part, flat, theta.size, finite=False).copy()
+
+
+@functools.cache
+def _warn_of_training_params(name: str) -> None:
+    logger.warning(
+        "outer = %s has evaluation params, but this run began before they were used: its validation losses and "
+        "weights are those of the training params; train a new run for the others",
+        name,
+    )
 
 
 def _transformed(
     optimizer: Any, theta: np.ndarray, delta: np.ndarray, state: Any, ctx: MergeContext | None
-) -> tuple[np.ndarray, Any]:
-    """Return theta after an optax update, and the optimiser's state as a list of arrays."""
+) -> tuple[np.ndarray, Any, list[np.ndarray]]:
+    """Return theta after an optax update, the opt_state, and its leaves, which are the next ``state``."""
     import jax
 
     params, grads = (flat if ctx is None else ctx.unflatten(flat) for flat in (theta, delta))
@@ -337,7 +392,7 @@ def _transformed(
     if has_other_form and len(leaves) != len(fresh):  # it would start afresh at every merge
         raise ValueError(f"the optimiser's update returns a state of {len(leaves)} arrays, its init of {len(fresh)}")
     step = np.asarray(updates) if ctx is None else ctx.flatten(updates)
-    return theta + step, [np.asarray(leaf) for leaf in leaves]
+    return theta + step, opt_state, [np.asarray(leaf) for leaf in leaves]
 
 
 def owner_of(memory: bytes) -> str:

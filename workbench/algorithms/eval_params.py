@@ -6,7 +6,8 @@ optax's Schedule-Free has them. A custom optimiser declares them in its state, a
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+import sys
+from collections.abc import Iterable, Mapping
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -60,15 +61,22 @@ def eval_params_of(opt_state: Any, params: Any) -> Any | None:
     return jax.tree_util.tree_map_with_path(averaged.get, params)
 
 
-def _averaging_states(opt_state: Any) -> list[Any]:
-    import jax
+def _averaging_states(node: Any) -> list[Any]:
+    if _declared(node) is not None or _is_schedule_free(node):
+        return [node]
+    return [state for child in _children(node) for state in _averaging_states(child)]
 
-    nodes = jax.tree.leaves(opt_state, is_leaf=_is_averaging)
-    return [node for node in nodes if _is_averaging(node)]
 
-
-def _is_averaging(node: Any) -> bool:
-    return _declared(node) is not None or _is_schedule_free(node)
+def _children(node: Any) -> Iterable[Any]:
+    # Plain containers need no JAX, which would also refuse a dict whose keys it cannot sort.
+    if isinstance(node, dict):
+        return node.values()
+    if isinstance(node, list | tuple):
+        return node
+    if (jax := sys.modules.get("jax")) is None:
+        return ()
+    children = jax.tree.leaves(node, is_leaf=lambda child: child is not node)
+    return [child for child in children if child is not node]
 
 
 def _declared(node: Any) -> Any | None:

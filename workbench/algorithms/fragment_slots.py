@@ -18,16 +18,17 @@ from typing import NamedTuple
 import numpy as np
 
 from workbench.algorithms.digest import combine, digest
+from workbench.algorithms.eval_memory import eval_tag, split_eval_params
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.pages import prefer_huge_pages
 from workbench.config.sizes import slots_needed as slots_needed
 from workbench.errors import ConfigError
 from workbench.utils.files import sync_descriptor
 
-VERSION, RULE, STEPS = 0, 1, 2
+VERSION, RULE, STEPS, EVAL = 0, 1, 2, 3
 HEADER_WORDS = 4
 """Columns of the header: version + 1 (0: blank or half written), tag of the outer optimiser (0: fresh state),
-outer steps made with the state, one spare."""
+outer steps made with the state, `eval_tag` of the version's evaluation params (0: it has none)."""
 _BARRIER = threading.Lock()
 
 
@@ -158,6 +159,31 @@ class RuleMemory:
             draft = self._folder / f".{p}-{os.getpid()}"
             draft.write_bytes(state)
             draft.rename(self._folder / f"{p}-{version}")
+
+
+def read_judged(
+    slots: FragmentSlots, memory: RuleMemory, p: int, version: int, theta: np.ndarray | None = None
+) -> np.ndarray | None:
+    """Return a copy (size,) of the params at which a version of fragment ``p`` is judged: by default its Theta.
+
+    ``theta`` is a copy of that, if the caller has one. The result is None if the version is gone, or if its evaluation
+    params are missing or damaged.
+    """
+    slot = slots.find(version)
+    if slot < 0:
+        return None
+    fence()
+    tag = int(slots.header[slot, EVAL])
+    fence()
+    if slots.version(slot) != version:
+        return None
+    if tag:
+        eval_params, _ = split_eval_params(memory.view(p, version))
+        return eval_params.copy() if eval_params is not None and eval_tag(eval_params) == tag else None
+    if theta is not None:
+        return theta
+    theta = np.empty(slots.theta.shape[1], np.float32)
+    return theta if slots.read(version, theta) else None
 
 
 MAGIC = 0x31544D43_42574444

@@ -2,6 +2,7 @@
 
 Rows lie in the fragment's packed memory, so checkpoints and hashes cover them. Theta and the outer state of the slot
 are their weighted means: the model that is evaluated, and the row of every learner that was not in the last merge.
+If the outer optimiser averages, the mean of the rows' evaluation params is evaluated instead.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from workbench.algorithms.custom_parts import joined, pack, parted, unpack
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import STATISTIC, FragmentLayout
-from workbench.algorithms.merging import MergeInfo, MergeJob, merge_fragment, read_only, shares_of
+from workbench.algorithms.merging import MergeInfo, MergeJob, merge_fragment, read_only, shares_of, with_statistics
 from workbench.algorithms.topology import Mixing, layer_names
 from workbench.config.registry import without_options
 
@@ -45,6 +46,7 @@ def merge_rows(job: MergeJob, mixing: Mixing, scratch: np.ndarray) -> MergeInfo:
         own_memories |= dict.fromkeys(newcomers, mean)
     memories = [own_memories.get(learner, b"") for learner in job.learners]
     rows, outer_states, mixed_norms = [], {}, []
+    eval_rows: list[np.ndarray | None] = []
     unmixed = _unmixed_spans(job.layout, mixing.layers)
     for index, learner in enumerate(job.learners):
         gradient = _weighted(mixing.gradients[index], differences)
@@ -56,9 +58,10 @@ def merge_rows(job: MergeJob, mixing: Mixing, scratch: np.ndarray) -> MergeInfo:
         state = _weighted(mixing.params[index], states) if mixing.with_momentum else states[index]
         start = job._replace(theta=_weighted(mixing.params[index], job.anchors), state=state)
         memory = _mixed_memory(mixing.params[index], memories) if mixing.with_momentum else memories[index]
-        row, state, memory = _outer_step(start, index, gradient, memory, scratch)
+        row, state, memory, eval_row = _outer_step(start, index, gradient, memory, scratch)
         _mix_statistics(job, mixing.gradients[index], row, index, unmixed)
         rows.append(row)
+        eval_rows.append(eval_row)
         outer_states[learner] = (state, np.frombuffer(memory, np.uint8))
     job.theta_out[:] = _weighted(shares, rows)
     job.state_out[:] = _weighted(shares, [state for state, _ in outer_states.values()])
@@ -74,7 +77,18 @@ def merge_rows(job: MergeJob, mixing: Mixing, scratch: np.ndarray) -> MergeInfo:
         outer_digest=outer_digest(outer, job.steps + 1, [*map(digest, job.state_out), rows_digest]),
         memory=memory,
         measures=metrics,
+        eval_params=with_statistics(job, _mean_eval_params(shares, rows, eval_rows)),
     )
+
+
+def _mean_eval_params(
+    shares: np.ndarray, rows: Sequence[np.ndarray], eval_rows: Sequence[np.ndarray | None]
+) -> np.ndarray | None:
+    """Return the mean (size,) of the rows' evaluation params, if any has some; one without counts with its params."""
+    if all(eval_row is None for eval_row in eval_rows):
+        return None
+    judged = [row if eval_row is None else eval_row for row, eval_row in zip(rows, eval_rows, strict=True)]
+    return _weighted(shares, judged)
 
 
 def _unmixed_spans(layout: FragmentLayout, layers: str) -> list[slice]:
@@ -87,8 +101,8 @@ def _unmixed_spans(layout: FragmentLayout, layers: str) -> list[slice]:
 
 def _outer_step(
     job: MergeJob, index: int, gradient: np.ndarray, memory: bytes, scratch: np.ndarray
-) -> tuple[np.ndarray, np.ndarray, bytes]:
-    """Return a row's params, outer state and packed memory after its step: a merge of one contribution."""
+) -> tuple[np.ndarray, np.ndarray, bytes, np.ndarray | None]:
+    """Return a row's params, outer state, packed memory and evaluation params after a merge of one contribution."""
     alone = job._replace(
         learners=job.learners[index : index + 1],
         anchors=(gradient,),
@@ -100,7 +114,8 @@ def _outer_step(
         state_out=np.empty_like(job.state),
         memory=memory,
     )
-    return alone.theta_out, alone.state_out, bytes(merge_fragment(alone, scratch, digests=False).memory)
+    info = merge_fragment(alone, scratch, digests=False)
+    return alone.theta_out, alone.state_out, bytes(info.memory), info.eval_params
 
 
 def _mixed_memory(weights: np.ndarray, memories: Sequence[bytes]) -> bytes:

@@ -21,9 +21,9 @@ from workbench.algorithms.context import MergeContext
 from workbench.algorithms.custom_parts import (
     WITH_CORRECTION,
     apply_correction,
-    apply_outer,
     apply_rule,
     joined,
+    outer_step,
     pack,
     parted,
     unpack,
@@ -103,6 +103,7 @@ class MergeSettings(NamedTuple):
     progress: Sequence[Any] = ()  # learner, and the share of its step, for those that missed a deadline
     step: int | None = None  # global step, if it is known apart from the round; like the next only for custom parts
     elapsed: float | None = None  # share of the run that is used
+    keeps_eval_params: bool = True  # of an outer optimiser that averages; false in old runs
 
 
 class MergeInfo(NamedTuple):
@@ -117,6 +118,7 @@ class MergeInfo(NamedTuple):
     resultant: float | None = None  # mean resultant length of the contributions' directions (`_resultant`)
     memory: bytes | memoryview = b""  # packed state of rule and outer optimiser for the next merge; may be empty
     measures: Mapping[str, Any] = {}  # further numbers for the merge's record
+    eval_params: np.ndarray | None = None  # float32 (size,), if the outer optimiser averages
 
 
 class MergeJob(NamedTuple):
@@ -278,6 +280,7 @@ def _merge_whole(job: MergeJob, shares: np.ndarray, total: _MergeTotals) -> Merg
     if job.settings.scale != 1.0:
         delta = np.float32(job.settings.scale) * delta
     make_writable(job.theta_out, *job.state_out)
+    eval_params = None
     if job.inner_step is not None:
         state = unpack(of_outer)[1] if of_outer else None
         job.theta_out[:], state = job.inner_step(
@@ -289,10 +292,23 @@ def _merge_whole(job: MergeJob, shares: np.ndarray, total: _MergeTotals) -> Merg
         of_outer = b""
     else:
         outer, ctx = read_part(job.settings.outer), context_of(job, "outer")
-        job.theta_out[:], of_outer = apply_outer(outer, job.theta, delta, of_outer, ctx, job.settings.shaped)
+        job.theta_out[:], of_outer, eval_params = outer_step(
+            outer, job.theta, delta, of_outer, ctx, job.settings.shaped, job.settings.keeps_eval_params
+        )
     _average_statistics(job, shares, 0, size)
     total.hash(0, size)
-    return total.info(joined(joined(of_rule, of_correction, WITH_CORRECTION), of_outer))
+    info = total.info(joined(joined(of_rule, of_correction, WITH_CORRECTION), of_outer))
+    return info._replace(eval_params=with_statistics(job, eval_params))
+
+
+def with_statistics(job: MergeJob, eval_params: np.ndarray | None) -> np.ndarray | None:
+    """Give evaluation params (size,) the statistics of the new Theta, in place: no optimiser trains those."""
+    if eval_params is None:
+        return None
+    for low, high, kind in zip(job.layout.offsets, job.layout.offsets[1:], job.layout.kinds, strict=False):
+        if kind == STATISTIC:
+            eval_params[low:high] = job.theta_out[low:high]
+    return eval_params
 
 
 def shares_of(weights: np.ndarray) -> np.ndarray:

@@ -33,7 +33,9 @@ from workbench.algorithms.custom_parts import (
 )
 from workbench.algorithms.digest import digest
 from workbench.algorithms.dry_run import try_coordination
+from workbench.algorithms.eval_memory import eval_tag, prepend_eval_params, split_eval_params
 from workbench.algorithms.fragment_slots import (
+    EVAL,
     RULE,
     STEPS,
     VERSION,
@@ -41,6 +43,7 @@ from workbench.algorithms.fragment_slots import (
     RuleMemory,
     allocate_slots,
     fence,
+    read_judged,
     rule_tag,
 )
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
@@ -160,6 +163,7 @@ class OuterState(NamedTuple):
     """Outer state of a fragment: ``rule`` (``""``: fresh), outer ``steps`` made, ``vectors`` (vector, size).
 
     ``memory`` is the packed state of a custom merge rule and outer optimiser, and the remainder of an update codec.
+    It begins with the evaluation params, if there are any (`workbench.algorithms.eval_memory`).
     """
 
     rule: str
@@ -220,7 +224,9 @@ class SyncerArithmetic:
         if outer is not None and outer.rule:
             slots.outer[0, : len(outer.vectors)] = outer.vectors
             slots.header[0, RULE], slots.header[0, STEPS] = rule_tag(outer.rule), outer.steps
-        self._memory.put(p, version, b"" if outer is None else outer.memory)
+        memory = b"" if outer is None else outer.memory
+        self._memory.put(p, version, memory)
+        slots.header[0, EVAL] = eval_tag(split_eval_params(memory)[0])
         slots.header[0, VERSION] = version + 1
         self._current[p], self._bases[p] = 0, {}
         self._rows.pop(p, None)
@@ -254,6 +260,27 @@ class SyncerArithmetic:
         """Return the current Theta of fragment ``p``, a read-only view (size,)."""
         return read_only(self._slots[p].theta[self._slot(p)])
 
+    def eval_params(self, p: int) -> np.ndarray | None:
+        """Return a copy (size,) of the current evaluation params of fragment ``p``; None if it is judged at Theta.
+
+        It raises `LookupError` if their file is missing or damaged.
+        """
+        if not self._slots[p].header[self._slot(p), EVAL]:
+            return None
+        eval_params = read_judged(self._slots[p], self._memory, p, self.version(p))
+        if eval_params is None:
+            raise LookupError(f"the evaluation params of version {self.version(p)} of fragment {p} are damaged")
+        return eval_params
+
+    def judged(self, p: int) -> np.ndarray:
+        """Return a copy (size,) of the params at which fragment ``p`` is judged now."""
+        eval_params = self.eval_params(p)
+        return self.theta(p).copy() if eval_params is None else eval_params
+
+    def _training_memory(self, p: int, version: int) -> bytes | memoryview:
+        """Return the packed memory of a version without its evaluation params, unread."""
+        return split_eval_params(self._memory.view(p, version))[1]
+
     def rows(self, p: int) -> dict[int, np.ndarray]:
         """Return the current params (size,) of the learners that have their own; the arrays never change."""
         if not self.has_rows:
@@ -261,7 +288,7 @@ class SyncerArithmetic:
         version = self.version(p)
         cached = self._rows.get(p)
         if cached is None or cached[0] != version:
-            self._rows[p] = cached = (version, rows_in(self._memory.get(p, version)))
+            self._rows[p] = cached = (version, rows_in(bytes(self._training_memory(p, version))))
         return cached[1]
 
     def params_for(self, p: int, learner: int) -> np.ndarray:
@@ -278,7 +305,7 @@ class SyncerArithmetic:
         """Return the difference, uint8, that leads to the current version of fragment ``p``; empty if there is none."""
         if self._gathered is not None:
             return np.frombuffer(self._gathered.get(p, self.version(p)), np.uint8)
-        return difference_in(self._memory.view(p, self.version(p)), self._layouts[p].size)
+        return difference_in(self._training_memory(p, self.version(p)), self._layouts[p].size)
 
     def version(self, p: int) -> int:
         return self._slots[p].version(self._slot(p))
@@ -294,7 +321,8 @@ class SyncerArithmetic:
 
     def _outer_in(self, p: int, slot: int, version: int) -> OuterState:
         slots, memory = self._slots[p], self._memory.get(p, version)
-        own = owner_of(parted(split_memory(memory)[0])[1])
+        rule_memory, _ = split_memory(split_eval_params(memory)[1])
+        own = owner_of(parted(rule_memory)[1])
         names = {rule_tag(name): name for name in (*OUTER_OPTIMIZERS, own) if name}
         rule = names.get(int(slots.header[slot, RULE]), "")
         return OuterState(rule, int(slots.header[slot, STEPS]), slots.outer[slot, : vectors_of(rule)], memory)
@@ -424,7 +452,7 @@ class SyncerArithmetic:
         slots, slot = self._slots[p], self._slots[p].free(self._slot(p))
         if self._inner_step is not None:
             settings = settings._replace(outer=INNER)
-        rule_memory, coding_memory = split_memory(self._memory.view(p, new_version - 1))
+        rule_memory, coding_memory = split_memory(self._training_memory(p, new_version - 1))
         job = self._job(p, new_version, rows, settings, slot, rule_memory)
         slots.header[slot, VERSION] = 0
         fence()
@@ -438,7 +466,10 @@ class SyncerArithmetic:
         if self._gathered is not None:
             info, difference = gather(job, info, payloads or {})
             self._gathered.put(p, new_version, difference)
-        self._memory.put(p, new_version, info.memory)
+        if info.eval_params is not None:
+            info = info._replace(measures={**info.measures, "eval_digest": digest(info.eval_params)})
+        self._memory.put(p, new_version, prepend_eval_params(info.eval_params, info.memory))
+        slots.header[slot, EVAL] = eval_tag(info.eval_params)
         slots.header[slot, RULE] = rule_tag(without_options(settings.outer))
         slots.header[slot, STEPS] = job.steps + 1
         fence()

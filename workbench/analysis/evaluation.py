@@ -186,7 +186,7 @@ class _MergeEvaluator:
         if merges in self.losses:
             return
         behind = int(np.flatnonzero(self.done == merges)[-1]) + 1 if merges else 0
-        weights = self._session.flat_weights(behind - 1) if merges else initial_weights(self.config, self.folder)
+        weights = self._session.judged_after(behind - 1) if merges else initial_weights(self.config, self.folder)
         scores = self._program.scores(weights)
         tokens, mark = self._tokens(behind), self._session.approximation if merges else ""
         row = EvaluationRow(behind, merges, tokens, scores.loss, self.measured_on.digest, scores.accuracy, mark)

@@ -12,6 +12,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.algorithms.custom_parts import RuleFailed, discount_of, weighs_by_counts, weight_rule
+from workbench.algorithms.eval_memory import judged_at
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.analysis.tables import config_of, tables_of, yardstick
 from workbench.config.combinations import has_rows
@@ -147,7 +148,8 @@ class _LeaveOneOutReplay:
     def _loss_at(self, versions: Sequence[int]) -> float | None:
         kept = self._syncer.arithmetic.kept(versions)
         assert kept is not None, "current versions and the one just merged are in their slots"
-        loss = self._program.scores(kept[0]).loss
+        judged = [judged_at(theta, outer.memory) for theta, outer in zip(*kept, strict=True)]
+        loss = self._program.scores(judged).loss
         return loss if math.isfinite(loss) else None
 
 

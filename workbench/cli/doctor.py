@@ -347,6 +347,7 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
     ``reference`` has for each number of learners at once rates [tokens/s], durations [s] and memory [bytes]; ``merge``
     and ``wire`` have bytes per second, those of a copy, and their ratio.
     """
+    from workbench.algorithms.companions import is_companion
     from workbench.engine import microbenchmarks
     from workbench.training.environment import fingerprint
     from workbench.training.initial_weights import fragmentation_of
@@ -358,10 +359,10 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
         reference.append(_rates(config, learners, seconds)._asdict())
     _print_stage("a merge; a fragment on its way")
     merge, wire = microbenchmarks.merging(config), microbenchmarks.wire()
-    inner = config.inner
+    inner, tensors = config.inner, fragmentation_of(config).tensors
     return {
         "preset": config.preset,
-        "parameters": sum(fragmentation_of(config).sizes),
+        "parameters": sum(tensor.size for tensor in tensors if not is_companion(tensor.name)),
         "tokens_a_step": inner.batch * inner.accumulation * config.model.context,
         "learners": config.learners,
         "cores": usable_cores(),

@@ -35,7 +35,7 @@ def folder_of(run: RunLike) -> Path | None:
 
 
 def load_weights(
-    run: RunLike, *, snapshot: int | None = None, recompute: bool = False, trust: Any = False
+    run: RunLike, *, snapshot: int | None = None, recompute: bool = False, trust: Any = False, averaged: bool = True
 ) -> RunWeights:
     """Read a run's global weights from its folder, and check them against the recorded digests.
 
@@ -49,6 +49,9 @@ def load_weights(
         Replay the tape instead, for a run that stores no weights, such as a what-if. This needs the corpus.
     trust : bool, function or list of functions
         With ``recompute``: see `workbench.replay`.
+    averaged : bool
+        If the inner or outer optimiser averages, as Schedule-Free does, return its evaluation params, at which the
+        validation loss is measured. False returns the training params.
 
     Returns
     -------
@@ -68,14 +71,14 @@ def load_weights(
     if recompute and snapshot is not None:
         raise ConfigError("--snapshot reads stored weights and --recompute replays the tape; give one of them")
     if recompute:
-        return _replayed_weights(opened(run), trust)
+        return _replayed_weights(opened(run), trust, averaged)
     folder = folder_of(run)
     if folder is None:
         raise TapeError(f"this tape was not opened from a run folder, where weights are stored; {RECOMPUTE}")
-    return stored_weights(folder, snapshot)
+    return stored_weights(folder, snapshot, averaged)
 
 
-def _replayed_weights(tape: xr.DataTree, trust: Any) -> RunWeights:
+def _replayed_weights(tape: xr.DataTree, trust: Any, averaged: bool) -> RunWeights:
     from workbench.replay.exact import replay  # loads JAX
 
     report = replay(tape, trust=trust).verify()
@@ -84,8 +87,9 @@ def _replayed_weights(tape: xr.DataTree, trust: Any) -> RunWeights:
         merges += record.kind == Kind.MERGED
         if record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
             merges = sum(record.detail["cut"]["versions"])  # a resume has rolled the later ones back
-    weights = run_weights({str(key): value for key, value in tape.attrs.items()}, report.final, merges, report.frozen)
-    return with_counters(weights, tape.attrs, folder_of(tape))
+    header = {str(key): value for key, value in tape.attrs.items()}
+    weights = run_weights(header, report.final, merges, report.frozen, report.judged if averaged else None)
+    return with_counters(weights, report.judged, tape.attrs, folder_of(tape))
 
 
 class RunTokenizer(NamedTuple):

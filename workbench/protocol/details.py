@@ -102,6 +102,7 @@ class _MergeKeys(TypedDict, total=False):
     step: int  # global step that custom parts were told
     elapsed: float  # share of the run that they were told, 0 to 1
     shaped: bool  # an optax optimiser gets shaped tensors
+    eval_digest: int  # xxh3-64 of the fragment's evaluation params, if the outer optimiser averages
     flagged: list[int]  # learners that are against the others in 3 rounds running and more
     link_bytes: list[list[int]]  # under an emulated topology: sent by each learner, blocking and in the background
 

@@ -40,7 +40,8 @@ FRESH_OPTAX_STATE = 17
 HEALTHY_WORK = 18
 LARGE_CHECKPOINTS = 19
 STATEFUL_PARTS = 20
-NEWEST = STATEFUL_PARTS
+EVAL_PARAMS = 21
+NEWEST = EVAL_PARAMS
 """Revision of new runs."""
 
 
@@ -169,6 +170,9 @@ class RuleFlags:
         """After a resume a trigger decides by the summaries that it had at the checkpoint."""
         self.guards_first_norms: Final = revision >= STATEFUL_PARTS
         """The guard on norms judges a learner's first contributions too, and does not wait for three merged ones."""
+
+        self.keeps_eval_params: Final = revision >= EVAL_PARAMS
+        """An outer optimiser that averages is evaluated and exported at its evaluation params."""
 
 
 @functools.cache

@@ -24,7 +24,8 @@ def weights(tree: xr.DataTree, merge: int | None = None) -> dict[str, np.ndarray
 
     The final weights are read from the run's folder, if it stores them. Otherwise the first call replays from the
     nearest checkpoint up to the merge. Later calls continue from there, and go back without recomputing. In
-    another environment than the run's they may be approximate; a warning then names it.
+    another environment than the run's they may be approximate; a warning then names it. Of an optimiser that
+    averages they are its evaluation params.
 
     Parameters
     ----------

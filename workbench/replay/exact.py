@@ -15,6 +15,8 @@ import numpy as np
 import xarray as xr
 
 from workbench import display
+from workbench.algorithms.companions import with_eval_offsets
+from workbench.algorithms.eval_memory import judged_at
 from workbench.algorithms.flat_tensors import with_frozen
 from workbench.config import RunConfig, from_toml
 from workbench.config.footprint import Work
@@ -43,6 +45,7 @@ from workbench.tape.run_files import corpus_at, folder_of
 from workbench.training.environment import holds_tpu
 from workbench.training.frozen_file import initial_digest
 from workbench.training.programs import open_program
+from workbench.training.states import SyncerArrays
 
 __all__ = ["Replay", "ReplayDiffers", "ReplayReport", "Replayed", "replay"]
 
@@ -52,6 +55,22 @@ KEPT_BYTES = 1 << 30
 """Most bytes of merged fragments that are kept; beyond that the oldest go."""
 
 
+class KeptVersion(NamedTuple):
+    """A version of a fragment, and the params at which it is judged: the same array (size,) if nothing averages."""
+
+    theta: np.ndarray
+    judged: np.ndarray
+
+    @property
+    def nbytes(self) -> int:
+        return self.theta.nbytes + (0 if self.judged is self.theta else self.judged.nbytes)
+
+
+def _versions_in(part: SyncerArrays) -> list[KeptVersion]:
+    fragments = zip(part.thetas, part.outers, strict=True)
+    return [KeptVersion(theta, judged_at(theta, outer.memory)) for theta, outer in fragments]
+
+
 class VersionCache:
     """Merged fragments by merge: the last of each fragment, the first weights, and others up to a number of bytes."""
 
@@ -59,21 +78,26 @@ class VersionCache:
         self._limit, self._first_merge = limit_bytes, programs.first_merge
         start = programs.start
         # Weights that no merge made here have negative keys: -1 those at the start, -1 - N those of checkpoint N.
-        self._given = {-1: initial if start is None else start.syncer.part.thetas}
-        self._given |= {} if start is None else {-1 - n: stored.part.thetas for n, stored in start.syncers.items()}
+        if start is None:
+            self._given = {-1: [KeptVersion(theta, theta) for theta in initial]}
+        else:
+            self._given = {-1: _versions_in(start.syncer.part)}
+            self._given |= {-1 - n: _versions_in(stored.part) for n, stored in start.syncers.items()}
         self._steps = programs.steps.get(SYNCER, [])
-        self._kept: dict[int, np.ndarray] = {}
+        self._kept: dict[int, KeptVersion] = {}
         self._last: dict[int, int] = {}
         self._bytes = 0
 
-    def keep(self, merged: ProgramStep, flat: np.ndarray) -> None:
-        """Keep a copy; drop the oldest ones beyond the limit, but never the last one of a fragment."""
+    def keep(self, merged: ProgramStep, flat: np.ndarray, eval_params: np.ndarray | None = None) -> None:
+        """Keep a version; drop the oldest ones beyond the limit, but never the last one of a fragment."""
         known = self._kept.pop(merged.event, None)
         self._bytes -= 0 if known is None else known.nbytes
-        copy = flat.copy()  # later merges overwrite the syncer's slot
-        copy.setflags(write=False)  # callers get this very array
-        self._kept[merged.event] = copy
-        self._bytes += copy.nbytes
+        theta = flat.copy()  # later merges overwrite the syncer's slot
+        version = KeptVersion(theta, theta if eval_params is None else eval_params)
+        for array in version:
+            array.setflags(write=False)  # callers get this very array
+        self._kept[merged.event] = version
+        self._bytes += version.nbytes
         self._last[merged.record.fragment] = merged.event
         if self._bytes > self._limit:
             self._let_go()
@@ -102,14 +126,14 @@ class VersionCache:
                 events = list(checkpoints.get(r.value, events))
         return events
 
-    def weights(self, merge: int) -> list[np.ndarray] | None:
-        """Return the fragments (size,) just after a merge, read-only; None if some are not kept."""
+    def weights(self, merge: int) -> list[KeptVersion] | None:
+        """Return the fragments just after a merge, read-only; None if some are not kept."""
         fragments = []
         for p, event in enumerate(self.made_by(merge)):
-            flat = self._kept.get(event) if event >= 0 else self._given[event][p]
-            if flat is None:
+            version = self._kept.get(event) if event >= 0 else self._given[event][p]
+            if version is None:
                 return None
-            fragments.append(flat)
+            fragments.append(version)
         return fragments
 
 
@@ -138,7 +162,8 @@ class _Pass:
 
     def keep_last(self) -> None:
         merged = self.execution.merges[self.execution.syncer.merges - 1]
-        self.kept.keep(merged, self.execution.syncer.arithmetic.theta(merged.record.fragment))
+        arithmetic, p = self.execution.syncer.arithmetic, merged.record.fragment
+        self.kept.keep(merged, arithmetic.theta(p), arithmetic.eval_params(p))
 
     def first_difference(self) -> str:
         first = self.execution.findings.first
@@ -238,7 +263,7 @@ class Replayed:
         return self.report.verify()
 
     def flat_weights(self, merge: int | None = None) -> list[np.ndarray]:
-        """Return the global weights just after a merge, by fragment.
+        """Return the global weights just after a merge, by fragment; of an averaging optimiser, its training params.
 
         They are recomputed from the nearest checkpoint before it, and compared with the tape from there on. In
         another environment than the run's they may be an `approximation`.
@@ -260,14 +285,24 @@ class Replayed:
         TapeError
             There is no such merge.
         """
-        return self._final_report().final if merge is None else self._weights_after(merge)[0]
+        if merge is None:
+            return self._final_report().final
+        return [version.theta for version in self._weights_after(merge)[0]]
+
+    def judged_after(self, merge: int) -> list[np.ndarray]:
+        """Return the fragments (size,) at which the run is evaluated just after a merge; see `flat_weights`."""
+        return [version.judged for version in self._weights_after(merge)[0]]
 
     def weights(self, merge: int | None = None) -> dict[str, np.ndarray]:
-        """Return the global weights just after a merge by tensor name, float32; see `flat_weights`."""
+        """Return the global weights just after a merge by tensor name, float32; see `flat_weights`.
+
+        Of an optimiser that averages they are its evaluation params.
+        """
         if merge is None:
             return dict(self._final_report().weights())
-        flats, execution = self._weights_after(merge)
-        return with_frozen(tensors_by_name(execution.fragmentation, flats), execution.frozen)
+        versions, execution = self._weights_after(merge)
+        tensors = tensors_by_name(execution.fragmentation, [version.judged for version in versions])
+        return with_frozen(with_eval_offsets(tensors), execution.frozen)
 
     def close(self) -> None:
         """End worker processes, if there are any; results stay."""
@@ -308,7 +343,7 @@ class Replayed:
         self._mark(self._final_approximation)
         return report
 
-    def _weights_after(self, merge: int) -> tuple[list[np.ndarray], Execution]:
+    def _weights_after(self, merge: int) -> tuple[list[KeptVersion], Execution]:
         merge = checked_merge(merge, self._merges)
         having = (begun for begun in self._passes if begun.covers(merge) and begun.kept.weights(merge))
         chosen = next(having, None) or self._execute_up_to(merge)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from workbench import display
+from workbench.algorithms.companions import with_eval_offsets
 from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import tensors_by_name, with_frozen
 from workbench.algorithms.fragments import Fragmentation
@@ -222,7 +223,7 @@ class ReplayReport(NamedTuple):
     functions : tuple of str
         The user's functions that computed the first difference.
     final : list of arrays (size,)
-        Final weights, flat by fragment.
+        Final weights, flat by fragment. With an optimiser that averages they are the training params.
     frozen : mapping
         Frozen tensors by name, which are in no fragment.
     start : StartingPoint
@@ -243,6 +244,7 @@ class ReplayReport(NamedTuple):
     functions: tuple[str, ...] = ()
     frozen: Mapping[str, np.ndarray] = {}
     start: StartingPoint = FROM_THE_START
+    eval_params: Mapping[int, np.ndarray] = {}  # final ones (size,) of an averaging outer optimiser, by fragment
 
     def __repr__(self) -> str:
         """Return one line, without the weights."""
@@ -298,9 +300,14 @@ class ReplayReport(NamedTuple):
             raise ReplayDiffers(f"{self.verdict}; first difference: {self.first_difference}")
         return self
 
+    @property
+    def judged(self) -> list[np.ndarray]:
+        """Final fragments (size,) at which the run is evaluated."""
+        return [self.eval_params.get(p, theta) for p, theta in enumerate(self.final)]
+
     def weights(self) -> Mapping[str, np.ndarray]:
-        """Final weights by tensor name, float32."""
-        return with_frozen(tensors_by_name(self.fragmentation, self.final), self.frozen)
+        """Final weights by tensor name, float32; of an optimiser that averages, its evaluation params."""
+        return with_frozen(with_eval_offsets(tensors_by_name(self.fragmentation, self.judged)), self.frozen)
 
     def to_json(self) -> dict[str, Any]:
         """Return the data of ``workbench replay --json``."""
@@ -350,6 +357,7 @@ def report_of(done: Execution, environment: Sequence[str] = ()) -> ReplayReport:
         bit_exact = False
     elif steps + compared > 0:
         bit_exact = True
+    eval_params = {p: syncer.arithmetic.eval_params(p) for p in range(done.fragmentation.fragments)}
     return ReplayReport(
         bit_exact=bit_exact,
         merges=skipped + len(merges),
@@ -365,4 +373,5 @@ def report_of(done: Execution, environment: Sequence[str] = ()) -> ReplayReport:
         functions=() if first is None else _functions(first, done),
         frozen=done.frozen,
         start=done.start,
+        eval_params={p: flat for p, flat in eval_params.items() if flat is not None},
     )

@@ -338,6 +338,7 @@ class ReplayedSyncer:
             progress=d.get("progress", ()),
             step=d.get("step"),
             elapsed=d.get("elapsed"),
+            keeps_eval_params="eval_digest" in d,
         )
         if self.before_merge is not None:
             self.before_merge(step, rows, settings)

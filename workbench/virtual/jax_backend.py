@@ -149,7 +149,7 @@ class JaxBackend(PayloadStore):
         if isinstance(self.snapshots, DiskCheckpointStore):
             self.snapshots.clear()
         last = next(filter(_can_finish, self.learners.values()), self._last_to_leave)
-        self.program.finish(self.current, None if last is None else last.trainer)
+        self.program.finish(self.judged(), None if last is None else last.trainer)
 
     def suspend_scripts(self) -> None:
         """End the learners' copies of a script, and keep their states. Only a deep copy can compute then."""
@@ -363,8 +363,13 @@ class JaxBackend(PayloadStore):
         facts: dict[str, Any] = self.snapshots.manifest(snapshot)["learners"][str(learner)]["facts"]
         return facts
 
+    def judged(self) -> list[np.ndarray]:
+        """Return the committed fragments (size,) at which the run is evaluated, and with which it ends."""
+        averaged = [self.syncer.eval_params(p) for p in range(len(self.current))]
+        return [theta if flat is None else flat for theta, flat in zip(self.current, averaged, strict=True)]
+
     def evaluate(self) -> ValidationScores | None:
-        return self.program.scores(self.current) if self.program.evaluates else None
+        return self.program.scores(self.judged()) if self.program.evaluates else None
 
     def digest(self) -> int:
         """Return the xxh3-64 of the committed weights in the order of the fragments."""

@@ -31,6 +31,7 @@ DID = {
 OF = {
     "digest": "outcome (hash)",
     "detail.outer_digest": "state of the outer optimiser (hash)",
+    "detail.eval_digest": "evaluation params of the outer optimiser (hash)",
     "detail.norm": "norm of the outer gradient",
     "detail.weights": "weights of the learners",
     "detail.weights_rule": "rule of weights",
@@ -87,7 +88,7 @@ def _value_text(value: Any) -> str:
     return text if len(text) <= 60 else f"{text[:57]}…"
 
 
-_FOLLOWING = ("digest", "detail.outer_digest", "detail.norm", "detail.digests", "detail.weights")
+_FOLLOWING = ("digest", "detail.outer_digest", "detail.eval_digest", "detail.norm", "detail.digests", "detail.weights")
 
 
 class Divergence(NamedTuple):

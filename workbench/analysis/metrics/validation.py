@@ -32,6 +32,7 @@ from workbench.analysis.tables import (
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.tape.causality.rollbacks import is_undone
+from workbench.tape.eval_digests import merges_judged_alike
 
 AXES = ("tokens_processed", "tokens_merged", "time_s", "merges", "rounds", "bytes_sent")
 """Costs that a loss may be plotted against."""
@@ -179,7 +180,8 @@ def common_merges(run: xr.DataTree, other: xr.DataTree) -> int:
     same = np.ones(length, bool)
     for name in ("digest", "fragment", "epoch"):
         same &= mine[name][:length] == theirs[name][:length]
-    return length if same.all() else int(np.argmin(same))
+    shared = length if same.all() else int(np.argmin(same))
+    return merges_judged_alike(run, other, shared)
 
 
 def curve_of(tables: Tables) -> dict[str, Array]:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 
-from workbench.algorithms.fragment_slots import FragmentSlots, read_slots
+from workbench.algorithms.fragment_slots import FragmentSlots, RuleMemory, read_judged, read_slots
 from workbench.datasets import corpus_of
 from workbench.engine.processes import child
 from workbench.engine.processes.arguments import ProcessArguments
@@ -68,6 +68,7 @@ class Evaluator:
         self.run = run
         self.config = read_config(run)
         self.sizes = fragmentation_of(self.config, run).sizes
+        self._memory = RuleMemory(RunFolder(run).memory)
 
     @cached_property
     def _program(self) -> Program:
@@ -100,13 +101,13 @@ class Evaluator:
         }
 
     def weights(self, versions: list[int]) -> list[np.ndarray] | None:
-        """Return copies (size,) of exactly these versions, None if one is gone."""
+        """Return copies (size,) of the params at which exactly these versions are judged, None if one is gone."""
         if not any(versions):
             return load_initial(self.run, self.sizes)
         fragments = []
-        for slots, version in zip(self._slots, versions, strict=True):
-            values = np.empty(slots.theta.shape[1], np.float32)
-            if not slots.read(version, values):
+        for p, (slots, version) in enumerate(zip(self._slots, versions, strict=True)):
+            values = read_judged(slots, self._memory, p, version)
+            if values is None:
                 return None
             fragments.append(values)
         return fragments

@@ -5,6 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
+from workbench.algorithms.companions import with_eval_offsets
 from workbench.algorithms.flat_tensors import tensors_by_name, with_frozen
 from workbench.tape.checkpoints.weights import RunWeights, save_tensors, write_safetensors
 from workbench.training.learner_arithmetic import LearnerArithmetic
@@ -16,11 +17,12 @@ def save_orphan(arithmetic: LearnerArithmetic, run_id: str, step: int, parent: P
     """Write params and opt_state to a new private folder in ``parent``; return the file of the params.
 
     That file is a model export, so ``--model FILE`` starts a run from it. The leaves of opt_state are numbered in the
-    order of `jax.tree.leaves`.
+    order of `jax.tree.leaves`. A learner has the evaluation params of its inner optimiser, but not of the outer one.
     """
     parent.mkdir(parents=True, exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix=f"L{arithmetic.learner}-step-{step}-", dir=parent))
-    params = with_frozen(tensors_by_name(arithmetic.fragmentation, arithmetic.weights()), arithmetic.program.frozen)
+    tensors = tensors_by_name(arithmetic.fragmentation, arithmetic.weights())
+    params = with_frozen(with_eval_offsets(tensors), arithmetic.program.frozen)
     merges = sum(max(version, 0) for version in arithmetic.base_versions)
     weights = RunWeights(params, arithmetic.config, run_id, merges, f"{arithmetic.digest():016x}")
     write_safetensors(weights, folder / PARAMS_FILE)

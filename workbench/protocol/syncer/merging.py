@@ -85,6 +85,8 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
         "seed": state.fixed.seed,
         **round_.options,
     }
+    if not state.flags.keeps_eval_params:
+        settings["keeps_eval_params"] = False
     core.out.append(
         Merge(
             round_.t,

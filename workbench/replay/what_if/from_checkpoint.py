@@ -277,8 +277,7 @@ class CheckpointReplay(ScheduleReplay):
         super()._checkpoints(now, done)
         if not was_idle or self.numbers.is_idle:
             return
-        current = {(p, version): self.numbers.current[p] for p, version in enumerate(self.start.syncer.versions)}
-        self.versions.hold_only(self.start.bases | current)
+        self.versions.hold_only(self.start.bases, self.start.syncer.versions)
         for handle in payload_handles(self.machine.state):
             sent = self.numbers.payloads.get(handle)
             if isinstance(sent, InFlightContribution) and self.numbers.has_base(sent.fragment, sent.base_version):

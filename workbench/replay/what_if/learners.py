@@ -97,6 +97,11 @@ EpochFragmentVersion = tuple[int, int, int]
 """(epoch, fragment, version)."""
 
 
+def _digests_of(merged: Record) -> tuple[int, int | None]:
+    """Return the digests of a merge's Theta and of its evaluation params, which may differ alone."""
+    return merged.digest, merged.detail.get("eval_digest")
+
+
 class VersionStore:
     """Merged versions that will still be folded or evaluated, by the parent's records and programs."""
 
@@ -118,6 +123,7 @@ class VersionStore:
         )
         # Nobody writes a committed version, so these are the backend's own arrays.
         self._thetas: dict[FragmentVersion, np.ndarray] = {(p, 0): flat for p, flat in enumerate(numbers.initial)}
+        self._eval_params: dict[FragmentVersion, np.ndarray] = {}  # of those of them that have some
         self._alike: dict[FragmentVersion, bool] = {}
         self._tokens = {
             (p, version): origin.recovery.fragments[p].tokens if origin else 0
@@ -140,41 +146,51 @@ class VersionStore:
     def holds(self, p: int, version: int) -> bool:
         return (p, version) in self._thetas
 
-    def hold_only(self, thetas: Mapping[FragmentVersion, np.ndarray]) -> None:
-        """Replace the kept versions by those of a checkpoint."""
-        self._thetas = dict(thetas)
+    def hold_only(self, bases: Mapping[FragmentVersion, np.ndarray], versions: Sequence[int]) -> None:
+        """Replace the kept versions by those of a checkpoint: the current ones, and older ``bases`` for folds."""
+        self._thetas, self._eval_params = dict(bases), {}
+        for p, version in enumerate(versions):
+            self._hold_current(p, version)
+
+    def _hold_current(self, p: int, version: int) -> None:
+        self._thetas[p, version] = self.numbers.current[p]
+        self._eval_params.pop((p, version), None)
+        if (eval_params := self.numbers.syncer.eval_params(p)) is not None:
+            self._eval_params[p, version] = eval_params
 
     def shared_parts(self) -> list[object]:
         """Return what never changes, and so need not be copied."""
-        return [self._recorded, *self._thetas.values()]
+        return [self._recorded, *self._thetas.values(), *self._eval_params.values()]
 
     def park(self) -> None:
         """Move the kept versions of a large model to disk."""
-        self._thetas = dict(zip(self._thetas, move_to_disk(list(self._thetas.values())), strict=True))
+        for held in (self._thetas, self._eval_params):
+            held.update(zip(list(held), move_to_disk(list(held.values())), strict=True))
 
     def merged(self, record: Record) -> None:
         """Note a merge, and whether the parent has the same bits."""
         name, before = (record.fragment, record.version), (record.fragment, record.version - 1)
         there = self._recorded.get((self.epoch, *name))
-        self._alike[name] = there is not None and there.digest == record.digest
+        self._alike[name] = there is not None and _digests_of(there) == _digests_of(record)
         self._tokens[name] = self._tokens[before] + record.tokens
         self._recorded_tokens[name] = self._recorded_tokens[before] + (there.tokens if there is not None else 0)
 
     def keep(self, p: int, version: int) -> None:
         """Keep the current version if it will be folded or evaluated; drop versions that are no longer needed."""
-        self._thetas[p, version] = self.numbers.current[p]
+        self._hold_current(p, version)
         for name in [k for k in self._thetas if k[0] == p and k[1] <= version - VERSIONS_KEPT]:
             if self._folds[self.epoch, *name] <= 0 and self._evals[self.epoch, *name] <= 0:
                 del self._thetas[name]
+                self._eval_params.pop(name, None)
 
     def go_back(self, versions: Sequence[int]) -> None:
         """Start another epoch: these versions become current, and later merges are removed."""
         self.epoch += 1
-        for held in (self._thetas, self._alike, self._tokens, self._recorded_tokens):
+        for held in (self._thetas, self._eval_params, self._alike, self._tokens, self._recorded_tokens):
             for name in [name for name in held if name[1] > versions[name[0]]]:
                 del held[name]  # type: ignore[attr-defined]
         for p, version in enumerate(versions):
-            self._thetas[p, version] = self.numbers.current[p]
+            self._hold_current(p, version)
 
     def evaluated(self, record: Record) -> Record:
         """Return a new evaluation; the parent's if the weights are equal."""
@@ -182,7 +198,7 @@ class VersionStore:
         self._evals.subtract((self.epoch, *name) for name in names)
         if all(self._alike.get((p, version), version <= self._inherited[p]) for p, version in names):
             return record
-        scores = self.numbers.program.scores([self._thetas[name] for name in names])
+        scores = self.numbers.program.scores([self._eval_params.get(name, self._thetas[name]) for name in names])
         record = msgspec.structs.replace(record, value=scores.loss, detail={**record.detail, **scores.detail})
         if all(self._tokens[name] == self._recorded_tokens[name] for name in names):
             return record

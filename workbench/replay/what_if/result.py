@@ -26,6 +26,7 @@ from workbench.replay.what_if.parent import ParentRun
 from workbench.tape import Input, create_run_folder, open_tape
 from workbench.tape.branch import share_past
 from workbench.tape.errors import is_full, no_room
+from workbench.tape.eval_digests import merges_judged_alike
 from workbench.tape.run_files import folder_of
 from workbench.tape.run_folder import RunFolder
 from workbench.training.program import run_header
@@ -226,9 +227,11 @@ def numbers_of(tape: xr.DataTree) -> dict[str, Any]:
 
 def have_equal_weights(parent: xr.DataTree, child: xr.DataTree) -> bool:
     """Return whether two runs start from the same weights, and all their merges give the same bits."""
-    return parent.attrs.get("initial_digest") == child.attrs.get("initial_digest") and all(
+    trains_alike = parent.attrs.get("initial_digest") == child.attrs.get("initial_digest") and all(
         parent["merges"][name].variable.equals(child["merges"][name].variable) for name in ("fragment", "digest")
     )
+    merges = parent["merges"]["digest"].size
+    return trains_alike and merges_judged_alike(parent, child, merges) == merges
 
 
 def words_of(record: Record, event: int, began_ns: int) -> str:

@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from workbench.algorithms.digest import digest
-from workbench.algorithms.fragment_slots import FragmentSlots, RuleMemory, read_slots
+from workbench.algorithms.eval_memory import split_eval_params
+from workbench.algorithms.fragment_slots import EVAL, FragmentSlots, RuleMemory, read_judged, read_slots
 from workbench.config import RunConfig, from_toml, registry, to_toml
 from workbench.config.combinations import WHOLE, has_rows
 from workbench.config.keys import resolve_options
@@ -387,7 +388,16 @@ def slots_are_whole(run: ResumableRun) -> bool:
     if not any(run.versions) and not run.folder.slots.exists():
         return True
     slots = slots_of(run)
-    return slots is not None and all(map(_holds, slots, run.versions, run.digests)) and _memory_is_whole(run)
+    if slots is None or not all(map(_holds, slots, run.versions, run.digests)):
+        return False
+    return _memory_is_whole(run) and _eval_params_are_whole(run, slots)
+
+
+def _eval_params_are_whole(run: ResumableRun, slots: list[FragmentSlots]) -> bool:
+    """Return whether the evaluation params that the slots name, which lie in other files, are intact."""
+    memory = RuleMemory(run.folder.memory)
+    averaged = [p for p, fragment in enumerate(slots) if fragment.header[:, EVAL].any()]
+    return all(read_judged(slots[p], memory, p, run.versions[p]) is not None for p in averaged)
 
 
 def _memory_is_whole(run: ResumableRun) -> bool:
@@ -397,7 +407,9 @@ def _memory_is_whole(run: ResumableRun) -> bool:
     memory = RuleMemory(run.folder.memory)
     fragments = run.history.syncer.fragments
     return all(
-        digest(memory.get(p, version)) == fragments[p].rows_digest for p, version in enumerate(run.versions) if version
+        digest(split_eval_params(memory.get(p, version))[1]) == fragments[p].rows_digest
+        for p, version in enumerate(run.versions)
+        if version
     )
 
 

@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from workbench.algorithms.companions import with_eval_offsets, without_companions
 from workbench.algorithms.digest import digest, digest_of_weights
+from workbench.algorithms.eval_memory import judged_at
 from workbench.algorithms.flat_tensors import assemble, with_frozen
 from workbench.config import RunConfig, from_toml, to_toml
 from workbench.config.hf.pretrained import EXPORT_FORMAT
@@ -42,6 +44,7 @@ class RunWeights(NamedTuple):
     """Global weights of a run after ``merges`` merges: float32 by name, and the digest that ``train`` prints.
 
     ``params`` include frozen tensors, and the further names of a script's tied ones; the digest is of the others.
+    If an optimiser averages, ``params`` are its evaluation params, and the digest is still of the training params.
     """
 
     params: dict[str, np.ndarray]
@@ -63,15 +66,25 @@ class RunWeights(NamedTuple):
 
 
 def run_weights(
-    header: Mapping[str, Any], flats: Sequence[np.ndarray], merges: int, frozen: Mapping[str, np.ndarray] | None = None
+    header: Mapping[str, Any],
+    flats: Sequence[np.ndarray],
+    merges: int,
+    frozen: Mapping[str, np.ndarray] | None = None,
+    judged: Sequence[np.ndarray] | None = None,
 ) -> RunWeights:
     """Return named weights from a run's header and its flat fragments, float32 (size,) each.
 
-    Without ``frozen``, the run's frozen tensors are made from its configuration, as a replay makes them.
+    Without ``frozen``, the run's frozen tensors are made from its configuration, as a replay makes them. With
+    ``judged``, the fragments at which the run is evaluated, the params are the evaluation params of its outer and inner
+    optimiser. Otherwise they are the training params.
     """
     if frozen is None:
         frozen = _recomputed_frozen(header)
-    params = with_frozen(assemble(flats, header["manifest"]), frozen)
+    if judged is None:
+        tensors = without_companions(assemble(flats, header["manifest"]))
+    else:
+        tensors = with_eval_offsets(assemble(judged, header["manifest"]))
+    params = with_frozen(tensors, frozen)
     tied = (header.get("script") or {}).get("tied", {})  # a strict load_state_dict needs a tied tensor's every name
     params = with_frozen(params, {alias: params[name] for alias, name in tied.items()})
     return RunWeights(params, from_toml(header["config"]), header["run_id"], merges, digest_of_weights(flats))
@@ -88,14 +101,21 @@ def _recomputed_frozen(header: Mapping[str, Any]) -> dict[str, np.ndarray]:
 
 
 def with_counters(
-    weights: RunWeights, header: Mapping[Any, Any], run: Path | None, snapshot: int | None = None
+    weights: RunWeights,
+    judged: Sequence[np.ndarray],
+    header: Mapping[Any, Any],
+    run: Path | None,
+    snapshot: int | None = None,
 ) -> RunWeights:
-    """Return the weights with a learner's values of the integer buffers that a script's training changes."""
+    """Return the weights with a learner's values of the integer buffers that a script's training changes.
+
+    ``judged`` are the fragments (size,) with which the script left its loop, whose digest names its last buffers.
+    """
     if not (names := (header.get("script") or {}).get("counters")):
         return weights
     from workbench.training.script.side_state import stored_counters
 
-    counters = {} if run is None else stored_counters(run, weights.digest, snapshot)
+    counters = {} if run is None else stored_counters(run, digest_of_weights(judged), snapshot)
     if not counters:
         logger.warning("%s has its first values: the run stores neither its script's end nor a checkpoint", names[0])
     aliases = {alias: counters[name] for alias, name in header["script"]["tied"].items() if name in counters}
@@ -158,9 +178,10 @@ def _read_merge_log(folder: RunFolder, fragments: int, checkpoint: int | None) -
     return MergeLog(folder.journal, fragments, until=checkpoint)
 
 
-def stored_weights(run: str | Path, snapshot: int | None = None) -> RunWeights:
+def stored_weights(run: str | Path, snapshot: int | None = None, averaged: bool = True) -> RunWeights:
     """Return the weights after the last merge, or those of a checkpoint. The run may be running.
 
+    ``averaged`` chooses the evaluation params of an optimiser that averages, and not its training params.
     `TapeError` if they are not stored, or differ from the recorded digests.
     """
     folder = open_run_folder(run)
@@ -171,9 +192,11 @@ def stored_weights(run: str | Path, snapshot: int | None = None) -> RunWeights:
         raise TapeError(f"{folder.path} has no weights: it is an imported log or a simulated cluster")
     log = _read_merge_log(folder, from_toml(header["config"]).fragments, snapshot)
     if snapshot is None:
-        flats, source = _read_current(folder, header, log), folder.slots
+        (flats, judged), source = _read_current(folder, header, log), folder.slots
     else:
-        flats, source = _read_checkpoint(folder, snapshot, log), folder.snapshots / str(snapshot)
+        (flats, judged), source = _read_checkpoint(folder, snapshot, log), folder.snapshots / str(snapshot)
+    if averaged and judged is None:
+        raise TapeError(f"the evaluation params in {folder.memory} are missing or damaged; {RECOMPUTE}")
     recorded = log.current if snapshot is None else log.checkpoints[snapshot]
     try:
         frozen = recorded_frozen(folder.path, header)
@@ -183,8 +206,9 @@ def stored_weights(run: str | Path, snapshot: int | None = None) -> RunWeights:
     for fragment, (version, expected) in enumerate(recorded):
         if digest(flats[fragment]) != (expected if version else initial[fragment]):
             raise TapeError(f"{source} is damaged: fragment {fragment} differs from its recorded hash; {RECOMPUTE}")
-    weights = run_weights(header, flats, sum(version for version, _ in recorded), frozen)
-    return with_counters(weights, header, folder.path, snapshot)
+    merges = sum(version for version, _ in recorded)
+    weights = run_weights(header, flats, merges, frozen, judged if averaged else None)
+    return with_counters(weights, judged or flats, header, folder.path, snapshot)
 
 
 def final_params(tape: xr.DataTree) -> dict[str, np.ndarray] | None:
@@ -217,24 +241,52 @@ def _copy(slots: Sequence[FragmentSlots], versions: Sequence[int]) -> list[np.nd
     return flats if all(copied) else None
 
 
-def _read_current(folder: RunFolder, header: dict[str, Any], log: MergeLog) -> list[np.ndarray]:
+class _StoredFragments(NamedTuple):
+    """Fragments (size,) at which a run trains, and at which it is judged; the latter None if they are damaged."""
+
+    thetas: list[np.ndarray]
+    judged: list[np.ndarray] | None
+
+
+def _copy_judged(
+    folder: RunFolder, slots: Sequence[FragmentSlots], versions: Sequence[int], thetas: list[np.ndarray]
+) -> list[np.ndarray] | None:
+    """Return the fragments at which these versions are judged; None if some are gone or damaged."""
+    from workbench.algorithms.fragment_slots import RuleMemory, read_judged
+
+    memory, judged = RuleMemory(folder.memory), []
+    for p, version in enumerate(versions):
+        flat = read_judged(slots[p], memory, p, version, thetas[p])
+        if flat is None:
+            return None
+        judged.append(flat)
+    return judged
+
+
+def _read_current(folder: RunFolder, header: dict[str, Any], log: MergeLog) -> _StoredFragments:
     slots = _open_slots(folder, header, len(log.current))
     for _ in range(READS_MAX):
-        if flats := _copy(slots, [version for version, _ in log.current]):
-            return flats
-        if not log.catch_up():
+        versions = [version for version, _ in log.current]
+        flats = _copy(slots, versions)
+        judged = flats and _copy_judged(folder, slots, versions, flats)
+        if not judged and log.catch_up():
+            continue
+        if flats is None:
             raise TapeError(f"{folder.slots} is damaged: it lacks a version that the journal names; {RECOMPUTE}")
+        return _StoredFragments(flats, judged)
     raise TapeError(f"{folder.path} merges faster than its weights can be copied; export a checkpoint (--checkpoint N)")
 
 
-def _read_checkpoint(folder: RunFolder, number: int, log: MergeLog) -> list[np.ndarray]:
+def _read_checkpoint(folder: RunFolder, number: int, log: MergeLog) -> _StoredFragments:
     try:
         arrays = read_part(folder.snapshots, number, SYNCER)
     except CheckpointDamaged as error:
         raise TapeError(str(error)) from error
     if number not in log.checkpoints:
         raise TapeError(f"checkpoint {number} of {folder.path} is not recorded as complete")
-    return [arrays[f"theta/{fragment}"].copy() for fragment in range(len(log.current))]
+    thetas = [arrays[f"theta/{p}"].copy() for p in range(len(log.current))]
+    memories = [arrays.get(f"outer/{p}/memory", np.zeros(0, np.uint8)).data for p in range(len(thetas))]
+    return _StoredFragments(thetas, list(map(judged_at, thetas, memories)))
 
 
 def _initial_digests(
