@@ -22,7 +22,7 @@ LIMITS = {"low": 0.25, "names": ("a", "b"), "none": None, "inf": float("inf")}
 TABLE = np.arange(6, dtype=np.float32).reshape(2, 3)
 LOG = io.StringIO()
 LOCK = threading.Lock()
-BIG = np.zeros(100_000)
+BIG = np.broadcast_to(0.0, 10**12)
 
 
 def half(x: Any) -> Any:
@@ -89,7 +89,7 @@ def counts(v: Any, w: Any, state: Any) -> Any:
     [
         (uses_file, r"LOG, .*open file"),
         (uses_lock, r"LOCK, .*lock,"),
-        (uses_much, r"BIG, .*array.* 100,000 "),
+        (uses_much, r"BIG, .* 8,000.0 GB"),
         (counts, r"counts changes .*COUNT"),
         (lambda v, w, state: LOG.read(), r"a lambda uses LOG"),
         (len, "allowed: a function"),
@@ -98,18 +98,6 @@ def counts(v: Any, w: Any, state: Any) -> Any:
 def test_a_function_that_cannot_be_stored_is_refused_by_name(function: Callable[..., Any], message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         RunConfig().set(merge=function)
-
-
-def test_an_array_on_a_device_is_refused_by_name() -> None:
-    import jax.numpy as jnp
-
-    weights = jnp.ones(3)
-
-    def scaled(v: Any, w: Any, state: Any) -> Any:
-        return v[0] * weights
-
-    with pytest.raises(ConfigError, match=r"scaled .*weights, .*device"):
-        RunConfig().set(merge=scaled)
 
 
 def test_a_function_in_a_file_is_the_same_wherever_it_stands(tmp_path: Path) -> None:

@@ -157,11 +157,16 @@ def test_field_markers_private_members_and_custom_derivatives_are_stored(setup, 
         "jax.random.key(K)",
     ],
 )
-def test_an_object_of_a_library_is_refused_only_if_its_source_gives_another(value):
+def test_an_object_of_a_library_in_a_class_is_stored_as_it_is_unless_it_draws_numbers(value):
     cells = f"import pathlib, random, re\nK = 1\nclass Options:\n  x = {value}", RULES[0].format(factor="bool(Options)")
     assert stored_call(rule_of(*cells)).tolist() == (W @ V).tolist()
-    with pytest.raises(wb.ConfigError, match=r"Options\.x"):
-        stored_call(rule_of(*cells, "K = 2"))
+    rule = rule_of(*cells, "K = 2")
+    if "Random" in value:
+        with pytest.raises(wb.ConfigError, match=r"Options\.x"):
+            stored_call(rule)
+    else:
+        stored = registry.function_of("aggregators", registry.custom_part(rule))
+        assert repr(stored.__globals__["Options"].x) == repr(rule.__globals__["Options"].x)
 
 
 @pytest.mark.parametrize("head", ["@dataclasses.dataclass\nclass Options", "class Options(typing.NamedTuple)"])

@@ -10,13 +10,11 @@ from workbench.config import registry
 from workbench.config.aliases import documented_key, nearest, word_of
 from workbench.config.calling import CTX
 from workbench.config.custom_code.inspection import signature_of
+from workbench.config.registry import FINISHED as FINISHED
+from workbench.config.registry import FINISHED_BY as FINISHED_BY
 from workbench.errors import ConfigError
 
 OPTIMIZER, SCHEDULE = "inner.optimizer", "inner.schedule"
-FINISHED = "optax_optimizer"
-"""Name of the part that rebuilds a finished optimiser, such as ``optax.adam(1e-3)``."""
-FINISHED_BY = f"{FINISHED}_from_"
-"""Start of the name of a function that takes no learning rate, so that the setting tells without executing it."""
 EXAMPLES = {
     OPTIMIZER: "def optimizer(learning_rate): return optax.lion(learning_rate)",
     SCHEDULE: "def schedule(step): return 1e-3 / (1 + step)",
@@ -34,7 +32,7 @@ def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
         registry.refuse_file_name(key, value)
         word = word_of(value.strip(), built_in)
         return word if word in built_in else _from_text(key, built_in, value.strip())
-    if key == OPTIMIZER and hasattr(value, "update"):
+    if key == OPTIMIZER and registry.is_optimizer(value):
         return str(registry.rebuilt_part(value, FINISHED))
     if key == OPTIMIZER and (names := [name for name, factory in optax_optimizers().items() if factory is value]):
         return _from_text(key, built_in, names[0])

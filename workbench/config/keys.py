@@ -14,7 +14,7 @@ import types
 from collections.abc import Callable, Mapping
 from typing import Any, get_type_hints
 
-from workbench.config import inner_optimizers, outer_schedule, registry
+from workbench.config import examples, inner_optimizers, outer_schedule, registry
 from workbench.config.aliases import (
     ALIASES,
     documented_key,
@@ -213,10 +213,12 @@ def convert(key: str, value: Any) -> Any:
         value = join_paths(value)
     if key == "model.frozen" and isinstance(value, list | tuple) and all(isinstance(glob, str) for glob in value):
         value = ",".join(value)
+    if key == examples.KEY and examples.is_examples(value):
+        return examples.complete(value)
     if key == outer_schedule.KEY:
         if outer_schedule.is_schedule(value):
             return outer_schedule.complete(value)
-    elif setting.slot and (callable(value) or isinstance(value, str | tuple)):
+    elif setting.slot and (callable(value) or isinstance(value, str | tuple) or registry.is_optimizer(value)):
         if key in (inner_optimizers.OPTIMIZER, inner_optimizers.SCHEDULE):
             return inner_optimizers.complete(key, setting.choices, value)
         return registry.complete(setting.slot, key, value)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from workbench.config import examples
 from workbench.config.aliases import documented_key, each_setting, known_key, with_known_keys, word_of
 from workbench.config.attention import XLA, depends_on_device
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
@@ -59,7 +60,7 @@ from workbench.config.methods import (
 )
 from workbench.config.placeholders import AS_TEXT, PLACEHOLDERS, placeholder_keys
 from workbench.config.presets import PRESETS
-from workbench.config.registry import from_file
+from workbench.config.registry import from_file, is_optimizer
 from workbench.config.schema import RunConfig
 from workbench.config.script_limits import refuse_ignored
 from workbench.config.script_trust import trust_command
@@ -396,18 +397,30 @@ def asked(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _as_asked(values: Mapping[str, Any]) -> dict[str, Any]:
-    return _by_key({key: from_file(value) for key, value in values.items()})
+    return _by_key({key: from_file(value, _is_part) for key, value in values.items()})
+
+
+def _is_part(value: Any) -> bool:
+    return callable(value) or is_optimizer(value) or examples.is_examples(value)
 
 
 def _by_key(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return typed values by dotted key, with ``model=`` and ``data=`` under the keys that they stand for."""
-    values = _with_typed_command(values)
+    values = {key: _kept_examples(key, value) for key, value in _with_typed_command(values).items()}
     whole = {
         key
         for key, value in values.items()
         if key in NAMED_BY and (callable(value) or isinstance(value, str | tuple | list | Path))
     }
     return _typed({key_of(key, value) if key in whole else key: value for key, value in values.items()})
+
+
+def _kept_examples(key: str, value: Any) -> Any:
+    """Replace examples in memory by their stored part, before a dict of arrays is read as a group of settings."""
+    if key == "data" and isinstance(value, Mapping) and value.keys() & {"own", "custom"}:
+        return {name: _kept_examples(f"data.{name}", member) for name, member in value.items()}
+    is_data = key in ("data", "data.custom", examples.KEY)
+    return examples.complete(value) if is_data and examples.is_examples(value) else value
 
 
 def _with_typed_command(values: Mapping[str, Any]) -> Mapping[str, Any]:

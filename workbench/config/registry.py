@@ -17,9 +17,15 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from workbench.config import examples
 from workbench.config.aliases import documented_key, unquoted_numbers, word_of
 from workbench.config.calling import ARGUMENTS, can_call, is_state_or_context
+from workbench.config.custom_code.array_files import ARRAYS as ARRAYS
+from workbench.config.custom_code.array_files import array_folders as array_folders
+from workbench.config.custom_code.array_files import folders_with_arrays as folders_with_arrays
+from workbench.config.custom_code.array_files import look_in as look_in
 from workbench.config.custom_code.capture import capture_function, capture_functions, capture_optax, part_name
+from workbench.config.custom_code.capture import is_optimizer as is_optimizer
 from workbench.config.custom_code.inspection import CELL, ORIGIN, innermost, signature_of
 from workbench.config.custom_code.loading import from_file as from_file
 from workbench.config.custom_code.loading import instance_of
@@ -30,6 +36,7 @@ from workbench.config.custom_code.sources import changed_files as changed_files
 from workbench.config.custom_code.sources import digest_of as digest_of
 from workbench.config.custom_code.sources import keep_source as keep_source
 from workbench.config.custom_code.sources import known as known
+from workbench.config.custom_code.sources import later_arrays as later_arrays
 from workbench.config.custom_code.sources import line_of as line_of
 from workbench.config.custom_code.sources import own_names as own_names
 from workbench.config.custom_code.sources import refuse_untrusted
@@ -41,6 +48,10 @@ from workbench.config.custom_code.sources import trusted as trusted
 from workbench.errors import ConfigError
 
 PACKAGE = "workbench.algorithms"
+FINISHED = "optax_optimizer"
+"""Name of the part that rebuilds a finished inner optimiser, such as ``optax.adam(1e-3)``."""
+FINISHED_BY = f"{FINISHED}_from_"
+"""Start of the name of an inner optimiser that takes no learning rate, so that its setting tells that."""
 
 
 def _literal(value: Any) -> str:
@@ -147,7 +158,7 @@ def complete(folder: str, key: str, value: Any) -> str:
 
     Missing options get their defaults, so that the tape has all of them.
     """
-    if callable(value) or isinstance(value, tuple):
+    if callable(value) or isinstance(value, tuple) or is_optimizer(value):
         part = custom_part(value)
         if callable(value):
             _check_arguments(folder, value)
@@ -207,7 +218,7 @@ def custom_part(function: Any, prefix: str = "") -> PartSpec:
     For several functions, such as ``(init, loss)``, and for an optax optimiser, it is a function that returns them.
     Options have defaults that are numbers, text or truth values. A ``prefix`` goes before a function's name.
     """
-    if hasattr(function, "update") and not callable(function):
+    if is_optimizer(function):
         return rebuilt_part(function, "optimizer")
     if isinstance(function, tuple):
         return PartSpec("own", {}, keep_source(capture_functions(function, "own")))
@@ -224,8 +235,12 @@ def custom_part(function: Any, prefix: str = "") -> PartSpec:
                 )
     name = part_name(function)
     if prefix:
-        source += f"\n\n{ORIGIN}{CELL}, line 1\n{prefix}{name} = {name}\n"
+        source = _with_prefix(source, name, prefix)
     return PartSpec(prefix + name, options, keep_source(source))
+
+
+def _with_prefix(source: str, name: str, prefix: str) -> str:
+    return f"{source}\n\n{ORIGIN}{CELL}, line 1\n{prefix}{name} = {name}\n"
 
 
 def rebuilt_part(value: Any, name: str) -> PartSpec:
@@ -241,11 +256,29 @@ def admit(trusted: Any, sources: Mapping[str, str], texts: Iterable[str]) -> Non
     """
     if trusted is True:
         trust(sources)
-    elif trusted:
-        several = isinstance(trusted, list | tuple) and not hasattr(trusted, "update")
-        for function in trusted if several else [trusted]:
-            custom_part(function)
+    elif _is_only_examples(trusted) or trusted:
+        several = isinstance(trusted, list | tuple) and not is_optimizer(trusted) and not _is_only_examples(trusted)
+        for value in trusted if several else [trusted]:
+            _trust_value(value)
     refuse_untrusted(texts)
+
+
+def _is_only_examples(value: Any) -> bool:
+    """Return whether a value is examples in memory, and no list of things to trust that has some among them."""
+    has_parts = isinstance(value, list | tuple) and any(callable(member) or is_optimizer(member) for member in value)
+    return not has_parts and examples.is_examples(value)
+
+
+def _trust_value(value: Any) -> None:
+    """Keep each text under which a run may have stored a function, an optimiser or examples."""
+    if _is_only_examples(value):
+        examples.complete(value)
+        return
+    part = custom_part(value)
+    if is_optimizer(value):
+        rebuilt_part(value, FINISHED)
+    elif callable(value):
+        keep_source(_with_prefix(trusted()[part.digest], part.name, FINISHED_BY))
 
 
 def function_of(folder: str, part: PartSpec) -> Callable[..., Any]:

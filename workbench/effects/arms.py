@@ -62,6 +62,7 @@ class EffectJob(NamedTuple):
     files: UserFiles  # those that its arms rest on
     drafts: str = ""  # folder in which arms tell how far they are
     unrestored: str | None = None  # result of `ArmTrainer.restore_script`, if another process has it
+    array_folders: tuple[str, ...] = ()  # with the arrays of that code
 
     @property
     def has_late_fork(self) -> bool:
@@ -74,6 +75,7 @@ class ArmTrainer:
 
     def __init__(self, job: EffectJob) -> None:
         registry.trust(job.sources)
+        registry.look_in(job.array_folders)
         self.job = job
         self._planner = Planner(open_tape(job.run), job.run, job.events, job.checkpoint)
         self._programs: dict[RunConfig, Program] = {}

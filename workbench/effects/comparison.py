@@ -186,6 +186,7 @@ def comparison_of(planner: Planner, question: WhatIfQuestion, horizon: int | Non
         measured=_model_of_time(plan.parent),
         sources=registry.trusted(),
         files=_files_of(plan),
+        array_folders=registry.array_folders(),
     )
     return PairedComparison(plan, job, read_pairs(Path(job.run), design.key))
 

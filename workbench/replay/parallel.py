@@ -67,6 +67,7 @@ class WorkerSetup(NamedTuple):
     sources: dict[str, str]  # trusted functions of the user, by digest
     run: Path | None = None  # folder with the run's tokenizer and default corpus
     start: CheckpointStart | None = None  # with the states of its learners
+    array_folders: tuple[str, ...] = ()  # with the arrays of the user's functions
 
 
 class WorkerCapture(NamedTuple):
@@ -146,6 +147,7 @@ class ReplayWorker:
 
     def __init__(self, connection: Connection, task: WorkerSetup) -> None:
         registry.trust(task.sources)
+        registry.look_in(task.array_folders)
         config = from_toml(task.config)
         if config.script.command:
             stay_on_cpu()
@@ -374,8 +376,8 @@ def _tasks(config: RunConfig, programs: Programs, workers: int, before: np.ndarr
     for process in sorted(learners, key=lambda process: (-counts[process], process)):
         min(shares, key=lambda share: sum(counts[p] for p in share)).append(process)
     own = [{process: learners[process] for process in sorted(share)} for share in shares]
-    text, sources = to_toml(config), registry.trusted()
-    return [WorkerSetup(text, steps, before, sources, start=_start_of(programs.start, steps)) for steps in own]
+    setup = WorkerSetup(to_toml(config), {}, before, registry.trusted(), array_folders=registry.array_folders())
+    return [setup._replace(programs=steps, start=_start_of(programs.start, steps)) for steps in own]
 
 
 def _start_of(start: CheckpointStart | None, processes: Container[int]) -> CheckpointStart | None:

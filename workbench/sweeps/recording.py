@@ -19,6 +19,7 @@ from typing import NamedTuple
 import psutil
 
 import workbench
+from workbench.config.custom_code.array_files import is_array_file
 from workbench.training.validity import ARITHMETIC, CWD, UNKNOWN, changed_inputs, content_digest, software, source_files
 from workbench_loop.reads import LOG_VARIABLE, changed_ns, is_tracked, watch_files
 
@@ -146,7 +147,7 @@ class ReadTracker:
 
     def note(self, path: str, is_written: bool) -> None:
         """Take an event of `watch_files`."""
-        if not _inside_custom_part(sys._getframe(1)) or not is_tracked(path):
+        if not _inside_custom_part(sys._getframe(1)) or not is_tracked(path) or is_array_file(path):
             return
         if is_written:
             self._written.add(path)

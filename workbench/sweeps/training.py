@@ -272,6 +272,7 @@ class RunSpec(NamedTuple):
     chaos: str = ""
     identity: str = ""
     conditions: Conditions = NO_CONDITIONS
+    array_folders: tuple[str, ...] = ()
 
     @property
     def inputs(self) -> dict[str, str]:
@@ -290,7 +291,8 @@ def order_of(cell: SweepCell, out: Path, identity: str) -> RunSpec:
     faults_of(config, cell.chaos)
     needed = toml + command_digest(config.script)
     sources = tuple((digest, source) for digest, source in registry.trusted().items() if digest in needed)
-    return RunSpec(str(folder), toml, sources, cell.chaos, identity, cell.conditions)
+    folders = registry.folders_with_arrays(source for _, source in sources)
+    return RunSpec(str(folder), toml, sources, cell.chaos, identity, cell.conditions, folders)
 
 
 def result_of(order: RunSpec) -> dict[str, Any] | None:
@@ -323,6 +325,7 @@ def _load(order: RunSpec) -> tuple[RunConfig, list[str]]:
     """Prepare a worker process for a run; return its configuration, and the sources of its custom parts."""
     keep_compiled()
     registry.trust(dict(order.sources))
+    registry.look_in(order.array_folders)
     sources = registry.sources_in(order.toml)
     begin_tracking(sources)  # reading the configuration may execute them
     return from_toml(order.toml), sources

@@ -1,4 +1,4 @@
-"""Batches of a user's function (``data.custom``), and the tokens in them."""
+"""Batches of a user's function or examples (``data.custom``), and the tokens in them."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ import numpy as np
 from workbench.algorithms.digest import digest
 from workbench.algorithms.logged.collector import separate_call
 from workbench.config import RunConfig
+from workbench.config.examples import names_examples
 from workbench.config.registry import function_of, read_part
 from workbench.datasets.sampling import FreshData, data_seed
 from workbench.errors import ConfigError
 from workbench.models.numerics import numerics_of
+from workbench.training.example_batches import ExampleBatches
 
 VALIDATION = -1
 """Learner whose batches are the validation set."""
@@ -23,11 +25,12 @@ MASKS = ("loss_mask", "attention_mask")
 
 
 class CustomLoader:
-    """Counterpart of `workbench.datasets.DataLoader` for a function (seed, learner, n) that returns any pytree."""
+    """Counterpart of `workbench.datasets.DataLoader` for examples in memory, or a function (seed, learner, n)."""
 
     def __init__(self, config: RunConfig) -> None:
         self._config, self._part = config, read_part(config.data.own)
         self._source = partial(function_of("data", self._part), **self._part.options)
+        self._examples = ExampleBatches(config, self._source()) if names_examples(config.data.own) else None
 
     def _function(self, seed: int, learner: int, n: int) -> Any:
         with separate_call():
@@ -43,9 +46,12 @@ class CustomLoader:
     ) -> Any:
         """Return the batch of local step n; several micro-batches are stacked on a new leading axis.
 
-        The function decides the size of a micro-batch, so ``sequences`` has no effect.
+        A micro-batch keeps the size of the function or of ``inner.batch``, so ``sequences`` has no effect.
         """
         config = self._config
+        if self._examples is not None:
+            batch = self._examples.batch(learner, n, accumulation or config.inner.accumulation, fresh_data)
+            return self._checked_rows(batch, learner, n)
         seed = data_seed(config, fresh_data, learner, n)
         if not numerics_of(config.model).draws_micro_batches:
             return self._draw(seed, learner, n)
@@ -56,10 +62,17 @@ class CustomLoader:
         return self._combined(np.stack, micro_batches)
 
     def validation_batches(self) -> list[Any]:
+        if self._examples is not None:
+            if isinstance(rows := self._source(), np.ndarray):  # before training, and not at the step that draws one
+                self._checked_rows(rows, VALIDATION, 0)
+            batches = self._examples.validation_batches()
+            return [self._checked_rows(batch, VALIDATION, n) for n, batch in enumerate(batches, 1)]
         return [self._checked(self._config.seed, VALIDATION, n) for n in range(1, self._config.eval_batches + 1)]
 
     def validation_depends_on_seed(self) -> bool:
         """Return whether the validation batches differ from those of seed 0, or for that seed from those of seed 1."""
+        if self._examples is not None:
+            return False
         seed = self._config.seed
         try:
             return any(
@@ -91,21 +104,44 @@ class CustomLoader:
         return jax.tree.map(lambda leaf: leaf.copy() if isinstance(leaf, np.ndarray) else leaf, batch)
 
     def _checked(self, seed: int, learner: int, n: int) -> Any:
-        """Return the function's batch; JAX would read a token beyond a built-in model's embedding without an error."""
-        batch, model = self._draw(seed, learner, n), self._config.model
-        if model.own or model.kind not in ("decoder", "moe", "gpt2") or not numerics_of(model).checks_token_ids:
-            return batch
-        if not _is_token_array(batch):
-            raise ConfigError(f"{self._part.name} must return token ids (batch, context + 1) for a {model.kind}")
+        batch = self._draw(seed, learner, n)
+        if self._needs_token_ids():
+            if not _is_token_array(batch):
+                kind = self._config.model.kind
+                raise ConfigError(f"{self._part.name} must return token ids (batch, context + 1) for a {kind}")
+            self._check_vocab(batch, learner, n)
+        return batch
+
+    def _checked_rows(self, batch: Any, learner: int, n: int) -> Any:
+        """Return a batch of examples, which may be several micro-batches."""
+        if self._needs_token_ids():
+            if getattr(batch, "ndim", 0) < 2 or batch.dtype.kind not in "iu":
+                raise ConfigError(
+                    f"a {self._config.model.kind} needs data that is one array of token ids (examples, context + 1); "
+                    "cut a stream into rows, as ids[: len(ids) // 65 * 65].reshape(-1, 65), or give a model of yours",
+                    code="conflict",
+                    key="data.own",
+                )
+            self._check_vocab(batch, learner, n)
+        return batch
+
+    def _needs_token_ids(self) -> bool:
+        model = self._config.model
+        return not model.own and model.kind in ("decoder", "moe", "gpt2") and numerics_of(model).checks_token_ids
+
+    def _check_vocab(self, batch: Any, learner: int, n: int) -> None:
+        """Refuse a token beyond a built-in model's embedding, which JAX would read without an error."""
+        model = self._config.model
         for token in (int(batch.min()), int(batch.max())):
             if not 0 <= token < model.vocab:
+                found = f"{self._part.name} returns the token id {token} (learner {learner}, n = {n})"
+                if self._examples is not None:
+                    found = f"data holds the token id {token}"
                 raise ConfigError(
-                    f"{self._part.name} returns the token id {token} (learner {learner}, n = {n}); allowed: 0 to "
-                    f"{model.vocab - 1}, or a larger model.vocab",
+                    f"{found}; allowed: 0 to {model.vocab - 1}, or a larger model.vocab",
                     code="conflict",
                     key="model.vocab",
                 )
-        return batch
 
 
 def _is_token_array(value: Any) -> bool:

@@ -32,7 +32,15 @@ from workbench.config.custom_code.inspection import (
     read_globals,
     refuse_edited,
 )
-from workbench.config.custom_code.values import call_of, home_of, kind_of, literal_of, unstorable
+from workbench.config.custom_code.values import (
+    ELEMENTS_MAX,
+    call_of,
+    home_of,
+    is_longer,
+    kind_of,
+    literal_of,
+    unstorable,
+)
 from workbench.errors import ConfigError
 
 PREAMBLE = """from __future__ import annotations
@@ -68,17 +76,14 @@ def source_by_value(
     is_factory
         Whether ``name`` is a function that returns the value.
     """
-    writer = _ModuleWriter(root, assigned)
-    expression = writer.expression(value, name, name)
-    last = f"def {name}():\n    return {expression}" if is_factory else f"{name} = {expression}"
-    return "\n".join([PREAMBLE, *writer.finish(), last, ""])
+    return ModuleWriter(root, assigned).module(value, name, is_factory)
 
 
-class _Unfinished(Exception):
+class Unfinished(Exception):
     """A value is needed while it is being made, as a class is by its methods."""
 
 
-class _ModuleWriter:
+class ModuleWriter:
     """Statements that make each object once, so that what was shared stays shared."""
 
     def __init__(self, root: FunctionType, assigned: Collection[ClassAttribute]) -> None:
@@ -90,7 +95,13 @@ class _ModuleWriter:
         self._targets: set[str] = set()
         self._postponed: list[tuple[str, Any, str, str]] = []
 
-    def finish(self) -> list[str]:
+    def module(self, value: Any, name: str, is_factory: bool) -> str:
+        """Return the text of a module that has a value as ``name``, or as the result of a function of that name."""
+        expression = self.expression(value, name, name)
+        last = f"def {name}():\n    return {expression}" if is_factory else f"{name} = {expression}"
+        return "\n".join([PREAMBLE, *self._finish(), last, ""])
+
+    def _finish(self) -> list[str]:
         while self._postponed:
             target, value, name, user = self._postponed.pop(0)
             self._lines.append(f"{target} = {self.expression(value, name, user)}")
@@ -101,11 +112,11 @@ class _ModuleWriter:
         if id(value) in self._variables:
             return self._variables[id(value)][0]
         if id(value) in self._unfinished:
-            raise _Unfinished
+            raise Unfinished
         self._unfinished.add(id(value))
         try:
             return self._new_expression(value, name, user)
-        except _Unfinished:
+        except Unfinished:
             if len(self._unfinished) > 1:
                 raise
             raise unstorable(value, name, user) from None  # it contains itself
@@ -114,14 +125,12 @@ class _ModuleWriter:
 
     def _new_expression(self, value: Any, name: str, user: str) -> str:
         item = partial(self.expression, name=name, user=user)
-        if type(value) is tuple:
-            return f"({''.join(f'{item(member)}, ' for member in value)})"
-        if type(value) is list:
-            return self._keep(value, name, f"[{', '.join(map(item, value))}]")
+        if type(value) in (tuple, list, dict):
+            if is_longer(value, ELEMENTS_MAX):
+                raise unstorable(value, name, user)
+            return self._container(value, name, user)
         if type(value) in (set, frozenset):  # sorted, since their order differs between processes
             return self._keep(value, name, f"{type(value).__name__}([{', '.join(sorted(map(item, value)))}])")
-        if type(value) is dict:
-            return self._keep(value, name, f"{{{', '.join(f'{item(key)}: {item(value[key])}' for key in value)}}}")
         if (literal := literal_of(value)) is not None:
             return self._keep(value, name, literal) if getattr(value, "ndim", 0) else literal
         if isinstance(value, ModuleType):
@@ -146,6 +155,14 @@ class _ModuleWriter:
             return decorated
         return item(value.__wrapped__) if only_speeds_up(value) else self._object(value, name, user)
 
+    def _container(self, value: Any, name: str, user: str) -> str:
+        item = partial(self.expression, name=name, user=user)
+        if type(value) is tuple:
+            return f"({''.join(f'{item(member)}, ' for member in value)})"
+        if type(value) is list:
+            return self._keep(value, name, f"[{', '.join(map(item, value))}]")
+        return self._keep(value, name, f"{{{', '.join(f'{item(key)}: {item(value[key])}' for key in value)}}}")
+
     def _new_variable(self, value: Any, name: str) -> str:
         variable = f"{name if name.isidentifier() else 'value'}_{len(self._variables)}_"
         self._variables[id(value)] = variable, value
@@ -166,7 +183,7 @@ class _ModuleWriter:
             self._targets.add(target)
             try:
                 self._lines.append(f"{target} = {self.expression(value, name, user)}")
-            except _Unfinished:
+            except Unfinished:
                 self._postponed.append((target, value, name, user))
 
     def _namespace(self, namespace: dict[str, Any]) -> str:
@@ -227,12 +244,16 @@ class _ModuleWriter:
     def _class(self, kind: type, name: str, user: str) -> str:
         if kind.__qualname__ != kind.__name__:
             raise unstorable(kind, name, user)
-        filename, line, text = class_text(kind, self._root)
+        return self._class_beside(kind, self._root, user)
+
+    def _class_beside(self, kind: type, beside: FunctionType, user: str) -> str:
+        """Return the variable of a class from the notebook or file of a function."""
+        filename, line, text = class_text(kind, beside, is_nested=kind.__qualname__ != kind.__name__)
         # Annotations stay text, and a dataclass looks these up at the top level of its module.
         for alias, marker in re.findall(rf"(?:([A-Za-z_]\w*)\.)?\b({'|'.join(FIELD_MARKERS)})\b", text):
             module = FIELD_MARKERS[marker]
             self._lines.append(f"import {module} as {alias}" if alias else f"from {module} import {marker}")
-        variable = self._executed(kind, kind.__name__, origin_line(filename, line), text, self._root.__globals__)
+        variable = self._executed(kind, kind.__name__, origin_line(filename, line), text, beside.__globals__)
         for attribute, value in vars(kind).items():
             if (kind, attribute) in self._assigned:
                 self._assign(f"{variable}.{attribute}", value, f"{kind.__name__}.{attribute}", user)

@@ -13,11 +13,18 @@ from workbench.config.custom_code.equivalence import ClassAttribute, Mismatch, f
 from workbench.config.custom_code.imported import refuse_changed_modules
 from workbench.config.custom_code.inspection import definition_of, innermost
 from workbench.config.custom_code.loading import execute, line_about
-from workbench.config.custom_code.values import kind_of, name_of
+from workbench.config.custom_code.values import SOURCE_BYTES_MAX, kind_of, name_of
+from workbench.config.custom_code.with_objects import source_with_objects
 from workbench.errors import ConfigError
 
 ANONYMOUS = "anonymous"
 """Name of a part that is a lambda."""
+
+
+def is_optimizer(value: Any) -> bool:
+    """Return whether a value is a finished optimiser: a `optax.GradientTransformation`, or an object like one."""
+    has_methods = all(callable(getattr(value, method, None)) for method in ("init", "update"))
+    return has_methods and not callable(value)
 
 
 def part_name(function: Any) -> str:
@@ -40,8 +47,13 @@ def capture_functions(functions: tuple[Any, ...], name: str) -> str:
 
 def capture_optax(value: Any, name: str) -> str:
     """Return the text of a module whose function ``name`` returns an optimiser or a schedule of optax."""
-    source = source_of_optimizer(value, name)
-    return _captured(value, name, getattr(value, "update", value), lambda: source, is_factory=True)
+    root = getattr(value, "update", value)
+    return _captured(value, name, root, lambda: source_of_optimizer(value, name), is_factory=True)
+
+
+def capture_data(value: Any, name: str) -> str:
+    """Return the text of a module whose function ``name`` returns arrays or a data set."""
+    return _captured(value, name, None, None, is_factory=True)
 
 
 def _python_function(function: Any) -> FunctionType:
@@ -51,38 +63,48 @@ def _python_function(function: Any) -> FunctionType:
     return inner
 
 
-def _captured(value: Any, name: str, root: Any, as_written: Callable[[], str], is_factory: bool) -> str:
+def _captured(value: Any, name: str, root: Any, as_written: Callable[[], str] | None, is_factory: bool) -> str:
     """Return the plainest text that rebuilds a value; `ConfigError` names the variable that none rebuilds."""
     source = _equivalent_source(value, name, root, as_written, is_factory)
     refuse_changed_modules(name, source)
     return source
 
 
-def _equivalent_source(value: Any, name: str, root: Any, as_written: Callable[[], str], is_factory: bool) -> str:
+def _equivalent_source(value: Any, name: str, root: Any, as_written: Callable[[], str] | None, is_factory: bool) -> str:
     def difference_of(source: str) -> Mismatch | None:
+        if len(source.encode()) > SOURCE_BYTES_MAX:
+            line = f"the text of {name} and its variables has more than {SOURCE_BYTES_MAX >> 20} MiB"
+            raise ConfigError(f"{line}; hold its data in arrays", code="out_of_range")
         function = execute(name, source)
         try:
             rebuilt = function() if is_factory else function
         except Exception as error:
             raise ConfigError(f"{name} cannot be loaded again: {line_about(error)}") from error
-        return first_difference(value, rebuilt, name, is_pure=hasattr(value, "update"))
+        return first_difference(value, rebuilt, name, is_pure=is_optimizer(value))
 
-    with suppress(ConfigError, SyntaxError):  # the other text may do, and names the cause if it does not
-        source = as_written()
-        if difference_of(source) is None:
-            return source
-    assigned: set[ClassAttribute] = set()
-    while True:
-        source = source_by_value(value, name, _python_function(root), assigned, is_factory)
-        if (difference := difference_of(source)) is None:
-            return source
-        if difference.attribute is None or difference.attribute in assigned:
-            raise ConfigError(
-                f"{name} uses {difference.variable}, which is not what its source gives, so it cannot be stored with "
-                f"the run; define it again, or make it inside {name}"
-            )
-        _refuse_generated(*difference.attribute)
-        assigned.add(difference.attribute)
+    def by_value(write: Callable[..., str], author: FunctionType | None) -> str:
+        assigned: set[ClassAttribute] = set()
+        while True:
+            source = write(value, name, author, assigned, is_factory)
+            if (difference := difference_of(source)) is None:
+                return source
+            if difference.attribute is None or difference.attribute in assigned:
+                raise ConfigError(
+                    f"{name} uses {difference.variable}, which is not what its source gives, so it cannot be stored "
+                    f"with the run; define it again, or make it inside {name}"
+                )
+            _refuse_generated(*difference.attribute)
+            assigned.add(difference.attribute)
+
+    # The order keeps the digests of parts. The last text covers the most, and names the cause if it fails too.
+    if as_written is not None:
+        with suppress(Exception):
+            if difference_of(source := as_written()) is None:
+                return source
+        with suppress(Exception):
+            return by_value(source_by_value, _python_function(root))
+    author = innermost(root)
+    return by_value(source_with_objects, author if isinstance(author, FunctionType) else None)
 
 
 def _refuse_generated(kind: type, attribute: str) -> None:

@@ -15,6 +15,7 @@ from pathlib import PurePath
 from types import FunctionType, MethodType, SimpleNamespace
 from typing import Any, NamedTuple
 
+from workbench.config.custom_code.array_files import chunks_of
 from workbench.config.custom_code.inspection import (
     closure_of,
     definition_of,
@@ -23,7 +24,8 @@ from workbench.config.custom_code.inspection import (
     only_speeds_up,
     read_globals,
 )
-from workbench.config.custom_code.values import home_of
+from workbench.config.custom_code.packing import pack
+from workbench.config.custom_code.values import ARRAY_MAX, home_of, is_longer
 
 ClassAttribute = tuple[type, str]
 SCALARS = (type(None), bool, int, float, complex, str, bytes, range, slice)
@@ -53,6 +55,10 @@ def first_difference(live: Any, rebuilt: Any, name: str, is_pure: bool = False) 
         if only_speeds_up(ours) and not only_speeds_up(theirs):
             pending.append((ours.__wrapped__, theirs, place))
             continue
+        if (is_equal := _equal_data(ours, theirs)) is not None:
+            if not is_equal or (not is_pure and counterparts.setdefault(id(ours), id(theirs)) != id(theirs)):
+                return place
+            continue
         was_duplicated = not is_pure and counterparts.setdefault(id(ours), id(theirs)) != id(theirs)
         if (was_duplicated and isinstance(ours, dict | list | set)) or not _look_alike(ours, theirs):
             return place
@@ -62,6 +68,14 @@ def first_difference(live: Any, rebuilt: Any, name: str, is_pure: bool = False) 
         for key, member in _members(ours, with_globals).items():
             pending.append((member, their_members.get(key, MISSING), _place_of(place, ours, key)))
     return None
+
+
+def _equal_data(ours: Any, theirs: Any) -> bool | None:
+    """Compare a long list or dict of plain data at once; return None for anything else."""
+    if type(ours) not in (list, dict) or not is_longer(ours, ARRAY_MAX, with_arrays=False):
+        return None
+    packed = pack(ours)
+    return None if packed is None else packed == pack(theirs)
 
 
 def _place_of(place: Mismatch, owner: Any, key: str | int) -> Mismatch:
@@ -74,7 +88,7 @@ def _place_of(place: Mismatch, owner: Any, key: str | int) -> Mismatch:
 
 def _look_alike(ours: Any, theirs: Any) -> bool:
     """Compare two objects without their `_members`."""
-    if theirs is MISSING or type(ours).__name__ != type(theirs).__name__:
+    if theirs is MISSING or _type_name(ours) != _type_name(theirs):
         return False
     if isinstance(ours, FunctionType):
         return ours.__code__ is theirs.__code__ or _statements(ours) == _statements(theirs)
@@ -90,8 +104,26 @@ def _look_alike(ours: Any, theirs: Any) -> bool:
         return bool(ours.__name__ == theirs.__name__)
     if hasattr(type(ours), "tobytes") and hasattr(ours, "dtype"):
         has_form = (ours.dtype, ours.shape) == (theirs.dtype, theirs.shape)
-        return has_form and (str(ours.dtype) == "object" or ours.tobytes() == theirs.tobytes())
+        return has_form and (str(ours.dtype) == "object" or _equal_bytes(ours, theirs))
     return _is_record(ours) or _label(ours) == _label(theirs)
+
+
+def _type_name(value: Any) -> str:
+    """Return the name of a value's type, or of the type that stands for it in a stored text."""
+    name = type(value).__name__
+    if type(value).__module__ == "datasets.table":
+        return "InMemoryTable"
+    return "ndarray" if name == "memmap" else name
+
+
+def _equal_bytes(ours: Any, theirs: Any) -> bool:
+    import numpy as np
+
+    if _type_name(ours) not in ("ndarray", "ArrayImpl"):
+        return bool(ours.tobytes() == theirs.tobytes())
+    if ours.dtype.hasobject:
+        return bool(np.array_equal(ours, theirs))
+    return all(map(bytes.__eq__, chunks_of(np.asarray(ours)), chunks_of(np.asarray(theirs))))
 
 
 def _label(value: Any) -> str:
@@ -128,7 +160,9 @@ def _members(value: Any, with_globals: bool) -> dict[Any, Any]:
         return {0: value.fget}
     if isinstance(value, dict | list | tuple | deque):
         return dict(enumerate([type(value), *(value.items() if isinstance(value, dict) else value)]))
-    if _is_record(value):
+    if type(value).__module__.startswith("flax.nnx.") and hasattr(type(value), "get_raw_value"):
+        return {0: value.get_raw_value()}
+    if _is_record(value) or type(value).__module__ == "flax.nnx.rnglib":
         return {0: type(value), **_attributes(value)}
     if isinstance(value, Mapping):
         return {0: tuple(value.items())}

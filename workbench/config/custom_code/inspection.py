@@ -81,7 +81,7 @@ def lambda_node(function: FunctionType) -> ast.Lambda:
     raise ConfigError(f"the source of the lambda in line {code.co_firstlineno} cannot be read; write it with def")
 
 
-def class_text(value: type, beside: FunctionType) -> tuple[str, int, str]:
+def class_text(value: type, beside: FunctionType, is_nested: bool = False) -> tuple[str, int, str]:
     """Return file, line and text of a class; `inspect` finds none that was defined in a notebook cell."""
     members = (inspect.unwrap(member) for member in vars(value).values() if isinstance(member, FunctionType))
     files = [member.__code__.co_filename for member in (*members, beside) if member.__globals__ is beside.__globals__]
@@ -89,7 +89,8 @@ def class_text(value: type, beside: FunctionType) -> tuple[str, int, str]:
     for filename in dict.fromkeys([*files, *cells]):
         lines = linecache.getlines(filename)
         with suppress(SyntaxError):
-            for node in reversed(ast.parse("".join(lines)).body):
+            tree = ast.parse("".join(lines))
+            for node in reversed(list(ast.walk(tree)) if is_nested else tree.body):
                 if isinstance(node, ast.ClassDef) and node.name == value.__name__:
                     first = min([node.lineno, *(decorator.lineno for decorator in node.decorator_list)])
                     return filename, first, "".join(lines[first - 1 : node.end_lineno]).rstrip()
@@ -99,7 +100,10 @@ def class_text(value: type, beside: FunctionType) -> tuple[str, int, str]:
 def global_names(code: CodeType, user: str) -> Iterator[str]:
     for step in dis.get_instructions(code):
         if step.opname in ("STORE_GLOBAL", "DELETE_GLOBAL"):
-            raise ConfigError(f"{user} changes the variable {step.argval} outside of it; keep it in its state")
+            raise ConfigError(
+                f"{user} changes the variable {step.argval} outside of it, which a restart or a replay would lose; "
+                "compute it from the arguments, of which a part of the method may name one `state`"
+            )
         if step.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
             yield step.argval
     for constant in code.co_consts:

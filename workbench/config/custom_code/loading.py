@@ -45,7 +45,7 @@ def changed_variables() -> list[str]:
             if difference := first_difference(function, new_instance(name, digest), name):
                 warnings.append(
                     f"{name} has changed {difference.variable}, a variable outside its state; checkpoints and "
-                    "restarts lose that, so keep it in the state unless it is only a cache"
+                    "restarts lose that, so unless it is only a cache, compute it from the arguments or the state"
                 )
     return warnings
 
@@ -74,13 +74,17 @@ def execute(name: str, source: str) -> Callable[..., Any]:
         function: Callable[..., Any] = getattr(module, name)
     except (Exception, SystemExit) as error:
         raise ConfigError(f"{name} cannot be loaded again: {line_about(error)}") from error
+    for variable, namespace in vars(module).items():
+        if re.fullmatch(r"globals_\d+_", variable):  # of `by_value`; compiled code looks there when it imports
+            namespace.setdefault("__builtins__", vars(module)["__builtins__"])
     return function
 
 
-def from_file(value: Any) -> Any:
+def from_file(value: Any, is_part: Callable[[Any], bool] = callable) -> Any:
     """Return the function for a text ``FILE.py:NAME``, and any other value unchanged.
 
     This executes the file. Call it only with values that the user gave, never with values from a run or a message.
+    ``is_part`` says what NAME may be.
     """
     if not names_code(value):
         return value
@@ -103,7 +107,7 @@ def from_file(value: Any) -> Any:
         if sys.modules.get(spec.name) is module:  # its classes are stored as text, not imported
             del sys.modules[spec.name]
     function = getattr(module, name, None)
-    if not callable(function):
+    if not is_part(function):
         raise ConfigError(f"{path} has no function {name!r}")
     return function
 

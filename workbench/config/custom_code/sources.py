@@ -9,13 +9,16 @@ import tokenize
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from workbench.config.custom_code.array_files import ARRAYS, array_bytes, arrays_in, look_in, store_arrays
 from workbench.config.custom_code.inspection import CELL, ORIGIN
+from workbench.config.custom_code.values import SOURCE_BYTES_MAX as SOURCE_BYTES_MAX
 from workbench.errors import ConfigError
 from workbench.utils.files import write_private
 
 FOLDER = "parts"
 """Folder in a run's folder with the sources of its custom parts."""
-SOURCE_BYTES_MAX = 4 << 20
+LATE_BYTES_MAX = 16 << 20
+"""Most bytes in the arrays of a part that a mirrored run gains; the thread that renews its lease uploads them."""
 _DIGEST = re.compile(r"@([0-9a-f]{16})\b")
 _sources: dict[str, str] = {}
 
@@ -34,15 +37,19 @@ def keep_source(source: str) -> str:
 
 
 def store(run: Path, texts: Iterable[str]) -> None:
-    """Write the sources of custom parts in some texts, such as configurations, to the folder of a run."""
+    """Write the sources and arrays of custom parts in some texts, such as configurations, to the folder of a run."""
     for text in texts:
         for digest in _DIGEST.findall(text):
             source = _sources.get(digest)
             folder = run / FOLDER
             if source is None or any(folder.glob(f"*-{digest}.py")):
                 continue
-            folder.mkdir(mode=0o700, exist_ok=True)
             name = _name(text, digest)
+            if (run / "mirror.json").exists() and array_bytes(source) > LATE_BYTES_MAX:
+                line = f"{name} uses more than {LATE_BYTES_MAX >> 20} MiB of arrays, which a mirrored run cannot gain"
+                raise ConfigError(f"{line}; start a new run with it", code="out_of_range")
+            folder.mkdir(mode=0o700, exist_ok=True)
+            store_arrays(run, source)  # first: whoever finds the source needs them
             write_private(folder / f"{name}-{digest}.py", source.encode())
 
 
@@ -61,12 +68,24 @@ def _name(text: str, digest: str) -> str:
 
 
 def stored(run: Path) -> dict[str, str]:
-    """Return the sources of a run's custom parts by digest, without executing them."""
+    """Return the sources of a run's custom parts by digest, without executing them, and note where its arrays are."""
+    if (run / ARRAYS).is_dir():
+        look_in([str((run / ARRAYS).absolute())])
     return {
         path.stem.rpartition("-")[2]: path.read_text(encoding="utf-8")
         for path in sorted((run / FOLDER).glob("*.py"))
         if path.stat().st_size <= SOURCE_BYTES_MAX
     }
+
+
+def later_arrays(run: Path) -> list[str]:
+    """Return the files, relative to a run's folder, of the arrays that only parts chosen after its start use."""
+    arrays = {digest: set(arrays_in(source)) for digest, source in stored(run).items()}
+    if not any(arrays.values()):
+        return []
+    first_parts = _DIGEST.findall((run / "config.toml").read_text(encoding="utf-8"))
+    later = set().union(*arrays.values()).difference(*(arrays.get(digest, ()) for digest in first_parts))
+    return [f"{ARRAYS}/{digest}.npy" for digest in sorted(later)]
 
 
 def trust(sources: Mapping[str, str]) -> None:

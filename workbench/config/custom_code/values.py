@@ -7,7 +7,7 @@ import inspect
 import io
 import math
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from types import FunctionType
 from typing import Any
@@ -16,6 +16,9 @@ from workbench.errors import ConfigError
 
 ARRAY_MAX = 10_000
 """Largest number of elements of an array that is stored as text."""
+SOURCE_BYTES_MAX = 4 << 20
+ELEMENTS_MAX = SOURCE_BYTES_MAX // 3
+"""Number of elements beyond which no text of a container fits into a stored source."""
 
 
 def call_of(value: Any, expression: Callable[[Any], str]) -> str | None:
@@ -23,7 +26,7 @@ def call_of(value: Any, expression: Callable[[Any], str]) -> str | None:
     maker: Any = type(value)
     if type(value) is partial:
         positional, keywords = [value.func, *value.args], dict(value.keywords)
-    elif isinstance(value, FunctionType) and value.__module__ == "jax._src.nn.initializers":
+    elif isinstance(value, FunctionType) and value.__globals__.get("__name__") == "jax._src.nn.initializers":
         maker = value.__globals__[value.__qualname__.partition(".")[0]]
         held = {name: parameter.default for name, parameter in inspect.signature(value).parameters.items()}
         held |= inspect.getclosurevars(value).nonlocals
@@ -68,26 +71,60 @@ def _public_module(module: str, name: str) -> str:
     return module
 
 
+def members_of(value: Any) -> Iterator[Any]:
+    """Yield a value and all that its lists, tuples and dicts hold, each of these only once."""
+    pending, seen = [iter([value])], set()
+    while pending:
+        for member in pending.pop():
+            yield member
+            if type(member) in (list, tuple, dict) and id(member) not in seen:
+                seen.add(id(member))
+                pending.append(iter(member.values() if type(member) is dict else member))
+
+
+def is_longer(value: Any, limit: int, with_arrays: bool = True) -> bool:
+    """Return whether a value has more elements than a limit; three characters of a text count as one.
+
+    >>> is_longer({"a": [1, 2]}, 4), is_longer("abc" * 9, 4)
+    (False, True)
+    """
+    count = 0
+    for member in members_of(value):
+        if type(member) in (str, bytes):
+            count += max(1, len(member) // 3)
+        elif with_arrays and type(member).__name__ == "ndarray":
+            count += max(1, member.size)
+        else:
+            count += 1
+        if count > limit:
+            return True
+    return False
+
+
 def literal_of(value: Any) -> str | None:
     """Return the literal of a constant, None for anything else."""
+    return None if is_longer(value, ELEMENTS_MAX) else _literal(value)
+
+
+def _literal(value: Any) -> str | None:
     if value is None or isinstance(value, bool | int | str | bytes):
         return repr(value) if type(value).__module__ == "builtins" else None
     if type(value) is float:
         return repr(value) if math.isfinite(value) else f'float("{value}")'
     if type(value) in (tuple, list, set, frozenset):
-        items = [literal_of(item) for item in value]
+        items = [_literal(item) for item in value]
         if any(item is None for item in items):
             return None
         return f"{type(value).__name__}([{', '.join(map(str, items))}])"
     if type(value) is dict:
-        pairs = [(literal_of(key), literal_of(item)) for key, item in value.items()]
+        pairs = [(_literal(key), _literal(item)) for key, item in value.items()]
         return None if any(None in pair for pair in pairs) else f"{{{', '.join(f'{k}: {v}' for k, v in pairs)}}}"
     if type(type(value)).__module__ == "numpy" and getattr(value, "isbuiltin", False):
         return f'numpy.dtype("{value.name}")'
     if type(value).__module__ == "numpy" and hasattr(value, "dtype"):
         if value.size > ARRAY_MAX or value.dtype.kind not in "biuf":
             return None
-        elements = literal_of(value.tolist())
+        elements = _literal(value.tolist())
         return f'numpy.array({elements}, "{value.dtype}")' + ("" if value.ndim else "[()]")
     return None
 
@@ -102,6 +139,10 @@ def kind_of(value: Any) -> str:
         return "an open file"
     if hasattr(value, "acquire") and hasattr(value, "release"):
         return "a lock"
+    if kind.__module__.startswith(("numpy.random", "random")):
+        return "a random generator"
+    if isinstance(value, Iterator):
+        return "an iterator"
     if kind.__module__.startswith("jax"):
         return "an array on a device" if hasattr(value, "shape") else f"a {kind.__name__} of jax"
     if kind.__module__ == "numpy" and hasattr(value, "size"):
@@ -115,7 +156,11 @@ def kind_of(value: Any) -> str:
 
 def unstorable(value: Any, name: str, user: str) -> ConfigError:
     """Return the refusal of a value that the function ``user`` reads as ``name``."""
-    return ConfigError(
-        f"{user} uses {name}, {kind_of(value)}, which cannot be stored with the run; allowed: functions, "
-        f"classes, modules, numbers, text and small arrays. Make it inside {user}, or keep it in its state"
-    )
+    kind = kind_of(value)
+    advice = {
+        "a random generator": f"make it inside {user} from its arguments, as np.random.default_rng([seed, n])",
+        "an iterator": "keep the examples in an array or a list, and index that",
+    }.get(kind, f"make it inside {user}")
+    if name == user:  # the part is no function, but an optimiser or a data set
+        return ConfigError(f"{name} holds {kind}, which cannot be stored with the run; pass a function that makes it")
+    return ConfigError(f"{user} uses {name}, {kind}, which cannot be stored with the run; {advice}")

@@ -22,6 +22,7 @@ from workbench.algorithms.fragments import Fragmentation, from_manifest
 from workbench.config import RunConfig, flatten
 from workbench.config.aliases import documented_key
 from workbench.config.attention import AUTO, XLA, depends_on_device
+from workbench.config.examples import names_examples
 from workbench.config.keys import SETTINGS
 from workbench.config.placeholders import PLACEHOLDERS
 from workbench.datasets import Corpus
@@ -258,7 +259,8 @@ UNSAID: Claims = {key: setting.unclaimed for key, setting in SETTINGS.items() if
 
 def claims_of(config: RunConfig) -> dict[str, str]:
     """Return the settings that both ends must share."""
-    free = FREE - {"global_batch"} if config.data.shuffled else FREE  # it decides each learner's part of an epoch
+    is_shuffled = config.data.shuffled or names_examples(config.data.own)
+    free = FREE - {"global_batch"} if is_shuffled else FREE  # it decides each learner's part of an epoch
     values = flatten(config)
     # Where a new default changes nothing, a learner that has it may join a run of an earlier release.
     if config.model.attention == AUTO and not depends_on_device(config.model):

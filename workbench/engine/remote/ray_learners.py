@@ -229,6 +229,7 @@ class RayLearners:
         self.incarnations: dict[int, RayIncarnation] = {}
         self.nodes = alive(ray)
         self.run = Path()
+        self._parts: set[Path] = set()
 
     def serve(self) -> int:
         while not self.link.closed:
@@ -252,9 +253,10 @@ class RayLearners:
 
     @cached_property
     def _shared(self) -> Any:
-        """Reference in Ray's object store to initial weights, frozen tensors, tokenizer, and a small corpus."""
+        """Reference in Ray's object store to initial weights, frozen tensors, tokenizer, arrays and a small corpus."""
         files = {str(initial_path(Path())): initial_path(self.run), **travelling_corpus(read_config(self.run))}
         files |= stored_data_files(self.run)
+        files |= {str(path.relative_to(self.run)): path for path in (self.run / registry.ARRAYS).glob("*.npy")}
         if description_path(self.run).exists():  # a script makes its frozen tensors itself
             files[str(description_path(Path()))] = description_path(self.run)
         elif frozen_path(self.run).exists():
@@ -262,8 +264,11 @@ class RayLearners:
         return self.ray.put({name: path.read_bytes() for name, path in files.items()})
 
     def _custom_parts(self) -> set[Path]:
-        """Return the sources of custom parts; a codec may be set while the run goes on."""
-        return {path.relative_to(self.run) for path in (self.run / registry.FOLDER).glob("*.py")}
+        """Return the sources of custom parts, and the arrays of those that were set while the run goes on."""
+        sources = {path.relative_to(self.run) for path in (self.run / registry.FOLDER).glob("*.py")}
+        if sources - self._parts:
+            self._parts = sources | set(map(Path, registry.later_arrays(self.run)))
+        return set(self._parts)
 
     def _start(self, learner: int, arguments: ProcessArguments) -> None:
         self.run = Path(arguments["run"])

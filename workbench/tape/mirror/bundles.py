@@ -17,6 +17,7 @@ from pathlib import Path, PurePosixPath
 import msgspec
 import xxhash
 
+from workbench.config.registry import ARRAYS
 from workbench.supervisor.lease import CHECKPOINT, FINAL, PARTS, SETUP
 from workbench.tape.mirror.bucket import CHUNK_BYTES, Bucket
 from workbench.tape.mirror.log import MirrorDamaged
@@ -24,7 +25,7 @@ from workbench.tape.run_folder import DOWNLOADS
 from workbench.utils.files import private
 
 BUNDLES, INDEX = "bundles", "index.json"
-SETUP_FILES = ("config.toml", "tokenizer.json", "stdlib.zip", "snapshots/0")
+SETUP_FILES = ("config.toml", "tokenizer.json", "stdlib.zip", "snapshots/0", ARRAYS)
 FINAL_FILES = ("tape", "slots", "memory")
 MIRRORED = frozenset(name.partition("/")[0] for name in (*SETUP_FILES, *FINAL_FILES, PARTS))
 """All that a bundle may hold. Keys, logs and the control token are not among it."""

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
+from workbench.config import registry
 from workbench.datasets.stdlib import link_or_copy
 from workbench.protocol.records import Kind
 from workbench.supervisor.lease import CHECKPOINT, FINAL, PARTS, SETUP, MirrorContents
@@ -71,7 +72,8 @@ class Uploader:
         parts = [path for path in bundles.files_in(self._folder.path, [PARTS]) if path.endswith(".py")]
         if parts != self._parts:
             # Not a bulk transfer: this is the thread that renews the lease.
-            self._uploaded[PARTS] = bundles.BundleUpload(self._bucket, PARTS, self._term).run(self._folder.path, parts)
+            upload = bundles.BundleUpload(self._bucket, PARTS, self._term)
+            self._uploaded[PARTS] = upload.run(self._folder.path, [*registry.later_arrays(self._folder.path), *parts])
             self._parts = parts
         for record in gained.records:
             if record.kind == Kind.SNAPSHOT_COMPLETED:

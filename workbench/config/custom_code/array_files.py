@@ -1,0 +1,202 @@
+"""Arrays of custom parts as ``.npy`` files, named by the digest of their content (docs/design/files.md).
+
+An array is written when its part is passed, to a folder of this process in the user's cache. Runs get hard links to
+that file or to each other's, and a copy only on another file system. A stored text names its arrays by digest alone.
+"""
+
+from __future__ import annotations
+
+import atexit
+import fcntl
+import functools
+import hashlib
+import io
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import chain
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from workbench.errors import ConfigError
+from workbench.host.cores import user_cache
+from workbench.utils.files import private, sync_to_disk
+
+if TYPE_CHECKING:
+    import numpy as np
+
+ARRAYS = "parts/arrays"
+"""Folder in a run's folder with the arrays of its custom parts."""
+PART_BYTES_MAX = 4 * 10**9
+"""Most bytes in the arrays of one part."""
+MAPPED_BYTES_MIN = 1 << 20
+"""Size from which a file is mapped instead of read; each map holds a file descriptor."""
+CHUNK_BYTES = 1 << 24
+_NAMED = re.compile(r'stored_\.load_array\("([0-9a-f]{32})"\)')
+_folders: dict[str, None] = {}  # in which to look, oldest first
+
+
+def keep_array(array: np.ndarray) -> str:
+    """Write an array as it is now, unless this process has it already; return its digest."""
+    hasher = hashlib.sha256()
+    for chunk in _npy_chunks(array):
+        hasher.update(chunk)
+    digest = hasher.hexdigest()[:32]
+    folder = _own_folder(os.getpid())
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)  # the user may have emptied the cache
+    if not (path := folder / f"{digest}.npy").exists():
+        _write(path, _npy_chunks(array))
+    look_in([str(folder)])
+    return digest
+
+
+def load_array(digest: str) -> np.ndarray:
+    """Return a stored array. Writing to it changes neither its file nor the result of another call."""
+    import numpy as np
+
+    path = _intact_file(digest)
+    is_large = path.stat().st_size >= MAPPED_BYTES_MIN
+    return np.asarray(np.load(path, mmap_mode="c" if is_large else None, allow_pickle=False))
+
+
+def arrays_in(source: str) -> list[str]:
+    """Return the digests of the arrays that a stored text loads."""
+    return list(dict.fromkeys(_NAMED.findall(source)))
+
+
+def array_bytes(source: str) -> int:
+    """Return the size of the files that a stored text loads [bytes]."""
+    return sum(_intact_file(digest).stat().st_size for digest in arrays_in(source))
+
+
+def store_arrays(run: Path, source: str) -> None:
+    """Give a run's folder the arrays of a stored text."""
+    folder = run / ARRAYS
+    for digest in arrays_in(source):
+        target = folder / f"{digest}.npy"
+        if target.exists():
+            continue
+        original = _intact_file(digest)
+        folder.mkdir(mode=0o700, exist_ok=True)
+        of_other_runs = filter(_is_intact, _in_runs_beside(run, target.name))
+        if not any(_link(path, target) for path in chain([original], of_other_runs)):
+            with open(original, "rb") as file:
+                _write(target, iter(functools.partial(file.read, CHUNK_BYTES), b""))
+        sync_to_disk(target)  # nothing else has the data after a loss of power
+
+
+def array_folders() -> tuple[str, ...]:
+    """Return the folders in which this process finds arrays, for a process that it starts."""
+    return tuple(_folders)
+
+
+def folders_with_arrays(sources: Iterable[str]) -> tuple[str, ...]:
+    """Return the first folder that has each array of some stored texts, which stays the same as runs are added."""
+    digests = (digest for source in sources for digest in arrays_in(source))
+    return tuple(dict.fromkeys(str(_intact_file(digest).parent) for digest in digests))
+
+
+def look_in(folders: Iterable[str]) -> None:
+    """Let this process find arrays in further folders. That needs no trust, since each file must match its digest."""
+    _folders.update(dict.fromkeys(folders))
+
+
+def is_array_file(path: str) -> bool:
+    """Return whether a path is that of a stored array, whose content the digest of its part covers."""
+    return os.path.dirname(path) in _folders
+
+
+def _intact_file(digest: str) -> Path:
+    paths = [Path(folder, f"{digest}.npy") for folder in _folders]
+    if intact := next(filter(_is_intact, paths), None):
+        return intact
+    changed = next(filter(os.path.isfile, paths), None)
+    problem = f"{changed} was changed since the run" if changed else f"{ARRAYS}/{digest}.npy of the run is missing"
+    raise ConfigError(f"{problem}; put that file back, or pass the same function or data as trust=")
+
+
+def _is_intact(path: Path) -> bool:
+    try:
+        status = path.stat()
+        return _file_digest(path, (status.st_ino, status.st_size, status.st_mtime_ns)) == path.stem
+    except OSError:
+        return False
+
+
+@functools.lru_cache(maxsize=4096)
+def _file_digest(path: Path, stamp: tuple[int, ...]) -> str:
+    """Return the digest of a file, which is read again only with another ``stamp``."""
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()[:32]
+
+
+def _npy_chunks(array: np.ndarray) -> Iterator[bytes]:
+    """Yield the file of an array in C order, without a copy of the whole array."""
+    from numpy.lib import format as npy
+
+    header = io.BytesIO()
+    description = {"descr": npy.dtype_to_descr(array.dtype), "fortran_order": False, "shape": array.shape}
+    npy.write_array_header_1_0(header, description)
+    yield header.getvalue()
+    yield from chunks_of(array)
+
+
+def chunks_of(array: np.ndarray) -> Iterator[bytes]:
+    """Yield the bytes of an array in C order, in pieces of at most `CHUNK_BYTES` or one element."""
+    if array.nbytes <= CHUNK_BYTES or not array.ndim:
+        yield array.tobytes()
+    elif rows := CHUNK_BYTES // (array.nbytes // len(array)):
+        yield from (array[start : start + rows].tobytes() for start in range(0, len(array), rows))
+    else:
+        yield from chain.from_iterable(map(chunks_of, array))
+
+
+def _write(path: Path, chunks: Iterable[bytes]) -> None:
+    draft = path.with_name(f".{path.name}.{os.getpid()}")
+    try:
+        with open(draft, "wb", opener=private) as file:
+            file.writelines(chunks)
+        draft.replace(path)
+    finally:
+        draft.unlink(missing_ok=True)
+
+
+def _in_runs_beside(run: Path, name: str) -> Iterator[Path]:
+    with suppress(OSError):
+        yield from run.absolute().parent.glob(f"*/{ARRAYS}/{name}")
+
+
+def _link(path: Path, target: Path) -> bool:
+    try:
+        os.link(path, target)
+    except OSError:  # another file system
+        return False
+    return True
+
+
+@functools.cache
+def _own_folder(pid: int) -> Path:
+    """Return the folder of a process, which holds its lock until it ends and removes it."""
+    parent = user_cache() / "arrays"
+    try:
+        parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        _remove_abandoned(parent)
+        folder = Path(tempfile.mkdtemp(dir=parent))
+    except OSError:  # a read-only home
+        folder = Path(tempfile.mkdtemp(prefix="workbench-arrays-"))
+    with suppress(OSError):  # a file system without locks
+        fcntl.flock(os.open(folder / "lock.new", os.O_RDWR | os.O_CREAT, 0o600), fcntl.LOCK_EX)
+        (folder / "lock.new").rename(folder / "lock")  # only now, so that no other process finds it free
+    atexit.register(lambda: os.getpid() == pid and shutil.rmtree(folder, ignore_errors=True))
+    return folder.absolute()
+
+
+def _remove_abandoned(parent: Path) -> None:
+    """Remove the folders of processes that were killed, as a notebook's kernel often is."""
+    for lock in parent.glob("*/lock"):
+        with suppress(OSError), open(lock, "r+b") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            shutil.rmtree(lock.parent)

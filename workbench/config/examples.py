@@ -1,0 +1,190 @@
+"""Examples in memory as the value of ``data``: arrays with a row for each example, or a random-access data set.
+
+They are stored as a part whose function returns them. `workbench.training.example_batches` makes the batches.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from workbench.config.custom_code.capture import capture_data
+from workbench.config.custom_code.loading import execute, line_about
+from workbench.config.custom_code.sources import keep_source
+from workbench.errors import ConfigError
+
+KEY = "data.own"
+NAME = "examples_in_memory"
+"""Name of the part."""
+PROBES = 64
+"""Examples of a data set that are read when it is passed."""
+
+
+def names_examples(value: str) -> bool:
+    """Return whether a value of ``data.custom`` stands for examples, and not for a function that makes batches."""
+    return value.startswith(f"{NAME}@")
+
+
+def is_examples(value: Any) -> bool:
+    """Return whether a value of ``data`` is meant as examples, and not as a function, paths or a group of settings.
+
+    >>> is_examples([{"x": 1}]), is_examples(["a.txt"]), is_examples({"path": ["a.txt"]})
+    (True, False, False)
+    """
+    if isinstance(value, str | bytes | os.PathLike) or callable(value):
+        return False
+    if isinstance(value, Mapping):
+        return any(map(is_examples, value.values()))
+    if isinstance(value, tuple):
+        return any(map(is_examples, value))
+    if isinstance(value, list):
+        return bool(value) and not isinstance(value[0], str | os.PathLike) and not callable(value[0])
+    return bool(value.shape) if _is_array(value) else isinstance(value, Iterable) or _is_data_set(value)
+
+
+def complete(data: Any) -> str:
+    """Keep examples as they are now; return the value of ``data.custom`` for them."""
+    if isinstance(data, list):
+        data = stacked(data, range(len(data)))
+    if is_columns(data):
+        source = capture_data(_checked_columns(data), NAME)
+    else:
+        _check_data_set(data)
+        source = capture_data(data, NAME)
+        _check_copy(data, execute(NAME, source)())
+    return f"{NAME}@{keep_source(source)}"
+
+
+def is_columns(data: Any) -> bool:
+    """Return whether examples are the rows of an array, or of a tuple or dict of arrays."""
+    return _is_array(data) or isinstance(data, tuple | Mapping)
+
+
+def count_examples(data: Any) -> int:
+    return len(next(iter(_fields(data).values())) if is_columns(data) else data)
+
+
+def batch_of(data: Any, indices: Sequence[int]) -> Any:
+    """Return the examples with some indices, on the leading axis of new numpy arrays."""
+    if is_columns(data):
+        return _mapped(lambda _, column: column[list(indices)], data)
+    return stacked([_example(data, index) for index in indices], indices)
+
+
+def stacked(examples: Sequence[Any], indices: Sequence[int]) -> Any:
+    """Return examples as one batch; tuples and dicts keep their structure, and a list counts as an array."""
+    import numpy as np
+
+    rows = [_fields(example) for example in examples]
+    for index, row in zip(indices, rows, strict=True):
+        if row.keys() != rows[0].keys():
+            raise _refusal(f"example {index} of data has other fields than example {indices[0]}; give all the same")
+
+    def column(path: str, _: Any) -> Any:
+        arrays = [_numbers(row[path], f"data[{index}]{path}") for index, row in zip(indices, rows, strict=True)]
+        for index, array in zip(indices, arrays, strict=True):
+            if array.shape != arrays[0].shape:
+                raise _refusal(
+                    f"data[{index}]{path} has the shape {array.shape}, and data[{indices[0]}]{path} has "
+                    f"{arrays[0].shape}; pad or cut all examples to one shape"
+                )
+        return np.stack(arrays)
+
+    return _mapped(column, examples[0])
+
+
+def _is_array(value: Any) -> bool:
+    return all(hasattr(type(value), name) for name in ("shape", "dtype", "__array__"))
+
+
+def _is_data_set(value: Any) -> bool:
+    return all(hasattr(type(value), name) for name in ("__len__", "__getitem__"))
+
+
+def _mapped(function: Callable[[str, Any], Any], tree: Any, path: str = "") -> Any:
+    """Return tuples and dicts with ``function(path, leaf)`` for each leaf; a path is written as ``['x'][0]``."""
+    if isinstance(tree, Mapping):
+        return {key: _mapped(function, member, f"{path}[{key!r}]") for key, member in tree.items()}
+    if isinstance(tree, tuple):
+        members = [_mapped(function, member, f"{path}[{at}]") for at, member in enumerate(tree)]
+        return type(tree)(*members) if hasattr(tree, "_fields") else tuple(members)
+    return function(path, tree)
+
+
+def _fields(tree: Any) -> dict[str, Any]:
+    """Return the leaves of tuples and dicts by path."""
+    leaves: dict[str, Any] = {}
+    _mapped(leaves.__setitem__, tree)
+    return leaves
+
+
+def _numbers(value: Any, place: str) -> Any:
+    """Return a value as a numpy array of numbers, if possible without a copy."""
+    import numpy as np
+
+    try:
+        array = np.asarray(value.detach().cpu() if hasattr(value, "detach") else value)
+    except (TypeError, ValueError) as error:
+        raise _refusal(f"{place} is no array ({line_about(error)}); pad or cut its rows to one shape") from error
+    if array.dtype.kind not in "biufc" and array.dtype.isbuiltin != 2:  # 2 is a type such as bfloat16
+        raise _refusal(f"{place} holds {array.dtype}, and a batch only numbers; leave it out, or turn it into numbers")
+    return array
+
+
+def _checked_columns(data: Any) -> Any:
+    """Return arrays as those of numpy; refuse them unless each has a row for each example."""
+
+    def column(path: str, value: Any) -> Any:
+        if not _is_array(value) and not isinstance(value, list) and _is_data_set(value) and not isinstance(value, str):
+            raise _refusal(f"data{path} is a data set of its own; pass it alone, and the run holds out a part of it")
+        array = _numbers(value, f"data{path}")
+        if not array.ndim:
+            raise _refusal(f"data{path} is one number; give an array with a row for each example")
+        return array
+
+    columns = _mapped(column, data)
+    lengths = {f"data{path}": len(array) for path, array in _fields(columns).items()}
+    if len(set(lengths.values())) > 1:
+        listed = ", ".join(f"{place} has {length:,}" for place, length in lengths.items())
+        raise _refusal(f"the arrays of data need one row for each example, but {listed:.200}")
+    return columns
+
+
+def _check_data_set(data: Any) -> None:
+    if not _is_data_set(data):
+        raise _refusal(
+            f"data is a {type(data).__name__}, whose examples cannot be read by index, as a replay needs; pass arrays, "
+            "a list of examples, or an object with __len__ and __getitem__, such as the data set of a loader"
+        )
+    if len(data) >= sys.maxsize:
+        raise _refusal("data repeats without end; leave out repeat(), since the run goes through epochs itself")
+    if not len(data):
+        raise _refusal("data has no examples")
+
+
+def _check_copy(data: Any, copy: Any) -> None:
+    """Refuse a data set whose stored copy gives other examples, or other ones at a second reading."""
+    import numpy as np
+
+    indices = sorted({at * (len(data) - 1) // (PROBES - 1) for at in range(PROBES)})
+    first = _fields(batch_of(copy, indices))
+    for other, order in ((copy, -1), (data, 1)):
+        for path, column in _fields(batch_of(other, indices[::order])).items():
+            if path not in first or np.asarray(column[::order]).tobytes() != first[path].tobytes():
+                raise _refusal(
+                    f"data[i]{path} differs from one reading to the next, so the run could not be replayed; seed "
+                    "random numbers with the index, as np.random.default_rng(i), or draw them in the loss from its key"
+                )
+
+
+def _example(data: Any, index: int) -> Any:
+    try:
+        return data[index]
+    except Exception as error:
+        raise _refusal(f"data[{index}] fails with {line_about(error)}; it must give one example") from error
+
+
+def _refusal(line: str) -> ConfigError:
+    return ConfigError(line, code="wrong_type", key=KEY)

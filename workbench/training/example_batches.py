@@ -1,0 +1,75 @@
+"""Batches of examples in memory (``data=(x, y)``), drawn as the sequences of a corpus are."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import jax
+import numpy as np
+
+from workbench.config import RunConfig
+from workbench.config.examples import batch_of, count_examples
+from workbench.datasets.sampling import EpochSampler, FreshData, permute, split_evenly
+from workbench.errors import ConfigError
+
+SPLIT_KEY = 0
+"""Key of the order whose first examples are held out. Examples are often sorted, so neither end would do."""
+
+
+class ExampleBatches:
+    """Training and validation batches of arrays or a data set; `ConfigError` if they do not suit the run."""
+
+    def __init__(self, config: RunConfig, examples: Any) -> None:
+        self._config = config
+        self._examples = examples
+        self._sampler = EpochSampler(config)
+        self._count = count_examples(examples)
+        self._held_out = self._count // config.data.holdout_every
+        self._check()
+
+    def batch(self, learner: int, n: int, accumulation: int, fresh_data: FreshData | None) -> Any:
+        """Return the batch of local step n: arrays (batch, …), or (accumulation, batch, …) for several."""
+        config = self._config
+        streams = config.data.streams
+        places = [
+            self._places(learner * streams + stream, n, accumulation * rows, fresh_data).reshape(accumulation, rows)
+            for stream, rows in enumerate(split_evenly(config.inner.batch, streams))
+            if rows
+        ]
+        batch = self._at(self._held_out + np.concatenate(places, axis=1).ravel())
+        if accumulation == 1:
+            return batch
+        return jax.tree.map(lambda leaf: leaf.reshape(accumulation, config.inner.batch, *leaf.shape[1:]), batch)
+
+    def validation_batches(self) -> list[Any]:
+        """Return ``eval_batches`` batches of ``eval_batch`` examples, which repeat only if too few are held out."""
+        batches, rows = self._config.eval_batches, self._config.eval_batch
+        places = np.arange(batches * rows) % self._held_out
+        return [self._at(batch_places) for batch_places in places.reshape(batches, rows)]
+
+    def _places(self, stream: int, n: int, rows: int, fresh_data: FreshData | None) -> np.ndarray:
+        """Return places among the training examples, int64 (rows,)."""
+        learner = stream // self._config.data.streams
+        size = self._count - self._held_out
+        if fresh_data is not None and n >= fresh_data.first_step(learner):
+            n = self._sampler.reshuffled_step(stream, n, size, fresh_data.first_step(learner), fresh_data.seed)
+        return self._sampler.indices(stream, n, rows, size)
+
+    def _at(self, places: Iterable[int]) -> Any:
+        return batch_of(self._examples, [permute(int(place), self._count, SPLIT_KEY) for place in places])
+
+    def _check(self) -> None:
+        config, count = self._config, self._count
+        if config.data.shards != "iid" or config.data.sampling == "random":
+            key = "data.sampling" if config.data.shards == "iid" else "data.shards"
+            line = f"examples in memory are shuffled and dealt to all learners; leave out {key}"
+            raise ConfigError(f"{line}, or pass a function (seed, learner, n) as data", code="conflict", key=key)
+        if not self._held_out or count - self._held_out < config.learners:
+            raise ConfigError(
+                f"data has {count} examples, too few for {config.learners} learners and a validation set of one in "
+                f"{config.data.holdout_every}; give more, or lower data.holdout_every. A list holds examples, so write "
+                "arrays that belong together as a tuple, (x, y)",
+                code="conflict",
+                key="data.holdout_every",
+            )
