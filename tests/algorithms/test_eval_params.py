@@ -45,22 +45,22 @@ def expected():
     ],
 )
 def test_schedule_free_is_found_inside_wrappers(optimizer, expected):
-    found = jax.jit(eval_params_of)(*train(optimizer))
-    jax.tree.map(lambda a, b: np.testing.assert_allclose(a, b, rtol=1e-6), found, expected)
+    eval_params = jax.jit(eval_params_of)(*train(optimizer))
+    jax.tree.map(lambda a, b: np.testing.assert_allclose(a, b, rtol=1e-6), eval_params, expected)
 
 
 def test_masked_tensors_keep_their_params(expected):
     opt_state, params = train(optax.masked(SCHEDULE_FREE, {"head": False, "trunk": True}))
-    found = eval_params_of(opt_state, params)
-    assert found["head"]["bias"] is params["head"]["bias"]
-    np.testing.assert_allclose(found["trunk"], expected["trunk"], rtol=1e-6)
+    eval_params = eval_params_of(opt_state, params)
+    assert eval_params["head"]["bias"] is params["head"]["bias"]
+    np.testing.assert_allclose(eval_params["trunk"], expected["trunk"], rtol=1e-6)
 
 
 @pytest.mark.parametrize("state_of", [AverageState, dict])
 def test_a_custom_state_declares_them(state_of):
     halved = jax.tree.map(lambda param: param / 2, PARAMS)
-    found = eval_params_of((optax.EmptyState(), state_of(eval_params=halved)), PARAMS)
-    jax.tree.map(np.testing.assert_array_equal, found, halved)
+    eval_params = eval_params_of((optax.EmptyState(), state_of(eval_params=halved)), PARAMS)
+    jax.tree.map(np.testing.assert_array_equal, eval_params, halved)
 
 
 def test_other_optimisers_have_none():
