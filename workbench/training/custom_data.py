@@ -134,11 +134,11 @@ class CustomLoader:
         model = self._config.model
         for token in (int(batch.min()), int(batch.max())):
             if not 0 <= token < model.vocab:
-                found = f"{self._part.name} returns the token id {token} (learner {learner}, n = {n})"
+                problem = f"{self._part.name} returns the token id {token} (learner {learner}, n = {n})"
                 if self._examples is not None:
-                    found = f"data holds the token id {token}"
+                    problem = f"data holds the token id {token}"
                 raise ConfigError(
-                    f"{found}; allowed: 0 to {model.vocab - 1}, or a larger model.vocab",
+                    f"{problem}; allowed: 0 to {model.vocab - 1}, or a larger model.vocab",
                     code="conflict",
                     key="model.vocab",
                 )

@@ -9,7 +9,6 @@ from __future__ import annotations
 import atexit
 import fcntl
 import functools
-import hashlib
 import io
 import os
 import re
@@ -20,6 +19,8 @@ from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
+
+import xxhash
 
 from workbench.errors import ConfigError
 from workbench.host.cores import user_cache
@@ -34,22 +35,21 @@ PART_BYTES_MAX = 4 * 10**9
 """Most bytes in the arrays of one part."""
 MAPPED_BYTES_MIN = 1 << 20
 """Size from which a file is mapped instead of read; each map holds a file descriptor."""
-CHUNK_BYTES = 1 << 24
+CHUNK_BYTES = 1 << 20
 _NAMED = re.compile(r'stored_\.load_array\("([0-9a-f]{32})"\)')
-_folders: dict[str, None] = {}  # in which to look, oldest first
+_folders: dict[str, None] = {}  # in which to look, in order
 
 
 def keep_array(array: np.ndarray) -> str:
     """Write an array as it is now, unless this process has it already; return its digest."""
-    hasher = hashlib.sha256()
-    for chunk in _npy_chunks(array):
-        hasher.update(chunk)
-    digest = hasher.hexdigest()[:32]
+    digest = _digest(_npy_chunks(array))
     folder = _own_folder(os.getpid())
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)  # the user may have emptied the cache
     if not (path := folder / f"{digest}.npy").exists():
         _write(path, _npy_chunks(array))
-    look_in([str(folder)])
+    others = [other for other in _folders if other != str(folder)]
+    _folders.clear()
+    look_in([str(folder), *others])  # what the caller has passed goes before the files of a stranger's run
     return digest
 
 
@@ -83,8 +83,7 @@ def store_arrays(run: Path, source: str) -> None:
         folder.mkdir(mode=0o700, exist_ok=True)
         of_other_runs = filter(_is_intact, _in_runs_beside(run, target.name))
         if not any(_link(path, target) for path in chain([original], of_other_runs)):
-            with open(original, "rb") as file:
-                _write(target, iter(functools.partial(file.read, CHUNK_BYTES), b""))
+            _write(target, _file_chunks(original))
         sync_to_disk(target)  # nothing else has the data after a loss of power
 
 
@@ -129,8 +128,20 @@ def _is_intact(path: Path) -> bool:
 @functools.lru_cache(maxsize=4096)
 def _file_digest(path: Path, stamp: tuple[int, ...]) -> str:
     """Return the digest of a file, which is read again only with another ``stamp``."""
+    return _digest(_file_chunks(path))
+
+
+def _digest(chunks: Iterable[bytes]) -> str:
+    hasher = xxhash.xxh3_128()
+    for chunk in chunks:
+        hasher.update(chunk)
+    return hasher.hexdigest()
+
+
+def _file_chunks(path: Path) -> Iterator[bytes]:
     with open(path, "rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()[:32]
+        while chunk := file.read(CHUNK_BYTES):
+            yield chunk
 
 
 def _npy_chunks(array: np.ndarray) -> Iterator[bytes]:

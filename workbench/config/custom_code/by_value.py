@@ -273,7 +273,7 @@ class ModuleWriter:
             raise unstorable(value, name, user)
         item = partial(self.expression, name=name, user=user)
         elements = item(list(items)) if items else ""
-        variable = self._keep(value, name, f"{item(maker)}({', '.join(map(item, arguments))})")
+        variable = self._keep(value, name, f"{item(maker)}({', '.join(map(item, arguments or ()))})")
         if elements:
             self._lines.append(f"{variable}.extend({elements})")
         for key, member in pairs or ():

@@ -1,7 +1,8 @@
-"""What stored texts call, as ``stored_``, to rebuild their values. Runs of every later release need these names."""
+"""Functions that stored texts call as ``stored_`` to rebuild their values. Every later release must keep them."""
 
 from __future__ import annotations
 
+import importlib
 from typing import Any
 
 from workbench.config.custom_code.array_files import load_array
@@ -42,8 +43,7 @@ def torch_tensor(content: Any, dtype: str, shape: tuple[int, ...]) -> Any:
 
 def arrow_table(stream: Any) -> Any:
     """Return a table that reads Arrow's streaming format, uint8 (n,), in place."""
-    import pyarrow
-
+    pyarrow = importlib.import_module("pyarrow")  # no dependency of ours
     return pyarrow.ipc.open_stream(pyarrow.py_buffer(stream)).read_all()
 
 

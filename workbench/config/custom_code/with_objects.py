@@ -278,7 +278,8 @@ class _ObjectWriter(ModuleWriter):
             return self._imported(value, f"from {type(value).__module__} import {reduced}", name)
         if isinstance(reduced, str) or any(reduced[5:]):
             raise unstorable(value, name, user)
-        maker, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+        maker, arguments, *optional = reduced
+        state, items, pairs = (*optional, None, None, None)[:3]
         variable = self._call(value, Recipe(maker, arguments), name, user)
         if items is not None and (elements := list(items)):
             self._lines.append(f"{variable}.extend({self._complete(elements, name, user)})")
@@ -315,8 +316,7 @@ def _function_in(namespace: dict[str, Any]) -> FunctionType:
 
 
 def _arrow_stream(table: Any) -> Any:
-    import pyarrow
-
+    pyarrow = sys.modules["pyarrow"]
     sink = pyarrow.BufferOutputStream()
     with pyarrow.ipc.new_stream(sink, table.schema) as writer:
         writer.write_table(table)
