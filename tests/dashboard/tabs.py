@@ -218,5 +218,5 @@ class Tab:
             self._own.close()
         assert overescaped == []
         assert webgl_figures == []
+        assert self.strangers(port) == [], self.strangers(port)  # first, since a failed request's error has no address
         assert self.errors == [], self.errors
-        assert self.strangers(port) == []

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import panel as pn
+from panel.io.resources import LOCAL_DIST
 
 from workbench.dashboard.auth import Role, set_cookie, token_form
 from workbench.dashboard.components import style
@@ -103,6 +104,8 @@ def show(site: Site) -> Any:
         disconnect_notification="The server of this page does not answer; trying again.",
     )
     document.template = TEMPLATE
+    # A slow or reconnecting page gets its session from its WebSocket, for which Panel takes style sheets from its CDN.
+    document.template_variables["dist_url"] = LOCAL_DIST
     request = document.session_context.request
     if not getattr(request, "headers", None):  # panel serve --warm runs the app without a visitor
         return style.page()
