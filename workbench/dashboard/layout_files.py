@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Annotated, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 
@@ -89,7 +89,7 @@ def open_layout(text: str, at: PageAddress, learners: Collection[int], figures: 
         "learners": [f"L{learner}" for learner in unknown],
         "idle times": ["collapsed"] if layout.lanes.collapsed else [],
     }
-    fields = at._asdict() | {"lanes": LaneChoice(order, pinned, hidden).text, "figure": ""}
+    fields: dict[str, Any] = at._asdict() | {"lanes": LaneChoice(order, pinned, hidden).text, "figure": ""}
     # The figure comes last: of two tabs with a choice, its own is opened.
     choices = (
         ("axis", "axis", AXES, ""),

@@ -103,7 +103,8 @@ def address_of(arguments: Mapping[str, Sequence[bytes | str]]) -> PageAddress:
         fields["run"], *others = [*filter(None, runs), *others] or [""]
         if fields["at"] < 0 and _argument(arguments, "axis") not in AXES:
             fields["axis"] = "tokens"
-    return PageAddress(**fields | {"others": tuple(others)[: RUNS_READ_MAX - 1], "at": min(fields["at"], 1000)})
+    fields |= {"others": tuple(others)[: RUNS_READ_MAX - 1], "at": min(fields["at"], 1000)}
+    return PageAddress(**fields)
 
 
 def _field(key: str, usual: Any, text: str) -> Any:

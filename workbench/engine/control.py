@@ -142,7 +142,7 @@ def ask(run: Path, request: ControlRequest, timeout_s: float = ANSWER_LIMIT_S) -
         raise ConfigError(f"{run} does not answer at {address.socket}: {error.strerror}") from error
     link: ProcessLink[ControlRequest, ControlAnswer] = ProcessLink(sock)
     with closing(link):
-        link.send({**request, "token": address.token})
+        link.send(request | {"token": address.token})
         answer = link.receive(timeout_s)
     if answer is None:
         raise ConfigError(f"{run} gave no answer to {request.get('verb')!r} within {timeout_s:g} s")

@@ -188,8 +188,9 @@ def fixed_settings_of(config: RunConfig) -> FixedSettings:
     same_parts = ("topology", "trigger", "work")
     times = ("heartbeat", "heartbeat_limit", "start_limit", "state_limit", "snapshot_every")
     values: dict[str, Any] = {name: getattr(config, name) for name in (*same, *same_parts)}
+    values |= {f"{name}_ns": int(getattr(config, f"{name}_s") * SECOND) for name in times}
     return FixedSettings(
-        **values | {f"{name}_ns": int(getattr(config, f"{name}_s") * SECOND) for name in times},
+        **values,
         offsets=offsets(config.fragments, config.period, config.first_round),
         snapshot_every_merges=config.snapshot_every,
         until_tokens=config.until.tokens,

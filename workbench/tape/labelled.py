@@ -226,7 +226,7 @@ class TapeTree(xr.DataTree):
     def dataset(self, data: xr.Dataset | None = None) -> None:
         xr.DataTree.dataset.fset(self, data)  # type: ignore[attr-defined]
 
-    ds = dataset
+    ds = dataset  # type: ignore[override]  # mypy takes the getter's type for the alias's setter
 
     def to_dataset(self, *args: Any, **kwargs: Any) -> xr.Dataset:
         """Return the table of this node; see `xarray.DataTree.to_dataset`."""

@@ -252,7 +252,7 @@ def report(source: TableSource) -> dict[str, Any]:
     standing = standings(tables, masks)
     standing_counts = counts(standing)
     by_time, share, contributors = participation_over_time(tables, masks, BINS)
-    learners = [
+    learners: list[dict[str, Any]] = [
         _of_learner(learner, learner_counts, masks) | {"over_time": list(map(or_none, by_time[learner]))}
         for learner, learner_counts in enumerate(standing_counts)
     ]

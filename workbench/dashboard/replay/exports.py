@@ -169,11 +169,12 @@ class ShareCard:
             self._show_status(f"Making {what} …")
             self._session.host.soon(partial(self._make, what, at, theme, lanes))
 
-    async def _make(self, what: str, *how: Any) -> None:
+    async def _make(self, what: str, at: PageAddress, theme: str, lanes: LaneOptions) -> None:
         try:
             access = self._session.site.access
-            asked = made, what, self._recording, *how, (access.view, access.control, access.address_token)
-            name, kind, data = await wrap_future(self._session.site.figure_pool.submit(*asked))
+            tokens = access.view, access.control, access.address_token
+            making = self._session.site.figure_pool.submit(made, what, self._recording, at, theme, lanes, tokens)
+            name, kind, data = await wrap_future(making)
         except (ConfigError, TapeError, OSError) as error:
             style.show_banner(self._banner, str(error), bad=True)
             return

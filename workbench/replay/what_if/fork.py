@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import pickle
 from collections import defaultdict
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -84,7 +84,7 @@ class _WorldBuilder:
         self.branch, self.now, self.past = cut.branch, cut.branch.time_ns, cut.branch.past_ns
         self.down = next((s for s in cut.injected if _is_down(s, self.now)), None)  # kill of the syncer that still acts
         self._cuts = spans_of(parent.records, CUTS)
-        self._left: dict[Hashable, list[Any]] = defaultdict(list)  # messages of learners
+        self._left: dict[tuple, list[Any]] = defaultdict(list)  # messages of learners
         self.world = world_of(numbers, times, journal, parent.header.get("fingerprint", {}))
         self.world.heap.clear()  # a new world has planned the start of a run, which this one is past
         self.world.now = self.now
@@ -474,7 +474,7 @@ class _WorldBuilder:
                 self._later(at, world.give, world.syncer, ev.UpdateHandedOff(member.connection, p, message.version))
 
 
-def _name(connection: int, message: Any) -> Hashable:
+def _name(connection: int, message: Any) -> tuple[int, type, tuple[int, ...]]:
     """Return a key for a learner's message; repeated messages have the same."""
     return connection, type(message), tuple(message.clock)
 
