@@ -52,9 +52,15 @@ def test_the_lock_lies_within_the_ranges():
         assert {version in requirement.specifier for version in locked_versions(name)} == {True}, name
 
 
-@pytest.mark.parametrize("name", [*JAX_FAMILY, "xarray", "zarr", "panel"])
+@pytest.mark.parametrize("name", [*JAX_FAMILY, "xarray", "zarr", "panel", "holoviews", "bokeh", "pyviz-comms"])
 def test_packages_whose_internals_are_used_have_an_upper_bound(name):
-    assert Version(bound(requirements()[name], "<=")) >= max(locked_versions(name))
+    assert bound(requirements()[name], "<=")
+
+
+def test_the_lock_has_the_upper_bounds_that_a_plain_install_gets():
+    limits = {name: bound(requirement, "<=") for name, requirement in requirements().items()}
+    bounds = {name: Version(limit) for name, limit in limits.items() if limit}
+    assert {name: max(locked_versions(name)) for name in bounds} == bounds
 
 
 @pytest.mark.parametrize("extra", ["cuda", "tpu"])

@@ -9,11 +9,13 @@ import os
 import re
 import shlex
 import shutil
+import socket
 import subprocess
 import sysconfig
 from contextlib import contextmanager
 from importlib.metadata import distributions
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 import numpy as np
 import pyarrow as pa
@@ -128,18 +130,15 @@ class Installation:
         return {canonicalize_name(package.name): Version(package.version) for package in packages}
 
     @contextmanager
-    def panel_serve(self):
-        """Serve the example app; yield its port and the link that it prints."""
-        command = shlex.split("panel serve apps/dashboard.py --warm --address 127.0.0.1 --port 0")
-        log = self.folder / "panel.log"
+    def serve(self, line, last_words):
+        """Run a server; yield the link with controls that it prints before its ``last_words``."""
+        command, log = shlex.split(line), self.folder / "server.log"
         options = {"cwd": self.folder, "env": self.environment, "stderr": subprocess.STDOUT}
         with log.open("w") as output, subprocess.Popen(command, stdout=output, **options) as server:
             try:
-                until(lambda: "running at" in log.read_text() or server.poll() is not None, "it listens", COLD_START_S)
+                until(lambda: last_words in log.read_text() or server.poll() is not None, "it listens", COLD_START_S)
                 assert server.poll() is None, log.read_text()
-                port = int(re.findall(r"running at: http://[\w.]+:(\d+)", log.read_text())[0])
-                token = re.findall(r"with controls:.*token=(\S+)", log.read_text())[0]
-                yield port, f"http://localhost:{port}/dashboard?token={token}"
+                yield re.findall(r"with controls: +(\S+)", log.read_text())[0]
             finally:
                 server.terminate()
         # Only our frames count: Bokeh logs a traceback of its own if a tab closes after its session was discarded.
@@ -196,16 +195,29 @@ def test_a_run_survives_a_kill_and_replays_bit_for_bit(installation, summary):
 
 
 @on("wheel-newest", "wheel-lowest")
-def test_panel_serve_shows_the_run_and_the_form_for_a_new_one(installation, summary, browser):  # noqa: F811
-    installation.workbench("examples .")
-    with installation.panel_serve() as (port, link):
+def test_the_printed_link_shows_the_run_and_the_form_for_a_new_one(installation, summary, browser):  # noqa: F811
+    with installation.serve("workbench serve", "Ctrl-C") as link:
         tab = Tab(browser)
         tab.page.goto(link)
         tab.run_row("runs/first").wait_for()
-        tab.page.goto(f"{link}&page=new")
+        address = tab.page.url  # it controls only together with the cookie
+        tab.page.goto(f"{address}&page=new")
         tab.page.get_by_role("button", name="start 15 runs").wait_for()
-        tab.page.goto(f"{link}&page=replay&run=runs/first&event=100&show=everything")
+        tab.page.goto(f"{address}&page=replay&run=runs/first&event=100&show=everything")
         tab.at(100)
+        tab.close(urlsplit(link).port)
+
+
+@on("wheel-newest")
+def test_the_link_that_panel_serve_prints_shows_the_run(installation, summary, browser):  # noqa: F811
+    installation.workbench("examples .")
+    with socket.create_server(("127.0.0.1", 0)) as probe:  # with --port 0, the link could not name its port
+        port = probe.getsockname()[1]
+    command = f"panel serve apps/dashboard.py --auth-module apps/auth.py --address 127.0.0.1 --port {port}"
+    with installation.serve(command, "running at") as link:
+        tab = Tab(browser)
+        tab.page.goto(link)
+        tab.run_row("runs/first").wait_for()
         tab.close(port)
 
 
