@@ -196,6 +196,7 @@ def test_runs_share_the_file_of_an_array_and_a_changed_file_is_refused(tmp_path,
         registry.store(tmp_path / name, [str(part)])
     first, second = sorted(tmp_path.glob(f"*/{registry.ARRAYS}/*"))
     assert first.samefile(second)
+    contents = array_files.array_contents(registry.sources_in(str(part)))
     monkeypatch.setattr(array_files, "_folders", {})  # as in another process
     with pytest.raises(wb.ConfigError, match=first.name):
         new_instance(part.name, part.digest)
@@ -206,3 +207,6 @@ def test_runs_share_the_file_of_an_array_and_a_changed_file_is_refused(tmp_path,
     second.write_bytes(content[:-1] + b"\1")
     with pytest.raises(wb.ConfigError, match=first.name):
         new_instance(part.name, part.digest)
+    monkeypatch.setattr(array_files, "_own_folder", lambda pid: tmp_path / "node")  # as on a node of a cluster
+    array_files.keep_contents(contents)
+    assert new_instance(part.name, part.digest)() == 200_010_000

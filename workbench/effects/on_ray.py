@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import io
 import tarfile
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from workbench.config.custom_code.array_files import ARRAYS, array_contents, keep_contents
 from workbench.effects.arms import ArmTrainer, EffectJob
 from workbench.effects.store import ARMS, Pair
 from workbench.effects.workers import PairCallback, PairTask, run_all, train_arm
@@ -28,8 +29,9 @@ def train_on_ray(
     Each machine gets a copy of the ``run`` with these ``checkpoints``, and needs the corpus at the run's path.
     """
     archive = joined_ray().put(packed(RunFolder(run), checkpoints))
-    inputs = software() | {DEVICES: devices_of(workload, "ray")}
-    calls = {index: TrainingTask(workload, train_on_node, (archive, inputs, *task)) for index, task in enumerate(tasks)}
+    arrays = joined_ray().put(array_contents({source for job, _ in tasks for source in job.files.sources}))
+    shared = archive, arrays, software() | {DEVICES: devices_of(workload, "ray")}
+    calls = {index: TrainingTask(workload, train_on_node, (*shared, *task)) for index, task in enumerate(tasks)}
     run_all(calls, None, lambda index, pair: keep(*tasks[index], pair))
 
 
@@ -37,6 +39,7 @@ def packed(folder: RunFolder, checkpoints: Collection[int]) -> bytes:
     """Return a tar archive of what an arm reads of a run."""
     unused = [folder.snapshots / str(n) for n in list_checkpoints(folder.snapshots) if n not in checkpoints]
     unused += [folder.slots, folder.memory, folder.logs, folder.effects]
+    unused.append(folder.path / ARRAYS)  # they travel with those of the changed parts
     if being_written(folder.path):  # a copy of a growing tape may be torn; the journal yields it again
         unused.append(folder.tape)
 
@@ -52,8 +55,9 @@ def packed(folder: RunFolder, checkpoints: Collection[int]) -> bytes:
     return buffer.getvalue()
 
 
-def train_on_node(archive: bytes, inputs: Inputs, job: EffectJob, pair: int) -> Pair:
+def train_on_node(archive: bytes, arrays: Mapping[str, bytes], inputs: Inputs, job: EffectJob, pair: int) -> Pair:
     require_inputs(inputs, {})
+    keep_contents(arrays)
     trainers: dict[str, ArmTrainer] = {}
     with TemporaryDirectory() as run, tarfile.open(fileobj=io.BytesIO(archive)) as files:
         files.extractall(run, filter="data")

@@ -14,7 +14,7 @@ from workbench.config.footprint import Work
 from workbench.config.methods import planned_merges
 from workbench.errors import ConfigError
 from workbench.host.worker_pool import WorkerDied
-from workbench.sweeps.on_ray import train_on_node, unpack_run
+from workbench.sweeps.on_ray import arrays_for, train_on_node, unpack_run
 from workbench.sweeps.progress import SweepProgress
 from workbench.sweeps.runner import TrainingTask, run_tasks
 from workbench.sweeps.training import RunSpec, SweepCell, check_run, clear, store_crash, train
@@ -72,6 +72,8 @@ def train_runs(
             poll = SweepProgress({order: planned_merges(cell.config) for order, cell in cells.items()}, report)
             if on_ray:
                 workers.close()
+                arrays = arrays_for(cells)
+                tasks = {order: task._replace(arguments=(order, arrays[order])) for order, task in tasks.items()}
                 return run_tasks(tasks, None, keep, poll)
             _place(workers, list(workloads.values()), len(tasks))
             interrupted = run_tasks(tasks, workers, keep, poll)

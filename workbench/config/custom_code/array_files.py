@@ -14,7 +14,7 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
@@ -43,14 +43,29 @@ _folders: dict[str, None] = {}  # in which to look, in order
 def keep_array(array: np.ndarray) -> str:
     """Write an array as it is now, unless this process has it already; return its digest."""
     digest = _digest(_npy_chunks(array))
+    _keep(digest, _npy_chunks(array))
+    return digest
+
+
+def array_contents(sources: Iterable[str]) -> dict[str, bytes]:
+    """Return the files that some stored texts load, by digest, for another machine."""
+    return {digest: _intact_file(digest).read_bytes() for source in sources for digest in arrays_in(source)}
+
+
+def keep_contents(contents: Mapping[str, bytes]) -> None:
+    """Take the `array_contents` of another machine."""
+    for digest, content in contents.items():
+        _keep(digest, [content])
+
+
+def _keep(digest: str, chunks: Iterable[bytes]) -> None:
     folder = _own_folder(os.getpid())
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)  # the user may have emptied the cache
     if not (path := folder / f"{digest}.npy").exists():
-        _write(path, _npy_chunks(array))
+        _write(path, chunks)
     others = [other for other in _folders if other != str(folder)]
     _folders.clear()
     look_in([str(folder), *others])  # what the caller has passed goes before the files of a stranger's run
-    return digest
 
 
 def load_array(digest: str) -> np.ndarray:

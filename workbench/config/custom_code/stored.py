@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 from typing import Any
 
 from workbench.config.custom_code.array_files import load_array
@@ -43,7 +42,8 @@ def torch_tensor(content: Any, dtype: str, shape: tuple[int, ...]) -> Any:
 
 def arrow_table(stream: Any) -> Any:
     """Return a table that reads Arrow's streaming format, uint8 (n,), in place."""
-    pyarrow = importlib.import_module("pyarrow")  # no dependency of ours
+    import pyarrow  # type: ignore[import-untyped]
+
     return pyarrow.ipc.open_stream(pyarrow.py_buffer(stream)).read_all()
 
 
