@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-import optax
 import pytest
 
 import workbench as wb
@@ -26,7 +25,8 @@ PAGE = ROOT / "docs" / "extend" / "extending.md"
 def names(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     """Names that the page's Python blocks define, run as one file."""
     pure_model = blocks(PAGE.with_name("custom-models.md"))[0]
-    text = "\n".join(block.text for block in [*blocks(PAGE), pure_model] if block.kind == "python")
+    optimizers = blocks(PAGE.with_name("inner-optimizers.md"))
+    text = "\n".join(block.text for block in [*blocks(PAGE), *optimizers, pure_model] if block.kind == "python")
     file = tmp_path_factory.mktemp("page") / "mine.py"
     file.write_text(text, encoding="utf-8")
     linecache.checkcache(str(file))
@@ -79,19 +79,12 @@ def test_a_custom_fold_does_not_count_the_steps_that_it_keeps(names: dict[str, A
     assert counted_steps(keeping) < counted_steps("delay_corrected")
 
 
-@pytest.mark.usefixtures("optimized_xla")  # a fused step must not look like a fold
 def test_the_proximal_anchor_is_the_last_update(names: dict[str, Any], tmp_path: Path) -> None:
     proximal = names["proximal"]
 
-    def probed(learning_rate):
-        optimizer = proximal(learning_rate)
-
-        def update(grads, opt_state, params):
-            updates, opt_state = optimizer.update(grads, opt_state, params)
-            wb.log(anchor=opt_state[0]["out"])
-            return updates, opt_state
-
-        return optax.GradientTransformation(optimizer.init, update)
+    def probed(learning_rate, ctx):
+        wb.log(anchor=ctx.fold_params["out"])
+        return proximal(learning_rate, ctx)
 
     small = {"method": "diloco", "learners": 2, "rounds": 3, "period": 4, "eval_every": 0}
     inner = {"optimizer": probed, "lr_schedule": "constant"}

@@ -18,7 +18,8 @@ from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape.checkpoints.weights import stored_weights
 from workbench.training.initial_weights import all_tensors, initial_weights
-from workbench.training.program import TrainingProgram, compiled_loss
+from workbench.training.program import TrainingProgram
+from workbench.training.validation import compiled_loss
 from workbench.virtual.train import train_virtual
 
 pytestmark = pytest.mark.usefixtures("real_processes")

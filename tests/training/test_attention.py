@@ -13,7 +13,7 @@ from workbench.config.attention import DeviceFacts
 from workbench.datasets import open_text
 from workbench.engine.learner.process import compiled_arithmetic, identity
 from workbench.models import flash_attention
-from workbench.training import attention, environment, program, step
+from workbench.training import attention, environment, step, validation
 from workbench.training.programs import new_program
 
 TPU = "TPU v6 lite"
@@ -23,7 +23,7 @@ SHORT = {"rounds": 2, "fragments": 1, "period": 1, "overlap": 0, "eval_every": 0
 
 def forget_kernels():
     step._shared.cache_clear()
-    program.compiled_loss.cache_clear()
+    validation.compiled_loss.cache_clear()
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from tests.training.test_custom_models import DECODER, config_of
 from workbench.models.building import initial_values
 from workbench.training import cpu_options
 from workbench.training.cpu_options import IN_PLACE, LEAST_MEMORY, LEAST_MEMORY_BEFORE, memory_options
-from workbench.training.initial_weights import trained_tensors
+from workbench.training.run_tensors import trained_tensors
 from workbench.training.step import TrainStep
 
 BATCH = np.random.default_rng(0).integers(0, 256, (4, 9), np.int32)

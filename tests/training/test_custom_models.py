@@ -8,7 +8,6 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
-from flax import nnx
 
 import workbench as wb
 from tests.replay.runs import live, replayed
@@ -149,20 +148,9 @@ def third_argument():
     return lambda key: jnp.zeros(2), lambda params, batch, temperature: params.sum()
 
 
-def counter(rngs):
-    module = nnx.Linear(4, 1, rngs=rngs)
-    module.calls = nnx.Variable(jnp.zeros(()))
-
-    def loss(model, batch):
-        model.calls[...] += 1
-        return model(batch["x"]).mean()
-
-    return module, loss
-
-
 @pytest.mark.parametrize(
     ("model", "data", "named"),
-    [(DECODER, large_ids, "300"), (third_argument, points, "temperature"), (counter, points, "calls")],
+    [(DECODER, large_ids, "300"), (third_argument, points, "temperature")],
 )
 def test_a_model_or_data_that_would_train_wrongly_is_refused_by_name(model, data, named, tmp_path):
     with pytest.raises(ConfigError, match=named):

@@ -11,7 +11,8 @@ from tests.models.reference_modules import build, cross_entropy
 from workbench.config import RunConfig
 from workbench.datasets import Corpus, yardstick_of
 from workbench.training.initial_weights import initial_weights
-from workbench.training.program import TrainingProgram, compiled_loss, run_header
+from workbench.training.program import TrainingProgram, run_header
+from workbench.training.validation import compiled_loss
 
 
 def test_validation_loss_is_the_mean_over_the_validation_batches(config: RunConfig, program: TrainingProgram) -> None:

@@ -13,13 +13,14 @@ import pytest
 from flax import linen, nnx
 
 from workbench.config import ConfigError, InnerConfig, load
-from workbench.models.adapters import from_linen, with_mode
+from workbench.models.adapters import with_mode
 from workbench.models.building import initial_values, manifest, measured_loss
-from workbench.models.custom import check_constants
+from workbench.models.linen_adapter import from_linen
 from workbench.models.recognition import kind_of
 from workbench.training.custom_data import CustomLoader
 from workbench.training.optimizers import inner_optimizer, optimizer_of
 from workbench.training.schedules import schedule_of
+from workbench.training.written_tensors import written_names
 
 TOKENS = np.arange(8, dtype=np.int32).reshape(2, 4)
 BUFFER = np.zeros((2, 4), np.int32)
@@ -76,9 +77,10 @@ def scaled(rngs):
 
 
 def test_a_buffer_under_remat_a_sharding_annotation_and_the_batch_as_third_argument():
-    model = load(model=scaled, fragments=1).model
+    config = load(model=scaled, fragments=1, **{"model.seq_len": 3})
+    model = config.model
     params = initial_values(model, 0)
-    check_constants(model, params, TOKENS)
+    assert not written_names(config)
     assert measured_loss(model)(params, TOKENS)[0] == (TOKENS * np.arange(4)).sum()
 
 

@@ -25,9 +25,10 @@ from workbench.models.building import initial_values, measured_loss
 from workbench.protocol.records import Kind
 from workbench.tape.errors import TapeError
 from workbench.training.frozen_file import frozen_path, save_frozen
-from workbench.training.initial_weights import all_tensors, frozen_tensors, frozen_values, initial_weights
+from workbench.training.initial_weights import all_tensors, frozen_values, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
+from workbench.training.run_tensors import frozen_tensors
 
 FROZEN = ["embedding", "layers.0.mlp.down", "layers.0.mlp.gate", "layers.0.mlp.up"]
 SETTINGS = {"model.frozen": "embedding,*.mlp.*", "data": "workbench_manual", "eval_every": 6, "snapshot_every": 6}
@@ -199,15 +200,20 @@ def normed(rngs):
 
 
 @pytest.mark.parametrize("payload", ["params", "gradient"])
-def test_a_custom_model_declares_frozen_tensors_and_its_constants_are_named(payload, tmp_path, capsys):
+def test_a_custom_model_declares_frozen_tensors_and_its_constants_are_stored(payload, tmp_path):
     settings = {"model.frozen": "!norm.var", "model.context": 16, "inner.payload": payload, "inner.warmup": 0}
     config = load(
         model=normed, learners=2, rounds=3, period=1, overlap=0, lead=0, fragments=1, eval_every=0, **settings
     )
     wb.train_virtual(config, tmp_path / "run", data="workbench_manual")
     params = wb.load_weights(tmp_path / "run").params
-    assert unchanged_names(params, initial_model(config)) == ["embed.embedding", "norm.bias", "norm.mean", "norm.scale"]
-    assert "gain" not in params and "gain" in capsys.readouterr().err
+    assert unchanged_names(params, initial_model(config)) == [
+        "embed.embedding",
+        "gain",
+        "norm.bias",
+        "norm.mean",
+        "norm.scale",
+    ]
     assert wb.replay(tmp_path / "run", trust=normed).bit_exact
 
 

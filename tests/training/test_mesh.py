@@ -48,6 +48,10 @@ for mesh in ("", "data=4"):
     learner, program = learner_of(config_of("with_nnx", data=points, **settings))
     shard = program.train_step.put_batch(program.batch(0, 1)).data["x"].addressable_shards[0].data.shape
     report["custom"].append({"shard": shard, "losses": [learner.step(n, n).loss for n in range(1, 4)]})
+from tests.training import test_logical_axes as sharded
+report["constrained"] = [
+    [sharded.losses_of(model, mesh) for mesh in ("", "data=2,model=2")] for model in (sharded.constrained, sharded.explicit)
+]
 print(json.dumps(report))
 """
 
@@ -67,6 +71,8 @@ def test_one_and_four_devices_agree_and_a_run_on_a_mesh_replays_bit_for_bit(tmp_
     whole, sharded = report["custom"]
     assert (whole["shard"], sharded["shard"]) == ([2, 64, 4], [2, 16, 4])
     assert sharded["losses"] == pytest.approx(whole["losses"], rel=1e-3)
+    for on_one_device, on_mesh in report["constrained"]:  # with padding, which the shards have in unequal amounts
+        assert on_mesh == pytest.approx(on_one_device, rel=1e-5)
     assert [report[mesh]["parts"] for mesh in ("", "data=4", "data=2,model=2")] == [1, 4, 4]
     for mesh in ("data=4", "data=2,model=2"):
         assert report[mesh]["losses"] == pytest.approx(report[""]["losses"], rel=1e-5)

@@ -16,17 +16,18 @@ from workbench.training.program import TrainingProgram
 
 
 def keeping(initial):
-    return optax.GradientTransformation(
-        jax.jit(lambda params: jax.tree.map(initial, params)), lambda grads, state, params: (grads, state)
-    )
+    def update(grads, state, params):
+        return optax.tree.add(grads, state), state
+
+    return optax.GradientTransformation(jax.jit(lambda params: jax.tree.map(initial, params)), update)
 
 
 def with_copy(learning_rate):
-    return keeping(lambda param: param.astype("bfloat16"))
+    return optax.chain(keeping(lambda param: param.astype("bfloat16")), optax.sgd(learning_rate))
 
 
 def with_zeros(learning_rate):
-    return keeping(lambda param: 0 * param)
+    return optax.chain(keeping(lambda param: 0 * param), optax.sgd(learning_rate))
 
 
 class Bigram(linen.Module):

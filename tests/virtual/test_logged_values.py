@@ -337,4 +337,4 @@ def test_the_metrics_of_a_script_are_logged(tmp_path):
 def test_only_a_new_custom_model_changes_the_numerics():
     stored = small(**{"model.numerics": 2})
     configs = [small(), stored, stored.set(seed=1), small().set({"model.custom": ""})]
-    assert [config.model.numerics for config in configs] == [3, 2, 2, 2]
+    assert [config.model.numerics for config in configs] == [4, 2, 2, 2]

@@ -23,6 +23,11 @@ def without_companions(tensors: Mapping[str, Any]) -> dict[str, Any]:
     return {name: tensor for name, tensor in tensors.items() if not is_companion(name)}
 
 
+def eval_offsets(eval_params: Mapping[str, Any], params: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the companions from which `with_eval_offsets` gives the evaluation params."""
+    return {EVAL_OFFSET + name: eval_params[name] - param for name, param in params.items()}
+
+
 def with_eval_offsets(tensors: Mapping[str, Any]) -> dict[str, Any]:
     """Return the model's own tensors, at which it is judged. ``tensors`` are whole, not blocks of rows.
 

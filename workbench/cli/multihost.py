@@ -175,6 +175,8 @@ def run_learner(arguments: argparse.Namespace) -> int:
     command again. If two learners use one number, the later one stays. A learner
     that connects through a mirror's URL follows a standby that takes over.
     """
+    from workbench.config import registry
+    from workbench.config.custom_code.array_files import hand_over
     from workbench.engine.remote.standalone_learner import JoinSettings, become
 
     config = options.config_of(arguments)
@@ -191,6 +193,8 @@ def run_learner(arguments: argparse.Namespace) -> int:
             arguments.debug,
             *place_of(arguments, config),
             str(arguments.orphans),
+            registry.trusted(),
+            hand_over(),
         )
     )
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from workbench.config.aliases import word_of
 from workbench.config.data_paths import join_paths
-from workbench.config.groups import NUMERICS_WITH_METRICS, ModelConfig
+from workbench.config.groups import BUILT_IN_OPTIMIZERS, CUSTOM_NUMERICS, InnerConfig, ModelConfig
 from workbench.config.hf.hub import HUB as HUB
 from workbench.config.hf.hub import NO_PACKAGES as NO_PACKAGES
 from workbench.config.hf.hub import file_of as file_of
@@ -61,9 +62,9 @@ def completed(given: Mapping[str, Any]) -> dict[str, Any]:
         given = _with_bos(with_tokenizer(with_pretrained(given)), given)
         if given.get("model.kind") == "gpt2" and not given.get("data.eos_token"):
             given = {**given, "data.eos_token": NO_EOS}  # earlier releases accepted a tokenizer without one
-    if given.get("model.own"):
+    if _has_custom_step(given):
         # It comes last, so that a refusal names the key that the user gave.
-        given = {**given, "model.numerics": given.get("model.numerics", NUMERICS_WITH_METRICS)}
+        given = {**given, "model.numerics": given.get("model.numerics", CUSTOM_NUMERICS)}
     if given.get("model.kind") != "vit" or given.get("data.own"):
         return with_tokenizer(given)
     more: dict[str, Any] = {"data.source": "digits", "data.holdout_every": 5, "eval_batches": 45}
@@ -113,12 +114,20 @@ def implied_changes(
 
 
 def implied_numerics(changes: Mapping[str, Any], current: Mapping[str, Any]) -> dict[str, int]:
-    """Return the ``model.numerics`` that another custom model, or the return to a built-in one, brings."""
-    model = changes.get("model.own", current["model.own"])
-    is_inherited = changes.get("model.pretrained", current["model.pretrained"])
-    if model == current["model.own"] or current["model.numerics"] == 1 or is_inherited:
+    """Return the ``model.numerics`` that another model or inner optimiser brings."""
+    values = {**current, **changes}
+    has_new_model = values["model.own"] != current["model.own"] and not values["model.pretrained"]
+    has_new_optimizer = values["inner.optimizer"] != current["inner.optimizer"]
+    if current["model.numerics"] == 1 or not (has_new_model or has_new_optimizer):
         return {}
-    return {"model.numerics": NUMERICS_WITH_METRICS if model else ModelConfig.numerics}
+    return {"model.numerics": CUSTOM_NUMERICS if _has_custom_step(values) else ModelConfig.numerics}
+
+
+def _has_custom_step(values: Mapping[str, Any]) -> bool:
+    """Return whether some settings name a custom model, or an inner optimiser that is not built in."""
+    optimizer = values.get("inner.optimizer", InnerConfig.optimizer)
+    is_built_in = isinstance(optimizer, str) and word_of(optimizer.strip(), BUILT_IN_OPTIMIZERS) in BUILT_IN_OPTIMIZERS
+    return bool(values.get("model.own")) or not is_built_in
 
 
 def needs_completing(changes: Mapping[str, Any], current: Mapping[str, Any]) -> bool:

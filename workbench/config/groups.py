@@ -18,8 +18,11 @@ ADAMW = ("inner.optimizer", "adamw", "muon")
 SCRIPTED = ("script.command",)
 EVALUATED = ("eval_every",)
 """Settings with which others have an effect (`Setting.acts_with`)."""
+BUILT_IN_OPTIMIZERS = ("adamw", "sgd", "muon")
 NUMERICS_WITH_METRICS = 3
-"""The ``model.numerics`` that comes with a custom model. For a built-in model it equals 2."""
+"""The first ``model.numerics`` that records the metrics of a custom loss."""
+CUSTOM_NUMERICS = 4
+"""The ``model.numerics`` that comes with a custom model, or with an inner optimiser that is not built in."""
 
 
 @with_documented_names
@@ -97,9 +100,9 @@ class ModelConfig:
     )
     numerics: int = setting(
         2,
-        "revision of the inner step, which a stored run keeps; a custom model brings 3, which records its metrics",
+        "revision of the inner step, which a stored run keeps; a custom model or inner optimiser brings 4",
         1,
-        NUMERICS_WITH_METRICS,
+        CUSTOM_NUMERICS,
         earlier=Earlier(value=1, beside="model.vocab"),
     )
     precision: str = setting(
@@ -287,7 +290,7 @@ class InnerConfig:
         "inner optimiser: adamw; sgd; muon for matrices with nadamw for the rest; any of optax, as lion(b1=0.95); or "
         "FILE.py:NAME",
         aliases=("optimizer",),
-        choices=("adamw", "sgd", "muon"),
+        choices=BUILT_IN_OPTIMIZERS,
         slot="optimizers",
     )
     rate: float = setting(
@@ -394,6 +397,15 @@ class InnerConfig:
         in_baseline=False,
         written_if_set=True,
         unclaimed="steps",
+    )
+    optimizer_tree: str = setting(
+        "auto",
+        "the params that a custom inner optimiser gets for a custom model: the model's own tree, or a flat dict of "
+        "dotted names; auto: the one in which it finds its tensors",
+        choices=("auto", "model", "flat"),
+        acts_with=("model.own",),
+        written_if_set=True,
+        unclaimed="auto",
     )
 
     @property

@@ -1,20 +1,18 @@
-"""One interface for the three forms of a custom model: two pure functions, a Flax NNX module, a Flax Linen module."""
+"""One interface for the forms of a custom model, the arguments of its loss, and the form of two pure functions."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from contextlib import nullcontext
-from functools import partial
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
-from flax import linen, nnx, traverse_util
+from flax import nnx
 
-from workbench.algorithms.fragments import STATISTIC
 from workbench.config.custom_code.inspection import signature_of
 from workbench.errors import ConfigError
 from workbench.models.losses import mean_loss
+from workbench.models.variables import to_tensor
 
 Tensors = dict[str, Any]
 LossFn = Callable[[Any, Any, jax.Array, bool], Any]
@@ -23,25 +21,41 @@ LossFn = Callable[[Any, Any, jax.Array, bool], Any]
 KEY_NAMES = ("key", "rng", "dropout_key", "dropout_rng")
 TRAIN_NAMES = ("train", "training", "is_training")
 EVAL_NAMES = ("deterministic", "use_running_average")
-BATCH_STATS = "batch_stats"
-BATCH_AXIS = "batch"
-_ATTENTIONS = (linen.MultiHeadDotProductAttention, linen.MultiHeadAttention)
+PARAMS = "params"
+IN_COLLECTION = "in_collection"
+"""Key of `ModelAdapter.metadata` for a tensor that is state if the loss returns it, and otherwise a param."""
 
 
 class ModelAdapter(NamedTuple):
-    """A model as functions of its tensors by name.
+    """A model as functions of its tensors by name, which are float32.
 
-    ``init`` takes a key. ``apply`` takes (tensors, batch, key, train) to the result of the user's loss and the new
-    batch statistics. ``metadata`` has what the model itself says about a tensor, such as its ``kind``.
-    ``changes`` takes (tensors, batch, key), and says of other variables by name whether a training step changes them.
-    ``constants`` names those other variables.
+    Attributes
+    ----------
+    init
+        From a key to all tensors: the params and the ``variables``.
+    apply
+        From (tensors, batch, key, train) to the result of the user's loss, and the tensors that the forward pass may
+        have written. A variable that is not among the tensors has the value that the model's code gives it.
+    metadata
+        What the model itself says about a tensor, such as its ``kind``.
+    param_trees
+        From the names of some params to the trees in which their author may hand them to an optimiser, the usual one
+        first. The leaves are the names.
+    variables
+        Shape and dtype, in the model, of each array that is neither a param nor a batch statistic.
+    constants
+        The ``variables`` that a run stores even if no step writes them.
+    apply_built_with
+        ``apply`` with a further first argument, the key from which a module is built anew for each call.
     """
 
     init: Callable[[jax.Array], Tensors]
     apply: Callable[[Tensors, Any, jax.Array, bool], tuple[Any, Tensors]]
     metadata: Mapping[str, Mapping[str, Any]]
-    changes: Callable[[Tensors, Any, jax.Array], Tensors] | None = None
-    constants: tuple[str, ...] = ()
+    param_trees: Callable[[Collection[str]], list[Any]]
+    variables: Mapping[str, Any] = {}
+    constants: frozenset[str] = frozenset()
+    apply_built_with: Callable[..., tuple[Any, Tensors]] | None = None
 
 
 def mode_arguments(function: Any, given: int, key: jax.Array, train: bool, **more: Any) -> dict[str, Any]:
@@ -81,112 +95,82 @@ def _next_token_loss(model: Any, batch: Any, key: jax.Array, train: bool) -> jax
     return mean_loss(logits, tokens[:, 1:])
 
 
-def from_functions(init: Callable[[jax.Array], Any], loss: LossFn) -> ModelAdapter:
-    """Adapt ``init(key)``, which returns any pytree, and a loss of that pytree."""
-    leaves, structure = jax.tree_util.tree_flatten_with_path(jax.eval_shape(init, jax.random.key(0)))
-    names = [jax.tree_util.keystr(path, simple=True, separator=".") for path, _ in leaves]
+def from_functions(
+    init: Callable[[jax.Array], Any], loss: LossFn, wrap: Callable[[LossFn], LossFn], keeps_state: bool = True
+) -> ModelAdapter:
+    """Adapt two pure functions.
+
+    Parameters
+    ----------
+    init, loss
+        ``init(key)`` returns any pytree, and the loss takes it.
+    wrap
+        Gives the loss its final form.
+    keeps_state
+        Whether the loss may return new values of the `state_collections`, as Linen's ``apply(mutable=…)`` does.
+    """
+    shapes = jax.eval_shape(init, jax.random.key(0))
+    name_tree = jax.tree.map_with_path(lambda path, _: jax.tree_util.keystr(path, simple=True, separator="."), shapes)
+    names = jax.tree.leaves(name_tree)
     if len(set(names)) != len(names):
         raise ConfigError("two tensors have one name; expected different keys")
+    collections = state_collections(name_tree) if keeps_state else {}
+
+    def init_tensors(key: jax.Array) -> Tensors:
+        return dict(zip(names, jax.tree.leaves(init(key)), strict=True))
 
     def apply(tensors: Tensors, batch: Any, key: jax.Array, train: bool) -> tuple[Any, Tensors]:
-        return loss(jax.tree.unflatten(structure, [tensors[name] for name in names]), batch, key, train), {}
+        written: Tensors = {}
 
-    return ModelAdapter(lambda key: dict(zip(names, jax.tree.leaves(init(key)), strict=True)), apply, {})
+        def loss_without_state(*args: Any) -> Any:
+            return _move_state(loss(*args), collections, written)
 
+        params = jax.tree.map(tensors.__getitem__, name_tree)
+        return wrap(loss_without_state if collections else loss)(params, batch, key, train), written
 
-def from_nnx(build: Callable[[jax.Array], tuple[nnx.Module, LossFn]]) -> ModelAdapter:
-    """Adapt a function from a key to a new NNX module and its loss."""
+    def param_trees(selected: Collection[str]) -> list[Any]:
+        tree = select_leaves(name_tree, selected)
+        is_wrapped = isinstance(tree, Mapping) and list(tree) == [PARAMS]
+        return [tree, tree[PARAMS]] if is_wrapped else [tree]
 
-    def init(key: jax.Array) -> Tensors:
-        module, _ = build(key)
-        return {name: variable[...] for name, variable in _variables(module, nnx.Param, nnx.BatchStat).items()}
-
-    def bind(tensors: Tensors, key: jax.Array, train: bool) -> tuple[nnx.Module, Callable[[Any], Any]]:
-        module, loss = build(jax.random.key(0))  # for its structure and constants: the compiler drops unused weights
-        for name, variable in _variables(module, nnx.Param, nnx.BatchStat).items():
-            variable.set_value(tensors[name])
-        streams = _variables(module, nnx.RngKey).values()
-        loss_key, *keys = jax.random.split(key, len(streams) + 1)
-        for stream, stream_key in zip(streams, keys, strict=True):
-            stream.set_value(jax.random.split(stream_key, stream.shape))
-        (module.train if train else module.eval)()
-        return module, lambda batch: loss(module, batch, loss_key, train)
-
-    def apply(tensors: Tensors, batch: Any, key: jax.Array, train: bool) -> tuple[Any, Tensors]:
-        module, loss = bind(tensors, key, train)
-        result = loss(batch)
-        return result, {name: variable[...] for name, variable in _variables(module, nnx.BatchStat).items()}
-
-    def changes(tensors: Tensors, batch: Any, key: jax.Array) -> Tensors:
-        module, loss = bind(tensors, key, True)
-        before = _constants(module)
-        loss(batch)
-        # Values decide: nnx.remat, nnx.scan and nnx.jit write every variable back, also a constant RoPE table.
-        written = {name: value for name, value in _constants(module).items() if before.get(name, value) is not value}
-        return {name: _differ(before[name], value) for name, value in written.items()}
-
-    abstract = nnx.eval_shape(lambda: build(jax.random.key(0))[0])
-    metadata = {name: variable.get_metadata() for name, variable in _variables(abstract, nnx.Param).items()}
-    metadata |= {name: {"kind": STATISTIC} for name in _variables(abstract, nnx.BatchStat)}
-    return ModelAdapter(init, apply, metadata, changes, tuple(_constants(abstract)))
+    metadata = {name: {IN_COLLECTION: True} for name in jax.tree.leaves(collections)}
+    return ModelAdapter(init_tensors, apply, metadata, param_trees)
 
 
-def _differ(before: Any, after: Any) -> Any:
-    old, new = jax.tree.leaves(before), jax.tree.leaves(after)
-    return len(old) != len(new) or ~jnp.array(list(map(jnp.array_equal, old, new))).all()
+def _move_state(result: Any, collections: Mapping[str, Any], written: Tensors) -> Any:
+    """Return a loss's result without the new values of some collections, which go to ``written`` by their names."""
+    if type(result) is tuple:
+        return tuple(_move_state(entry, collections, written) for entry in result)
+    if not isinstance(result, Mapping):
+        return result
+    for collection in result.keys() & collections.keys():
+        pairs = zip(jax.tree.leaves(collections[collection]), jax.tree.leaves(result[collection]), strict=True)
+        written.update({name: to_tensor(variable) for name, variable in pairs})
+    return {name: entry for name, entry in result.items() if name not in collections}
 
 
-def _variables(module: nnx.Module, *types: type) -> dict[str, Any]:
-    """Return a module's own variables of some types, not copies, by name."""
-    return {".".join(map(str, path)): node for path, node in nnx.iter_graph(module) if isinstance(node, types)}
+def state_collections(tree: Any) -> dict[str, Any]:
+    """Return the collections beside ``params``, if a pytree is a dict of Linen's collections."""
+    if not isinstance(tree, Mapping) or PARAMS not in tree:
+        return {}
+    return {name: entry for name, entry in tree.items() if name != PARAMS and isinstance(entry, Mapping)}
 
 
-def _constants(module: nnx.Module) -> Tensors:
-    changing = (nnx.Param, nnx.BatchStat, nnx.RngState, nnx.Intermediate)
-    variables = _variables(module, nnx.Variable).items()
-    return {name: variable.get_raw_value() for name, variable in variables if not isinstance(variable, changing)}
+def select_leaves(name_tree: Any, selected: Collection[str]) -> Any:
+    """Return a tree with only some of its names. A dict loses the other entries, and elsewhere they become None.
 
+    >>> select_leaves({"a": {"x": "a.x"}, "b": ["b.0", "b.1"]}, ["b.1"])
+    {'b': [None, 'b.1']}
+    """
 
-def _refuse_dropout(method: Callable[..., Any], args: Any, kwargs: Any, context: Any) -> Any:
-    """Intercept Linen's methods in validation, whose loss would be too high with the mode fixed in a config."""
-    output, module, active = method(*args, **kwargs), context.module, False
-    if context.method_name == "__call__" and type(module) is linen.Dropout:
-        active = output is not (args[0] if args else kwargs["inputs"])
-    elif context.method_name == "__call__" and type(module) in _ATTENTIONS:  # these drop out without the module
-        active = module.dropout_rate > 0 and not (module.deterministic or kwargs.get("deterministic"))
-    if active:
-        raise ConfigError(
-            f"{'.'.join(module.path)} drops out in validation; let the module or its loss take train or deterministic, "
-            "and pass it on"
-        )
-    return output
+    def select(node: Any) -> Any:
+        if isinstance(node, str):
+            return node if node in selected else None
+        if type(node) is not dict:
+            return jax.tree.map(select, node, is_leaf=lambda child: child is not node)
+        entries = {key: select(child) for key, child in node.items()}
+        return {
+            key: entry for key, entry in entries.items() if jax.tree.leaves(entry) or not jax.tree.leaves(node[key])
+        }
 
-
-def from_linen(module: linen.Module, loss: LossFn, example: Any) -> ModelAdapter:
-    """Adapt a Linen module, whose shapes follow from an ``example`` batch; the loss gets it bound to its variables."""
-
-    def init_variables(key: jax.Array) -> dict[tuple[str, ...], Any]:
-        # Not module.init, which some models override with other arguments.
-        variables = linen.Module.init(module, key, jax.tree.map(jnp.asarray, example), key, False, method=loss)
-        if others := sorted(set(variables) - {"params", BATCH_STATS}):
-            raise ConfigError(f"the collection {others[0]!r} would be lost; allowed: params and {BATCH_STATS}")
-        return traverse_util.flatten_dict(linen.meta.unbox(variables))
-
-    paths = jax.eval_shape(init_variables, jax.random.key(0))
-    names = {path: ".".join(path).removeprefix("params.") for path in paths}
-
-    def apply(tensors: Tensors, batch: Any, key: jax.Array, train: bool) -> tuple[Any, Tensors]:
-        variables = traverse_util.unflatten_dict({path: tensors[name] for path, name in names.items()})
-        loss_key, default_key, dropout_key = jax.random.split(key, 3)
-        rngs = {"params": default_key, "dropout": dropout_key}  # streams of other names fall back on the first
-        forward = partial(module.apply, variables, batch, loss_key, train, method=loss, mutable=[BATCH_STATS])
-        # BatchNorm written for pmap averages over a named axis. Here it sees the whole batch, so that axis has size 1.
-        over_axis = jax.vmap(lambda: forward(rngs=rngs), axis_name=BATCH_AXIS, axis_size=1, out_axes=None)
-        with nullcontext() if train else linen.intercept_methods(_refuse_dropout):
-            result, updated = over_axis() if BATCH_STATS in variables else forward(rngs=rngs)
-        return result, {names[path]: value for path, value in traverse_util.flatten_dict(updated).items()}
-
-    metadata = {name: {"kind": STATISTIC} for path, name in names.items() if path[0] == BATCH_STATS}
-    return ModelAdapter(
-        lambda key: {names[path]: value for path, value in init_variables(key).items()}, apply, metadata
-    )
+    return select(name_tree)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -33,6 +33,16 @@ class CustomBatch(NamedTuple):
     @property
     def accumulated(self) -> bool:
         return self.key_data is not None and self.key_data.ndim > 1
+
+    @property
+    def first(self) -> CustomBatch:
+        """The first of several micro-batches."""
+        return jax.tree.map(lambda leaf: leaf[0], self)
+
+    @property
+    def key(self) -> jax.Array | None:
+        """The dropout key of one micro-batch."""
+        return None if self.key_data is None else jax.random.wrap_key_data(self.key_data, impl="threefry2x32")
 
 
 class ModelKind(NamedTuple):
@@ -65,11 +75,19 @@ def abstract(config: ModelConfig) -> nnx.State:
 def initial_values(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
     """Return the initial weights, float32 by name, sorted: a pure function of the model's sizes and the seed."""
     if config.pretrained and not config.from_scratch:
-        return pretrained_values(config, {tensor.name: tensor.shape for tensor in manifest(config)})
+        shapes = {tensor.name: tensor.shape for tensor in manifest(config)}
+        has_variables = bool(config.own and custom_model(config).variables)
+        return pretrained_values(config, shapes, _variables_of(config, seed) if has_variables else {})
     if config.own:
         return custom_values(config, seed)
     params = named(abstract(config))
     return {name: declared_values(name, param.shape, param.get_metadata(), seed) for name, param in params.items()}
+
+
+def _variables_of(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
+    """Return a custom model's arrays that are neither params nor batch statistics, as its code makes them."""
+    values = custom_values(config, seed)
+    return {name: values[name] for name in custom_model(config).variables}
 
 
 def manifest(config: ModelConfig) -> tuple[TensorSpec, ...]:
@@ -95,10 +113,15 @@ Parameters = dict[str, jax.Array]
 """Tensors by name, sorted by name: input and output of the compiled step."""
 
 
-def measured_loss(config: ModelConfig) -> Callable[..., tuple[jax.Array, Metrics]]:
-    """Return a pure function of params, one batch and, in training, a dropout key for the loss [nat] and metrics."""
+def measured_loss(
+    config: ModelConfig, mesh_sizes: Mapping[str, int] | None = None
+) -> Callable[..., tuple[jax.Array, Metrics]]:
+    """Return a pure function of params, one batch and, in training, a dropout key for the loss [nat] and metrics.
+
+    ``mesh_sizes`` are those of the learner's mesh by axis, for a custom model's sharding constraints.
+    """
     if config.own:
-        return custom_loss(config)
+        return custom_loss(config, mesh_sizes)
     kind = KINDS[config.kind]
     graph, state = nnx.split(nnx.eval_shape(lambda: kind.module(config)))
 

@@ -17,17 +17,21 @@ from flax import linen, nnx
 from workbench.algorithms.fragments import STATISTIC, TensorSpec
 from workbench.config import ModelConfig
 from workbench.config.custom_code.loading import new_instance
-from workbench.config.registry import function_of, line_about, read_part
+from workbench.config.registry import function_of, line_about, read_part, where
 from workbench.errors import ConfigError
-from workbench.models.adapters import LossFn, ModelAdapter, Tensors, from_functions, from_linen, from_nnx, with_mode
-from workbench.models.freezing import split_patterns, summarise_names
+from workbench.models.adapters import IN_COLLECTION, LossFn, ModelAdapter, Tensors, from_functions, with_mode
+from workbench.models.freezing import split_patterns
 from workbench.models.layers import DTYPES, declared_values
+from workbench.models.linen_adapter import from_linen
+from workbench.models.logical_axes import LogicalAxes
 from workbench.models.loss_metrics import TOKENS, LossMetrics
+from workbench.models.nnx_adapter import from_nnx
 from workbench.models.numerics import numerics_of
 from workbench.models.recognition import KINDS, LAYER, kind_of, layer_of
+from workbench.models.variables import check_exact, to_tensor
 
 STATISTICS = "statistics"
-"""Name of the new batch statistics among the metrics of a loss."""
+"""Name, among the metrics of a loss, of the tensors that its forward pass has written."""
 
 
 @dataclass(frozen=True)
@@ -64,11 +68,23 @@ class Model:
 
 
 class CustomModel(NamedTuple):
-    """A loaded custom model, with its tensors sorted by name, and the globs of those that it declares frozen."""
+    """A loaded custom model.
+
+    Attributes
+    ----------
+    tensors
+        Its params, batch statistics and `ModelAdapter.constants`, sorted by name.
+    frozen
+        The globs of the tensors that it declares frozen.
+    variables
+        The tensors of all `ModelAdapter.variables`, by name.
+    """
 
     adapter: ModelAdapter
     tensors: tuple[TensorSpec, ...]
-    frozen: tuple[str, ...] = ()
+    frozen: tuple[str, ...]
+    variables: Mapping[str, TensorSpec]
+    axes: LogicalAxes
 
 
 @lru_cache(maxsize=16)
@@ -81,16 +97,28 @@ def _loaded(config: ModelConfig) -> CustomModel:
     part = read_part(config.own)
     function = new_instance(part.name, part.digest) if part.digest else function_of("models", part)
     factory = partial(function, **part.options)
-    try:
+    axes = LogicalAxes()
+
+    def load() -> CustomModel:
         model, adapter = _adapted(factory, config)
-        tensors = _manifest(model, adapter, recognise=numerics_of(config).recognises_tensor_kinds)
-        return CustomModel(adapter, tensors, split_patterns(model.frozen or ()))
+        specs = _manifest(model, adapter, recognise=numerics_of(config).recognises_tensor_kinds)
+        rebuilt = adapter.variables.keys() - adapter.constants
+        return CustomModel(
+            adapter=adapter,
+            tensors=tuple(spec for spec in specs if spec.name not in rebuilt),
+            frozen=split_patterns(model.frozen or ()),
+            variables={spec.name: spec for spec in specs if spec.name in adapter.variables},
+            axes=axes,
+        )
+
+    try:
+        return axes.call(load)
     except ConfigError as error:
-        raise ConfigError(f"{part.name}: {error}") from error
+        raise ConfigError(f"{part.name}: {error}", code=error.code, key=error.key) from error
     except Exception as error:
         raise ConfigError(
-            f"{part.name} is not a model: {line_about(error)}; expected a function that returns a Flax module and its "
-            "loss, or init(key) and loss(params, batch)"
+            f"{where('', part, error)} is not a model: {line_about(error)}; expected a function that returns a Flax "
+            "module and its loss, or init(key) and loss(params, batch)"
         ) from error
 
 
@@ -107,21 +135,30 @@ def _built(factory: Callable[..., Any], **arguments: Any) -> Model:
 
 def _adapted(factory: Callable[..., Any], config: ModelConfig) -> tuple[Model, ModelAdapter]:
     metrics = LossMetrics(config)
+    keeps_state = numerics_of(config).keeps_written_variables
     if "rngs" in inspect.signature(factory).parameters:
-        return _seeded_nnx(factory, metrics)
+        return _seeded_nnx(factory, metrics, keeps_state)
     model = _built(factory)
-    loss = metrics.wrap(with_mode(model.loss), model.loss)
+    wrap = partial(metrics.wrap, written=model.loss)
+    loss = with_mode(model.loss)
     if isinstance(model.module, nnx.Module):
-        return model, from_nnx(lambda key: (nnx.clone(model.module), loss))
+        return model, from_nnx(
+            build=lambda key: (nnx.clone(model.module), wrap(loss)),
+            rebuild=lambda key: (_built(factory).module, wrap(loss)),
+            keeps_state=keeps_state,
+        )
     if isinstance(model.module, linen.Module):
-        return model, _linen(model, loss, config.context)
-    plain_loss: Any = model.loss
+        return model, _linen(model, wrap(loss), config)
     if not numerics_of(config).passes_train_flag:  # an optional argument named train kept its default
-        loss = metrics.wrap(lambda params, batch, key, train: plain_loss(params, batch), plain_loss)
-    return model, from_functions(model.module, loss)
+        loss = partial(_without_mode, model.loss)
+    return model, from_functions(model.module, loss, wrap, keeps_state)
 
 
-def _seeded_nnx(factory: Callable[..., Any], metrics: LossMetrics) -> tuple[Model, ModelAdapter]:
+def _without_mode(loss: Any, params: Any, batch: Any, key: jax.Array, train: bool) -> Any:
+    return loss(params, batch)
+
+
+def _seeded_nnx(factory: Callable[..., Any], metrics: LossMetrics, keeps_state: bool) -> tuple[Model, ModelAdapter]:
     """Adapt a function of ``rngs``, which is only traced: no weights are allocated for the manifest."""
     declarations: dict[str, Any] = {}
 
@@ -132,15 +169,16 @@ def _seeded_nnx(factory: Callable[..., Any], metrics: LossMetrics) -> tuple[Mode
         declarations.update(kinds=model.kinds, layers=model.layers, frozen=model.frozen)
         return model.module, metrics.wrap(with_mode(model.loss), model.loss)
 
-    adapter = from_nnx(build)
+    adapter = from_nnx(build, keeps_state=keeps_state)
     return Model(None, **declarations), adapter
 
 
-def _linen(model: Model, loss: LossFn, context: int) -> ModelAdapter:
+def _linen(model: Model, loss: LossFn, config: ModelConfig) -> ModelAdapter:
+    keeps_state = numerics_of(config).keeps_written_variables
     if model.example is not None:
-        return from_linen(model.module, loss, model.example)
+        return from_linen(model.module, loss, model.example, keeps_state)
     try:
-        return from_linen(model.module, loss, np.zeros((1, context + 1), np.int32))
+        return from_linen(model.module, loss, np.zeros((1, config.context + 1), np.int32), keeps_state)
     except ConfigError:
         raise
     except Exception as error:
@@ -153,6 +191,7 @@ def _linen(model: Model, loss: LossFn, context: int) -> ModelAdapter:
 def _manifest(model: Model, adapter: ModelAdapter, recognise: bool) -> tuple[TensorSpec, ...]:
     shapes = dict(sorted(jax.eval_shape(adapter.init, jax.random.key(0)).items()))
     kinds = {name: about["kind"] for name, about in adapter.metadata.items() if "kind" in about}
+    kinds |= dict.fromkeys(adapter.variables, STATISTIC)
     for pattern, kind in model.kinds.items():
         names = [name for name in shapes if fnmatchcase(name, pattern) and kinds.get(name) != STATISTIC]
         if not names or kind not in KINDS:
@@ -173,55 +212,56 @@ def _manifest(model: Model, adapter: ModelAdapter, recognise: bool) -> tuple[Ten
 
 
 def custom_values(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
-    """Return the initial weights, sorted by name: a pure function of the model and the seed."""
-    adapter = _loaded(config).adapter  # a fresh one, since its ``init`` may draw from a generator of its own
+    """Return the initial weights and variables, sorted by name: a pure function of the model and the seed."""
+    model = _loaded(config)  # a fresh one, since its ``init`` may draw from a generator of its own
+    adapter = model.adapter
+    # A sharding constraint finds its abstract mesh only under jit.
+    init = jax.jit(partial(model.axes.call, adapter.init)) if model.axes.has_names else adapter.init
     with jax.default_device("cpu"):  # the same bits on hosts with and without accelerators
-        values = {name: np.asarray(value) for name, value in sorted(adapter.init(jax.random.key(seed % 2**32)).items())}
+        values = {name: np.asarray(value) for name, value in sorted(init(jax.random.key(seed % 2**32)).items())}
     for name, about in adapter.metadata.items():
         if "deviation" in about:  # a built-in layer, which declares its initial values
             values[name] = declared_values(name, values[name].shape, about, seed)
+    for name in adapter.constants:
+        check_exact(name, values[name], adapter.variables[name])
     return values
 
 
-def check_constants(config: ModelConfig, params: Tensors, batch: Any) -> None:
-    """Refuse a model whose step changes a variable that is neither a parameter nor a batch statistic."""
-    changes = custom_model(config).adapter.changes
-    for name, changed in jax.jit(changes)(params, batch, jax.random.key(0)).items() if changes else ():
-        if changed:
-            raise ConfigError(f"{name} changes in a step, and would be lost; make it an nnx.BatchStat")
+def custom_loss(
+    config: ModelConfig, mesh_sizes: Mapping[str, int] | None = None
+) -> Callable[..., tuple[jax.Array, dict[str, Any]]]:
+    """Return the loss as a function of (params, batch, key); without a key the model is in evaluation mode.
 
-
-def constants_note(config: ModelConfig) -> str:
-    """Return a line about the variables of a model that are not among a run's weights; empty if there are none."""
-    constants = custom_model(config).adapter.constants if config.own else ()
-    if not constants:
-        return ""
-    return (
-        f"not in the weights, checkpoints or exports of this run: {summarise_names(constants)}; a variable that is no "
-        "nnx.Param is rebuilt by the model's code, whatever the seed; to keep it, make it a Param and set model.frozen"
-    )
-
-
-def custom_loss(config: ModelConfig) -> Callable[..., tuple[jax.Array, dict[str, Any]]]:
-    """Return the loss as a function of (params, batch, key); without a key the model is in evaluation mode."""
-    adapter, tensors, _ = custom_model(config)
-    statistics = {tensor.name for tensor in tensors if tensor.kind == STATISTIC}
+    ``mesh_sizes`` are those of the learner's mesh, by axis.
+    """
+    model = custom_model(config)
+    adapter = model.adapter
+    numerics = numerics_of(config)
+    uncast = {tensor.name for tensor in model.tensors if tensor.kind == STATISTIC} | model.variables.keys()
+    uncast |= {name for name, about in adapter.metadata.items() if IN_COLLECTION in about}
 
     def cast(value: Any) -> Any:
         return jnp.asarray(value, DTYPES[config.dtype]) if jnp.result_type(value) == jnp.float32 else value
 
     def loss(params: Tensors, batch: Any, key: jax.Array | None = None) -> tuple[jax.Array, dict[str, Any]]:
+        tensors = params
         if config.dtype != "float32":
-            params = {name: value if name in statistics else cast(value) for name, value in params.items()}
+            tensors = {name: value if name in uncast else cast(value) for name, value in params.items()}
             batch = jax.tree.map(cast, batch)
-        result, updated = adapter.apply(params, batch, jax.random.key(0) if key is None else key, key is not None)
+        apply = partial(adapter.apply, train=key is not None)
+        result, written = model.axes.call(
+            apply, tensors, batch, jax.random.key(0) if key is None else key, sizes=mesh_sizes
+        )
         value, metrics = result
         if jnp.shape(value):
             raise ConfigError(f"the loss has the shape {jnp.shape(value)}; expected a scalar, such as its mean")
         measures = {name: metric for name, metric in metrics.items() if name != TOKENS}
-        if updated and key is not None:
-            measures[STATISTICS] = {name: statistic.astype(jnp.float32) for name, statistic in updated.items()}
-        if numerics_of(config).counts_custom_tokens and TOKENS in metrics:
+        if written and key is not None:
+            measures[STATISTICS] = {name: to_tensor(tensor) for name, tensor in written.items()}
+            for name in written.keys() & params.keys():
+                if tensors[name] is not params[name]:  # only the change, since the cast has dropped digits
+                    measures[STATISTICS][name] = params[name] + (written[name] - to_tensor(tensors[name]))
+        if numerics.counts_custom_tokens and TOKENS in metrics:
             measures[TOKENS] = jnp.asarray(metrics[TOKENS], jnp.float32)
         return jnp.asarray(value, jnp.float32), measures
 

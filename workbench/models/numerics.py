@@ -6,7 +6,7 @@ import functools
 from typing import Final
 
 from workbench.config import ModelConfig
-from workbench.config.groups import NUMERICS_WITH_METRICS
+from workbench.config.groups import CUSTOM_NUMERICS, NUMERICS_WITH_METRICS
 
 
 class NumericsFlags:
@@ -52,6 +52,18 @@ class NumericsFlags:
 
         self.records_loss_metrics: Final = revision >= NUMERICS_WITH_METRICS
         """The metrics that a custom loss returns are outputs of the step, which may change how XLA fuses it."""
+
+        is_fourth = revision >= CUSTOM_NUMERICS
+        self.keeps_written_variables: Final = is_fourth
+        """What a forward pass writes is kept, from micro-batch to micro-batch too, and constants are stored."""
+        self.weighs_batches: Final = is_fourth
+        """Micro-batches and validation batches of a custom model are weighted by the count that divides their loss."""
+        self.passes_model_tree: Final = is_fourth
+        """A custom inner optimiser may get the model's own tree instead of a flat dict, and gets ``value``."""
+        self.schedules_follow_run: Final = is_fourth
+        """A schedule inside an inner optimiser follows the global step, and no unused learning rate is recorded."""
+        self.evaluates_averages: Final = is_fourth
+        """The evaluation params of an averaging inner optimiser travel with the fragments, and are evaluated."""
 
 
 _flags_of = functools.cache(NumericsFlags)

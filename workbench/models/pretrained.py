@@ -81,12 +81,20 @@ class PretrainedCheckpoint:
         return np.ascontiguousarray(tensor.T) if transposed else tensor
 
 
-def pretrained_values(config: ModelConfig, shapes: Mapping[str, tuple[int, ...]]) -> dict[str, np.ndarray]:
-    """Return the checkpoint's weights by name, float32; `ConfigError` if it is damaged or has other shapes."""
+def pretrained_values(
+    config: ModelConfig, shapes: Mapping[str, tuple[int, ...]], variables: Mapping[str, np.ndarray] | None = None
+) -> dict[str, np.ndarray]:
+    """Return the checkpoint's weights by name, float32; `ConfigError` if it is damaged or has other shapes.
+
+    ``variables`` are further tensors of a custom model, with the values that they keep if the checkpoint lacks them.
+    """
     checkpoint = PretrainedCheckpoint(config)
+    absent = {name: value for name, value in (variables or {}).items() if name not in checkpoint.files}
+    shapes = {**shapes, **{name: value.shape for name, value in (variables or {}).items()}}
+    shapes = {name: shape for name, shape in shapes.items() if name not in absent}
     if not checkpoint.published:
         _check_all_used(checkpoint, shapes)
-    return {name: checkpoint.param(name, shape) for name, shape in shapes.items()}
+    return {name: checkpoint.param(name, shape) for name, shape in shapes.items()} | absent
 
 
 def check_pretrained(run: RunConfig, names: Iterable[str]) -> None:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 
 import jax
@@ -14,20 +12,23 @@ from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.topology import layer_names
 from workbench.config import RunConfig
 from workbench.config.attention import CUDNN
-from workbench.config.registry import line_about, read_part, where
+from workbench.config.registry import read_part
 from workbench.config.requirements import is_built_in
 from workbench.datasets.batches import largest_id
 from workbench.errors import ConfigError
-from workbench.models.custom import check_constants
 from workbench.training.attention import check_kernel
+from workbench.training.custom_parts import custom_parts, naming_the_part
 from workbench.training.initial_weights import initial_weights
 from workbench.training.memory import check_memory
-from workbench.training.optimizers import INNER_OPTIMIZERS
-from workbench.training.program import TrainingProgram, scores
+from workbench.training.optimizer_traits import check_combination
+from workbench.training.optimizers import traits_of
+from workbench.training.program import TrainingProgram
 from workbench.training.schedules import schedule_of
 from workbench.training.stages import split_into_stages
 from workbench.training.state_layout import DTYPES
 from workbench.training.step import train_step
+from workbench.training.validation import scores
+from workbench.training.written_tensors import check_kept
 
 
 def checked_weights(program: TrainingProgram, learners: int, in_one_process: bool = False) -> list[np.ndarray]:
@@ -40,8 +41,8 @@ def checked_weights(program: TrainingProgram, learners: int, in_one_process: boo
         check_kernel(config.model)
     if config.inner.has_stages:
         split_into_stages(program.fragmentation.tensors, config.inner.gradient_delay + 1)
-    with _naming_the_part(config):
-        if _custom_parts(config):
+    with naming_the_part(config):
+        if custom_parts(config):
             _check_step(program)
         check_memory(program, learners, in_one_process)
         weights = initial_weights(config)
@@ -62,30 +63,10 @@ def check_mixed_layers(config: RunConfig, fragmentation: Fragmentation) -> None:
         raise ConfigError(line, code="conflict", key="topology")
 
 
-def _custom_parts(config: RunConfig) -> list[str]:
-    optimizer, schedule = config.inner.optimizer, config.inner.schedule
-    values = [config.data.own, config.model.own, "" if optimizer in INNER_OPTIMIZERS else optimizer]
-    return [value for value in (*values, schedule if read_part(schedule).digest else "") if value]
-
-
-@contextmanager
-def _naming_the_part(config: RunConfig) -> Iterator[None]:
-    """Turn an error of a user's part into one line with its name, and its line if the traceback has one."""
-    try:
-        yield
-    except ConfigError:
-        raise
-    except Exception as error:
-        parts = [read_part(value) for value in _custom_parts(config)]
-        if not parts:
-            raise
-        lines = (place for part in parts if (place := where("", part, error)) != part.name)
-        place = next(lines, f"a step with {', '.join(part.name for part in parts)} fails")
-        raise ConfigError(f"{place}: {line_about(error)}") from error
-
-
 def _check_step(program: TrainingProgram) -> None:
     schedule_of(program.config.inner, program.horizon)(0)
+    if traits := traits_of(program.config.model, program.config.inner, program.fragmentation.tensors):
+        check_combination(traits, program.config.inner)
     # With the optimiser, wherever that runs; without the mesh, whose devices may be on another machine.
     inner = replace(program.config.inner, payload="params", mesh="")
     step = train_step(program.config.model, inner, program.fragmentation.tensors)
@@ -109,7 +90,7 @@ def _check_loss(program: TrainingProgram, weights: list[np.ndarray]) -> None:
             "its data, such as token ids beyond its embedding"
         )
     if model.own:
-        check_constants(model, params, program.heldout[0])
+        check_kept(program.config)
     if model.own and program.corpus.tokenized and not program.config.data.own:
         # A custom model does not state its vocabulary, but Flax and optax give NaN for an id beyond it.
         largest, file = largest_id(program.corpus)

@@ -19,6 +19,7 @@ from workbench.config import RunConfig
 from workbench.host.cores import size_of
 from workbench.models.building import Parameters
 from workbench.training.mesh import mesh_of
+from workbench.training.optimizer_context import NO_POSITION
 from workbench.training.step import StepFn, train_step
 
 
@@ -53,9 +54,9 @@ class DeviceGroup:
         self.train_step = train_step(config.model, config.inner, tensors, mesh)
         self.step: StepFn = partial(self.train_step.step, frozen=self._put(frozen, self.train_step.frozen_shardings))
 
-    def fresh_state(self, params: Parameters) -> Any:
+    def fresh_state(self, params: Parameters, position: np.ndarray = NO_POSITION) -> Any:
         with jax.default_device(self._device):  # zeros depend on no input that could tell their device
-            return self._put(self.train_step.init(params), self.train_step.shardings[1])
+            return self._put(self.train_step.init(params, position), self.train_step.shardings[1])
 
     def put_params(self, params: Mapping[str, np.ndarray]) -> Parameters:
         return jax.device_put(params, self._device)

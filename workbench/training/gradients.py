@@ -12,12 +12,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import cached_property
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 import numpy as np
 
+from workbench.algorithms.companions import WRITE, eval_offsets
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.fragments import STATISTIC, Fragmentation
 from workbench.algorithms.logged.collector import LogCollector, pass_on
@@ -26,7 +28,9 @@ from workbench.algorithms.logged.traced import TracedCollector, split_outputs
 from workbench.algorithms.norms import norm
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.config import RunConfig
-from workbench.training.optimizers import optimizer_of
+from workbench.training.optimizer_context import SYNCER, OptimizerInputs, position_of
+from workbench.training.optimizer_traits import OptimizerTraits
+from workbench.training.optimizers import Optimizer, optimizer_of, traits_of
 from workbench.training.program import schedule_horizon
 from workbench.training.schedules import schedule_of
 
@@ -75,9 +79,19 @@ class SyncerOptimizer:
         self._cached_refusals: list[LogEntry] = []
         kinds = {whole_name(spec.name): spec.kind for spec in fragmentation.tensors}
         self._statistics = {name for name, kind in kinds.items() if kind == STATISTIC}
-        self._optimizer = optimizer_of(replace(config.inner, clip=0.0), kinds)
-        self._init = jax.jit(lambda params: self._optimizer.init(self._trainable(params)))
+        self._kinds = kinds
+        self._tensors = fragmentation.tensors
+        first_position = position_of(config.seed, SYNCER, 0, 0)
+        self._init = jax.jit(lambda params: self._optimizer.init(self._trainable(params), first_position))
         self._update = jax.jit(self._updated)
+
+    @cached_property
+    def _traits(self) -> OptimizerTraits | None:
+        return traits_of(self._config.model, self._config.inner, self._tensors)
+
+    @cached_property
+    def _optimizer(self) -> Optimizer:
+        return optimizer_of(replace(self._config.inner, clip=0.0), self._kinds, self._traits)
 
     def __call__(
         self, theta: np.ndarray, gradient: np.ndarray, state: list[np.ndarray] | None, g: int, rate_scale: float
@@ -86,11 +100,14 @@ class SyncerOptimizer:
         with jax.default_device("cpu"):
             if self._schedule is None:  # a custom part may touch a device, which must not happen before a fork
                 with LogCollector():  # the horizon may need a trial batch
-                    self._schedule = schedule_of(self._config.inner, schedule_horizon(self._config))
+                    self._schedule = schedule_of(self._config.inner, schedule_horizon(self._config), self._traits)
             learning_rate = np.float32(self._schedule(g) * rate_scale)
             opt_state = self._init(params) if state is None else self._from_bytes(state, params)
             grad_scale = self._grad_scale(grads, learning_rate)
-            params, opt_state, outputs = self._update(params, opt_state, grads, grad_scale, learning_rate)
+            inputs: Any = learning_rate
+            if self._traits is not None:
+                inputs = OptimizerInputs(learning_rate, position_of(self._config.seed, SYNCER, g + 1, g))
+            params, opt_state, outputs = self._update(params, opt_state, grads, grad_scale, inputs)
         pass_on(split_outputs(outputs)[1])
         # as bytes, since a packed state has no bfloat16
         leaves = [np.asarray(leaf).reshape(-1).view(np.uint8) for leaf in jax.tree.leaves(opt_state)]
@@ -119,12 +136,21 @@ class SyncerOptimizer:
         joined = join_blocks(tensors, jnp.concatenate)
         return {name: value for name, value in joined.items() if name not in self._statistics}
 
-    def _updated(self, params: Any, opt_state: Any, grads: Any, grad_scale: Any, learning_rate: Any) -> Any:
+    def _updated(self, params: Any, opt_state: Any, grads: Any, grad_scale: Any, inputs: Any) -> Any:
         scaled = {name: grad_scale * grad for name, grad in self._trainable(grads).items()}
+        whole = join_blocks(params, jnp.concatenate)
+        whole_grads = join_blocks(grads, jnp.concatenate)
+        for name in sorted(self._statistics):
+            target = name.removeprefix(WRITE)  # the write goes to its param, and the companion stays 0
+            whole[target] = whole[target] - whole_grads[name]
+        trainable = self._trainable(whole)
+        if self._traits is not None:  # each step follows a merge
+            inputs = inputs._replace(fold_params=trainable)
         with TracedCollector(self._cached_refusals) as collector:
-            updated, opt_state = self._optimizer.apply(self._trainable(params), opt_state, scaled, learning_rate)
-        statistics = {name: params[name] - grads[name] for name in self._statistics}
-        return cut_blocks(updated | statistics, params), opt_state, collector.outputs()
+            updated, opt_state = self._optimizer.apply(trainable, opt_state, scaled, inputs)
+        if self._traits is not None and self._traits.averages:
+            updated |= eval_offsets(self._optimizer.eval_params(updated, opt_state), updated)
+        return cut_blocks(whole | updated, params), opt_state, collector.outputs()
 
 
 def inner_step_of(config: RunConfig, fragmentation: Fragmentation) -> SyncerOptimizer | None:

@@ -2,53 +2,31 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
 from pathlib import Path
 
 import jax
 import numpy as np
 
+from workbench.algorithms.companions import is_companion
 from workbench.algorithms.flat_tensors import flatten, tensors_by_name
-from workbench.algorithms.fragments import Fragmentation, TensorSpec, fragment, split_tables
+from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.rng import sub_seed
 from workbench.algorithms.row_blocks import cut_blocks
 from workbench.config import ModelConfig, RunConfig, from_toml
 from workbench.config.hf.pretrained import is_export
-from workbench.models.building import Parameters, initial_values, manifest
-from workbench.models.custom import custom_model
-from workbench.models.freezing import select_frozen, split_patterns
-from workbench.models.numerics import numerics_of
+from workbench.models.building import Parameters, initial_values
 from workbench.training.checkpoint_files import initial_path, load_initial
 from workbench.training.frozen_file import load_frozen
+from workbench.training.run_tensors import fragments_of, frozen_tensors_of
 from workbench.training.script.start import load_description, stored_frozen, stored_params
 from workbench.utils.files import read_text
-
-
-def frozen_tensors(model: ModelConfig) -> tuple[TensorSpec, ...]:
-    """Return the tensors that a custom model or ``model.frozen`` freezes; `ConfigError` for a wrong pattern."""
-    declared = custom_model(model).frozen if model.own else ()
-    patterns = (*declared, *split_patterns(model.frozen))
-    return select_frozen(manifest(model), patterns) if patterns else ()
-
-
-def trained_tensors(model: ModelConfig) -> tuple[TensorSpec, ...]:
-    """Return the tensors that are not frozen, in the order of their names."""
-    frozen = set(frozen_tensors(model))
-    return tuple(tensor for tensor in manifest(model) if tensor not in frozen)
 
 
 def fragmentation_of(config: RunConfig, source: Path | None = None) -> Fragmentation:
     """Return the fragments of a run; a script's tensors are read from ``source``, as for `initial_weights`."""
     if config.script.command:
         return load_description(source).cut(config.fragments, config.fragmentation)
-    return _fragmentation(config.model, config.fragments, config.fragmentation)
-
-
-@lru_cache(maxsize=16)
-def _fragmentation(model: ModelConfig, fragments: int, rule: str) -> Fragmentation:
-    tensors = trained_tensors(model)
-    splits = rule == "balanced" and numerics_of(model).splits_large_tables
-    return fragment(split_tables(tensors, fragments) if splits else tensors, fragments, rule)
+    return fragments_of(config)
 
 
 def initial_weights(config: RunConfig, source: Path | None = None) -> list[np.ndarray]:
@@ -58,7 +36,9 @@ def initial_weights(config: RunConfig, source: Path | None = None) -> list[np.nd
     that the other run is not needed. So are a script's.
     """
     fragmentation = fragmentation_of(config, source)
-    values = cut_blocks(_initial_values(config, source), [spec.name for spec in fragmentation.tensors])
+    names = [spec.name for spec in fragmentation.tensors if not is_companion(spec.name)]
+    values = cut_blocks(_initial_values(config, source), names)
+    values |= {spec.name: np.zeros(spec.shape, np.float32) for spec in fragmentation.tensors if is_companion(spec.name)}
     return [flatten(values, fragmentation.layout(p)) for p in range(config.fragments)]
 
 
@@ -66,7 +46,7 @@ def frozen_values(config: RunConfig, source: Path | None = None) -> dict[str, np
     """Return the frozen tensors of a run, float32 by name; see `initial_weights`."""
     if config.script.command:
         return stored_frozen(source)
-    tensors = frozen_tensors(config.model)
+    tensors = frozen_tensors_of(config)
     values = _initial_values(config, source) if tensors else {}
     return {tensor.name: values[tensor.name] for tensor in tensors}
 
@@ -83,7 +63,7 @@ def _initial_values(config: RunConfig, source: Path | None) -> dict[str, np.ndar
         recorded = from_toml(read_text(source / "config.toml", "the configuration"))
         if recorded.model.pretrained == config.model.pretrained:
             fragmentation = fragmentation_of(recorded)  # a what-if may have another
-            frozen = load_frozen(source) if frozen_tensors(recorded.model) else {}
+            frozen = load_frozen(source) if frozen_tensors_of(recorded) else {}
             return tensors_by_name(fragmentation, load_initial(source, fragmentation.sizes)) | frozen
     return initial_values(config.model, sub_seed(config.seed, "weights"))
 

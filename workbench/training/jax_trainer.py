@@ -26,13 +26,14 @@ from workbench.algorithms.logged.entries import LogEntry, averaged, with_entries
 from workbench.algorithms.logged.traced import split_outputs
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.config import InnerConfig
-from workbench.config.inner_optimizers import has_own_learning_rate
+from workbench.datasets.sampling import data_seed
 from workbench.models.layers import Metrics, as_numbers
 from workbench.models.loss_metrics import TOKENS
 from workbench.models.numerics import numerics_of
 from workbench.training.lending import Lender
 from workbench.training.mesh import mesh_of
-from workbench.training.schedules import schedule_of
+from workbench.training.optimizer_context import NO_POSITION, FoldState, position_of
+from workbench.training.schedules import schedule_of, uses_learning_rate
 from workbench.training.step import GRAD_NORM, StepOutput
 from workbench.training.trainer import StepResult
 
@@ -54,7 +55,10 @@ class JaxTrainer:
     """The built-in `workbench.training.trainer.Trainer`; all learners of a process share ``program``."""
 
     def __init__(self, program: TrainingProgram, inner: InnerConfig, learner: int) -> None:
-        self._schedule = schedule_of(inner, program.horizon)
+        self._traits = program.train_step.traits
+        self._schedule = schedule_of(inner, program.horizon, self._traits)
+        self._records_rate = numerics_of(program.config.model).records_learning_rate
+        self._records_rate &= uses_learning_rate(inner, self._traits)
         self._program, self._learner = program, learner
         self._sharded = mesh_of(program.config.inner.mesh) is not None
         self.in_host_memory = self._devices.in_host_memory
@@ -75,6 +79,12 @@ class JaxTrainer:
     def write(self, tensors: Mapping[str, np.ndarray]) -> None:
         self._begun.clear()
         self.params |= tensors
+
+    def remember_fold(self, names: Iterable[str]) -> None:
+        if isinstance(self._opt_state, FoldState):
+            earlier = self._opt_state.fold_params
+            folded = {name: np.array(self.params[name]) for name in names if name in earlier}  # a step may donate them
+            self._opt_state = self._opt_state._replace(fold_params=earlier | folded)
 
     def copy_to_host(self, names: Iterable[str]) -> None:
         for name in names:
@@ -112,7 +122,7 @@ class JaxTrainer:
             tokens = round(metrics.pop(TOKENS) * accumulation)
         if not math.isfinite(metrics.get(GRAD_NORM, 0)):
             del metrics[GRAD_NORM]  # records must equal themselves; the tape's column shows NaN
-        if numerics_of(config.model).records_learning_rate and not has_own_learning_rate(config.inner.optimizer):
+        if self._records_rate:
             metrics["learning_rate"] = float(learning_rate)
         return StepResult(float(loss), max(1, tokens), sequences, accumulation, metrics)
 
@@ -132,8 +142,15 @@ class JaxTrainer:
         if not self.in_host_memory:  # else the step takes numpy arrays faster than `jax.device_put` does
             self._put_params()
         step = self._poisoned_step if self._on_gradient else self._devices.step
-        outputs = step(self.params, self._opt_state, batch, learning_rate)
+        inputs = self._program.train_step.inputs(learning_rate, self._position(n, g))
+        outputs = step(self.params, self._opt_state, batch, inputs)
         return DispatchedStep(learning_rate, tokens, outputs, [*logged, *collector.entries])
+
+    def _position(self, n: int, g: int) -> np.ndarray:
+        if self._traits is None:
+            return NO_POSITION
+        seed = data_seed(self._program.config, self._program.fresh_data, self._learner, n)
+        return position_of(seed, self._learner, n, g)
 
     def _fetch(self, n: int, sequences: int, accumulation: int) -> tuple[Any, int, list[LogEntry]]:
         """Return a batch on its way to the device, its tokens, and what its source logged."""
@@ -168,7 +185,7 @@ class JaxTrainer:
         self._opt_state = None  # the device may have no room for two
         if leaves is None:
             self._put_params()
-            self._opt_state = self._devices.fresh_state(self.params)
+            self._opt_state = self._devices.fresh_state(self.params, self._position(0, 0))
         else:
             self._opt_state = self._devices.put_opt_state(jax.tree.unflatten(structure, leaves))
 
@@ -184,11 +201,15 @@ class JaxTrainer:
     def poison_opt_state(self, layout: FragmentLayout, poison: Corruption) -> None:
         """Let a fault act on the opt_state of a fragment's tensors, as one vector in the order of the leaves."""
         names = set(map(whole_name, layout.names))
+        ends = [] if self._traits is None else self._traits.paths_of(names)
         paths, _ = jax.tree_util.tree_flatten_with_path(self._opt_state)
         injected = [
             index
             for index, (path, leaf) in enumerate(paths)
-            if leaf.dtype == np.float32 and any(getattr(key, "key", None) in names for key in path)
+            if leaf.dtype == np.float32
+            and (
+                any(getattr(key, "key", None) in names for key in path) or any(path[-len(end) :] == end for end in ends)
+            )
         ]
         if not injected:
             return
@@ -206,11 +227,12 @@ class JaxTrainer:
     def compile_poisoned_step(self) -> None:
         gradient, update = self._devices.train_step.halves
         params = dict(self.params)
-        (_, metrics), grads = gradient(params, self._program.batch(self._learner, 1), self._program.frozen)
-        jax.block_until_ready(update(params, self._devices.fresh_state(params), grads, np.float32(0), metrics))
+        (loss, metrics), grads = gradient(params, self._program.batch(self._learner, 1), self._program.frozen)
+        inputs = self._program.train_step.inputs(np.float32(0))
+        jax.block_until_ready(update(params, self._devices.fresh_state(params), grads, inputs, metrics, loss))
 
     def _poisoned_step(
-        self, params: Any, opt_state: Any, batch: Any, learning_rate: np.float32
+        self, params: Any, opt_state: Any, batch: Any, inputs: Any
     ) -> tuple[Any, Any, jax.Array, Metrics]:
         gradient, update = self._devices.train_step.halves
         (loss, metrics), grads = gradient(params, jax.device_get(batch), self._program.frozen)
@@ -219,7 +241,7 @@ class JaxTrainer:
             grads |= unflatten(corrupt_values(flatten(grads, layout), None, poison), layout)
         self._on_gradient.clear()
         grads = join_blocks(grads, jnp.concatenate)
-        params, opt_state, metrics = update(params, opt_state, grads, learning_rate, metrics)
+        params, opt_state, metrics = update(params, opt_state, grads, inputs, metrics, loss)
         return params, opt_state, loss, metrics
 
 

@@ -167,6 +167,7 @@ class LearnerArithmetic:
         """Take fragment p (size,) from a peer or a checkpoint: it has no base until the syncer's own is folded."""
         self._received[p] = _own_copy(flat)
         self._write(p, self._received[p])
+        self.trainer.remember_fold(self._layouts[p].names)
         self._bases[p] = None
         self.base_versions[p] = -1
         self._last_updates.pop(p, None)
@@ -503,6 +504,7 @@ class LearnerArithmetic:
         else:
             local = self._read(p)
             self._write(p, FOLDS[rule](local, base, self._reference(p, local, reference_step), alpha))
+        self.trainer.remember_fold(self._layouts[p].names)
         if self._has_trigger:
             self._note_update(p, base, version)
         self._bases[p] = self._received[p] = base

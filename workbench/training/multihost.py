@@ -26,6 +26,7 @@ from workbench.models.layers import Metrics
 from workbench.training.custom_data import CustomLoader
 from workbench.training.initial_weights import fragmentation_of
 from workbench.training.mesh import mesh_of, put, reserve
+from workbench.training.optimizer_context import NO_POSITION, OptimizerInputs, learning_rate_in
 from workbench.training.program import TrainingProgram, step_input
 from workbench.training.step import train_step
 
@@ -38,17 +39,18 @@ class InitHosts(msgspec.Struct, frozen=True, tag="meet"):
 
 
 class InitOptState(msgspec.Struct, frozen=True, tag="init"):
-    """Order to take these new parameters, and then to make a fresh opt_state."""
+    """Order to take these new parameters, and then to make a fresh opt_state at a ``position`` (`position_of`)."""
 
     parameters: dict[str, np.ndarray]
+    position: tuple[int, ...] = tuple(NO_POSITION.tolist())
 
 
 class StepInputs(msgspec.Struct, frozen=True, tag="step"):
     """Inputs of a step that a host lacks.
 
     ``parameters`` are new ones by name, ``moments`` the host's `HostWorker.shards` of new leaves of opt_state by their
-    place, ``batch`` the leaves of the whole batch, ``rate`` the learning rate. Only the first step brings the
-    ``frozen`` tensors.
+    place, ``batch`` the leaves of the whole batch, ``rate`` the learning rate, ``position`` a `position_of`. Only the
+    first step brings the ``frozen`` tensors.
     """
 
     parameters: dict[str, np.ndarray]
@@ -56,6 +58,7 @@ class StepInputs(msgspec.Struct, frozen=True, tag="step"):
     batch: list[np.ndarray]
     rate: float
     frozen: dict[str, np.ndarray] = {}
+    position: tuple[int, ...] = tuple(NO_POSITION.tolist())
 
 
 class GatherOptState(msgspec.Struct, frozen=True, tag="gather"):
@@ -95,7 +98,7 @@ class HostWorker:
     def init(self, order: InitOptState) -> list[jax.Array]:
         self.opt_state = [None] * len(self.opt_state)  # the devices may have no room for two
         self._put_parameters(order.parameters)
-        self.opt_state = jax.tree.leaves(self._compiled.init(self.parameters))
+        self.opt_state = jax.tree.leaves(self._compiled.init(self.parameters, np.array(order.position, np.int32)))
         return self.opt_state
 
     def step(self, order: StepInputs) -> tuple[jax.Array, Metrics]:
@@ -105,8 +108,9 @@ class HostWorker:
             self.opt_state[place] = self._put_shards(place, shards)
         opt_state = jax.tree.unflatten(self.structure, self.opt_state)
         batch = jax.tree.unflatten(self._batch, order.batch)
+        inputs = self._compiled.inputs(np.float32(order.rate), np.array(order.position, np.int32))
         self.parameters, opt_state, loss, metrics = self._compiled.step(
-            self.parameters, opt_state, batch, np.float32(order.rate), self.frozen
+            self.parameters, opt_state, batch, inputs, self.frozen
         )
         self.opt_state = jax.tree.leaves(opt_state)
         return loss, metrics
@@ -190,15 +194,23 @@ class MultiHostProgram(TrainingProgram):
         self._worker = HostWorker(config, InitHosts(0, hosts))
         self.step = self._together
 
-    def _together(self, parameters: Parameters, opt_state: Any, batch: Any, learning_rate: np.float32) -> Any:
+    def _together(self, parameters: Parameters, opt_state: Any, batch: Any, step_inputs: Any) -> Any:
         """Make a step on all hosts (`workbench.training.step.TrainStep.step`)."""
         worker, unsent = self._worker, self._unsent(parameters)
         leaves = {at: leaf for at, leaf in enumerate(jax.tree.leaves(opt_state)) if leaf is not worker.opt_state[at]}
         batch_leaves = [np.asarray(leaf) for leaf in jax.tree.leaves(batch)]
+        position = step_inputs.position if isinstance(step_inputs, OptimizerInputs) else NO_POSITION
 
         def inputs(host: int) -> StepInputs:
             moments = {at: worker.shards(at, leaf, host) for at, leaf in leaves.items()}
-            return StepInputs(unsent, moments, batch_leaves, float(learning_rate), {} if worker.frozen else self.frozen)
+            return StepInputs(
+                parameters=unsent,
+                moments=moments,
+                batch=batch_leaves,
+                rate=float(learning_rate_in(step_inputs)),
+                frozen={} if worker.frozen else self.frozen,
+                position=tuple(position.tolist()),
+            )
 
         self._send({host: inputs(host) for host in self._others})
         self._digests = {}
@@ -212,9 +224,9 @@ class MultiHostProgram(TrainingProgram):
         known = self._digests
         return {name: value for name, value in written.items() if name not in known or digest(value) != known[name]}
 
-    def fresh_state(self, params: Parameters) -> Any:
+    def fresh_state(self, params: Parameters, position: np.ndarray = NO_POSITION) -> Any:
         """See `TrainingProgram.fresh_state`; each host makes its own shards, so only new ``params`` travel."""
-        order = InitOptState(self._unsent(params))
+        order = InitOptState(self._unsent(params), tuple(position.tolist()))
         self._send(dict.fromkeys(self._others, order))
         self._digests |= {name: digest(value) for name, value in order.parameters.items()}
         return jax.tree.unflatten(self._worker.structure, self._worker.do(order))

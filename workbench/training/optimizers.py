@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 import jax
@@ -12,12 +12,15 @@ import jax.numpy as jnp
 import optax
 import optax.contrib
 
-from workbench.algorithms.logged.collector import LogCollector, setting_up
-from workbench.config import InnerConfig
-from workbench.config.inner_optimizers import has_own_learning_rate, optax_optimizers
-from workbench.config.registry import function_of, read_part
-from workbench.errors import ConfigError
-from workbench.models.building import Parameters
+from workbench.algorithms.fragments import STATISTIC, TensorSpec
+from workbench.algorithms.row_blocks import whole_name
+from workbench.config import InnerConfig, ModelConfig
+from workbench.config.inner_optimizers import has_own_learning_rate
+from workbench.models.building import Parameters, manifest
+from workbench.models.numerics import numerics_of
+from workbench.training.optax_optimizer import OptaxOptimizer, clipping
+from workbench.training.optimizer_context import NO_POSITION
+from workbench.training.optimizer_traits import OptimizerTraits, optimizer_traits
 
 TABLES = ("embedding", "head", "positions", "wte", "wpe")
 """Embeddings and heads of the built-in models, by the first part of their names."""
@@ -29,10 +32,22 @@ _ATTENTION_OUT = re.compile(r"(out|out_proj|o_proj)\.kernel$")
 
 
 class Optimizer(NamedTuple):
-    """``init(params)`` gives opt_state; ``apply(params, opt_state, grads, learning_rate)`` gives both anew."""
+    """An inner optimiser on whole tensors by name.
 
-    init: Callable[[Parameters], Any]
-    apply: Callable[[Parameters, Any, Parameters, jax.Array], tuple[Parameters, Any]]
+    Attributes
+    ----------
+    init
+        From params, and perhaps a `workbench.training.optimizer_context.position_of`, to the first opt_state.
+    apply
+        From (params, opt_state, grads, inputs) to the next params and opt_state. ``inputs`` are the learning rate, or
+        for an optimiser with traits its `workbench.training.optimizer_context.OptimizerInputs`.
+    eval_params
+        From params and opt_state to the params at which it is judged; None if it does not average.
+    """
+
+    init: Callable[..., Any]
+    apply: Callable[[Parameters, Any, Parameters, Any], tuple[Parameters, Any]]
+    eval_params: Callable[[Parameters, Any], Any] = lambda params, opt_state: None
 
 
 def adamw(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTransformation:
@@ -97,17 +112,33 @@ def inner_optimizer(inner: InnerConfig, kinds: TensorKinds = None) -> optax.Grad
     return INNER_OPTIMIZERS[inner.optimizer](inner, kinds)
 
 
-def optimizer_of(inner: InnerConfig, kinds: TensorKinds) -> Optimizer:
+def traits_of(model: ModelConfig, inner: InnerConfig, tensors: Sequence[TensorSpec]) -> OptimizerTraits | None:
+    """Return `read_traits` if the step needs them: not for a built-in optimiser, nor under an earlier revision."""
+    if inner.optimizer in INNER_OPTIMIZERS or not numerics_of(model).passes_model_tree:
+        return None
+    return read_traits(model, inner, tensors)
+
+
+def read_traits(model: ModelConfig, inner: InnerConfig, tensors: Sequence[TensorSpec]) -> OptimizerTraits:
+    """Return the traits of an optimiser that is not built in, for the ``tensors`` of a run's fragments."""
+    trained = {whole_name(spec.name) for spec in tensors if spec.kind != STATISTIC}
+    shapes = tuple((spec.name, spec.shape) for spec in manifest(model) if spec.name in trained)
+    return optimizer_traits(model, inner.optimizer, inner.optimizer_tree, shapes)
+
+
+def optimizer_of(inner: InnerConfig, kinds: TensorKinds, traits: OptimizerTraits | None = None) -> Optimizer:
     """Return the optimiser of ``inner.optimizer``, behind the clipping of ``inner.clip``."""
     if inner.optimizer not in INNER_OPTIMIZERS:
-        return _from_optax(inner)
+        on_flat_dict = OptaxOptimizer(inner.optimizer, scales_updates=has_own_learning_rate(inner.optimizer))
+        custom = replace(traits.optimizer if traits else on_flat_dict, max_norm=inner.clip)
+        return Optimizer(custom.init, custom.apply, custom.eval_params)
     transformation = inner_optimizer(inner, kinds)
 
     def apply(params: Parameters, opt_state: Any, grads: Parameters, learning_rate: jax.Array) -> Any:
         directions, opt_state = transformation.update(grads, opt_state, params)
         return jax.tree.map(lambda value, direction: value - learning_rate * direction, params, directions), opt_state
 
-    return Optimizer(transformation.init, apply)
+    return Optimizer(lambda params, position=NO_POSITION: transformation.init(params), apply)
 
 
 def delayed(optimizer: Optimizer, steps: int) -> Optimizer:
@@ -118,59 +149,16 @@ def delayed(optimizer: Optimizer, steps: int) -> Optimizer:
     if not steps:
         return optimizer
 
-    def init(params: Parameters) -> Any:
-        return optimizer.init(params), (optax.tree.zeros_like(params),) * steps, jnp.zeros((), jnp.int32)
+    def init(params: Parameters, position: Any = NO_POSITION) -> Any:
+        return optimizer.init(params, position), (optax.tree.zeros_like(params),) * steps, jnp.zeros((), jnp.int32)
 
-    def apply(params: Parameters, opt_state: Any, grads: Parameters, learning_rate: jax.Array) -> Any:
+    def apply(params: Parameters, opt_state: Any, grads: Parameters, inputs: Any) -> Any:
         inner_state, (oldest, *in_flight), count = opt_state
-        stepped = optimizer.apply(params, inner_state, oldest, learning_rate)
+        stepped = optimizer.apply(params, inner_state, oldest, inputs)
         params, inner_state = optax.tree.where(count >= steps, stepped, (params, inner_state))
         return params, (inner_state, (*in_flight, grads), jnp.minimum(count + 1, steps))
 
-    return Optimizer(init, apply)
-
-
-def _from_optax(inner: InnerConfig) -> Optimizer:
-    """Build the transformation inside the step, around a traced learning rate, as `optax.inject_hyperparams` does."""
-    part = read_part(inner.optimizer)
-    factory = partial(function_of("optimizers", part) if part.digest else optax_optimizers()[part.name], **part.options)
-
-    def transformation(learning_rate: jax.Array) -> optax.GradientTransformation:
-        if has_own_learning_rate(inner.optimizer):  # ours is 1 then, until a live change scales it
-            return optax.chain(_clip(inner), factory(), optax.scale(learning_rate))
-        return optax.chain(_clip(inner), factory(learning_rate))
-
-    def apply(params: Parameters, opt_state: Any, grads: Parameters, learning_rate: jax.Array) -> Any:
-        updates, opt_state = transformation(learning_rate).update(grads, opt_state, params)
-        return optax.apply_updates(params, updates), opt_state
-
-    def fresh_state(learning_rate: jax.Array, params: Parameters) -> Any:
-        with LogCollector():  # each step calls the factory again, and records its values
-            optimizer = transformation(learning_rate)
-        with setting_up():
-            return optimizer.init(params)
-
-    def init(params: Parameters) -> Any:
-        if _depends_on_scalar(lambda learning_rate: fresh_state(learning_rate, params)):
-            raise ConfigError(
-                f"{part.name} keeps the learning rate in opt_state, where no schedule reaches it; leave out "
-                "inject_hyperparams, or pass a finished optimiser in Python, as optax.rprop(1e-3)",
-                code="conflict",
-                key="inner.optimizer",
-            )
-        return fresh_state(jnp.float32(1), params)
-
-    return Optimizer(init, apply)
-
-
-def _depends_on_scalar(function: Callable[[jax.Array], Any]) -> bool:
-    """Return whether the argument of a function reaches its result; nothing is computed."""
-    jaxpr = jax.make_jaxpr(function)(jax.ShapeDtypeStruct((), jnp.float32)).jaxpr
-    reached = set(map(id, jaxpr.invars))
-    for equation in jaxpr.eqns:
-        if reached.intersection(map(id, equation.invars)):
-            reached.update(map(id, equation.outvars))
-    return bool(reached.intersection(map(id, jaxpr.outvars)))
+    return Optimizer(init, apply, lambda params, opt_state: optimizer.eval_params(params, opt_state[0]))
 
 
 def _weight_decay(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTransformation:
@@ -181,4 +169,4 @@ def _weight_decay(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTrans
 
 
 def _clip(inner: InnerConfig) -> optax.GradientTransformation:
-    return optax.clip_by_global_norm(inner.clip) if inner.clip > 0 else optax.identity()
+    return clipping(inner.clip)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import fcntl
 import math
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, partial
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
@@ -16,21 +16,19 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from workbench.algorithms.companions import with_eval_offsets
 from workbench.algorithms.digest import digest
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import LogEntry, of_validation
-from workbench.algorithms.logged.traced import split_outputs
 from workbench.algorithms.rng import sub_seed
-from workbench.config import InnerConfig, ModelConfig, RunConfig, to_toml
+from workbench.config import InnerConfig, RunConfig, to_toml
 from workbench.config.load import settings_toml
 from workbench.config.methods import horizon_of, step_tokens
 from workbench.datasets import Corpus, DataLoader, yardstick_of
 from workbench.datasets.sampling import FreshData, data_seed
 from workbench.host.cores import jax_settings, keep_compiled, made_private
-from workbench.models.building import CustomBatch, Parameters, measured_loss
-from workbench.models.layers import Metrics, matmul_precision
+from workbench.models.building import CustomBatch, Parameters
 from workbench.models.numerics import numerics_of
-from workbench.training.attention import kernel_here, with_kernel
 from workbench.training.checkpoint_files import save_initial
 from workbench.training.concurrency import concurrent_steps
 from workbench.training.custom_data import CustomLoader, count_tokens
@@ -40,37 +38,19 @@ from workbench.training.frozen_file import frozen_header, initial_digest, load_f
 from workbench.training.initial_weights import (
     all_tensors,
     fragmentation_of,
-    frozen_tensors,
     frozen_values,
     initial_weights,
     starts_from_run,
 )
 from workbench.training.jax_trainer import JaxTrainer
 from workbench.training.mesh import mesh_of, reserve
+from workbench.training.optimizer_context import NO_POSITION
+from workbench.training.run_tensors import frozen_tensors_of
 from workbench.training.step import StepFn, TrainStep, train_step
 from workbench.training.trainer import Program, Trainer, ValidationScores
+from workbench.training.validation import scores
 
 SEED_NAMES = ("weights", "data", "virtual", "chaos")
-
-
-@lru_cache(maxsize=16)
-def compiled_loss(model: ModelConfig) -> Callable[[Parameters, np.ndarray], tuple[jax.Array, Metrics]]:
-    """Return the jitted loss of one batch (batch, context + 1) [nat] with its metrics, without a gradient."""
-    return jax.jit(measured_loss(with_kernel(model, kernel_here(model))))
-
-
-def scores(model: ModelConfig, parameters: Parameters, batches: Any) -> ValidationScores:
-    """Measure parameters on validation batches (batches, batch, context + 1), summed in their order.
-
-    All batches are of one size, so that one compiled form serves any number of them.
-    """
-    measure = compiled_loss(model)
-    with matmul_precision(model):
-        outputs = [measure(parameters, batch) for batch in batches]
-    loss = sum(float(loss) for loss, _ in outputs) / len(outputs)
-    right = [float(measured["accuracy"]) for _, measured in outputs if "accuracy" in measured]
-    logged = of_validation(entry for _, measured in outputs for entry in split_outputs(measured)[1])
-    return ValidationScores(loss, sum(right) / len(right) if right else None, logged)
 
 
 def step_input(
@@ -168,7 +148,7 @@ class TrainingProgram:
     @cached_property
     def frozen(self) -> dict[str, np.ndarray]:
         """Frozen tensors by name, float32 and read-only."""
-        if not frozen_tensors(self.config.model):
+        if not frozen_tensors_of(self.config):
             return {}
         values = frozen_values(self.config, self.source) if self._run is None else load_frozen(self._run)
         return {name: _aligned_constant(values.pop(name)) for name in list(values)}
@@ -210,9 +190,9 @@ class TrainingProgram:
         """Start the transfer of tensors to the device of a learner without a mesh."""
         return jax.device_put(params)
 
-    def fresh_state(self, params: Parameters) -> Any:
+    def fresh_state(self, params: Parameters, position: np.ndarray = NO_POSITION) -> Any:
         """Return the opt_state of a learner before its first step."""
-        return self.train_step.init(params)
+        return self.train_step.init(params, position)
 
     def put_opt_state(self, opt_state: Any) -> Any:
         """Return a copy of an opt_state of numpy arrays where the step needs it."""
@@ -258,8 +238,8 @@ class TrainingProgram:
         return batches
 
     def model_params(self, weights: list[np.ndarray]) -> Parameters:
-        """Return the whole model on the device: flat fragments as tensors, and the frozen tensors."""
-        return all_tensors(weights, self.fragmentation) | jax.device_put(self.frozen)
+        """Return the whole model on the device, as it is judged: flat fragments as tensors, and the frozen tensors."""
+        return with_eval_offsets(all_tensors(weights, self.fragmentation)) | jax.device_put(self.frozen)
 
     def scores(self, weights: list[np.ndarray]) -> ValidationScores:
         """Return the validation loss of flat fragments, and for classes the accuracy."""

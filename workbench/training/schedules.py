@@ -11,6 +11,7 @@ from workbench.config import InnerConfig
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.registry import function_of, read_part, returns_another
 from workbench.errors import ConfigError
+from workbench.training.optimizer_traits import OptimizerTraits
 
 
 def learning_rate_factor(inner: InnerConfig, horizon: int, g: int) -> float:
@@ -31,9 +32,14 @@ def learning_rate_factor(inner: InnerConfig, horizon: int, g: int) -> float:
     return inner.final_fraction + (1.0 - inner.final_fraction) * 0.5 * (1.0 + math.cos(math.pi * progress))
 
 
-def schedule_of(inner: InnerConfig, horizon: int) -> Callable[[int], float]:
+def uses_learning_rate(inner: InnerConfig, traits: OptimizerTraits | None) -> bool:
+    """Return whether the optimiser takes the run's learning rate, and has none of its own."""
+    return not traits.optimizer.scales_updates if traits else not has_own_learning_rate(inner.optimizer)
+
+
+def schedule_of(inner: InnerConfig, horizon: int, traits: OptimizerTraits | None = None) -> Callable[[int], float]:
     """Return the learning rate as a function of the global step; 1 for an optimiser that holds its own."""
-    if has_own_learning_rate(inner.optimizer):
+    if not uses_learning_rate(inner, traits):
         return lambda g: 1.0
     part = read_part(inner.schedule)
     if not part.digest:

@@ -17,6 +17,7 @@ from workbench.algorithms.fragments import STATISTIC, TensorSpec
 from workbench.algorithms.row_blocks import whole_name
 from workbench.errors import ConfigError
 from workbench.models.building import Parameters
+from workbench.training.optimizer_context import NO_POSITION, ZERO
 from workbench.training.optimizers import Optimizer
 
 
@@ -47,27 +48,28 @@ def split_into_stages(tensors: Sequence[TensorSpec], count: int) -> list[list[st
 class StagedOptimizer:
     """One optimiser for each of ``stages``, which lists their tensors; the last stage has no delay.
 
-    The opt_state of a stage holds that of its optimiser, a queue of (grads, learning rate), and the count of the
-    queue's newest entries that are in flight.
+    The opt_state of a stage holds that of its optimiser, a queue of (grads, inputs), and the count of the queue's
+    newest entries that are in flight. ``inputs`` are those of `Optimizer.apply`, as an example.
     """
 
-    def __init__(self, optimizer: Optimizer, stages: list[list[str]]) -> None:
+    def __init__(self, optimizer: Optimizer, stages: list[list[str]], inputs: Any = ZERO) -> None:
         self._optimizer, self._stages = optimizer, stages
+        self._inputs = inputs
 
-    def init(self, params: Parameters) -> Any:
+    def init(self, params: Parameters, position: Any = NO_POSITION) -> Any:
         states = []
         for stage, names in enumerate(self._stages):
             own, delay = _select(params, names), len(self._stages) - 1 - stage
-            empty = (optax.tree.zeros_like(own), jnp.zeros((), jnp.float32))
-            states.append((self._optimizer.init(own), (empty,) * delay, jnp.zeros((), jnp.int32)))
+            empty = (optax.tree.zeros_like(own), optax.tree.zeros_like(self._inputs))
+            states.append((self._optimizer.init(own, position), (empty,) * delay, jnp.zeros((), jnp.int32)))
         return states
 
-    def apply(self, params: Parameters, opt_state: Any, grads: Parameters, learning_rate: jax.Array) -> Any:
+    def apply(self, params: Parameters, opt_state: Any, grads: Parameters, inputs: Any) -> Any:
         """Return params and opt_state after each stage has queued its grads, and applied those that are due."""
         updated, states = dict(params), []
         for names, (inner_state, queue, in_flight) in zip(self._stages, opt_state, strict=True):
             delay = len(queue)
-            entries = (*queue, (_select(grads, names), learning_rate))
+            entries = (*queue, (_select(grads, names), inputs))
             own, inner_state = self._apply_if(in_flight >= delay, _select(params, names), inner_state, entries[0])
             updated |= own
             states.append((inner_state, entries[1:], jnp.minimum(in_flight + 1, delay)))
@@ -83,6 +85,13 @@ class StagedOptimizer:
             updated |= own
             states.append((drained_state, queue, jnp.zeros_like(in_flight)))
         return updated, states
+
+    def eval_params(self, params: Parameters, opt_state: Any) -> Parameters:
+        """Return the params at which an averaging optimiser is judged."""
+        averaged = dict(params)
+        for names, (inner_state, _, _) in zip(self._stages, opt_state, strict=True):
+            averaged |= self._optimizer.eval_params(_select(params, names), inner_state) or {}
+        return averaged
 
     def _apply_if(self, is_in_flight: jax.Array, params: Parameters, inner_state: Any, entry: Any) -> Any:
         stepped = self._optimizer.apply(params, inner_state, *entry)

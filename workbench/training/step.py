@@ -14,28 +14,32 @@ import numpy as np
 import optax
 from jax.sharding import Mesh
 
+from workbench.algorithms.companions import WRITE, eval_offsets, without_companions
 from workbench.algorithms.fragments import STATISTIC, TensorSpec
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import LogEntry
 from workbench.algorithms.logged.traced import TracedCollector
-from workbench.algorithms.row_blocks import cut_blocks, join_blocks
+from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.config import InnerConfig, ModelConfig
 from workbench.config.attention import CUDNN, SPLASH, XLA
-from workbench.host.cores import DATA
+from workbench.host.cores import DATA, parse_mesh, size_of
+from workbench.models.batch_weights import read_count
 from workbench.models.building import CustomBatch, Parameters, manifest, measured_loss
 from workbench.models.custom import STATISTICS
 from workbench.models.layers import Metrics, matmul_precision
 from workbench.models.numerics import numerics_of
+from workbench.training.accumulation import mean_gradient, weighted_gradient
 from workbench.training.attention import kernel_here, with_kernel
 from workbench.training.cpu_options import memory_options
-from workbench.training.initial_weights import frozen_tensors, trained_tensors
 from workbench.training.mesh import mean_over_shards, mesh_of, places, spread
-from workbench.training.optimizers import Optimizer, delayed, optimizer_of
+from workbench.training.optimizer_context import NO_POSITION, FoldState, OptimizerInputs, learning_rate_in
+from workbench.training.optimizers import Optimizer, delayed, optimizer_of, traits_of
+from workbench.training.run_tensors import trained_tensors
 from workbench.training.stages import StagedOptimizer, split_into_stages
 
 StepOutput = tuple[Parameters, Any, jax.Array, Metrics]
-StepFn = Callable[[Parameters, Any, Any, np.float32], StepOutput]
-"""Function from (params, opt_state, batch, learning rate) to (params, opt_state, loss, metrics)."""
+StepFn = Callable[[Parameters, Any, Any, Any], StepOutput]
+"""Function from (params, opt_state, batch, `TrainStep.inputs`) to (params, opt_state, loss, metrics)."""
 
 GRAD_NORM = "grad_norm"
 CPU_DONATES_FROM = 1 << 22
@@ -67,19 +71,27 @@ class TrainStep:
         self, model: ModelConfig, inner: InnerConfig, tensors: tuple[TensorSpec, ...], mesh: Mesh | None = None
     ) -> None:
         self._model, self._inner, self._tensors, self._mesh = model, inner, tensors, mesh
-        self._losses = {XLA: measured_loss(with_kernel(model, XLA))}
+        self._losses = {XLA: self._loss_with(XLA)}
         self._functions: dict[str, Callable[..., Any]] = {}
-        self._statistics = {spec.name for spec in tensors if spec.kind == STATISTIC}
+        self._statistics = {whole_name(spec.name) for spec in tensors if spec.kind == STATISTIC}
         self._cached_refusals: list[LogEntry] = []
         self._numerics = numerics_of(model)
         kinds = {spec.name: spec.kind for spec in manifest(model)} if self._numerics.passes_tensor_kinds else None
         optimizer_config = replace(inner, clip=0.0) if self._numerics.clips_in_step else inner
-        optimizer = optimizer_of(optimizer_config, kinds)
+        self.traits = traits_of(model, inner, tensors)
+        optimizer = optimizer_of(optimizer_config, kinds, self.traits)
         self._optimizer: Optimizer | StagedOptimizer
         if inner.has_stages:
-            self._optimizer = StagedOptimizer(optimizer, split_into_stages(tensors, inner.gradient_delay + 1))
+            stages = split_into_stages(tensors, inner.gradient_delay + 1)
+            self._optimizer = StagedOptimizer(optimizer, stages, self.inputs(np.float32(0)))
         else:
             self._optimizer = delayed(optimizer, inner.gradient_delay)
+
+    def inputs(self, learning_rate: Any, position: np.ndarray = NO_POSITION) -> Any:
+        """Return the step's fourth argument: the learning rate, with the position if the optimiser may read that."""
+        if self.traits is None or isinstance(learning_rate, OptimizerInputs):
+            return learning_rate
+        return OptimizerInputs(learning_rate, position)
 
     @property
     def mesh(self) -> Mesh | None:
@@ -100,10 +112,10 @@ class TrainStep:
         """Return the step with an attention kernel, which may be that of a device that is not here."""
 
         def inner_step(
-            params: Parameters, opt_state: Any, batch: Any, learning_rate: jax.Array, frozen: Parameters | None = None
+            params: Parameters, opt_state: Any, batch: Any, inputs: Any, frozen: Parameters | None = None
         ) -> Any:
             (loss, metrics), grads = self._gradient(kernel, params, batch, frozen or {})
-            params, opt_state, metrics = self._update(params, opt_state, grads, learning_rate, metrics)
+            params, opt_state, metrics = self._update(params, opt_state, grads, inputs, metrics, loss)
             return params, opt_state, loss, metrics
 
         # One object, by which JAX finds a trace that was made before a fork.
@@ -124,7 +136,9 @@ class TrainStep:
     @cached_property
     def frozen_shapes(self) -> dict[str, jax.ShapeDtypeStruct]:
         """Shapes and dtypes of the frozen tensors."""
-        return {spec.name: jax.ShapeDtypeStruct(spec.shape, spec.dtype) for spec in frozen_tensors(self._model)}
+        changing = {whole_name(spec.name) for spec in self._tensors}
+        frozen = (spec for spec in manifest(self._model) if spec.name not in changing)
+        return {spec.name: jax.ShapeDtypeStruct(spec.shape, spec.dtype) for spec in frozen}
 
     @cached_property
     def frozen_shardings(self) -> Any:
@@ -144,8 +158,8 @@ class TrainStep:
         return self._numerics.donates_opt_state and (large or platform != "cpu")
 
     @cached_property
-    def init(self) -> Callable[[Parameters], Any]:
-        """Function from params to the opt_state before the first step."""
+    def init(self) -> Callable[..., Any]:
+        """Function from params, and perhaps a position, to the opt_state before the first step."""
         return jax.jit(self._init, out_shardings=self.shardings[1])
 
     @cached_property
@@ -171,12 +185,9 @@ class TrainStep:
         """
         sharded = self.mesh is not None
 
-        def step(
-            params: Parameters, opt_state: Any, batch: Any, learning_rate: np.float32, frozen: Parameters | None = None
-        ) -> Any:
-            return self.jitted(
-                params, opt_state, self.put_batch(batch) if sharded else batch, learning_rate, frozen or {}
-            )
+        def step(params: Parameters, opt_state: Any, batch: Any, inputs: Any, frozen: Parameters | None = None) -> Any:
+            batch = self.put_batch(batch) if sharded else batch
+            return self.jitted(params, opt_state, batch, self.inputs(inputs), frozen or {})
 
         return step
 
@@ -189,7 +200,8 @@ class TrainStep:
         def drain(params: Parameters, opt_state: Any) -> tuple[Parameters, Any]:
             with LogCollector():  # the step has recorded the optimiser's values
                 updated, opt_state = optimizer.drain(self._trainable(params), opt_state)
-            return cut_blocks(updated | {name: params[name] for name in self._statistics}, params), opt_state
+            whole = join_blocks(params, jnp.concatenate)
+            return cut_blocks(whole | updated | self._eval_offsets(updated, opt_state), params), opt_state
 
         return jax.jit(drain, donate_argnums=1 if self.donates else ())
 
@@ -203,7 +215,7 @@ class TrainStep:
         """The step in two jitted halves, for a fault on the gradient between them; last bits may differ from `step`.
 
         The first takes (params, batch, frozen) to ((loss, metrics), grads), the second (params, opt_state, grads,
-        learning rate, metrics) to (params, opt_state, metrics). Grads are whole tensors.
+        inputs, metrics, loss) to (params, opt_state, metrics). Grads are whole tensors.
         """
         options: dict[str, Any] = {}
         if self.kernel in (SPLASH, CUDNN) and self.mesh is not None:  # it needs the mesh, even for params on the host
@@ -218,21 +230,29 @@ class TrainStep:
 
     def trace(self, batch: Any) -> None:
         """Trace the step with XLA's attention, so that forks need not; without a mesh it touches no device."""
-        jax.jit(self.function_with(XLA)).trace(*self.shapes, batch, np.float32(0), self.frozen_shapes)
+        inputs = self.inputs(np.float32(0))
+        jax.jit(self.function_with(XLA)).trace(*self.shapes, batch, inputs, self.frozen_shapes)
+
+    def _loss_with(self, kernel: str) -> Callable[..., Any]:
+        mesh_sizes = parse_mesh(self._inner.mesh) if size_of(self._inner.mesh) > 1 else None
+        return measured_loss(with_kernel(self._model, kernel), mesh_sizes)
 
     def _trainable(self, tensors: Parameters) -> Parameters:
         joined = join_blocks(tensors, jnp.concatenate)
         return {name: value for name, value in joined.items() if name not in self._statistics}
 
-    def _init(self, params: Parameters) -> Any:
+    def _init(self, params: Parameters, position: Any = NO_POSITION) -> Any:
         if self._inner.payload == "gradient":
             return ()
-        opt_state = self._optimizer.init(self._trainable(params))
+        opt_state = self._optimizer.init(self._trainable(params), position)
+        if self.traits is not None and self.traits.reads_fold_params:
+            trained = {name: value for name, value in params.items() if whole_name(name) not in self._statistics}
+            opt_state = FoldState(fold_params=trained, inner_state=opt_state)
         return jax.tree.map(jnp.copy, opt_state)  # it may hold the params themselves, which must not be donated
 
     def _gradient(self, kernel: str, params: Parameters, batch: Any, frozen: Parameters) -> Any:
         if kernel not in self._losses:
-            self._losses[kernel] = measured_loss(with_kernel(self._model, kernel))
+            self._losses[kernel] = self._loss_with(kernel)
         gradient: Callable[..., Any] = partial(self._mean_gradient, self._losses[kernel])
         mesh = self.mesh
         if mesh is None:
@@ -253,40 +273,77 @@ class TrainStep:
         return self._inner.grad_reduction == "step" and shards > 1 and batch.ndim > 2 and batch.shape[1] % shards == 0
 
     def _mean_gradient(self, measured: Callable[..., Any], params: Parameters, batch: Any, frozen: Parameters) -> Any:
-        params = join_blocks(params, jnp.concatenate)
-
         def loss(params: Parameters, data: Any, key: jax.Array | None) -> tuple[jax.Array, Metrics]:
-            return measured(params | frozen, data, key)
+            return measured(without_companions(params) | frozen, data, key)
 
-        def gradient(micro_batch: CustomBatch) -> Any:
-            data, key_data = micro_batch
-            key = None if key_data is None else jax.random.wrap_key_data(key_data, impl="threefry2x32")
+        def gradient(params: Parameters, micro_batch: CustomBatch) -> Any:
             with matmul_precision(self._model):  # around the backward pass too
-                return jax.value_and_grad(loss, has_aux=True)(params, data, key)
+                return jax.value_and_grad(loss, has_aux=True)(params, micro_batch.data, micro_batch.key)
 
+        params = join_blocks(params, jnp.concatenate)
         accumulated = batch.accumulated if isinstance(batch, CustomBatch) else batch.ndim > 2
         batch = batch if isinstance(batch, CustomBatch) else CustomBatch(batch)
-        return _mean_over(gradient, batch) if accumulated else gradient(batch)
+        if not accumulated:
+            return gradient(params, batch)
+        if self._model.own and self._numerics.weighs_batches:
+            count = read_count(measured, without_companions(params) | frozen, batch.first.data, batch.first.key)
+            return weighted_gradient(gradient, count, params, batch)
+        return mean_gradient(gradient, params, batch)
 
     def _update(
-        self, params: Parameters, opt_state: Any, grads: Parameters, learning_rate: jax.Array, metrics: Any
+        self,
+        params: Parameters,
+        opt_state: Any,
+        grads: Parameters,
+        inputs: Any,
+        metrics: Any,
+        loss: Any,
     ) -> Any:
-        metrics, grads, clip = dict(metrics), self._trainable(grads), self._inner.clip
-        statistics = {name: value for name, value in metrics.pop(STATISTICS, {}).items() if name in self._statistics}
+        metrics = dict(metrics)
+        grads = self._trainable(grads)
+        whole = join_blocks(params, jnp.concatenate)
+        written = {name: value for name, value in metrics.pop(STATISTICS, {}).items() if name in whole}
+        inputs = self.inputs(inputs)
+        clip = self._inner.clip
         if self._inner.payload == "gradient":
             metrics[GRAD_NORM] = norm = optax.tree.norm(grads)
             if self._inner.scale_at == "learner":
                 clip_factor = clip / jnp.maximum(norm, clip) if clip > 0 else 1.0
-                grads = optax.tree.scale(learning_rate * clip_factor, grads)
-            changes = {name: value - params[name] for name, value in statistics.items()}
-            return cut_blocks(jax.tree.map(jnp.negative, grads) | changes, params), opt_state, metrics
+                grads = optax.tree.scale(learning_rate_in(inputs) * clip_factor, grads)
+            descent = jax.tree.map(jnp.negative, grads) | self._changes(whole, written)
+            return cut_blocks(descent, params), opt_state, metrics
         if self._numerics.clips_in_step:
             metrics[GRAD_NORM] = norm = optax.tree.norm(grads)
             if clip > 0:  # one factor fuses into the update; optax's clipping takes another pass over all grads
                 grads = optax.tree.scale(clip / jnp.maximum(norm, clip), grads)
+        whole |= written
+        if self.traits is not None:
+            inputs = inputs._replace(loss=loss)
         with TracedCollector(self._cached_refusals) as collector:
-            updated, opt_state = self._optimizer.apply(self._trainable(params), opt_state, grads, learning_rate)
-        return cut_blocks(updated | statistics, params), opt_state, metrics | collector.outputs()
+            updated, opt_state = self._apply(self._trainable(whole), opt_state, grads, inputs)
+        return cut_blocks(whole | updated, params), opt_state, metrics | collector.outputs()
+
+    def _apply(self, params: Parameters, opt_state: Any, grads: Parameters, inputs: Any) -> tuple[Parameters, Any]:
+        """Return the next params with their offsets to the evaluation params, and the next opt_state."""
+        if isinstance(opt_state, FoldState):
+            inputs = inputs._replace(fold_params=join_blocks(opt_state.fold_params, jnp.concatenate))
+            updated, inner_state = self._apply(params, opt_state.inner_state, grads, inputs)
+            return updated, opt_state._replace(inner_state=inner_state)
+        updated, opt_state = self._optimizer.apply(params, opt_state, grads, inputs)
+        return updated | self._eval_offsets(updated, opt_state), opt_state
+
+    def _eval_offsets(self, params: Parameters, opt_state: Any) -> Parameters:
+        if self.traits is None or not self.traits.averages:
+            return {}
+        return eval_offsets(self._optimizer.eval_params(params, opt_state), params)
+
+    def _changes(self, tensors: Parameters, written: Parameters) -> Parameters:
+        """Return what a learner that sends gradients sends for each statistic: the change in its forward pass."""
+        changes = {}
+        for name in self._statistics:
+            source = name.removeprefix(WRITE)
+            changes[name] = written[source] - tensors[source] if source in written else jnp.zeros_like(tensors[name])
+        return changes
 
 
 def peak_bytes(compiled: jax.stages.Compiled) -> int:
@@ -294,18 +351,6 @@ def peak_bytes(compiled: jax.stages.Compiled) -> int:
     sizes: Any = compiled.memory_analysis()
     outputs = sizes.output_size_in_bytes - sizes.alias_size_in_bytes
     return int(sizes.argument_size_in_bytes + outputs + sizes.temp_size_in_bytes)
-
-
-def _mean_over(function: Callable[[CustomBatch], Any], micro_batches: CustomBatch) -> Any:
-    """Return the mean of a function's results over the leading axis, summed in order."""
-
-    def add(total: Any, micro_batch: CustomBatch) -> tuple[Any, None]:
-        return jax.tree.map(jnp.add, total, function(micro_batch)), None
-
-    shapes = jax.eval_shape(function, jax.tree.map(lambda leaf: leaf[0], micro_batches))
-    total, _ = jax.lax.scan(add, jax.tree.map(lambda leaf: jnp.zeros(leaf.shape, leaf.dtype), shapes), micro_batches)
-    count = len(jax.tree.leaves(micro_batches)[0])
-    return jax.tree.map(lambda value: value * np.float32(1 / count), total)
 
 
 _shared = lru_cache(maxsize=16)(TrainStep)

@@ -65,6 +65,9 @@ class Trainer(Protocol):
     def write(self, tensors: Mapping[str, np.ndarray]) -> None:
         """Replace some tensors by arrays that never change; they go to the device with the next step."""
 
+    def remember_fold(self, names: Iterable[str]) -> None:
+        """Note that these tensors have just been written by a fold, for an optimiser that reads them later."""
+
     def copy_to_host(self, names: Iterable[str]) -> None:
         """Start the transfer of tensors that will be read soon."""
 

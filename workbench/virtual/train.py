@@ -35,7 +35,6 @@ from workbench.faults.plan import REAL, facts_of, numbered, plan_clock, skipped_
 from workbench.faults.scenario import FaultPlanLike, plan_of
 from workbench.health.forecast import narrow_link_notes
 from workbench.host.claims import Tenant
-from workbench.models.custom import constants_note
 from workbench.protocol.details import Detail
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED, DivergenceDetector
 from workbench.protocol.events import AutosaveOffered, SettingsRequested, StopRequested
@@ -384,7 +383,7 @@ def checked_program(config: RunConfig) -> Program:
     config = resolve(config, corpus)
     program, _ = new_program(config, corpus, config.learners, in_one_process=True)
     check_buffer_fits(config.max_staleness, config.learners, sum(program.fragmentation.sizes))
-    log_notes(logger, [constants_note(config.model), kernel_note(config.model) if steps_in_process(config) else ""])
+    log_notes(logger, [kernel_note(config.model) if steps_in_process(config) else ""])
     log_notes(logger, [*script_warnings(program), *optimizer_warnings(program)], logging.WARNING)
     return program
 

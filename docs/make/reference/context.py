@@ -11,6 +11,7 @@ from workbench.algorithms.context import MergeContext, PartContext, SteeringCont
 from workbench.algorithms.custom_folds import FoldContext
 from workbench.algorithms.topology import TopologyContext
 from workbench.algorithms.trigger import DriftContext
+from workbench.training.optimizer_context import OptimizerContext
 from workbench_loop import Learner
 
 SECTIONS: dict[str, tuple[type, ...]] = {
@@ -20,6 +21,7 @@ SECTIONS: dict[str, tuple[type, ...]] = {
     "Topologies": (TopologyContext,),
     "Triggers": (DriftContext, SteeringContext),
     "Work policies": (WorkContext,),
+    "Inner optimisers": (OptimizerContext,),
 }
 
 
@@ -29,7 +31,8 @@ def context() -> Iterator[str]:
 {MADE}
 
 A [custom part](../extend/extending.md) that names the parameter `ctx` gets the attributes of every part, and those of
-its kind. A work policy also gets those of a [trigger's decision](#triggers)."""
+its kind. A work policy also gets those of a [trigger's decision](#triggers). An inner optimiser is compiled, and gets
+only [its own](#inner-optimisers)."""
     for title, classes in SECTIONS.items():
         yield f"\n## {title}"
         for cls in classes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
@@ -97,29 +98,43 @@ def form_of(entry: LogEntry) -> str:
     return f"a dict with {form} for each key" if "labels" in entry else form
 
 
-def averaged(entries: Iterable[LogEntry]) -> list[LogEntry]:
-    """Return the mean of each value over the batches that logged it; in a dict, over those that have the key."""
-    groups: dict[tuple[str, ...], list[LogEntry]] = defaultdict(list)
-    for entry in entries:
-        groups[entry["name"], form_of(entry), entry.get("refused", "")].append(entry)
-    return [group[0] if len(group) == 1 or "refused" in group[0] else _mean(group) for group in groups.values()]
+def averaged(entries: Iterable[LogEntry], weights: Iterable[float] | None = None) -> list[LogEntry]:
+    """Return the mean of each value over the batches that logged it; in a dict, over those that have the key.
+
+    ``weights`` has one for each entry; by default they are equal.
+    """
+    groups: dict[tuple[str, ...], list[tuple[LogEntry, float]]] = defaultdict(list)
+    for entry, weight in zip(entries, itertools.repeat(1.0) if weights is None else weights, strict=False):
+        groups[entry["name"], form_of(entry), entry.get("refused", "")].append((entry, weight))
+    return list(map(_mean, groups.values()))
 
 
-def _mean(group: list[LogEntry]) -> LogEntry:
+def _mean(group: list[tuple[LogEntry, float]]) -> LogEntry:
+    first, _ = group[0]
+    if len(group) == 1 or "refused" in first:
+        return first
     with np.errstate(all="ignore"):
-        if "labels" not in group[0]:
-            return {**group[0], "numbers": stored_numbers(np.mean(list(map(array_of, group)), axis=0))}
+        if "labels" not in first:
+            mean = _weighted_mean([(array_of(entry), weight) for entry, weight in group])
+            return {**first, "numbers": stored_numbers(mean)}
         by_label = defaultdict(list)
-        for entry in group:
+        for entry, weight in group:
             for label, value in value_of(entry).items():
-                by_label[label].append(value)
-        means = [np.mean(values, axis=0) for values in by_label.values()]
-    return {**group[0], "labels": list(by_label), "numbers": stored_numbers(means)}
+                by_label[label].append((value, weight))
+        means = list(map(_weighted_mean, by_label.values()))
+    return {**first, "labels": list(by_label), "numbers": stored_numbers(means)}
 
 
-def of_validation(entries: Iterable[LogEntry]) -> tuple[LogEntry, ...]:
-    """Return what the batches of an evaluation logged as the entries of its record."""
-    return tuple({**entry, "name": VALIDATION_PREFIX + entry["name"]} for entry in averaged(entries))
+def _weighted_mean(pairs: list[tuple[Any, float]]) -> Any:
+    values, weights = zip(*pairs, strict=True)
+    if len(set(weights)) == 1:  # with the bits of a plain mean
+        return np.mean(values, axis=0)
+    return np.average(values, axis=0, weights=weights)
+
+
+def of_validation(entries: Iterable[LogEntry], weights: Iterable[float] | None = None) -> tuple[LogEntry, ...]:
+    """Return what the batches of an evaluation logged as the entries of its record; see `averaged`."""
+    return tuple({**entry, "name": VALIDATION_PREFIX + entry["name"]} for entry in averaged(entries, weights))
 
 
 def refusal_line(entry: LogEntry, reason: str) -> str:

@@ -38,6 +38,7 @@ MAPPED_BYTES_MIN = 1 << 20
 CHUNK_BYTES = 1 << 20
 _NAMED = re.compile(r'stored_\.load_array\("([0-9a-f]{32})"\)')
 _folders: dict[str, None] = {}  # in which to look, in order
+_locks: dict[Path, int] = {}  # file descriptors, by folder
 
 
 def keep_array(array: np.ndarray) -> str:
@@ -116,6 +117,22 @@ def folders_with_arrays(sources: Iterable[str]) -> tuple[str, ...]:
 def look_in(folders: Iterable[str]) -> None:
     """Let this process find arrays in further folders. That needs no trust, since each file must match its digest."""
     _folders.update(dict.fromkeys(folders))
+
+
+def hand_over() -> str:
+    """Return the folder of this process, for the program that replaces it by `os.execve`; "" if it has no arrays."""
+    if not _own_folder.cache_info().currsize:
+        return ""
+    for descriptor in _locks.values():
+        os.set_inheritable(descriptor, True)
+    return str(_own_folder(os.getpid()))
+
+
+def take_over(folder: str) -> None:
+    """Find arrays in the result of `hand_over`, and remove them when this process ends."""
+    if folder:
+        look_in([folder])
+        _remove_at_exit(Path(folder), os.getpid())
 
 
 def is_array_file(path: str) -> bool:
@@ -214,10 +231,15 @@ def _own_folder(pid: int) -> Path:
     except OSError:  # a read-only home
         folder = Path(tempfile.mkdtemp(prefix="workbench-arrays-"))
     with suppress(OSError):  # a file system without locks
-        fcntl.flock(os.open(folder / "lock.new", os.O_RDWR | os.O_CREAT, 0o600), fcntl.LOCK_EX)
+        _locks[folder] = os.open(folder / "lock.new", os.O_RDWR | os.O_CREAT, 0o600)
+        fcntl.flock(_locks[folder], fcntl.LOCK_EX)
         (folder / "lock.new").rename(folder / "lock")  # only now, so that no other process finds it free
-    atexit.register(lambda: os.getpid() == pid and shutil.rmtree(folder, ignore_errors=True))
+    _remove_at_exit(folder, pid)
     return folder.absolute()
+
+
+def _remove_at_exit(folder: Path, pid: int) -> None:
+    atexit.register(lambda: os.getpid() == pid and shutil.rmtree(folder, ignore_errors=True))
 
 
 def _remove_abandoned(parent: Path) -> None:

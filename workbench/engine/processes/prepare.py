@@ -30,7 +30,6 @@ from workbench.errors import ConfigError
 from workbench.faults.plan import REAL, facts_of
 from workbench.health.forecast import narrow_link_notes
 from workbench.host.cores import compiled
-from workbench.models.custom import constants_note
 from workbench.protocol.details import CheckpointCut
 from workbench.supervisor.messages import FromPreparer, PreparedMessage, ToPreparer
 from workbench.tape.checkpoints.resume_point import ResumableRun, rest_for, slots_of, with_passed_over
@@ -151,7 +150,7 @@ def prepare(folder: RunFolder) -> PreparedMessage:
     header = run_header(config, corpus, program, REAL, facts_of(plan, config, REAL))
     JournalWriter(folder.journal, header).close()
     skipped = corpus.skipped_files(config.data.path) if config.data.source == "path" else ""
-    note = "; ".join(script_warnings(program)) or constants_note(config.model)
+    note = "; ".join(script_warnings(program))
     note = note or ("" if elsewhere else kernel_note(config.model))
     link_notes = narrow_link_notes(config, sum(program.fragmentation.sizes), plan.faults, REAL)
     notes = [room_note, note, *(link_note.line for link_note in link_notes), *part_notes(flatten(config), REAL)]

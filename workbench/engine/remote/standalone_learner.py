@@ -23,7 +23,8 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
-from workbench.config import RunConfig, from_toml
+from workbench.config import RunConfig, from_toml, registry
+from workbench.config.custom_code.array_files import take_over
 from workbench.config.footprint import Work
 from workbench.config.script_trust import trust_command
 from workbench.config.sizes import ModelSizes
@@ -99,7 +100,8 @@ class JoinSettings(msgspec.Struct, frozen=True):
     ``config`` is TOML, ``address`` the syncer's ``tcp://HOST:PORT`` or the URL of its mirror, ``keys`` a folder, empty
     for none. The learner trains on for ``patience_s`` without a syncer, and then saves its state in ``orphans``. This
     is host number ``host`` of the learner's ``hosts``, whose first one is at ``coordinator``.
-    ``as_json`` prints the outcome as JSON, ``debug`` shows the traceback of an error.
+    ``as_json`` prints the outcome as JSON, ``debug`` shows the traceback of an error. ``sources`` are the custom
+    parts that its command named, by digest, and ``array_folder`` has their arrays.
     """
 
     config: str
@@ -113,6 +115,8 @@ class JoinSettings(msgspec.Struct, frozen=True):
     hosts: int = 1
     coordinator: str = ""
     orphans: str = "runs/orphans"
+    sources: dict[str, str] = {}
+    array_folder: str = ""
 
 
 def become(joining: JoinSettings) -> NoReturn:
@@ -140,6 +144,8 @@ def main() -> int:
     child.name_process(f"wb-{label}")
     code, left, step = LOST, "", 0
     try:
+        registry.trust(joining.sources)
+        take_over(joining.array_folder)
         prepare_process(from_toml(joining.config), LEARNER, joining.learner, remote=True, hosts=joining.hosts)
         if joining.host:
             code, left = compute(joining)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import numpy as np
 
+from workbench.algorithms.eval_memory import judged_at
 from workbench.errors import ConfigError
 from workbench.training.checkpoint_files import SYNCER, CheckpointDamaged, list_checkpoints, read_manifest, read_part
 from workbench.utils.files import private
@@ -30,10 +31,12 @@ def checkpointed_opt_state(run: Path, checkpoint: int | None = None) -> tuple[li
 
 
 def has_weights(run: Path, checkpoint: int, weights: list[np.ndarray]) -> bool:
-    """Return whether a checkpoint holds these fragments, flat float32 (size,)."""
+    """Return whether a checkpoint is judged at these fragments, flat float32 (size,)."""
     with suppress(CheckpointDamaged):
         arrays = read_part(run / "snapshots", checkpoint, SYNCER)
-        return all(np.array_equal(arrays[f"theta/{p}"], flat) for p, flat in enumerate(weights))
+        memories = [arrays.get(f"outer/{p}/memory", np.zeros(0, np.uint8)).data for p in range(len(weights))]
+        stored = [judged_at(arrays[f"theta/{p}"], memory) for p, memory in enumerate(memories)]
+        return all(map(np.array_equal, stored, weights))
     return False
 
 

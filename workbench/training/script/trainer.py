@@ -143,6 +143,9 @@ class ScriptTrainer:
         if self._can_stage:
             self.process.stage(flat)
 
+    def remember_fold(self, names: Iterable[str]) -> None:
+        """A script's optimiser is its own."""
+
     def copy_to_host(self, names: Iterable[str]) -> None:
         unwritten = [name for name in names if name not in self._written]
         self._wanted.update(unwritten)

@@ -1,0 +1,81 @@
+"""Models that name the axes of their author's mesh. `tests.training.test_mesh` trains them on several devices."""
+
+from __future__ import annotations
+
+import jax
+import jax.numpy as jnp
+import pytest
+from flax import linen, nnx
+
+import workbench as wb
+from tests.training.author_models import masked, mean_error
+from tests.training.test_custom_models import config_of, learner_of
+from workbench.config import ConfigError
+
+
+def loss(model, batch):
+    return mean_error(model(batch["x"]), batch)
+
+
+class Net(nnx.Module):
+    def __init__(self, rngs, style):
+        self.kernel = nnx.Param(jax.random.normal(rngs.params(), (4, 4)), out_sharding=(None, "tp"))
+        self.style = style
+
+    def __call__(self, x):
+        if self.style == "explicit":
+            return jnp.dot(x, self.kernel[...], out_sharding=jax.P(("data", "fsdp"), None, "tp"))
+        if self.style == "constrained":
+            x = jax.jit(lambda x: jax.lax.with_sharding_constraint(x, jax.P(("data", "fsdp"), None, "model")))(x)
+        return x @ self.kernel[...]
+
+
+def plain(rngs):
+    return Net(rngs, "plain"), loss
+
+
+def constrained(rngs):
+    return Net(rngs, "constrained"), loss
+
+
+def explicit(rngs):
+    return Net(rngs, "explicit"), loss
+
+
+def losses_of(model, mesh=""):
+    config = config_of(model, data=masked, fragments=1, **{"inner.mesh": mesh, "inner.accumulation": 2})
+    learner, program = learner_of(config)
+    return [*(learner.step(n, n).loss for n in (1, 2)), program.scores(learner.weights()).loss]
+
+
+def test_constraints_change_nothing_on_one_device():
+    expected = losses_of(plain)
+    assert losses_of(constrained) == pytest.approx(expected, rel=1e-6)
+    assert losses_of(explicit) == pytest.approx(expected, rel=1e-6)
+
+
+class Sharded(linen.Module):
+    @linen.compact
+    def __call__(self, x):
+        return linen.Dense(4)(jax.lax.with_sharding_constraint(x, jax.P("replica")))
+
+
+def in_linen():
+    return wb.Model(Sharded(), loss, example=masked(0, 0, 1))
+
+
+def test_a_linen_module_meets_its_constraint_already_in_init():
+    first, second, _ = losses_of(in_linen)
+    assert first > 0 and second > 0
+
+
+def with_own_mesh(rngs):
+    with jax.set_mesh(jax.make_mesh((1,), ("tp",))):
+        return constrained(rngs)
+
+
+def test_a_mesh_of_its_own_is_refused():
+    """The model without that call is `constrained`."""
+    with pytest.raises(ConfigError) as refusal:
+        losses_of(with_own_mesh)
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "model")

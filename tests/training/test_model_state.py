@@ -1,0 +1,209 @@
+"""What a custom model keeps beside its params, and what is refused."""
+
+from __future__ import annotations
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+import pytest
+from flax import linen, nnx
+
+import workbench as wb
+from tests.training import author_models as kinds
+from tests.training.author_models import dense, mean_error
+from tests.training.test_custom_models import config_of, learner_of
+from tests.training.test_plain_loop import fourier, linen_experts, router
+from workbench.config import ConfigError
+from workbench.models.variables import from_tensor, to_tensor
+from workbench.training.initial_weights import fragmentation_of, frozen_values
+
+
+def small(model, **settings):
+    return config_of(model, data=dense, **{"fragments": 1, **settings})
+
+
+def statistics_of(config):
+    return [spec.name for spec in fragmentation_of(config).tensors if spec.kind == "statistic"]
+
+
+@pytest.mark.parametrize(
+    ("model", "statistics", "constants"),
+    [
+        (fourier, ["count", "mean"], ["frequencies", "order"]),
+        (linen_experts, ["router.bias", "router.calls"], ["constants.projection"]),
+    ],
+)
+def test_what_is_written_is_sent_and_random_constants_are_frozen_by_seed(model, statistics, constants):
+    assert statistics_of(small(model)) == statistics
+    first, second = (frozen_values(small(model, seed=seed)) for seed in (0, 1))
+    assert list(first) == constants
+    assert all((first[name] != second[name]).any() for name in constants)
+
+
+@pytest.mark.parametrize(
+    "variable",
+    [
+        jax.random.key(3),
+        np.uint32([7, 2**32 - 1]),
+        np.complex64([1 + 2j]),
+        np.array([True, False]),
+        np.int32(-5),
+    ],
+)
+def test_a_variable_of_any_dtype_returns_from_its_tensor(variable):
+    tensor = to_tensor(variable)
+    assert tensor.dtype == np.float32
+    assert jnp.all(from_tensor(tensor, variable) == variable)
+
+
+class Holder(nnx.Module):
+    """A linear model with one more attribute, which a function replaces in each call."""
+
+    def __init__(self, rngs, held, replace):
+        self.linear = nnx.Linear(4, 4, rngs=rngs)
+        self.held = held
+        self.replace = replace
+
+    def __call__(self, x):
+        self.replace(self, x)
+        return self.linear(x)
+
+
+def loss(model, batch):
+    return mean_error(model(batch["x"]), batch)
+
+
+def holding(make, replace):
+    return lambda rngs: (Holder(rngs, make(rngs), replace), loss)
+
+
+def count_in_python(module, x):
+    module.held += 1
+
+
+def count_in_variable(module, x):
+    module.held.set_value(module.held.get_value() + 1)
+
+
+def add_mean(module, x):
+    module.held.set_value(module.held.get_value() + x.mean())
+
+
+def keep_inputs(module, x):
+    module.held.set_value(x)
+
+
+def split_key(module, x):
+    module.held.set_value(jax.random.split(module.held.get_value())[0])
+
+
+def draw(module, x):
+    module.held()
+
+
+def nothing(module, x):
+    pass
+
+
+def closed_over(rngs):
+    scale = jax.random.normal(rngs.params(), (4,))
+    return nnx.Linear(4, 4, rngs=rngs), lambda model, batch: mean_error(scale * model(batch["x"]), batch)
+
+
+def as_attribute(rngs):
+    module = Holder(rngs, jax.random.normal(rngs.params(), (4,)), nothing)
+    return module, lambda model, batch: mean_error(model.held * model(batch["x"]), batch)
+
+
+class Bare(nnx.Module):
+    def __init__(self, rngs, wrap):
+        self.held = wrap(jax.random.normal(rngs.params(), (4, 4)))
+
+    def __call__(self, x):
+        return x @ self.held[...]
+
+
+@pytest.mark.parametrize(
+    ("refused", "named", "mended"),
+    [
+        (holding(lambda rngs: 0, count_in_python), "held", holding(lambda rngs: nnx.Variable(0), count_in_variable)),
+        (holding(lambda rngs: nnx.Variable(0), add_mean), "held", holding(lambda rngs: nnx.Variable(0.0), add_mean)),
+        (
+            holding(lambda rngs: nnx.Variable(None), keep_inputs),
+            "held",
+            holding(lambda rngs: nnx.Intermediate(None), keep_inputs),
+        ),
+        (holding(lambda rngs: nnx.Variable(rngs()), split_key), "held", holding(lambda rngs: rngs.fork(), draw)),
+        (
+            holding(lambda rngs: jax.random.randint(rngs(), (9,), 0, 2**30), nothing),
+            "held",
+            holding(lambda rngs: jax.random.randint(rngs(), (9,), 0, 2**20), nothing),
+        ),
+        (closed_over, "closed_over", as_attribute),
+        (lambda rngs: (Bare(rngs, jnp.asarray), loss), "held", lambda rngs: (Bare(rngs, nnx.Param), loss)),
+    ],
+)
+def test_what_cannot_be_kept_is_refused_and_the_advice_works(refused, named, mended):
+    with pytest.raises(ConfigError, match=named):
+        learner_of(small(refused))
+    learner, _ = learner_of(small(mended))
+    assert np.isfinite(learner.step(1, 0).loss)
+
+
+def test_an_earlier_revision_refuses_what_it_would_lose():
+    with pytest.raises(ConfigError, match="count"):
+        learner_of(small(fourier, **{"model.numerics": 3}))
+
+
+class Rope(nnx.Module):
+    def __init__(self, rngs):
+        self.linear = nnx.Linear(4, 4, rngs=rngs)
+        self.table = nnx.Variable(jnp.arange(4.0))
+        self.mask = nnx.Variable(jnp.arange(4) < 3)
+
+    @nnx.remat
+    def __call__(self, x):
+        return self.linear(x) * self.table[...] * self.mask[...]
+
+
+def test_constants_that_a_transformation_assigns_are_not_sent():
+    config = small(lambda rngs: (Rope(rngs), loss))
+    assert (statistics_of(config), list(frozen_values(config))) == ([], ["table"])
+
+
+class LateState(linen.Module):
+    @linen.compact
+    def __call__(self, x, train):
+        if train:
+            seen = self.variable("counters", "seen", jnp.zeros, ())
+            seen.value += 0 if self.is_initializing() else 1
+        return linen.Dense(4)(self.perturb("inputs", x))
+
+
+def test_a_variable_that_exists_only_in_training_is_kept():
+    learner, _ = learner_of(small(lambda: wb.Model(LateState(), kinds.bound_loss, example=dense(0, 0, 1))))
+    for n in (1, 2, 3):
+        learner.step(n, n)
+    assert learner.trainer.params["counters.seen"] == 3
+
+
+def test_a_write_to_a_param_keeps_its_digits_in_bf16():
+    def nudge(module, x):
+        module.held[...] += 1
+
+    model = holding(lambda rngs: nnx.Param(jnp.float32(1.001)), nudge)
+    learner, _ = learner_of(small(model, **{"model.dtype": "bf16", "inner.optimizer": "sgd"}))
+    learner.step(1, 0)
+    assert learner.trainer.params["held"] == pytest.approx(2.001, abs=1e-6)
+
+
+def test_learners_that_send_gradients_send_their_writes_and_are_judged_at_the_average(tmp_path):
+    inner = {"optimizer": optax.contrib.schedule_free_sgd(0.1), "max_grad_norm": 0}
+    settings = {"model": router, "data": kinds.masked, "inner": inner, "learners": 1, "rounds": 4, "eval_batches": 1}
+    weights = []
+    for method in ("elastic_data_parallel", "data_parallel"):
+        weights.append(wb.load_weights(wb.train_virtual(out=tmp_path / method, method=method, **settings)).params)
+    assert weights[0].keys() == weights[1].keys()
+    for name, tensor in weights[0].items():
+        np.testing.assert_allclose(tensor, weights[1][name], atol=1e-5, err_msg=name)

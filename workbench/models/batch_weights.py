@@ -1,0 +1,179 @@
+"""The weight of a batch in a mean over batches: the count by which its loss is divided.
+
+With these weights the mean of several losses is the loss of all their batches together. The count is read from the
+traced loss, since only that knows whether it averages over tokens, over examples, or over tokens that are no padding.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+
+from workbench.models.dataflow import (
+    COND,
+    CONSTANT,
+    Node,
+    ancestors,
+    dependents,
+    evaluate,
+    fingerprints,
+    skip_operations,
+    trace,
+)
+from workbench.models.loss_metrics import TOKENS
+
+MASKS = ("loss_mask", "attention_mask")
+"""Entries of a batch that tell its tokens from padding."""
+
+_RESHAPES = frozenset({"broadcast_in_dim", "convert_element_type", "reshape", "squeeze", "transpose", "neg"})
+_SUMS = frozenset({"add", "add_any", "sub"})
+_CHOICES = frozenset({"select_n", COND})
+_LOOPS = frozenset({"scan", "while", "shard_map"})
+
+
+class LossCount(NamedTuple):
+    """The count by which a loss divides, for batches of one shape.
+
+    Attributes
+    ----------
+    weight_of
+        Function from (batch, key) to the count, a float32 scalar. It can be traced, and needs no forward pass.
+    is_fixed
+        Whether all batches of that shape have the same.
+    is_declared
+        Whether the loss returns its count among its metrics, which then takes the place of ``weight_of``.
+    is_guess
+        Whether its terms divide by different counts, or by one that could not be read, and no mask decides.
+    token_means
+        The metrics that divide by the same count, and so take the same weight. Another may be a sum.
+    """
+
+    weight_of: Callable[[Any, Any], jax.Array]
+    is_fixed: bool = False
+    is_declared: bool = False
+    is_guess: bool = False
+    token_means: frozenset[str] = frozenset()
+
+
+@dataclass
+class _Terms:
+    """The means of which a loss is the sum."""
+
+    counts: list[Node] = field(default_factory=list)  # divisors that are counted in the batch
+    sizes: list[int] = field(default_factory=list)  # elements of the sums that have no such divisor
+    has_unknown_count: bool = False
+    has_loop: bool = False  # a term comes from a loop, which may divide by anything
+
+    def __or__(self, other: _Terms) -> _Terms:
+        return _Terms(
+            counts=self.counts + other.counts,
+            sizes=self.sizes + other.sizes,
+            has_unknown_count=self.has_unknown_count or other.has_unknown_count,
+            has_loop=self.has_loop or other.has_loop,
+        )
+
+    @property
+    def is_counted(self) -> bool:
+        return bool(self.counts) or self.has_unknown_count
+
+
+def mask_of(batch: Any) -> Any | None:
+    """Return the first of `MASKS` that a batch has."""
+    if not isinstance(batch, Mapping):
+        return None
+    return next((batch[name] for name in MASKS if name in batch), None)
+
+
+def read_count(loss: Callable[..., Any], params: Any, batch: Any, key: Any) -> LossCount:
+    """Return the count of ``loss(params, batch, key)``, which gives the loss and its metrics; shapes suffice."""
+    (params_nodes, *data_nodes), (value, metrics) = trace(loss, params, batch, key)
+    reader = _LossReader(from_params=dependents(params_nodes, value), from_batch=dependents(data_nodes, value))
+    terms = reader.read_terms(value)
+    has_mask = mask_of(batch) is not None
+    is_declared = TOKENS in metrics
+    has_one_count = len(set(fingerprints(terms.counts))) == 1 and not terms.has_unknown_count
+    if has_one_count:
+        count = terms.counts[0]
+        return LossCount(
+            weight_of=lambda *data: evaluate(count, data_nodes, data).astype(jnp.float32),
+            is_declared=is_declared,
+            # A term without a count is an auxiliary loss as a rule, but only a mask confirms that.
+            is_guess=bool(terms.sizes) and not has_mask and not is_declared,
+            token_means=_metrics_divided_by(count, metrics),
+        )
+    if has_mask and (terms.is_counted or terms.has_loop):
+        return LossCount(_count_unmasked, is_declared=is_declared)
+    size = max(terms.sizes, default=1)
+    is_guess = terms.is_counted and not is_declared
+    return LossCount(lambda *_: jnp.float32(size), is_fixed=True, is_declared=is_declared, is_guess=is_guess)
+
+
+def _metrics_divided_by(count: Node, metrics: Mapping[str, Any]) -> frozenset[str]:
+    logged = {name: node for name, node in metrics.items() if isinstance(node, Node)}
+    quotients = [node for node in ancestors(logged) if node.operation == "div"]
+    expected, *divisors = fingerprints([count, *(_without_guard(node.operands[1]) for node in quotients)])
+    means = dependents([node for node, divisor in zip(quotients, divisors, strict=True) if divisor == expected], logged)
+    return frozenset(name for name, node in logged.items() if node in means)
+
+
+def _count_unmasked(batch: Any, key: Any) -> jax.Array:
+    return jnp.count_nonzero(mask_of(batch)).astype(jnp.float32)
+
+
+class _LossReader:
+    """Walks from a loss back to its sums, through the operations that are linear in them."""
+
+    def __init__(self, from_params: set[Node], from_batch: set[Node]) -> None:
+        self._from_params = from_params
+        self._from_batch = from_batch
+
+    def read_terms(self, node: Node, is_summed: bool = False) -> _Terms:
+        """Return the terms of a value; ``is_summed`` says that it lies below a sum over the batch."""
+        node = skip_operations(node, _RESHAPES)
+        if node not in self._from_batch:  # such as a penalty on the params
+            return _Terms()
+        if node.operation == "div":
+            return self._read_quotient(node, is_summed)
+        if node.operation == "reduce_sum":
+            terms = self.read_terms(node.operands[0], is_summed=True)
+            return terms if terms.is_counted else _Terms(sizes=[math.prod(node.operands[0].shape)])
+        if node.operation == "mul":
+            first, second = (self.read_terms(operand, is_summed) for operand in node.operands)
+            counted = [terms for terms in (first, second) if terms.is_counted]
+            return counted[0] if len(counted) == 1 else first | second
+        if node.operation in _CHOICES:
+            return self._read_all(node.operands[1:], is_summed)
+        # Below a sum over the batch, an addition is a part of the model.
+        if node.operation in _SUMS and not is_summed:
+            return self._read_all(node.operands, is_summed)
+        return _Terms(has_loop=node.operation in _LOOPS and not is_summed)
+
+    def _read_all(self, nodes: tuple[Node, ...], is_summed: bool) -> _Terms:
+        terms = _Terms()
+        for node in nodes:
+            terms |= self.read_terms(node, is_summed)
+        return terms
+
+    def _read_quotient(self, node: Node, is_summed: bool) -> _Terms:
+        dividend, divisor = node.operands
+        divisor = _without_guard(divisor)
+        if divisor not in self._from_batch or math.prod(divisor.shape) > 1:
+            return self.read_terms(dividend, is_summed)
+        if divisor in self._from_params or divisor.shape:
+            return _Terms(has_unknown_count=not is_summed)
+        return _Terms(counts=[divisor])
+
+
+def _without_guard(divisor: Node) -> Node:
+    """Return the count in ``max(count, 1)`` or ``count + eps``, so that a batch without tokens has no weight."""
+    divisor = skip_operations(divisor, _RESHAPES)
+    if divisor.operation not in ("max", "add"):
+        return divisor
+    operands = [skip_operations(operand, _RESHAPES) for operand in divisor.operands]
+    variables = [operand for operand in operands if operand.operation != CONSTANT]
+    return _without_guard(variables[0]) if len(variables) == 1 else divisor

@@ -1,0 +1,42 @@
+"""The custom parts of a learner's step, and their errors as refusals."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import jax
+
+from workbench.config import RunConfig
+from workbench.config.registry import line_about, read_part, where
+from workbench.errors import ConfigError
+from workbench.training.optimizers import INNER_OPTIMIZERS
+
+
+def custom_parts(config: RunConfig) -> list[str]:
+    """Return the values of the settings that name custom data, model, inner optimiser or schedule."""
+    optimizer = "" if config.inner.optimizer in INNER_OPTIMIZERS else config.inner.optimizer
+    schedule = config.inner.schedule if read_part(config.inner.schedule).digest else ""
+    return [value for value in (config.data.own, config.model.own, optimizer, schedule) if value]
+
+
+@contextmanager
+def naming_the_part(config: RunConfig) -> Iterator[None]:
+    """Turn an error of a user's part into one line with its name, and its line if the traceback has one."""
+    try:
+        yield
+    except ConfigError:
+        raise
+    except Exception as error:
+        parts = [read_part(value) for value in custom_parts(config)]
+        if not parts:
+            raise
+        lines = (place for part in parts if (place := where("", part, error)) != part.name)
+        place = next(lines, f"a step with {', '.join(part.name for part in parts)} fails")
+        raise ConfigError(f"{place}: {_with_advice(error)}") from error
+
+
+def _with_advice(error: Exception) -> str:
+    if isinstance(error, jax.errors.TracerBoolConversionError):
+        return "the step is compiled, so a Python if cannot read ctx, the batch or the params; use jnp.where"
+    return line_about(error)

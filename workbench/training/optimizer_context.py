@@ -1,0 +1,84 @@
+"""What a compiled inner optimiser is told of its run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from workbench.algorithms.rng import sub_seed
+
+SYNCER = -1
+"""The learner of an optimiser that runs in the syncer."""
+NO_POSITION = np.zeros(4, np.int32)
+"""A `position_of` for traces and trial steps."""
+ZERO = np.float32(0)
+"""A learning rate or a loss for those."""
+
+
+def position_of(seed: int, learner: int, n: int, g: int) -> np.ndarray:
+    """Return learner, global step and key of a learner's local step ``n`` as one argument of the step, int32 (4,)."""
+    key_data = np.array([sub_seed(seed, "optimizer", learner, n)], "<u8").view("<i4")
+    return np.array([learner, g, *key_data], np.int32)
+
+
+class OptimizerInputs(NamedTuple):
+    """What an optimiser of optax gets beside params and grads.
+
+    ``position`` is a `position_of`, ``loss`` that of the grads [nat], and ``fold_params`` are by name, if it reads them.
+    """
+
+    learning_rate: Any
+    position: Any = NO_POSITION
+    loss: Any = ZERO
+    fold_params: Mapping[str, Any] | None = None
+
+    @property
+    def global_step(self) -> jax.Array:
+        return self.position[1]
+
+
+def learning_rate_in(inputs: Any) -> Any:
+    """Return the learning rate of `OptimizerInputs`; a learning rate alone is itself."""
+    return inputs.learning_rate if isinstance(inputs, OptimizerInputs) else inputs
+
+
+class FoldState(NamedTuple):
+    """The opt_state of an optimiser that reads `OptimizerContext.fold_params`, and those by tensor of the fragments."""
+
+    fold_params: dict[str, Any]
+    inner_state: Any
+
+
+class OptimizerContext:
+    """Read-only facts for an inner optimiser. They are traced arrays, so choose with `jax.numpy.where`, not ``if``."""
+
+    def __init__(self, inputs: OptimizerInputs, to_tree: Callable[[Any], Any]) -> None:
+        self._inputs = inputs
+        self._to_tree = to_tree
+
+    @property
+    def learner(self) -> jax.Array:
+        """The learner, int32; -1 if the syncer runs the optimiser (``inner.payload = gradient``)."""
+        return self._inputs.position[0]
+
+    @property
+    def step(self) -> jax.Array:
+        """The global step as the learning rate schedule gets it, int32; 0 at the first update, and in ``init``."""
+        return self._inputs.global_step
+
+    @property
+    def key(self) -> jax.Array:
+        """A key for `jax.random`, uint32 (2,), which is new for each learner and step. A replay has the same."""
+        return jax.lax.bitcast_convert_type(self._inputs.position[2:], jnp.uint32)
+
+    @property
+    def fold_params(self) -> Any:
+        """Each tensor as the last fold of its fragment left it, in the structure of the params.
+
+        Before the first fold, these are the params with which the learner began. They cost one more copy of the params.
+        """
+        return self._to_tree(self._inputs.fold_params)

@@ -1,0 +1,227 @@
+"""How an optimiser of optax is called for a model, and what it reads. Traces tell it, so nothing is computed.
+
+A mask or a label by path finds its tensors either in the model's own tree or in a flat dict of dotted names, and often
+runs on the other form too, where it finds nothing. So both are compared with a tree whose names mean nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import lru_cache, partial
+from typing import Any, NamedTuple
+
+import jax
+import numpy as np
+
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.config import InnerConfig, ModelConfig
+from workbench.config.inner_optimizers import has_own_learning_rate
+from workbench.config.registry import read_part
+from workbench.errors import ConfigError
+from workbench.models.building import Parameters
+from workbench.models.custom import custom_model
+from workbench.models.dataflow import Node, ancestors, depends_on, fingerprints, skip_operations, trace
+from workbench.models.freezing import summarise_names
+from workbench.models.numerics import numerics_of
+from workbench.training.optax_optimizer import OptaxOptimizer, TreeForm, flat_form
+from workbench.training.optimizer_context import OptimizerInputs
+from workbench.training.run_schedules import unfollowed_counts
+
+TREE_KEY = "inner.optimizer_tree"
+AUTO = "auto"
+MODEL = "model"
+FLAT = "flat"
+
+ParamShapes = tuple[tuple[str, tuple[int, ...]], ...]
+"""Name and shape of each param that is trained."""
+
+_KEEPING_VALUES = frozenset({"convert_element_type", "reshape"})
+
+
+@dataclass(frozen=True)
+class OptimizerTraits:
+    """An optimiser as it is called, and what its step depends on.
+
+    Attributes
+    ----------
+    chosen_tree
+        `MODEL` or `FLAT`, if it runs on both with different results and ``inner.optimizer_tree`` left the choice open.
+    reads_params_copy
+        Whether its steps depend on a copy of the params in opt_state, which no merge updates.
+    unfollowed_counts
+        See `workbench.training.run_schedules.unfollowed_counts`.
+    """
+
+    optimizer: OptaxOptimizer
+    chosen_tree: str = ""
+    paths: tuple[tuple[Any, str], ...] = ()
+    reads_loss: bool = False
+    reads_fold_params: bool = False
+    reads_params_copy: bool = False
+    averages: bool = False
+    unfollowed_counts: tuple[str, ...] = ()
+
+    def paths_of(self, names: Collection[str]) -> list[Any]:
+        """Return the paths of some params in the optimiser's tree, with which those of their opt_state end."""
+        return [path for path, name in self.paths if name in names]
+
+
+class _Trial(NamedTuple):
+    """An optimiser that runs, and a fingerprint of what two steps make of each param, by name."""
+
+    optimizer: OptaxOptimizer
+    results: dict[str, int]
+
+
+@lru_cache(maxsize=16)
+def optimizer_traits(model: ModelConfig, setting: str, tree: str, shapes: ParamShapes) -> OptimizerTraits:
+    """Return the traits of ``inner.optimizer = setting`` under ``inner.optimizer_tree = tree``.
+
+    Raises
+    ------
+    ConfigError
+        It gives different results on the model's tree and on the flat dict, and nothing tells which is meant.
+    Exception
+        Its own error, if it runs on neither.
+    """
+    numerics = numerics_of(model)
+    params = {name: jax.ShapeDtypeStruct(shape, np.float32) for name, shape in shapes}
+    optimizer = OptaxOptimizer(
+        setting=setting,
+        scales_updates=has_own_learning_rate(setting),
+        passes_value=numerics.passes_model_tree,
+        follows_run=numerics.schedules_follow_run,
+    )
+    # An optimiser that is named has no function among its options, and so no mask.
+    has_choice = numerics.passes_model_tree and bool(model.own) and bool(read_part(setting).digest) and tree != FLAT
+    with LogCollector():
+        if has_choice:
+            optimizer, chosen_tree = _choose_form(optimizer, params, _forms_of(model, params), allows_flat=tree == AUTO)
+        else:
+            optimizer, chosen_tree = _try_optimizer(optimizer, params).optimizer, ""
+        return _read_traits(optimizer, params, chosen_tree)
+
+
+def _forms_of(model: ModelConfig, params: Parameters) -> list[TreeForm]:
+    """Return the distinct forms of a custom model's tree, the usual one first."""
+    param_trees = custom_model(model).adapter.param_trees
+
+    def form(index: int, names: Collection[str]) -> Any:
+        return param_trees(names)[index]
+
+    structures = [jax.tree.structure(tree) for tree in param_trees(params)]
+    return [partial(form, index) for index, structure in enumerate(structures) if structure not in structures[:index]]
+
+
+def _nameless_form(depth: int, names: Collection[str]) -> dict[str, Any]:
+    """Return a tree of some depth in the order of `flat_form`, in whose keys a mask finds nothing."""
+    tree: dict[str, Any] = {f"#{index:07}": name for index, name in enumerate(sorted(names))}
+    for _ in range(depth - 1):
+        tree = {key: {"#": subtree} for key, subtree in tree.items()}
+    return tree
+
+
+def _choose_form(
+    optimizer: OptaxOptimizer, params: Parameters, forms: list[TreeForm], allows_flat: bool
+) -> tuple[OptaxOptimizer, str]:
+    """Return the optimiser on the form that it was written for, and its `OptimizerTraits.chosen_tree`."""
+    nameless_forms = [partial(_nameless_form, depth) for depth in (1, 4)]
+    nameless = next(_trials(optimizer, params, nameless_forms), None)
+    on_flat = next(_trials(optimizer, params, [flat_form] if allows_flat else []), None)
+    on_tree = None
+    for trial in _trials(optimizer, params, forms):
+        finds_names = nameless is None or trial.results != nameless.results
+        on_tree = trial if finds_names else on_tree or trial
+        if finds_names:
+            break
+    if on_tree is None:
+        # Without any form that runs, this raises the error of the usual one.
+        return (on_flat or _try_optimizer(replace(optimizer, form=forms[0]), params)).optimizer, ""
+    if on_flat is None:
+        return on_tree.optimizer, ""
+    if on_flat.results == on_tree.results:
+        return on_flat.optimizer, ""  # it cannot tell them apart, and keeps the order of its sums
+    differing = [name for name in params if on_flat.results[name] != on_tree.results[name]]
+    if nameless and all(on_flat.results[name] == nameless.results[name] for name in differing):
+        return on_tree.optimizer, MODEL
+    if nameless and all(on_tree.results[name] == nameless.results[name] for name in differing):
+        return on_flat.optimizer, FLAT
+    raise ConfigError(
+        f"{read_part(optimizer.setting).name} treats {summarise_names(differing):.200} differently in the model's own "
+        f"tree and in a flat dict of dotted names; say which it was written for, by {TREE_KEY}={MODEL} or {FLAT}",
+        code="conflict",
+        key=TREE_KEY,
+    )
+
+
+def _trials(optimizer: OptaxOptimizer, params: Parameters, forms: list[Any]) -> Iterator[_Trial]:
+    """Yield a trial for each form on which the optimiser runs."""
+    for form in forms:
+        trial = None
+        with suppress(Exception):
+            trial = _try_optimizer(replace(optimizer, form=form), params)
+        if trial is not None:
+            yield trial
+
+
+def _try_optimizer(optimizer: OptaxOptimizer, params: Parameters) -> _Trial:
+    def two_steps(params: Parameters, all_grads: list[Parameters], inputs: OptimizerInputs) -> Parameters:
+        opt_state = optimizer.init(params, inputs.position)
+        for grads in all_grads:
+            params, opt_state = optimizer.apply(params, opt_state, grads, inputs)
+        return params
+
+    try:
+        _, stepped = trace(two_steps, params, [params, params], OptimizerInputs(np.float32(1), fold_params=params))
+    except TypeError:
+        if not optimizer.passes_value:
+            raise
+        with suppress(TypeError):  # a GradientTransformationExtraArgs that takes none after all
+            return _try_optimizer(replace(optimizer, passes_value=False), params)
+        raise
+    return _Trial(optimizer, fingerprints(stepped))
+
+
+def _read_traits(optimizer: OptaxOptimizer, params: Parameters, chosen_tree: str) -> OptimizerTraits:
+    inputs = OptimizerInputs(np.float32(1), fold_params=params)
+    (first_params,), first_state = trace(optimizer.init, params)
+    opt_state = jax.tree.map(lambda node: jax.ShapeDtypeStruct(node.shape, node.dtype), first_state)
+    (_, state_nodes, _, input_nodes), outputs = trace(optimizer.apply, params, opt_state, params, inputs)
+    stepped, _ = outputs
+    if optimizer.follows_run and not depends_on(outputs, input_nodes.learning_rate):
+        optimizer = replace(optimizer, scales_updates=True)
+    copies = _params_copies(first_state, first_params, state_nodes)
+    return OptimizerTraits(
+        optimizer=optimizer,
+        chosen_tree=chosen_tree,
+        paths=tuple(jax.tree.leaves_with_path(optimizer.form(params))),
+        reads_loss=depends_on(outputs, input_nodes.loss),
+        reads_fold_params=depends_on(outputs, input_nodes.fold_params),
+        reads_params_copy=not set(ancestors(stepped)).isdisjoint(copies),
+        averages=jax.eval_shape(optimizer.eval_params, params, opt_state) is not None,
+        unfollowed_counts=tuple(unfollowed_counts(state_nodes, stepped)),
+    )
+
+
+def _params_copies(first_state: Any, first_params: Any, state_nodes: Any) -> list[Node]:
+    """Return the leaves of ``state_nodes`` that begin as the params themselves; ``0 * params`` does not."""
+    params = set(jax.tree.leaves(first_params))
+    pairs = zip(jax.tree.leaves(first_state), jax.tree.leaves(state_nodes), strict=True)
+    return [leaf for first, leaf in pairs if skip_operations(first, _KEEPING_VALUES) in params]
+
+
+def check_combination(traits: OptimizerTraits, inner: InnerConfig) -> None:
+    """Raise `ConfigError` if an optimiser reads something that it cannot get under some settings."""
+    name = read_part(inner.optimizer).name
+    if traits.reads_loss and inner.payload == "gradient":
+        raise ConfigError(
+            f"{name} reads the loss, which learners that send gradients keep to themselves; use method=data_parallel, "
+            "or another with inner.payload=params",
+            code="conflict",
+            key="inner.payload",
+        )
+    if traits.reads_fold_params and inner.has_stages:
+        line = f"{name} reads ctx.fold_params, which the queues of stages do not hold; use inner.delay_per=model"
+        raise ConfigError(line, code="conflict", key="inner.delay_per")

@@ -1,0 +1,120 @@
+"""Schedules inside an optimiser of optax, which follow the global step instead of the optimiser's own count.
+
+The counts that schedules read are advanced for the time of one update, by the lead of the global step over the
+optimiser's own steps. That lead is 0 for a single learner without faults. Other counts, such as that of Adam's bias
+correction, stay the optimiser's own, since they describe its moments.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import optax
+
+from workbench.models.dataflow import Node, ancestors
+
+SCHEDULE_COUNTS = {
+    "ScaleByScheduleState": "count",
+    "WeightDecaySchedule": "count",
+    "WrappedScheduleState": "count",
+    "InjectHyperparamsState": "count",
+    "AddNoiseState": "count",
+    "ConditionallyTransformState": "step",
+    "ConditionallyMaskState": "step",
+    "ScheduleFreeState": "step_count",
+}
+"""The field that a schedule reads, by the name of a state of optax."""
+SHARED_COUNTS = frozenset({"ProdigyState", "DAdaptAdamWState", "MomoState", "MomoAdamState", "MadgradState"})
+"""States of optax whose one count serves both a schedule and the method itself."""
+
+
+class ScheduledState(NamedTuple):
+    """The opt_state of an optimiser with a schedule, and the number of its own updates, int32."""
+
+    own_steps: jax.Array
+    inner_state: Any
+
+
+def has_schedule(opt_state: Any) -> bool:
+    """Return whether an opt_state has one of `SCHEDULE_COUNTS`; its leaves may be mere shapes."""
+    return any(map(_count_field, jax.tree.leaves(opt_state, is_leaf=_has_count)))
+
+
+def update_at_step(
+    update: Callable[[Any], tuple[Any, Any]], state: ScheduledState, global_step: jax.Array
+) -> tuple[Any, ScheduledState]:
+    """Return updates and next state of ``update(opt_state)``, with its schedules at a global step."""
+    advanced = _advance_counts(state.inner_state, global_step - state.own_steps, state.own_steps)
+    updates, updated = update(advanced)
+
+    def undo_advance(before: Any, during: Any, after: Any) -> Any:
+        return after if during is before else after - (during - before)
+
+    inner_state = jax.tree.map(undo_advance, state.inner_state, advanced, updated)
+    return updates, ScheduledState(state.own_steps + 1, inner_state)
+
+
+def _advance_counts(opt_state: Any, lead: jax.Array, own_steps: jax.Array) -> Any:
+    """Return an opt_state that has made ``own_steps`` updates, with the counts of its schedules ``lead`` further."""
+
+    def advance(node: Any) -> Any:
+        if isinstance(node, optax.MultiStepsState):
+            # The inner update counts only in the last of k steps, where this quotient is k.
+            every_k = jnp.maximum((own_steps + 1) // (node.gradient_step + 1), 1)
+            inner_state = _advance_counts(node.inner_opt_state, lead // every_k, node.gradient_step)
+            return node._replace(inner_opt_state=inner_state)
+        if not (field := _count_field(node)):
+            return node
+        node = type(node)(*(_advance_counts(child, lead, own_steps) for child in node))
+        return node._replace(**{field: jnp.maximum(getattr(node, field) + lead, 0)})
+
+    return jax.tree.map(
+        advance, opt_state, is_leaf=lambda node: _has_count(node) or isinstance(node, optax.MultiStepsState)
+    )
+
+
+def _has_count(node: Any) -> bool:
+    return bool(_count_field(node))
+
+
+def _count_field(node: Any) -> str:
+    return SCHEDULE_COUNTS.get(type(node).__name__, "") if _is_of_optax(node) else ""
+
+
+def _is_of_optax(node: Any) -> bool:
+    return type(node).__module__.startswith("optax.")
+
+
+def unfollowed_counts(state_nodes: Any, params_nodes: Any) -> list[str]:
+    """Return the counts of a traced opt_state on which the step size seems to depend, and that no global step reaches.
+
+    Parameters
+    ----------
+    state_nodes, params_nodes
+        The opt_state before an update, and the params after it, as trees of `workbench.models.dataflow.Node`.
+    """
+
+    def scheduled_operands(node: Node) -> tuple[Node, ...]:
+        if node.operation == "pow":  # the exponent of a bias correction
+            return node.operands[:1]
+        return () if node.operation in ("eq", "ne", "rem") else node.operands  # a first or a periodic step
+
+    read = set(ancestors(params_nodes, scheduled_operands))
+    return [name for name, count in _own_counts(state_nodes, "opt_state") if count in read]
+
+
+def _own_counts(state: Any, name: str) -> list[tuple[str, Node]]:
+    """Return the integer scalars of a state by name, but for those that optax or this module is known to keep well."""
+    if isinstance(state, Node):
+        return [(name, state)] if not state.shape and jnp.issubdtype(state.dtype, jnp.integer) else []
+    kind = type(state).__name__
+    is_known = isinstance(state, ScheduledState) or (_is_of_optax(state) and kind not in SHARED_COUNTS)
+    owner = kind if hasattr(state, "_fields") else name
+    counts = []
+    for path, child in jax.tree.leaves_with_path(state, is_leaf=lambda node: node is not state):
+        if not (is_known and isinstance(child, Node)):
+            counts += _own_counts(child, owner + jax.tree_util.keystr(path))
+    return counts

@@ -1,0 +1,94 @@
+"""The tensors of a run: those in its fragments, and the frozen ones, which are in none."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import lru_cache
+
+from workbench.algorithms.companions import EVAL_OFFSET, WRITE
+from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec, fragment, split_tables
+from workbench.algorithms.row_blocks import whole_name
+from workbench.config import ModelConfig, RunConfig
+from workbench.models.adapters import IN_COLLECTION
+from workbench.models.building import manifest
+from workbench.models.custom import custom_model
+from workbench.models.freezing import select_frozen, split_patterns
+from workbench.models.numerics import numerics_of
+from workbench.training.custom_parts import naming_the_part
+from workbench.training.optimizers import traits_of
+from workbench.training.written_tensors import written_names
+
+
+def frozen_tensors(model: ModelConfig, written: Collection[str] = ()) -> tuple[TensorSpec, ...]:
+    """Return the tensors that never change: those that globs freeze, and a custom model's constants.
+
+    ``written`` are the names of those that its forward pass writes. `ConfigError` for a wrong glob.
+    """
+    changing = {spec.name for spec in trained_tensors(model, written)}
+    return tuple(spec for spec in manifest(model) if spec.name not in changing)
+
+
+def trained_tensors(model: ModelConfig, written: Collection[str] = ()) -> tuple[TensorSpec, ...]:
+    """Return the params and statistics that are not frozen, in the order of their names; see `frozen_tensors`."""
+    specs = {spec.name: spec for spec in manifest(model)}
+    patterns = split_patterns(model.frozen)
+    constants: Collection[str] = ()
+    if model.own:
+        custom = custom_model(model)
+        patterns = (*custom.frozen, *patterns)
+        constants = custom.variables.keys() - set(written)
+        for name in written:
+            if name in custom.variables:
+                specs[name] = custom.variables[name]
+            elif IN_COLLECTION in custom.adapter.metadata.get(name, ()):
+                specs[name] = specs[name]._replace(kind=STATISTIC)
+    tensors = sorted(specs.values())
+    frozen = set(select_frozen(tensors, patterns))
+    return tuple(spec for spec in tensors if spec not in frozen and spec.name not in constants)
+
+
+def frozen_tensors_of(config: RunConfig) -> tuple[TensorSpec, ...]:
+    return frozen_tensors(config.model, _written_in(config))
+
+
+def fragments_of(config: RunConfig) -> Fragmentation:
+    """Return the fragments of a run with the built-in trainer."""
+    written = _written_in(config)
+    fragmentation = _cut(config.model, written, config.fragments, config.fragmentation)
+    with naming_the_part(config):
+        traits = traits_of(config.model, config.inner, fragmentation.tensors)
+    params = {whole_name(spec.name) for spec in fragmentation.tensors if spec.kind != STATISTIC}
+    if traits is not None and traits.averages:
+        fragmentation = _with_companions(fragmentation, EVAL_OFFSET, params)
+    if config.inner.payload == "gradient" and params & written:
+        fragmentation = _with_companions(fragmentation, WRITE, params & written)
+    return fragmentation
+
+
+def _written_in(config: RunConfig) -> frozenset[str]:
+    """Return `written_names`, if they can decide which tensors a run has."""
+    if not config.model.own or not numerics_of(config.model).keeps_written_variables:
+        return frozenset()
+    adapter = custom_model(config.model).adapter
+    has_collections = any(IN_COLLECTION in about for about in adapter.metadata.values())
+    if not adapter.variables and not has_collections and config.inner.payload != "gradient":
+        return frozenset()
+    with naming_the_part(config):
+        return written_names(config)
+
+
+@lru_cache(maxsize=16)
+def _cut(model: ModelConfig, written: frozenset[str], fragments: int, rule: str) -> Fragmentation:
+    tensors = trained_tensors(model, written)
+    splits = rule == "balanced" and numerics_of(model).splits_large_tables
+    return fragment(split_tables(tensors, fragments) if splits else tensors, fragments, rule)
+
+
+def _with_companions(fragmentation: Fragmentation, prefix: str, params: Collection[str]) -> Fragmentation:
+    """Add a statistic beside each of some params, in its fragment."""
+    fragment_of = dict(zip(fragmentation.tensors, fragmentation.assignment, strict=True))
+    for spec, p in list(fragment_of.items()):
+        if whole_name(spec.name) in params:
+            fragment_of[spec._replace(name=prefix + spec.name, kind=STATISTIC)] = p
+    tensors = tuple(sorted(fragment_of))
+    return Fragmentation(tensors, tuple(fragment_of[spec] for spec in tensors), fragmentation.fragments)

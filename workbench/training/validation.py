@@ -1,0 +1,82 @@
+"""The validation loss of a model's params."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from functools import lru_cache
+from typing import Any
+
+import jax
+import numpy as np
+
+from workbench.algorithms.logged.entries import LogEntry, of_validation
+from workbench.algorithms.logged.traced import split_outputs
+from workbench.config import ModelConfig
+from workbench.models.batch_weights import read_count
+from workbench.models.building import Parameters, measured_loss
+from workbench.models.layers import Metrics, matmul_precision
+from workbench.models.loss_metrics import TOKENS
+from workbench.models.numerics import numerics_of
+from workbench.training.attention import kernel_here, with_kernel
+from workbench.training.trainer import ValidationScores
+
+
+@lru_cache(maxsize=16)
+def compiled_loss(model: ModelConfig) -> Callable[[Parameters, np.ndarray], tuple[jax.Array, Metrics]]:
+    """Return the jitted loss of one batch (batch, context + 1) [nat] with its metrics, without a gradient."""
+    return jax.jit(measured_loss(with_kernel(model, kernel_here(model))))
+
+
+@lru_cache(maxsize=16)
+def _compiled_count(model: ModelConfig) -> Callable[[Parameters, Any], tuple[jax.Array, dict[str, Any]]]:
+    """Return a function from params and a batch to its count, and a dict whose keys are the `LossCount.token_means`."""
+
+    def count_of(params: Parameters, batch: Any) -> tuple[jax.Array, dict[str, Any]]:
+        count = read_count(measured_loss(model), params, batch, None)
+        return count.weight_of(batch, None), dict.fromkeys(count.token_means)
+
+    return jax.jit(count_of)
+
+
+def scores(model: ModelConfig, parameters: Parameters, batches: Any) -> ValidationScores:
+    """Measure parameters on validation batches (batches, batch, context + 1), summed in their order.
+
+    All batches are of one size, so that one compiled form serves any number of them. Those of a custom model count by
+    their `workbench.models.batch_weights`.
+    """
+    measure = compiled_loss(model)
+    with matmul_precision(model):
+        losses, all_metrics = zip(*(measure(parameters, batch) for batch in batches), strict=True)
+    weights = [1.0] * len(losses)
+    token_means: Collection[str] = ()
+    if model.own and numerics_of(model).weighs_batches and len(losses) > 1:
+        counts, names = zip(*(_compiled_count(model)(parameters, batch) for batch in batches), strict=True)
+        weights = _normalise([metrics.get(TOKENS, count) for metrics, count in zip(all_metrics, counts, strict=True)])
+        token_means = names[0]
+    # A batch without tokens has the loss 0 / 0.
+    loss = sum(weight * float(loss) for loss, weight in zip(losses, weights, strict=True) if weight) / sum(weights)
+    right = [float(metrics["accuracy"]) for metrics in all_metrics if "accuracy" in metrics]
+    return ValidationScores(
+        loss, sum(right) / len(right) if right else None, _mean_logged(all_metrics, weights, token_means)
+    )
+
+
+def _normalise(counts: Sequence[Any]) -> list[float]:
+    """Return counts over the largest, so that equal ones give a plain mean; 1 for all if none has a token."""
+    largest = max(map(float, counts))
+    return [float(count) / largest if largest > 0 else 1.0 for count in counts]
+
+
+def _mean_logged(
+    all_metrics: Sequence[Metrics], weights: Sequence[float], token_means: Collection[str]
+) -> tuple[LogEntry, ...]:
+    """Return the mean of each logged value over the batches; only the ``token_means`` take their weights."""
+    entries = []
+    entry_weights = []
+    for metrics, batch_weight in zip(all_metrics, weights, strict=True):
+        for name, value in metrics.items():
+            if weight := batch_weight if name in token_means else 1.0:
+                _, logged = split_outputs({name: value})
+                entries += logged
+                entry_weights += [weight] * len(logged)
+    return of_validation(entries, entry_weights)

@@ -1,0 +1,88 @@
+"""The tensors that a custom model's forward pass writes. A trace on one batch of the run tells them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import lru_cache, partial
+from typing import Any
+
+import jax
+import numpy as np
+
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.config import RunConfig
+from workbench.config.groups import CUSTOM_NUMERICS
+from workbench.config.registry import read_part
+from workbench.errors import ConfigError
+from workbench.models.adapters import Tensors
+from workbench.models.custom import CustomModel, custom_model
+from workbench.models.dataflow import depends_on, fingerprints, trace
+from workbench.models.variables import from_tensor, is_key, to_tensor
+from workbench.training.custom_data import CustomLoader
+
+
+@lru_cache(maxsize=16)
+def written_names(config: RunConfig) -> frozenset[str]:
+    """Return the params and variables that a training step changes.
+
+    `nnx.remat`, `nnx.scan` and `nnx.jit` assign to every variable, also to a constant RoPE table. That is no change.
+    """
+    model = custom_model(config.model)
+    adapter = model.adapter
+
+    def before_and_after(tensors: Tensors, batch: Any, key: jax.Array) -> tuple[Tensors, Tensors]:
+        _, after = adapter.apply(tensors, batch, key, True)
+        before = adapter.init(jax.random.key(0)) if after.keys() - tensors.keys() else {}
+        for name, tensor in tensors.items():
+            before[name] = to_tensor(from_tensor(tensor, adapter.variables.get(name, tensor)))
+        return {name: before[name] for name in after}, after
+
+    _, nodes = trace(partial(model.axes.call, before_and_after), *_step_arguments(config, model))
+    before, after = fingerprints(nodes)
+    written = frozenset(name for name in after if after[name] != before[name])
+    if keys := sorted(name for name in written & adapter.variables.keys() if is_key(adapter.variables[name])):
+        advice = "draw from the module's rngs, or from an argument key of the loss"
+        raise _refusal(
+            config, f"{keys[0]} is a random key that changes in a step, and no merge can average it; {advice}"
+        )
+    return written
+
+
+def check_kept(config: RunConfig) -> None:
+    """Raise `ConfigError` if a new run would lose a part of its custom model."""
+    if config.model.numerics < CUSTOM_NUMERICS:
+        _check_nothing_written(config)
+        return
+    model = custom_model(config.model)
+    if model.adapter.apply_built_with is None:
+        return
+    arguments = _step_arguments(config, model)
+    apply = partial(model.axes.call, partial(model.adapter.apply_built_with, train=True))
+    (build_key, *_), outputs = trace(apply, arguments[-1], *arguments)
+    if depends_on(outputs, build_key):
+        raise _refusal(
+            config,
+            "its loss uses numbers from its rngs that the module does not hold, so no run could store them; make a "
+            "random array an attribute of the module, and draw a step's noise from an argument key of the loss",
+        )
+
+
+def _check_nothing_written(config: RunConfig) -> None:
+    newest = replace(config, model=replace(config.model, numerics=CUSTOM_NUMERICS))
+    if lost := written_names(newest) & custom_model(newest.model).variables.keys():
+        advice = f"set model.numerics={CUSTOM_NUMERICS}, or make it an nnx.BatchStat"
+        raise _refusal(config, f"{min(lost)} changes in a step, and would be lost; {advice}")
+
+
+def _refusal(config: RunConfig, line: str) -> ConfigError:
+    return ConfigError(f"{read_part(config.model.own).name}: {line}", code="conflict", key="model")
+
+
+def _step_arguments(config: RunConfig, model: CustomModel) -> tuple[Tensors, Any, Any]:
+    """Return tensors, one micro-batch and a key, or their shapes."""
+    tensors = {spec.name: jax.ShapeDtypeStruct(spec.shape, spec.dtype) for spec in model.tensors}
+    batch = np.zeros((config.inner.batch, config.model.context + 1), np.int32)
+    if config.data.own:
+        with LogCollector():
+            batch = CustomLoader(config).batch(0, 1, accumulation=1)
+    return tensors, batch, jax.eval_shape(jax.random.key, 0)
