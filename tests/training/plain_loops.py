@@ -10,7 +10,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import optax
-from flax import linen, nnx, traverse_util
+from flax import linen, nnx
 
 from tests.training.author_models import count_of, mean_error, module_loss, with_sown
 
@@ -96,9 +96,8 @@ class NnxAuthor:
     def load(self, tensors):
         before = self.tensors()
         typed = {name: jnp.asarray(tensor, jnp.result_type(before[name])) for name, tensor in tensors.items()}
-        state = nnx.state(self.model)
-        nnx.replace_by_pure_dict(state, traverse_util.unflatten_dict(typed, sep="."))
-        nnx.update(self.model, state)
+        paths = {".".join(map(str, path)): path for path, _ in nnx.to_flat_state(nnx.state(self.model))}
+        nnx.update(self.model, nnx.from_flat_state({paths[name]: tensor for name, tensor in typed.items()}))
 
 
 def train(author, optimizer, data, accumulation, steps):

@@ -1,4 +1,4 @@
-"""What a custom model keeps beside its params, and what is refused."""
+"""The state of a custom model beside its params: kept, or refused."""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ def from_nnx(build: Builder, rebuild: Builder | None = None, keeps_state: bool =
         )
         loss_key = _seed_streams(module, key)
         (module.train if train else module.eval)()
-        before = _Snapshot(module) if keeps_state else None
+        before = _ModuleBefore(module) if keeps_state else None
         result = loss(module, batch, loss_key, train)
         statistics = {name: variable[...] for name, variable in _variables_of(module, nnx.BatchStat).items()}
         if before is None:
@@ -114,7 +114,7 @@ def _survey_variables(build: Builder, rebuild: Builder) -> tuple[dict[str, Any],
     return variables, frozenset(constants)
 
 
-class _Snapshot:
+class _ModuleBefore:
     """The arrays and numbers of a module before its forward pass."""
 
     def __init__(self, module: nnx.Module) -> None:

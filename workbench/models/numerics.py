@@ -55,7 +55,7 @@ class NumericsFlags:
 
         is_fourth = revision >= CUSTOM_NUMERICS
         self.keeps_written_variables: Final = is_fourth
-        """What a forward pass writes is kept, from micro-batch to micro-batch too, and constants are stored."""
+        """The writes of a forward pass are kept, from micro-batch to micro-batch too, and constants are stored."""
         self.weighs_batches: Final = is_fourth
         """Micro-batches and validation batches of a custom model are weighted by the count that divides their loss."""
         self.passes_model_tree: Final = is_fourth

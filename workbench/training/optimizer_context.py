@@ -1,4 +1,4 @@
-"""What a compiled inner optimiser is told of its run."""
+"""The facts that a compiled inner optimiser is told of its run."""
 
 from __future__ import annotations
 
@@ -26,9 +26,10 @@ def position_of(seed: int, learner: int, n: int, g: int) -> np.ndarray:
 
 
 class OptimizerInputs(NamedTuple):
-    """What an optimiser of optax gets beside params and grads.
+    """The arguments of an optimiser of optax beside params and grads.
 
-    ``position`` is a `position_of`, ``loss`` that of the grads [nat], and ``fold_params`` are by name, if it reads them.
+    ``position`` is a `position_of`, and ``loss`` that of the grads [nat]. ``fold_params`` are by name, and are given
+    only to an optimiser that reads them.
     """
 
     learning_rate: Any

@@ -1,4 +1,4 @@
-"""How an optimiser of optax is called for a model, and what it reads. Traces tell it, so nothing is computed.
+"""The way to call an optimiser of optax for a model, and what it reads. Traces tell both.
 
 A mask or a label by path finds its tensors either in the model's own tree or in a flat dict of dotted names, and often
 runs on the other form too, where it finds nothing. So both are compared with a tree whose names mean nothing.
