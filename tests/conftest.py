@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-from tests import cpu_seconds, process_cleanup, skips, tiers, xla_optimizations
+from tests import cpu_seconds, process_cleanup, skips, slow_machines, tiers, xla_optimizations
 from tests.one_worker import use_one_worker
 from tests.shared_runs import SharedRuns
 from workbench.host.cores import compiled
@@ -48,7 +48,8 @@ if 0 <= _soft_limit < OPEN_FILES_MIN <= _hard_limit:
     resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES_MIN, _hard_limit))
 
 # Shared machines make single examples slow, never wrong: only the whole test has a time limit.
-settings.register_profile("workbench", deadline=None, print_blob=True)
+# CI draws the same examples each time, so that a change does not fail for one that it has nothing to do with.
+settings.register_profile("workbench", deadline=None, print_blob=True, derandomize=bool(os.environ.get("CI")))
 settings.load_profile("workbench")
 
 _watcher = process_cleanup.watch()
@@ -118,8 +119,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Mark tiers and groups, and put expensive groups first, so that the workers end together."""
     rank_of_file: dict[Path, int] = {}
     config.stash[tiers.REAL_TIME_COUNT] = 0
+    tier_of_test = {item.nodeid: tiers.assign_tier(item) for item in items}
+    deferred = set()
+    if os.environ.get(slow_machines.VARIABLE):
+        deferred = slow_machines.deferred_tests(tier_of_test, cpu_seconds.read_stored())
     for item in items:
-        tier = tiers.assign_tier(item)
+        tier = tier_of_test[item.nodeid]
+        if item.nodeid in deferred and not item.get_closest_marker("quick"):
+            tier = "slow"
+            item.add_marker(tier)
         item.user_properties.append(("tier", tier))
         if tier != "slow":
             group = tiers.group_of(item.nodeid, tier)

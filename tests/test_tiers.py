@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from jupyter_client import KernelManager
 
-from tests import tiers
+from tests import slow_machines, tiers
 from tests.engine.real_runs import tiny
 from workbench.engine.launch import launch
 
@@ -50,6 +50,21 @@ def test_fixtures_and_tables_set_the_markers(node_id, fixtures, tier, markers, m
 def test_the_cheapest_files_are_quick_while_the_budget_lasts():
     stored = {"a": {"computing": 9}, "b": {"computing": 2, "browser": 50}, "c": {"computing": 3}, "d": {"browser": 7}}
     assert [tiers.files_beyond(budget_s, stored) for budget_s in (4, 5, 14)] == [{"a", "c"}, {"a"}, set()]
+
+
+def test_a_slow_machine_defers_the_earlier_variants_of_dear_files_and_the_dearest_files():
+    tier_of_test = {
+        "cheap::test_x[1]": "long",
+        "cheap::test_x[2]": "long",
+        "dear::test_x[1]": "long",
+        "dear::test_x[2]": "long",
+        "dear::test_y": "long",
+        "dear::test_z[1]": "quick",
+        "dear::test_z[2]": "quick",
+        "dearest::test_x": "browser",
+    }
+    stored = {"cheap": {"computing": 9}, "dear": {"computing": 30}, "dearest": {"browser": 30}}
+    assert slow_machines.deferred_tests(tier_of_test, stored) == {"dear::test_x[1]", "dearest::test_x"}
 
 
 def test_clusters_and_browsers_share_one_worker():

@@ -68,6 +68,7 @@ WITHOUT_CLUSTER = (
     "tests/datasets/test_records.py",
     "tests/datasets/test_saved.py",
     "tests/datasets/test_token_cache.py",
+    "tests/docs/test_commands.py::test_every_command_and_code_block_runs[inner-optimizers]",
     "tests/docs/test_custom_models.py",
     "tests/docs/test_site.py",
     "tests/exporters",

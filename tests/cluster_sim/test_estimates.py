@@ -24,7 +24,7 @@ def test_a_sketch_is_near_the_simulation(cluster: Cluster, method: str) -> None:
     estimate = sketch(cluster, LEARNERS, method)
     assert abs(estimate.goodput - exact.goodput).max() < 0.03
     assert (estimate.bandwidth == exact.bandwidth).all()
-    assert estimate[list(SHARES)].to_array().sum("variable").values == pytest.approx([1.0] * 3, abs=1e-6)
+    assert estimate[list(SHARES)].to_dataarray().sum("variable").values == pytest.approx([1.0] * 3, abs=1e-6)
 
 
 def test_a_plan_can_be_of_learners_that_wait_for_each_other() -> None:
