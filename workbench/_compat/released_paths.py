@@ -911,6 +911,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Part": "HostWorker",
         "SpreadProgram": "MultiHostProgram",
     },
+    "training.custom_data": {"MASKS": "models.batch_weights.MASKS"},
     "training.initial_weights": {
         "frozen_tensors": "training.run_tensors.frozen_tensors",
         "trained_tensors": "training.run_tensors.trained_tensors",

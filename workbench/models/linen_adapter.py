@@ -137,7 +137,7 @@ class _Initializer:
         variables = self._lasting_variables(key, train=False)
         # An auxiliary head or a running mean may exist only in training.
         if jax.eval_shape(partial(self._lasting_variables, train=True), key).keys() - variables.keys():
-            return self._lasting_variables(key, train=True) | variables
+            return variables | self._lasting_variables(key, train=True)
         return variables
 
     def _init(self, key: jax.Array, train: bool, **options: Any) -> dict[Path, Any]:

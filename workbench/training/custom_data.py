@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
@@ -16,12 +15,12 @@ from workbench.config.examples import names_examples
 from workbench.config.registry import function_of, read_part
 from workbench.datasets.sampling import FreshData, data_seed
 from workbench.errors import ConfigError
+from workbench.models.batch_weights import mask_of
 from workbench.models.numerics import numerics_of
 from workbench.training.example_batches import ExampleBatches
 
 VALIDATION = -1
 """Learner whose batches are the validation set."""
-MASKS = ("loss_mask", "attention_mask")
 
 
 class CustomLoader:
@@ -157,7 +156,7 @@ def count_tokens(batch: Any) -> int:
     """
     if _is_token_array(batch):
         return int(batch.shape[0] * max(1, batch.shape[1] - 1))
-    if isinstance(batch, Mapping) and (masks := [name for name in MASKS if name in batch]):
-        return int(np.count_nonzero(batch[masks[0]]))
+    if (mask := mask_of(batch)) is not None:
+        return int(np.count_nonzero(mask))
     arrays = [leaf for leaf in jax.tree.leaves(batch) if np.ndim(leaf)]
     return max([leaf.size for leaf in arrays if _is_token_array(leaf)] or [len(leaf) for leaf in arrays[:1]] or [1])
