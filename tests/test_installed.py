@@ -15,7 +15,7 @@ from packaging.version import Version
 
 from tests.distribution import JAX_FAMILY, PROJECT, ROOT, bound, build_wheel, copy_source, requirements
 
-OPTIONAL = {"ipython", "ray"}
+OPTIONAL = {"ipython", "ray", "torch"}
 """Packages that are imported only where they are already in use."""
 
 

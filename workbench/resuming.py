@@ -10,6 +10,7 @@ from workbench.engine import resume as real
 from workbench.errors import ConfigError
 from workbench.tape.checkpoints.resume_point import resumable, with_corpus_at
 from workbench.tape.mirror.bucket import is_mirror
+from workbench.utils.callers_mesh import without_callers_mesh
 
 if TYPE_CHECKING:
     from workbench.engine.remote.auth import Listening
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
+@without_callers_mesh()
 def resume(
     run: str | Path,
     snapshot: int | None = None,

@@ -84,6 +84,18 @@ def test_a_buffer_under_remat_a_sharding_annotation_and_the_batch_as_third_argum
     assert measured_loss(model)(params, TOKENS)[0] == (TOKENS * np.arange(4)).sum()
 
 
+class ShortContext(linen.Module):
+    @linen.compact
+    def __call__(self, tokens):
+        positions = self.param("positions", linen.initializers.zeros, (3, 8))
+        return linen.Embed(8, 8)(tokens) + positions[: tokens.shape[1]]
+
+
+def test_a_module_for_shorter_sequences_than_the_default_needs_no_example():
+    model = load(model=lambda: ShortContext(), fragments=1).model
+    assert np.isfinite(measured_loss(model)(initial_values(model, 0), TOKENS)[0])
+
+
 def test_batch_norm_written_for_pmap_sees_the_whole_batch():
     batch, key = TOKENS.astype(np.float32), jax.random.key(0)
     loss = with_mode(lambda model, batch, train: model(batch, not train).sum())

@@ -69,6 +69,14 @@ def test_a_linen_module_meets_its_constraint_already_in_init():
     assert first > 0 and second > 0
 
 
+def test_the_mesh_of_a_notebook_is_set_aside_and_comes_back(tmp_path):
+    mesh = jax.make_mesh((1,), ("tp",), (jax.sharding.AxisType.Explicit,))
+    with jax.set_mesh(mesh):
+        wb.train_virtual(config_of(explicit, data=masked, fragments=1, rounds=2, eval_every=0), tmp_path / "run")
+        assert wb.replay(tmp_path / "run", trust=True).bit_exact
+        assert jax.sharding.get_abstract_mesh() == mesh.abstract_mesh
+
+
 def with_own_mesh(rngs):
     with jax.set_mesh(jax.make_mesh((1,), ("tp",))):
         return constrained(rngs)

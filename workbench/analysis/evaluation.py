@@ -44,11 +44,13 @@ from workbench.tape.run_files import EvaluationRow, add_evaluations, folder_of
 from workbench.training.initial_weights import initial_weights
 from workbench.training.programs import open_program
 from workbench.training.trainer import Program
+from workbench.utils.callers_mesh import without_callers_mesh
 from workbench.utils.paths import local_path
 
 logger = logging.getLogger(__name__)
 
 
+@without_callers_mesh()
 def evaluate(
     run: str | PathLike[str],
     at: Iterable[int] | int | str = (),

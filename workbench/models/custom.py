@@ -32,6 +32,8 @@ from workbench.models.variables import check_exact, to_tensor
 
 STATISTICS = "statistics"
 """Name, among the metrics of a loss, of the tensors that its forward pass has written."""
+SHORTEST_SEQUENCE = 2
+"""Length of a sequence with one input and one target [tokens]."""
 
 
 @dataclass(frozen=True)
@@ -177,15 +179,19 @@ def _linen(model: Model, loss: LossFn, config: ModelConfig) -> ModelAdapter:
     keeps_state = numerics_of(config).keeps_written_variables
     if model.example is not None:
         return from_linen(model.module, loss, model.example, keeps_state)
-    try:
-        return from_linen(model.module, loss, np.zeros((1, config.context + 1), np.int32), keeps_state)
-    except ConfigError:
-        raise
-    except Exception as error:
-        raise ConfigError(
-            f"the module cannot be initialised with token ids ({line_about(error)}); for other batches return "
-            "wb.Model(module, loss, example=batch)"
-        ) from error
+    errors = []
+    # Custom data may be shorter than model.seq_len. If a shape does depend on the length, Flax refuses the first step.
+    for length in (config.context + 1, SHORTEST_SEQUENCE):
+        try:
+            return from_linen(model.module, loss, np.zeros((1, length), np.int32), keeps_state)
+        except ConfigError:
+            raise
+        except Exception as error:
+            errors.append(error)
+    raise ConfigError(
+        f"the module cannot be initialised with token ids ({line_about(errors[0])}); for other batches return "
+        "wb.Model(module, loss, example=batch)"
+    ) from errors[0]
 
 
 def _manifest(model: Model, adapter: ModelAdapter, recognise: bool) -> tuple[TensorSpec, ...]:

@@ -85,6 +85,7 @@ from workbench.training.script.run_warnings import final_warnings
 from workbench.training.state_files import MakeRoom
 from workbench.training.trainer import Program
 from workbench.training.workload import Workload
+from workbench.utils.callers_mesh import without_callers_mesh
 from workbench.utils.formatting import plural
 from workbench.utils.interrupts import first_interrupt
 from workbench.utils.logs import log_notes
@@ -252,6 +253,7 @@ class TapeWriter:
         self.recorder.release()
 
 
+@without_callers_mesh()
 def train_virtual(
     config: RunConfig | None = None,
     out: str | Path | None = None,

@@ -24,6 +24,7 @@ from workbench.replay.what_if.plan import Planner, WhatIfPlan, WhatIfQuestion
 from workbench.replay.what_if.recompute import MissingInputs
 from workbench.replay.what_if.result import WhatIf, answering, remove_begun
 from workbench.tape.run_folder import check_free, next_folder
+from workbench.utils.callers_mesh import without_callers_mesh
 
 __all__ = ["WhatIf", "what_if"]
 
@@ -31,6 +32,7 @@ Progress = Callable[[int, int], None]
 """Function that takes (merges done, merges of the run)."""
 
 
+@without_callers_mesh()
 def what_if(
     run: str | Path | xr.DataTree,
     changes: Mapping[str, Any] | None = None,
