@@ -46,7 +46,6 @@ from workbench.training.environment import holds_tpu
 from workbench.training.frozen_file import initial_digest
 from workbench.training.programs import open_program
 from workbench.training.states import SyncerArrays
-from workbench.utils.callers_mesh import without_callers_mesh
 
 __all__ = ["Replay", "ReplayDiffers", "ReplayReport", "Replayed", "replay"]
 
@@ -388,7 +387,6 @@ class Replayed:
             self._progress(done, total if running is self._main else self._merges)
 
 
-@without_callers_mesh()
 def replay(
     run: str | Path | xr.DataTree,
     progress: Progress | None = None,
