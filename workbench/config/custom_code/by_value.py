@@ -209,17 +209,33 @@ class ModuleWriter:
         cell_of = {name: self._keep(cell, name, "types_.CellType()") for name, cell in cells.items()}
         closure = ", ".join(f"{name}={cell}" for name, cell in cell_of.items())
         namespace = self._namespace(function.__globals__)
-        self._write_source(origin_line(code.co_filename, code.co_firstlineno), _text_of(function), code.co_name, cells)
+        self._write_function(function)
         variable = self._keep(function, code.co_name, f"function_(source_, {namespace}, dict({closure}))")
-        for name, value in closure_of(function).items():
+        for name, value in self._needed(closure_of(function), function).items():
             self._assign(f"{cell_of[name]}.cell_contents", value, name, user)
-        self._assign_globals(function.__globals__, read_globals(code, function.__globals__, user), user)
+        variables = self._needed(read_globals(code, function.__globals__, user), function)
+        self._assign_globals(function.__globals__, variables, user)
         for name in ("__defaults__", "__kwdefaults__"):
             if defaults := getattr(function, name):
                 self._assign(f"{variable}.{name}", defaults, "a default", user)
         for name, value in vars(function).items():
             self._assign(f"{variable}.{name}", value, name, user)
         return variable
+
+    def _write_function(self, function: FunctionType) -> None:
+        code = function.__code__
+        origin = origin_line(code.co_filename, code.co_firstlineno)
+        self._write_source(origin, _text_of(function), code.co_name, code.co_freevars)
+
+    def _needed(self, variables: dict[str, Any], function: FunctionType) -> dict[str, Any]:
+        """Return those of a function's variables that are stored."""
+        return variables
+
+    def _import_field_markers(self, text: str) -> None:
+        """Annotations stay text, and a dataclass looks these up at the top level of its module."""
+        for alias, marker in re.findall(rf"(?:([A-Za-z_]\w*)\.)?\b({'|'.join(FIELD_MARKERS)})\b", text):
+            module = FIELD_MARKERS[marker]
+            self._lines.append(f"import {module} as {alias}" if alias else f"from {module} import {marker}")
 
     def _executed(self, value: Any, name: str, origin: str, text: str, namespace: dict[str, Any]) -> str:
         """Return the variable of what a definition gives when it is executed again."""
@@ -249,10 +265,7 @@ class ModuleWriter:
     def _class_beside(self, kind: type, beside: FunctionType, user: str) -> str:
         """Return the variable of a class from the notebook or file of a function."""
         filename, line, text = class_text(kind, beside, is_nested=kind.__qualname__ != kind.__name__)
-        # Annotations stay text, and a dataclass looks these up at the top level of its module.
-        for alias, marker in re.findall(rf"(?:([A-Za-z_]\w*)\.)?\b({'|'.join(FIELD_MARKERS)})\b", text):
-            module = FIELD_MARKERS[marker]
-            self._lines.append(f"import {module} as {alias}" if alias else f"from {module} import {marker}")
+        self._import_field_markers(text)
         variable = self._executed(kind, kind.__name__, origin_line(filename, line), text, beside.__globals__)
         for attribute, value in vars(kind).items():
             if (kind, attribute) in self._assigned:

@@ -71,7 +71,7 @@ def _captured(value: Any, name: str, root: Any, as_written: Callable[[], str] | 
 
 
 def _equivalent_source(value: Any, name: str, root: Any, as_written: Callable[[], str] | None, is_factory: bool) -> str:
-    def difference_of(source: str) -> Mismatch | None:
+    def difference_of(source: str, with_annotations: bool = True) -> Mismatch | None:
         if len(source.encode()) > SOURCE_BYTES_MAX:
             line = f"the text of {name} and its variables has more than {SOURCE_BYTES_MAX >> 20} MiB"
             raise ConfigError(f"{line}; hold its data in arrays", code="out_of_range")
@@ -80,13 +80,13 @@ def _equivalent_source(value: Any, name: str, root: Any, as_written: Callable[[]
             rebuilt = function() if is_factory else function
         except Exception as error:
             raise ConfigError(f"{name} cannot be loaded again: {line_about(error)}") from error
-        return first_difference(value, rebuilt, name, is_pure=is_optimizer(value))
+        return first_difference(value, rebuilt, name, is_pure=is_optimizer(value), with_annotations=with_annotations)
 
-    def by_value(write: Callable[..., str], author: FunctionType | None) -> str:
+    def by_value(write: Callable[..., str], author: FunctionType | None, with_annotations: bool = True) -> str:
         assigned: set[ClassAttribute] = set()
         while True:
             source = write(value, name, author, assigned, is_factory)
-            if (difference := difference_of(source)) is None:
+            if (difference := difference_of(source, with_annotations)) is None:
                 return source
             if difference.attribute is None or difference.attribute in assigned:
                 raise ConfigError(
@@ -104,7 +104,7 @@ def _equivalent_source(value: Any, name: str, root: Any, as_written: Callable[[]
         with suppress(Exception):
             return by_value(source_by_value, _python_function(root))
     author = innermost(root)
-    return by_value(source_with_objects, author if isinstance(author, FunctionType) else None)
+    return by_value(source_with_objects, author if isinstance(author, FunctionType) else None, with_annotations=False)
 
 
 def _refuse_generated(kind: type, attribute: str) -> None:

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from workbench.config.custom_code.array_files import chunks_of
 from workbench.config.custom_code.inspection import (
+    annotation_names,
     closure_of,
     definition_of,
     derivative_rules,
@@ -39,10 +40,13 @@ class Mismatch(NamedTuple):
     attribute: ClassAttribute | None = None
 
 
-def first_difference(live: Any, rebuilt: Any, name: str, is_pure: bool = False) -> Mismatch | None:
+def first_difference(
+    live: Any, rebuilt: Any, name: str, is_pure: bool = False, with_annotations: bool = True
+) -> Mismatch | None:
     """Return where two objects differ; None if nowhere. Opaque objects of libraries are compared by their type.
 
     Two copies in the place of one list or dict are a difference, unless the code ``is_pure`` and so changes neither.
+    Variables that only annotations use are compared only ``with_annotations``.
     """
     pending = deque([(live, rebuilt, Mismatch(name))])
     compared = {}  # it keeps the objects alive, so that no id is used twice
@@ -65,7 +69,11 @@ def first_difference(live: Any, rebuilt: Any, name: str, is_pure: bool = False) 
         # The same library code has the same globals, and one object needs no comparison with itself.
         with_globals = isinstance(ours, FunctionType) and ours.__globals__ is not theirs.__globals__
         their_members = _members(theirs, with_globals)
-        for key, member in _members(ours, with_globals).items():
+        our_members = _members(ours, with_globals)
+        if not with_annotations and isinstance(ours, FunctionType) and ours.__code__ is not theirs.__code__:
+            for unread in annotation_names(ours) - their_members.keys():
+                our_members.pop(unread, None)
+        for key, member in our_members.items():
             pending.append((member, their_members.get(key, MISSING), _place_of(place, ours, key)))
     return None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import math
 import os
 import re
 import runpy
@@ -120,5 +121,10 @@ def _first_changed(module: ModuleType, suspects: Constants) -> tuple[str, ...] |
     """Return the first suspect that executing the module again does not give; the module may have computed it."""
     with suppress(Exception, SystemExit):
         fresh = dict(_constants(runpy.run_path(module.__file__ or "", run_name=module.__name__), module.__name__))
-        return next((path for path, value in suspects.items() if fresh.get(path) != value), None)
+        return next((path for path, value in suspects.items() if not _is_same(fresh.get(path), value)), None)
     return None
+
+
+def _is_same(ours: Any, theirs: Any) -> bool:
+    are_nan = all(isinstance(value, float) and math.isnan(value) for value in (ours, theirs))
+    return are_nan or bool(ours == theirs)

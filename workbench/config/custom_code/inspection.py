@@ -1,6 +1,7 @@
 """The source and signature of a live function or class, and the variables that it reads."""
 
 from __future__ import annotations
+import __future__
 
 import ast
 import builtins
@@ -150,6 +151,28 @@ def closure_of(function: FunctionType) -> dict[str, Any]:
         with suppress(ValueError):  # a variable that is set only in another branch
             variables[name] = cell.cell_contents
     return variables
+
+
+def annotation_names(function: FunctionType) -> frozenset[str]:
+    """Return the outer names that a function reads only for annotations, which a stored text does not evaluate."""
+    node = definition_of(function)
+    if not isinstance(node, ast.FunctionDef):
+        return frozenset()
+    closure = function.__code__.co_freevars
+    evaluated = _outer_names(node, closure, flags=0)
+    return evaluated - _outer_names(node, closure, flags=__future__.annotations.compiler_flag)
+
+
+@lru_cache(maxsize=256)
+def _outer_names(node: ast.FunctionDef, closure: tuple[str, ...], flags: int) -> frozenset[str]:
+    """Return the names that the body of a definition reads from outside. The compiler knows their scopes best."""
+    tree = ast.parse(f"def enclosing_({', '.join(closure)}): pass")
+    enclosing = tree.body[0]
+    assert isinstance(enclosing, ast.FunctionDef)
+    enclosing.body = [node]
+    module = compile(tree, "<names>", "exec", flags, dont_inherit=True)
+    code = next(code for code in _nested_code(module) if code.co_name == node.name)
+    return frozenset([*global_names(code, node.name), *code.co_freevars])
 
 
 def file_text(function: FunctionType) -> str:

@@ -1,4 +1,4 @@
-"""Calls that make objects of JAX, Flax and Hugging Face again, where copying their attributes would be wrong.
+"""Calls that make objects of JAX, Flax, Hugging Face and `typing` again, where copying their attributes would be wrong.
 
 They use public functions where there are any, so that a stored text outlives the version of its library.
 """
@@ -9,8 +9,9 @@ import collections
 import dataclasses
 import inspect
 import sys
+import typing
 from collections.abc import Mapping
-from types import FunctionType, MappingProxyType
+from types import FunctionType, MappingProxyType, NoneType
 from typing import Any, NamedTuple
 
 from workbench.config.custom_code.inspection import closure_of
@@ -37,8 +38,12 @@ class Recipe(NamedTuple):
 
 def recipe_of(value: Any) -> Recipe | None:
     """Return the call that makes a value; None if it needs none of its own."""
+    if value is NoneType:  # a member of every optional type, and no variable of its module
+        return Recipe(type, (None,))
     if isinstance(value, type):
         return _lifted_class(value)
+    if type(value).__module__ in ("typing", "typing_extensions", "annotationlib"):
+        return _typing_object(value)
     if isinstance(value, FunctionType):
         return _transformed(value)
     if type(value).__name__ == "PjitFunction":
@@ -66,6 +71,24 @@ def plain_named_tuple(kind: type) -> Recipe | None:
         return None
     defaults = tuple(kind._field_defaults.values())  # type: ignore[attr-defined]
     return Recipe(collections.namedtuple, (kind.__name__, kind._fields), {"defaults": defaults or None})
+
+
+def _typing_object(value: Any) -> Recipe | None:
+    """Return the call that makes what `pickle` refuses, or only names. It does make the aliases built from these."""
+    kind = type(value)
+    match kind.__name__:
+        case "ForwardRef":
+            return Recipe(typing.ForwardRef, (value.__forward_arg__,))
+        case "TypeVar":
+            variance = {"covariant": value.__covariant__, "contravariant": value.__contravariant__}
+            return Recipe(kind, (value.__name__, *value.__constraints__), {"bound": value.__bound__, **variance})
+        case "ParamSpec" | "TypeVarTuple":
+            return Recipe(kind, (value.__name__,))
+        case "NewType":
+            return Recipe(kind, (value.__name__, value.__supertype__))
+        case "TypeAliasType":
+            return Recipe(kind, (value.__name__, value.__value__), {"type_params": value.__type_params__})
+    return None
 
 
 def _below_boundary(function: Any) -> Any:

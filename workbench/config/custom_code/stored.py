@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from types import CodeType, FunctionType, SimpleNamespace
 from typing import Any
 
 from workbench.config.custom_code.array_files import load_array
 from workbench.config.custom_code.packing import unpack
 
-__all__ = ["Restored", "arrow_table", "jax_array", "jax_key", "load_array", "torch_tensor", "unpack"]
+__all__ = ["Restored", "arrow_table", "generic_source", "jax_array", "jax_key", "load_array", "torch_tensor", "unpack"]
 
 
 def jax_array(values: Any, is_weak: bool) -> Any:
@@ -33,7 +34,7 @@ def jax_key(key_data: Any, implementation: str) -> Any:
 
 def torch_tensor(content: Any, dtype: str, shape: tuple[int, ...]) -> Any:
     """Return a tensor on the CPU for its bytes, uint8 (n,)."""
-    import torch
+    import torch  # no dependency: only the text of a part that held a tensor calls this
 
     if not content.size:
         return torch.empty(shape, dtype=getattr(torch, dtype))
@@ -45,6 +46,12 @@ def arrow_table(stream: Any) -> Any:
     import pyarrow  # type: ignore[import-untyped]
 
     return pyarrow.ipc.open_stream(pyarrow.py_buffer(stream)).read_all()
+
+
+def generic_source(source: FunctionType) -> SimpleNamespace:
+    """Return a stand-in for a function around ``def f[T]``, whose code Python nests in a further scope for T."""
+    scopes = [constant for constant in source.__code__.co_consts if isinstance(constant, CodeType)]
+    return SimpleNamespace(__code__=scopes[-1])
 
 
 class Restored:

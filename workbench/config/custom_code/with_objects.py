@@ -23,7 +23,7 @@ from typing import Any
 from workbench.config.custom_code import array_files
 from workbench.config.custom_code.by_value import PLAIN_MODULES, ModuleWriter, Unfinished
 from workbench.config.custom_code.equivalence import ClassAttribute
-from workbench.config.custom_code.inspection import class_text, definition_of, origin_line
+from workbench.config.custom_code.inspection import annotation_names, class_text, definition_of, innermost, origin_line
 from workbench.config.custom_code.packing import pack
 from workbench.config.custom_code.recipes import Recipe, is_instance, plain_named_tuple, recipe_of
 from workbench.config.custom_code.values import home_of, is_longer, literal_of, members_of, unstorable
@@ -44,7 +44,14 @@ def source_with_objects(
     """Return the text of a module that rebuilds a value, and keep its arrays; see `by_value.source_by_value`."""
     if root is None or _is_installed(root.__globals__):
         root = _function_in({})
-    return _ObjectWriter(root, assigned).module(value, name, is_factory)
+    writer = _ObjectWriter(root, assigned)
+    try:
+        return writer.module(value, name, is_factory)
+    except ConfigError:
+        if not (writer.met_opaque and isinstance(value, partial) and home_of(innermost(value))):
+            raise
+    # Its module holds a lock or the like. An import gives that too, as it would to a function that calls this one.
+    return _ObjectWriter(_function_in({}), assigned).module(value, name, is_factory)
 
 
 class _ObjectWriter(ModuleWriter):
@@ -55,6 +62,7 @@ class _ObjectWriter(ModuleWriter):
         self._entry: tuple[str, str] | None = None  # inside a library: the user's variable that leads there, its reader
         self._array_bytes = 0
         self._values = 0
+        self.met_opaque = False  # whether an object has refused to be copied
 
     def _new_expression(self, value: Any, name: str, user: str) -> str:
         name, user = self._entry or (name, user)
@@ -197,6 +205,24 @@ class _ObjectWriter(ModuleWriter):
         self._lines.append(f"{variable}.__name__ = {function.__name__!r}")  # Linen names scopes after it
         return variable
 
+    def _write_function(self, function: FunctionType) -> None:
+        node = definition_of(function)
+        for inner in ast.walk(node) if node else ():
+            if isinstance(inner, ast.AnnAssign):
+                self._import_field_markers(ast.unparse(inner.annotation))
+        super()._write_function(function)
+        if getattr(node, "type_params", None):
+            self._lines.append("source_ = stored_.generic_source(source_)")
+
+    def _needed(self, variables: dict[str, Any], function: FunctionType) -> dict[str, Any]:
+        """Of what only annotations use, keep the imports: they cannot fail, and `singledispatch` may look them up."""
+        unread = annotation_names(function)
+        return {
+            name: value
+            for name, value in variables.items()
+            if name not in unread or isinstance(value, ModuleType) or home_of(value)
+        }
+
     def _decorated(self, value: Any, function: FunctionType) -> str | None:
         """Execute decorators again only if they gave this value, and not one that it wraps."""
         is_result = function.__globals__.get(function.__name__) is value
@@ -220,6 +246,8 @@ class _ObjectWriter(ModuleWriter):
         outer, _, last = kind.__qualname__.rpartition(".")
         if (owner := getattr(sys.modules.get(kind.__module__), outer, None)) and getattr(owner, last, None) is kind:
             return f"{self.expression(owner, name, user)}.{last}"
+        if type(kind) in copyreg.dispatch_table:  # made by a subscript, as the array types of jaxtyping are
+            return self._reduced(kind, name, user)
         if recipe := plain_named_tuple(kind):
             return self._call(kind, recipe, name, user)
         namespace = self._namespace_of(kind)
@@ -273,6 +301,7 @@ class _ObjectWriter(ModuleWriter):
         try:
             reduced: Any = reduce(value) if reduce else value.__reduce_ex__(4)
         except Exception as error:  # each library refuses in its own way
+            self.met_opaque = True
             raise unstorable(value, name, user) from error
         if isinstance(reduced, str) and getattr(sys.modules.get(type(value).__module__), reduced, None) is value:
             return self._imported(value, f"from {type(value).__module__} import {reduced}", name)
