@@ -26,6 +26,12 @@ def has_own_learning_rate(optimizer: str) -> bool:
     return optimizer.startswith((f"{FINISHED}@", FINISHED_BY))
 
 
+def optimizer_name(optimizer: str) -> str:
+    """Return a stored optimiser as the subject of a message: by the name that its user gave it, if it has one."""
+    name = registry.read_part(optimizer).name
+    return "the inner optimiser" if name == FINISHED else name.removeprefix(FINISHED_BY)
+
+
 def complete(key: str, built_in: tuple[str, ...], value: Any) -> str:
     """Return the stored value of one of the two settings, for text, a function or an object of optax."""
     if isinstance(value, str):

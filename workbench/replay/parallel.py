@@ -44,7 +44,7 @@ from workbench.training.program import TrainingProgram
 from workbench.training.programs import open_program
 from workbench.training.scheduler import PLACED
 from workbench.training.workload import Workload
-from workbench.utils.environ import python_path, user_environment
+from workbench.utils.environ import import_variables, user_environment
 
 logger = logging.getLogger(__name__)
 
@@ -206,7 +206,7 @@ class _WorkerHandle:
             pass_fds=[worker_end.fileno()],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
-            env={**environment, PLACED: "1", "PYTHONPATH": python_path()},
+            env={**environment, PLACED: "1", **import_variables()},
             start_new_session=True,
         )
         worker_end.close()

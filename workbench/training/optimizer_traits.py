@@ -17,7 +17,7 @@ import numpy as np
 
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.config import InnerConfig, ModelConfig
-from workbench.config.inner_optimizers import has_own_learning_rate
+from workbench.config.inner_optimizers import has_own_learning_rate, optimizer_name
 from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 from workbench.models.building import Parameters
@@ -149,7 +149,7 @@ def _choose_form(
     if nameless and all(on_tree.results[name] == nameless.results[name] for name in differing):
         return on_flat.optimizer, FLAT
     raise ConfigError(
-        f"{read_part(optimizer.setting).name} treats {summarise_names(differing):.200} differently in the model's own "
+        f"{optimizer_name(optimizer.setting)} treats {summarise_names(differing):.200} differently in the model's own "
         f"tree and in a flat dict of dotted names; say which it was written for, by {TREE_KEY}={MODEL} or {FLAT}",
         code="conflict",
         key=TREE_KEY,
@@ -214,7 +214,7 @@ def _params_copies(first_state: Any, first_params: Any, state_nodes: Any) -> lis
 
 def check_combination(traits: OptimizerTraits, inner: InnerConfig) -> None:
     """Raise `ConfigError` if an optimiser reads something that it cannot get under some settings."""
-    name = read_part(inner.optimizer).name
+    name = optimizer_name(inner.optimizer)
     if traits.reads_loss and inner.payload == "gradient":
         raise ConfigError(
             f"{name} reads the loss, which learners that send gradients keep to themselves; use method=data_parallel, "

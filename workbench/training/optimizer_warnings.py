@@ -9,7 +9,7 @@ import numpy as np
 
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.config import RunConfig
-from workbench.config.inner_optimizers import has_own_learning_rate
+from workbench.config.inner_optimizers import has_own_learning_rate, optimizer_name
 from workbench.config.registry import read_part
 from workbench.models.batch_weights import LossCount, read_count
 from workbench.models.building import manifest, measured_loss
@@ -33,7 +33,7 @@ def optimizer_warnings(program: Program) -> list[str]:
     warnings = [_muon_head_warning(program), _batch_weights_warning(program)]
     if config.inner.optimizer not in INNER_OPTIMIZERS:
         traits = read_traits(config.model, config.inner, program.fragmentation.tensors)
-        name = read_part(config.inner.optimizer).name
+        name = optimizer_name(config.inner.optimizer)
         warnings += [f"{name} {warning}" for warning in _warnings_of(config, traits)]
     return [warning for warning in warnings if warning]
 
@@ -56,7 +56,7 @@ def _warnings_of(config: RunConfig, traits: OptimizerTraits) -> list[str]:
     if traits.unfollowed_counts:
         warnings.append(
             f"reads {traits.unfollowed_counts[0]}, which counts a learner's own steps and begins anew after a kill; "
-            "for a schedule that follows the run, take the argument learning_rate, or ctx.step"
+            "if a schedule depends on it, give that schedule ctx.step, or move it to inner.lr_schedule"
         )
     merges_move_params = config.method != "data_parallel" and config.inner.payload == "params"
     if traits.reads_params_copy and merges_move_params:

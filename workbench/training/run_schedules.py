@@ -107,11 +107,13 @@ def unfollowed_counts(state_nodes: Any, params_nodes: Any) -> list[str]:
 
 
 def _own_counts(state: Any, name: str) -> list[tuple[str, Node]]:
-    """Return the integer scalars of a state by name, but for those that optax or this module is known to keep well."""
+    """Return the integer scalars of a state by name, but for those of optax that are followed or should not be."""
+    if isinstance(state, ScheduledState):
+        return _own_counts(state.inner_state, name)
     if isinstance(state, Node):
         return [(name, state)] if not state.shape and jnp.issubdtype(state.dtype, jnp.integer) else []
     kind = type(state).__name__
-    is_known = isinstance(state, ScheduledState) or (_is_of_optax(state) and kind not in SHARED_COUNTS)
+    is_known = _is_of_optax(state) and kind not in SHARED_COUNTS
     owner = kind if hasattr(state, "_fields") else name
     counts = []
     for path, child in jax.tree.leaves_with_path(state, is_leaf=lambda node: node is not state):

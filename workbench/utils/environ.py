@@ -7,6 +7,7 @@ in the second.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -22,6 +23,9 @@ MALLOC_ADVICE = {
 
 They only act if they are set before the process starts.
 """
+
+PARENT_PATH = "WORKBENCH_PARENT_PATH"
+"""Variable with the `sys.path` of the process that started this one, where custom parts may have their modules."""
 
 _overridden: dict[str, tuple[str | None, str]] = {}
 """The user's value and ours, by name."""
@@ -57,6 +61,17 @@ def python_path() -> str:
     return os.pathsep.join(dict.fromkeys(paths))
 
 
+def import_variables() -> dict[str, str]:
+    """Return the variables with which a new interpreter finds this package, and the modules of custom parts."""
+    folders = [*parent_path(), *(os.path.abspath(folder) for folder in sys.path if folder)]
+    return {"PYTHONPATH": python_path(), PARENT_PATH: os.pathsep.join(dict.fromkeys(folders))}
+
+
+def parent_path() -> list[str]:
+    """Return the folders of `PARENT_PATH`."""
+    return list(filter(None, os.environ.get(PARENT_PATH, "").split(os.pathsep)))
+
+
 def child_environment() -> dict[str, str]:
-    """Return the environment for a new interpreter: the user's, with `python_path` and `MALLOC_ADVICE`."""
-    return {**MALLOC_ADVICE, **user_environment(), "PYTHONPATH": python_path()}
+    """Return the environment for a new interpreter: the user's, with `import_variables` and `MALLOC_ADVICE`."""
+    return {**MALLOC_ADVICE, **user_environment(), **import_variables()}

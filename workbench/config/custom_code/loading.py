@@ -18,6 +18,7 @@ from workbench.config.custom_code.inspection import ORIGIN
 from workbench.config.custom_code.named_files import names_code
 from workbench.config.custom_code.sources import digest_of, line_of, trusted
 from workbench.errors import ConfigError
+from workbench.utils.environ import parent_path
 from workbench.utils.paths import local_path
 
 ERROR_MAX = 300
@@ -66,6 +67,7 @@ def execute(name: str, source: str) -> Callable[..., Any]:
     place = place_of(name, digest)
     for origin in re.findall(rf"^{ORIGIN}(.*), line \d+$", source, re.MULTILINE):
         _reach_beside(Path(origin))
+    sys.path += [folder for folder in parent_path() if folder not in sys.path]  # as a notebook has extended its own
     linecache.cache[place] = (len(source), None, source.splitlines(keepends=True), place)
     module = ModuleType(f"workbench_part_{digest}")
     sys.modules[module.__name__] = module  # a dataclass looks for its module there
