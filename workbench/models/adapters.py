@@ -50,7 +50,7 @@ class ModelAdapter(NamedTuple):
     """
 
     init: Callable[[jax.Array], Tensors]
-    apply: Callable[[Tensors, Any, jax.Array, bool], tuple[Any, Tensors]]
+    apply: Callable[..., tuple[Any, Tensors]]
     metadata: Mapping[str, Mapping[str, Any]]
     param_trees: Callable[[Collection[str]], list[Any]]
     variables: Mapping[str, Any] = {}

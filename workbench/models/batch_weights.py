@@ -82,8 +82,8 @@ class _Terms:
         return bool(self.counts) or self.has_unknown_count
 
 
-def mask_of(batch: Any) -> Any | None:
-    """Return the first of `MASKS` that a batch has."""
+def mask_of(batch: Any) -> Any:
+    """Return the first of `MASKS` that a batch has, or None."""
     if not isinstance(batch, Mapping):
         return None
     return next((batch[name] for name in MASKS if name in batch), None)

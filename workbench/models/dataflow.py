@@ -50,6 +50,7 @@ class Node:
 
 def trace(function: Callable[..., Any], *args: Any) -> tuple[Any, Any]:
     """Return the arguments and the result of a function as trees of `Node`; ``args`` are trees of arrays or shapes."""
+    closed: Any
     closed, result_shapes = jax.make_jaxpr(function, return_shape=True)(*args)
     paths, structure = jax.tree.flatten_with_path(args)
     inputs = [
@@ -68,8 +69,9 @@ def _inline(program: Any, arguments: Sequence[Node]) -> list[Node]:
         nodes[variable] = Node(CONSTANT, variable.aval.shape, variable.aval.dtype, source=value)
 
     def read(variable: Any) -> Node:
+        aval = variable.aval
         if isinstance(variable, Literal):
-            return Node(CONSTANT, variable.aval.shape, variable.aval.dtype, source=variable.val)
+            return Node(CONSTANT, aval.shape, aval.dtype, source=variable.val)
         return nodes[variable]
 
     for equation in jaxpr.eqns:

@@ -95,7 +95,7 @@ def _survey_variables(build: Builder, rebuild: Builder) -> tuple[dict[str, Any],
     The code gives a table of numpy or of integers again, and may need its values while it is traced. So such a table is
     stored only if it is random.
     """
-    of_jax = set()
+    of_jax: set[str] = set()
 
     def arrays_of(builder: Builder, key: jax.Array) -> Tensors:
         arrays = _read_arrays(builder(key)[0])

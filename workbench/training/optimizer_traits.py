@@ -87,7 +87,7 @@ def optimizer_traits(model: ModelConfig, setting: str, tree: str, shapes: ParamS
         Its own error, if it runs on neither.
     """
     numerics = numerics_of(model)
-    params = {name: jax.ShapeDtypeStruct(shape, np.float32) for name, shape in shapes}
+    params: dict[str, Any] = {name: jax.ShapeDtypeStruct(shape, np.float32) for name, shape in shapes}
     optimizer = OptaxOptimizer(
         setting=setting,
         scales_updates=has_own_learning_rate(setting),
