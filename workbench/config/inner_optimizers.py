@@ -109,5 +109,12 @@ def optax_optimizers() -> dict[str, Callable[..., Any]]:
         if callable(factory)
         and not isinstance(factory, type)
         and not name.startswith(("_", "scale_by_"))  # pieces of optimisers, which may lack the minus sign
-        and next(iter(inspect.signature(factory).parameters), "") == "learning_rate"
+        and _first_parameter(factory) == "learning_rate"
     }
+
+
+def _first_parameter(function: Any) -> str:
+    try:
+        return next(iter(inspect.signature(function).parameters), "")
+    except ValueError:  # a type alias is callable too, and has no signature in Python 3.11
+        return ""

@@ -25,7 +25,7 @@ from workbench.models.layers import DTYPES, declared_values
 from workbench.models.linen_adapter import from_linen
 from workbench.models.logical_axes import LogicalAxes
 from workbench.models.loss_metrics import TOKENS, LossMetrics
-from workbench.models.nnx_adapter import from_nnx
+from workbench.models.nnx_adapter import from_nnx, mark_traced_arrays
 from workbench.models.numerics import numerics_of
 from workbench.models.recognition import KINDS, LAYER, kind_of, layer_of
 from workbench.models.variables import check_exact, to_tensor
@@ -168,6 +168,7 @@ def _seeded_nnx(factory: Callable[..., Any], metrics: LossMetrics, keeps_state: 
         model = _built(factory, rngs=nnx.Rngs(key))
         if not isinstance(model.module, nnx.Module):
             raise ConfigError("a function of rngs must return an nnx.Module")
+        mark_traced_arrays(model.module)
         declarations.update(kinds=model.kinds, layers=model.layers, frozen=model.frozen)
         return model.module, metrics.wrap(with_mode(model.loss), model.loss)
 

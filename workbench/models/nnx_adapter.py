@@ -89,6 +89,17 @@ def from_nnx(build: Builder, rebuild: Builder | None = None, keeps_state: bool =
     return ModelAdapter(init, apply, metadata, param_trees, variables, constants, apply_built_with)
 
 
+def mark_traced_arrays(module: nnx.Module) -> None:
+    """Make the plain arrays of a module that was built in a trace its data, as they are outside one.
+
+    Before Python 3.12, Flax does not take a tracer for an array, and would keep it among the static attributes.
+    """
+    nodes = dict(nnx.iter_graph(module))
+    for path, node in nodes.items():
+        if isinstance(node, jax.Array) and not nnx.is_data(node) and isinstance(nodes.get(path[:-1]), nnx.Pytree):
+            setattr(nodes[path[:-1]], str(path[-1]), nnx.data(node))
+
+
 def _survey_variables(build: Builder, rebuild: Builder) -> tuple[dict[str, Any], frozenset[str]]:
     """Return `ModelAdapter.variables` and `ModelAdapter.constants`.
 
