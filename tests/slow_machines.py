@@ -13,7 +13,7 @@ from tests import cpu_seconds
 VARIABLE = "SLOW_MACHINE"
 DEAR_FILE_S = 10.0
 """Stored CPU seconds of a file's tier from which each of its tests keeps only its last variant."""
-DEAR_TEST_S = 18.0
+DEAR_TEST_S = 5.0
 """Stored CPU seconds for each test, from which the file's tier is deferred as a whole."""
 NEVER_DEFERRED = (
     "tests/training/test_model_state.py",

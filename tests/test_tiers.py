@@ -63,7 +63,7 @@ def test_a_slow_machine_defers_the_earlier_variants_of_dear_files_and_the_deares
         "dear::test_z[2]": "quick",
         "dearest::test_x": "browser",
     }
-    stored = {"cheap": {"computing": 9}, "dear": {"computing": 30}, "dearest": {"browser": 30}}
+    stored = {"cheap": {"computing": 9}, "dear": {"computing": 12}, "dearest": {"browser": 30}}
     assert slow_machines.deferred_tests(tier_of_test, stored) == {"dear::test_x[1]", "dearest::test_x"}
 
 
