@@ -116,6 +116,31 @@ def as_attribute(rngs):
     return module, lambda model, batch: mean_error(model.held * model(batch["x"]), batch)
 
 
+class RunningMean(linen.Module):
+    first: float
+
+    @linen.compact
+    def __call__(self, x, train):
+        mean = self.variable("stats", "mean", lambda: self.first)
+        if train and not self.is_initializing():
+            mean.value += x.mean()
+        return linen.Dense(4)(x)
+
+
+def running_mean(first):
+    return lambda: wb.Model(RunningMean(first), kinds.bound_loss, example=dense(0, 0, 1))
+
+
+def with_mean(wrap):
+    def init(key):
+        return {"params": kinds.init_layers(key), "state": wrap(jnp.zeros(()))}
+
+    def loss(variables, batch):
+        return kinds.layers_loss(variables["params"], batch)[0], {"state": wrap(batch["x"].mean())}
+
+    return lambda: (init, loss)
+
+
 class Bare(nnx.Module):
     def __init__(self, rngs, wrap):
         self.held = wrap(jax.random.normal(rngs.params(), (4, 4)))
@@ -140,6 +165,13 @@ class Bare(nnx.Module):
             "held",
             holding(lambda rngs: jax.random.randint(rngs(), (9,), 0, 2**20), nothing),
         ),
+        (
+            holding(lambda rngs: nnx.BatchStat(jnp.array(0)), add_mean),
+            "held",
+            holding(lambda rngs: nnx.BatchStat(jnp.array(0.0)), add_mean),
+        ),
+        (running_mean(0), "mean", running_mean(0.0)),
+        (with_mean(lambda mean: mean), "state", with_mean(lambda mean: {"mean": mean})),
         (closed_over, "closed_over", as_attribute),
         (lambda rngs: (Bare(rngs, jnp.asarray), loss), "held", lambda rngs: (Bare(rngs, nnx.Param), loss)),
     ],
@@ -186,6 +218,41 @@ def test_a_variable_that_exists_only_in_training_is_kept():
     for n in (1, 2, 3):
         learner.step(n, n)
     assert learner.trainer.params["counters.seen"] == 3
+
+
+class Sowing(linen.Module):
+    @linen.jit
+    @linen.compact
+    def __call__(self, x):
+        self.sow("losses", "size", jnp.square(x).mean(), reduce_fn=jnp.add, init_fn=lambda: 0.0)
+        return linen.Dense(4)(x)
+
+
+class Debugged(linen.Module):
+    """It sows under nn.jit, and in one branch. Its noise has a stream of its own, which a scan splits."""
+
+    @linen.compact
+    def __call__(self, x, train):
+        def sowing(module):
+            module.sow("intermediates", "x", x)
+
+        linen.cond(x.sum() > 0, sowing, lambda module: None, self)
+        draw = linen.scan(Noise, split_rngs={"params": False, "noise": True}, length=2)
+        _, noise = draw()(None, None)
+        self.sow("losses", "noise", 1e3 * (noise[0] == noise[1]))
+        return Sowing()(x)
+
+
+class Noise(linen.Module):
+    def __call__(self, carry, _):
+        return carry, jax.random.normal(self.make_rng("noise"))
+
+
+def test_sowing_under_jit_is_no_state_and_a_named_stream_is_split():
+    config = small(lambda: wb.Model(Debugged(), kinds.bound_loss, example=dense(0, 0, 1)))
+    assert (statistics_of(config), list(frozen_values(config))) == ([], [])
+    learner, _ = learner_of(config)
+    assert learner.step(1, 0).loss < 100
 
 
 def test_a_write_to_a_param_keeps_its_digits_in_bf16():

@@ -103,6 +103,17 @@ def test_an_optimizer_that_finds_names_in_both_forms_must_be_told_which():
     assert moved_names(config_with(AMBIGUOUS, **{"inner.optimizer_tree": "flat"})) == {"trunk.bias"}
 
 
+def test_an_optimizer_that_finds_more_in_a_variant_of_the_tree_is_refused():
+    def selecting(depth):
+        return only(lambda path: path[depth].key == "top" or "bias" in keys_of(path[-1:]))
+
+    with pytest.raises(ConfigError) as refusal:
+        traits(config_with(selecting(depth=1), partitioned))
+    assert refusal.value.key == "inner.optimizer_tree"
+    mended = config_with(selecting(depth=0), partitioned, **{"inner.optimizer_tree": "model"})
+    assert moved_names(mended) == {*TOP, "trunk.bias", "norm.bias"}
+
+
 def test_a_stored_run_keeps_the_flat_dict():
     assert traits(config_with(kinds.frozen_trunk, **{"model.numerics": 3})) is None
 

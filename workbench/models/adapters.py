@@ -114,7 +114,8 @@ def from_functions(
     names = jax.tree.leaves(name_tree)
     if len(set(names)) != len(names):
         raise ConfigError("two tensors have one name; expected different keys")
-    collections = state_collections(name_tree) if keeps_state else {}
+    may_have_state = keeps_state and isinstance(name_tree, Mapping) and PARAMS in name_tree
+    collections = state_collections(name_tree) if may_have_state else {}
 
     def init_tensors(key: jax.Array) -> Tensors:
         return dict(zip(names, jax.tree.leaves(init(key)), strict=True))
@@ -122,27 +123,37 @@ def from_functions(
     def apply(tensors: Tensors, batch: Any, key: jax.Array, train: bool) -> tuple[Any, Tensors]:
         written: Tensors = {}
 
-        def loss_without_state(*args: Any) -> Any:
-            return _move_state(loss(*args), collections, written)
+        def loss_without_state(params: Any, *args: Any) -> Any:
+            return _move_state(loss(params, *args), params, collections, written)
 
         params = jax.tree.map(tensors.__getitem__, name_tree)
-        return wrap(loss_without_state if collections else loss)(params, batch, key, train), written
+        return wrap(loss_without_state if may_have_state else loss)(params, batch, key, train), written
 
     def param_trees(selected: Collection[str]) -> list[Any]:
         tree = select_leaves(name_tree, selected)
         is_wrapped = isinstance(tree, Mapping) and list(tree) == [PARAMS]
-        return [tree, tree[PARAMS]] if is_wrapped else [tree]
+        if not is_wrapped:
+            return [tree]
+        return [tree[PARAMS], tree] if collections else [tree, tree[PARAMS]]
 
     metadata = {name: {IN_COLLECTION: True} for name in jax.tree.leaves(collections)}
     return ModelAdapter(init_tensors, apply, metadata, param_trees)
 
 
-def _move_state(result: Any, collections: Mapping[str, Any], written: Tensors) -> Any:
+def _move_state(result: Any, variables: Any, collections: Mapping[str, Any], written: Tensors) -> Any:
     """Return a loss's result without the new values of some collections, which go to ``written`` by their names."""
     if type(result) is tuple:
-        return tuple(_move_state(entry, collections, written) for entry in result)
+        return tuple(_move_state(entry, variables, collections, written) for entry in result)
     if not isinstance(result, Mapping):
         return result
+    for name in (result.keys() & variables.keys()) - collections.keys() - {PARAMS}:
+        if result[name] is not variables[name]:  # else it only logs a param
+            raise ConfigError(
+                f"the loss returns {name!r}, which init has beside params; to keep it as state, put it into a "
+                f'collection, as in {{"state": {{{name!r}: …}}}}, and to log it, give the metric another name',
+                code="conflict",
+                key="model",
+            )
     for collection in result.keys() & collections.keys():
         pairs = zip(jax.tree.leaves(collections[collection]), jax.tree.leaves(result[collection]), strict=True)
         written.update({name: to_tensor(variable) for name, variable in pairs})
@@ -150,9 +161,7 @@ def _move_state(result: Any, collections: Mapping[str, Any], written: Tensors) -
 
 
 def state_collections(tree: Any) -> dict[str, Any]:
-    """Return the collections beside ``params``, if a pytree is a dict of Linen's collections."""
-    if not isinstance(tree, Mapping) or PARAMS not in tree:
-        return {}
+    """Return the collections beside ``params`` in a dict of Linen's collections."""
     return {name: entry for name, entry in tree.items() if name != PARAMS and isinstance(entry, Mapping)}
 
 

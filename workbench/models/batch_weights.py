@@ -6,7 +6,9 @@ traced loss, since only that knows whether it averages over tokens, over example
 
 from __future__ import annotations
 
+import functools
 import math
+import operator
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -32,6 +34,7 @@ MASKS = ("loss_mask", "attention_mask")
 
 _RESHAPES = frozenset({"broadcast_in_dim", "convert_element_type", "reshape", "squeeze", "transpose", "neg"})
 _SUMS = frozenset({"add", "add_any", "sub"})
+_STACKS = frozenset({"concatenate", "stack"})
 _CHOICES = frozenset({"select_n", COND})
 _LOOPS = frozenset({"scan", "while", "shard_map"})
 
@@ -138,14 +141,17 @@ class _LossReader:
         if node not in self._from_batch:  # such as a penalty on the params
             return _Terms()
         if node.operation == "div":
-            return self._read_quotient(node, is_summed)
-        if node.operation == "reduce_sum":
-            terms = self.read_terms(node.operands[0], is_summed=True)
+            dividend, divisor = node.operands
+            return self._read_divisor(divisor, is_summed) or self.read_terms(dividend, is_summed)
+        if node.operation == "integer_pow" and node.source.params["y"] == -1:
+            return self._read_divisor(node.operands[0], is_summed) or _Terms()
+        if node.operation == "reduce_sum" or (node.operation == "dot_general" and not node.shape):
+            terms = self._read_product(node.operands, is_summed=True)
             return terms if terms.is_counted else _Terms(sizes=[math.prod(node.operands[0].shape)])
         if node.operation == "mul":
-            first, second = (self.read_terms(operand, is_summed) for operand in node.operands)
-            counted = [terms for terms in (first, second) if terms.is_counted]
-            return counted[0] if len(counted) == 1 else first | second
+            return self._read_product(node.operands, is_summed)
+        if node.operation in _STACKS and all(math.prod(operand.shape) == 1 for operand in node.operands):
+            return self._read_all(node.operands, is_summed=False)  # such as the losses of several heads
         if node.operation in _CHOICES:
             return self._read_all(node.operands[1:], is_summed)
         # Below a sum over the batch, an addition is a part of the model.
@@ -159,11 +165,16 @@ class _LossReader:
             terms |= self.read_terms(node, is_summed)
         return terms
 
-    def _read_quotient(self, node: Node, is_summed: bool) -> _Terms:
-        dividend, divisor = node.operands
+    def _read_product(self, factors: tuple[Node, ...], is_summed: bool) -> _Terms:
+        all_terms = [self.read_terms(factor, is_summed) for factor in factors]
+        counted = [terms for terms in all_terms if terms.is_counted]
+        return counted[0] if len(counted) == 1 else functools.reduce(operator.or_, all_terms)
+
+    def _read_divisor(self, divisor: Node, is_summed: bool) -> _Terms | None:
+        """Return the term of a division by a scalar that depends on the batch; None for any other."""
         divisor = _without_guard(divisor)
         if divisor not in self._from_batch or math.prod(divisor.shape) > 1:
-            return self.read_terms(dividend, is_summed)
+            return None
         if divisor in self._from_params or divisor.shape:
             return _Terms(has_unknown_count=not is_summed)
         return _Terms(counts=[divisor])

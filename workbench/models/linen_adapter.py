@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -14,10 +14,12 @@ from flax import core, errors, linen, traverse_util
 from workbench.algorithms.fragments import STATISTIC
 from workbench.errors import ConfigError
 from workbench.models.adapters import PARAMS, LossFn, ModelAdapter, Tensors
-from workbench.models.variables import from_tensor, to_tensor
+from workbench.models.variables import check_stays_integer, from_tensor, to_tensor
 
 BATCH_STATS = "batch_stats"
 BATCH_AXIS = "batch"
+DROPOUT = "dropout"
+INTERMEDIATES = "intermediates"
 PERTURBATIONS = "perturbations"
 """Collection of `flax.linen.Module.perturb`, which does nothing without it."""
 
@@ -46,6 +48,7 @@ def from_linen(module: linen.Module, loss: LossFn, example: Any, keeps_state: bo
     state = {path: variable for path, variable in shapes.items() if path[0] != PARAMS}
     state_shapes = _by_name(name_trees, state)
     collections = sorted({path[0] for path in state})
+    immutable = (PARAMS, *init_variables.immutable)
 
     def init(key: jax.Array) -> Tensors:
         tensors = _by_name(name_trees, linen.meta.unbox(init_variables(key)))
@@ -56,7 +59,10 @@ def from_linen(module: linen.Module, loss: LossFn, example: Any, keeps_state: bo
             tensors = tensors | {name: from_tensor(tensors[name], like) for name, like in state_shapes.items()}
         variables = traverse_util.unflatten_dict(jax.tree.map(tensors.__getitem__, name_trees))
         loss_key, default_key, dropout_key = jax.random.split(key, 3)
-        rngs = {"params": default_key, "dropout": dropout_key}  # streams of other names fall back on the first
+        rngs = {PARAMS: default_key, DROPOUT: dropout_key}  # a stream of another name falls back on the first
+        if train:  # but nn.scan would not split it then
+            stream_key = jax.random.fold_in(key, len(rngs) + 1)
+            rngs |= {name: jax.random.fold_in(stream_key, index) for index, name in enumerate(init_variables.streams)}
         method = partial(_call_loss, loss, collections, rngs) if keeps_state else loss
         call = partial(module.apply, variables, batch, loss_key, train, method=method, mutable=mutable, rngs=rngs)
         with nullcontext() if train else linen.intercept_methods(_refuse_dropout):
@@ -70,12 +76,13 @@ def from_linen(module: linen.Module, loss: LossFn, example: Any, keeps_state: bo
         if others and not train:
             # Many modules update a collection whenever it is mutable, and validation must not count on that.
             with suppress(errors.ModifyScopeVariableError):
-                return forward(tensors, batch, key, train, core.DenyList([PARAMS, PERTURBATIONS, *others]))[0], {}
-        mutable = core.DenyList([PARAMS, PERTURBATIONS]) if keeps_state else [BATCH_STATS]
+                return forward(tensors, batch, key, train, core.DenyList((*immutable, *others)))[0], {}
+        mutable = core.DenyList(immutable) if keeps_state else [BATCH_STATS]
         result, updated = forward(tensors, batch, key, train, mutable)
         flat = traverse_util.flatten_dict(linen.meta.unbox(updated))
         written = _by_name(name_trees, {path: variable for path, variable in flat.items() if path in state})
-        for name, variable in written.items():
+        for name, variable in written.items() if keeps_state else ():
+            check_stays_integer(name, state_shapes[name], variable)
             if jnp.shape(variable) != state_shapes[name].shape:
                 raise ConfigError(
                     f"{name} changes its shape in a step, which a run cannot keep; give it its final shape from the "
@@ -120,13 +127,33 @@ def _by_name(name_trees: dict[Path, Any], variables: dict[Path, Any]) -> Tensors
 
 
 class _Initializer:
-    """Function from a key to the variables that last from step to step, by path. What is sown does not."""
+    """Function from a key to the variables that last from step to step, by path. What is sown does not.
+
+    Attributes
+    ----------
+    immutable
+        Collections that are left out, as a plain loop leaves them out.
+    streams
+        Names of the random streams for which the module asks in training, beside ``params`` and ``dropout``.
+    """
 
     def __init__(self, module: linen.Module, loss: LossFn, example: Any, keeps_state: bool) -> None:
         self._module = module
         self._loss = loss
         self._example = example
         self._keeps_state = keeps_state
+        self.immutable = [PERTURBATIONS]
+        self.streams: list[str] = []
+        if not keeps_state:
+            return
+        try:
+            self._survey()
+        except Exception as error:  # what one branch of a cond sows for debugging cannot be collected
+            self.immutable.append(INTERMEDIATES)
+            try:
+                self._survey()
+            except Exception:
+                raise error from error.__cause__
 
     def __call__(self, key: jax.Array) -> dict[Path, Any]:
         if not self._keeps_state:
@@ -134,43 +161,69 @@ class _Initializer:
             if others := sorted({path[0] for path in variables} - {PARAMS, BATCH_STATS}):
                 raise ConfigError(f"the collection {others[0]!r} would be lost; allowed: params and {BATCH_STATS}")
             return variables
-        variables = self._lasting_variables(key, train=False)
-        # An auxiliary head or a running mean may exist only in training.
-        if jax.eval_shape(partial(self._lasting_variables, train=True), key).keys() - variables.keys():
-            return variables | self._lasting_variables(key, train=True)
-        return variables
+        variables = self._all_variables(key, train=False)
+        if self._needs_training_mode:
+            variables |= self._all_variables(key, train=True)
+        return {path: variable for path, variable in variables.items() if path in self._lasting_paths}
+
+    def _survey(self) -> None:
+        in_evaluation, _ = self._watch_init(train=False)
+        in_training, streams = self._watch_init(train=True)
+        self._lasting_paths = in_evaluation | in_training
+        self._needs_training_mode = bool(in_training - in_evaluation)  # as for an auxiliary head
+        self.streams = sorted(streams - {PARAMS, DROPOUT})
+
+    def _watch_init(self, train: bool) -> tuple[set[Path], set[str]]:
+        """Return the paths of the variables that are not sown, and the streams that were asked for."""
+        paths: set[Path] = set()
+        # Under a new axis JAX finds no earlier trace of a module under nn.jit, whose calls could not be watched.
+        trace = jax.make_jaxpr(lambda key: paths.update(self._all_variables(key, train)), axis_env=[(object(), 1)])
+        with _watching_calls() as calls:
+            trace(jax.eval_shape(jax.random.key, 0))
+        lasting = {path for path in paths if (path[0], path[-1]) not in calls.sown and path[0] != INTERMEDIATES}
+        return lasting - {(PARAMS, _PLACEHOLDER)}, calls.streams
+
+    def _all_variables(self, key: jax.Array, train: bool) -> dict[Path, Any]:
+        method = partial(_init_by_loss, self._loss)
+        return self._init(key, train, method=method, mutable=core.DenyList(tuple(self.immutable)))
 
     def _init(self, key: jax.Array, train: bool, **options: Any) -> dict[Path, Any]:
+        example = jax.tree.map(jnp.asarray, self._example)
         # Not module.init, which some models override with other arguments.
-        variables = linen.Module.init(
-            self._module, key, jax.tree.map(jnp.asarray, self._example), key, train, **options
-        )
+        variables = linen.Module.init(self._module, key, example, key, train, **options)
         return traverse_util.flatten_dict(core.unfreeze(variables))
 
-    def _lasting_variables(self, key: jax.Array, train: bool) -> dict[Path, Any]:
-        with _watching_sow() as sown:
-            method = partial(_init_by_loss, self._loss)
-            variables = self._init(key, train, method=method, mutable=core.DenyList(PERTURBATIONS))
-        del variables[PARAMS, _PLACEHOLDER]
-        return {path: variable for path, variable in variables.items() if (path[0], path[-1]) not in sown}
+
+class _Calls(NamedTuple):
+    """Collection and name of all that modules have sown, and the random streams for which they have asked."""
+
+    sown: set[tuple[str, str]]
+    streams: set[str]
 
 
 @contextmanager
-def _watching_sow() -> Iterator[set[tuple[str, str]]]:
-    """Collect collection and name of all that modules sow in this context. Only their bound copies are touched."""
-    sown = set()
+def _watching_calls() -> Iterator[_Calls]:
+    """Collect the `_Calls` of modules in this context. Only their bound copies are touched."""
+    calls = _Calls(sown=set(), streams=set())
 
     def sow(module: linen.Module, col: str, name: str, *args: Any, **kwargs: Any) -> Any:
-        sown.add((col, name))
+        calls.sown.add((col, name))
         return type(module).sow(module, col, name, *args, **kwargs)
 
+    def ask_stream(method: Callable[..., Any], module: linen.Module, name: str = PARAMS) -> Any:
+        calls.streams.add(name)
+        return method(module, name)
+
     def watch(method: Callable[..., Any], args: Any, kwargs: Any, context: Any) -> Any:
-        if context.module.scope is not None:
-            vars(context.module)["sow"] = partial(sow, context.module)
+        module = context.module
+        if module.scope is not None:
+            vars(module)["sow"] = partial(sow, module)
+            vars(module)["make_rng"] = partial(ask_stream, type(module).make_rng, module)
+            vars(module)["has_rng"] = partial(ask_stream, type(module).has_rng, module)
         return method(*args, **kwargs)
 
     with linen.intercept_methods(watch):
-        yield sown
+        yield calls
 
 
 def _init_by_loss(loss: LossFn, bound: linen.Module, *args: Any) -> Any:

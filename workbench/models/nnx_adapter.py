@@ -15,7 +15,7 @@ from workbench.errors import ConfigError
 from workbench.models.adapters import LossFn, ModelAdapter, Tensors
 from workbench.models.dataflow import dependents, fingerprints, trace
 from workbench.models.freezing import summarise_names
-from workbench.models.variables import from_tensor, to_tensor
+from workbench.models.variables import check_stays_integer, from_tensor, to_tensor
 
 Builder = Callable[[jax.Array], tuple[nnx.Module, LossFn]]
 """Function from a key to a new module and its loss."""
@@ -129,7 +129,7 @@ class _ModuleBefore:
     """The arrays and numbers of a module before its forward pass."""
 
     def __init__(self, module: nnx.Module) -> None:
-        self._params = _read_params(module)
+        self._params = _read_values(module)
         self._arrays = _read_arrays(module)
         self._structures = _read_structures(module)
         self._numbers = _read_python_numbers(module)
@@ -149,12 +149,10 @@ class _ModuleBefore:
                 advice = "give it its final shape in __init__, or make it an nnx.Intermediate if no later step needs it"
                 raise _refuse_variable(name, "changes its shape in a step", advice)
         before = self._params | self._arrays
-        after = _read_params(module) | _read_arrays(module)
+        after = _read_values(module) | _read_arrays(module)
         changed = {name: array for name, array in after.items() if before.get(name, array) is not array}
         for name, array in changed.items():
-            dtype = jnp.result_type(before[name])
-            if jnp.issubdtype(dtype, jnp.integer) and jnp.issubdtype(jnp.result_type(array), jnp.inexact):
-                raise _refuse_variable(name, f"begins as {dtype}, and becomes a float", "begin with a float, as 0.0")
+            check_stays_integer(name, before[name], array)
         return changed
 
 
@@ -184,8 +182,10 @@ def _variables_of(module: nnx.Module, *types: type) -> dict[str, Any]:
     return {_name_of(path): variable for path, variable in _paths_of(module, *types).items()}
 
 
-def _read_params(module: nnx.Module) -> Tensors:
-    return {name: variable.get_raw_value() for name, variable in _variables_of(module, nnx.Param).items()}
+def _read_values(module: nnx.Module) -> Tensors:
+    """Return the params and batch statistics by name."""
+    variables = _variables_of(module, nnx.Param, nnx.BatchStat)
+    return {name: variable.get_raw_value() for name, variable in variables.items()}
 
 
 def _holders_of(module: nnx.Module) -> dict[tuple[Any, ...], Any]:

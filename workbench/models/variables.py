@@ -54,3 +54,11 @@ def check_exact(name: str, tensor: np.ndarray, like: Any) -> None:
             f"{name} holds integers of {EXACT_INTEGER_MAX:,} or more, which a run's float32 tensors would round; "
             "keep smaller ones in it, and compute these from them in the forward pass"
         )
+
+
+def check_stays_integer(name: str, before: Any, after: Any) -> None:
+    """Raise `ConfigError` if a step makes a float of an integer variable, which `from_tensor` would round."""
+    dtype = jnp.result_type(before)
+    if jnp.issubdtype(dtype, jnp.integer) and jnp.issubdtype(jnp.result_type(after), jnp.inexact):
+        line = f"{name} begins as {dtype} and becomes a float, which a run cannot keep; begin with a float, as 0.0"
+        raise ConfigError(line, code="conflict", key="model")

@@ -130,30 +130,33 @@ def _choose_form(
     nameless_forms = [partial(_nameless_form, depth) for depth in (1, 4)]
     nameless = next(_trials(optimizer, params, nameless_forms), None)
     on_flat = next(_trials(optimizer, params, [flat_form] if allows_flat else []), None)
-    on_tree = None
-    for trial in _trials(optimizer, params, forms):
-        finds_names = nameless is None or trial.results != nameless.results
-        on_tree = trial if finds_names else on_tree or trial
-        if finds_names:
-            break
-    if on_tree is None:
+    on_trees = list(_trials(optimizer, params, forms))
+    if not on_trees:
         # Without any form that runs, this raises the error of the usual one.
         return (on_flat or _try_optimizer(replace(optimizer, form=forms[0]), params)).optimizer, ""
-    if on_flat is None:
-        return on_tree.optimizer, ""
-    if on_flat.results == on_tree.results:
+    finding_names = (trial for trial in on_trees if nameless is None or trial.results != nameless.results)
+    on_tree = next(finding_names, on_trees[0])
+    if on_flat is not None and on_flat.results == on_tree.results:
         return on_flat.optimizer, ""  # it cannot tell them apart, and keeps the order of its sums
-    differing = [name for name in params if on_flat.results[name] != on_tree.results[name]]
-    if nameless and all(on_flat.results[name] == nameless.results[name] for name in differing):
-        return on_tree.optimizer, MODEL
-    if nameless and all(on_tree.results[name] == nameless.results[name] for name in differing):
+    if on_flat is not None and not _found_beyond(on_tree, on_flat, nameless):
         return on_flat.optimizer, FLAT
+    rivals = [on_flat, *on_trees] if allows_flat else []
+    missed = [name for rival in rivals if rival is not None for name in _found_beyond(rival, on_tree, nameless)]
+    if not missed:
+        return on_tree.optimizer, MODEL if on_flat else ""
     raise ConfigError(
-        f"{optimizer_name(optimizer.setting)} treats {summarise_names(differing):.200} differently in the model's own "
-        f"tree and in a flat dict of dotted names; say which it was written for, by {TREE_KEY}={MODEL} or {FLAT}",
+        f"{optimizer_name(optimizer.setting)} treats {summarise_names(sorted(set(missed))):.200} differently in the "
+        'model\'s own tree and in another form, such as {"params": …} or a flat dict of dotted names; write it for the '
+        f"tree in docs/extend/inner-optimizers.md and set {TREE_KEY}={MODEL}, or set {FLAT} for the flat dict",
         code="conflict",
         key=TREE_KEY,
     )
+
+
+def _found_beyond(trial: _Trial, other: _Trial, nameless: _Trial | None) -> list[str]:
+    """Return the params that a trial treats in a way of its own: not as the other, and not as a nameless tensor."""
+    baseline = nameless.results if nameless else {}
+    return [name for name, result in trial.results.items() if result not in (other.results[name], baseline.get(name))]
 
 
 def _trials(optimizer: OptaxOptimizer, params: Parameters, forms: list[Any]) -> Iterator[_Trial]:
