@@ -14,5 +14,8 @@ def without_callers_mesh() -> Iterator[None]:
     if sharding is None or sharding.get_abstract_mesh().empty:
         yield
         return
-    with sharding.set_mesh(None):
+    import numpy as np
+
+    no_mesh = sharding.Mesh(np.empty((), object), ())  # JAX 0.9 does not take None
+    with sharding.set_mesh(no_mesh):
         yield
