@@ -16,7 +16,9 @@ def test_the_page_names_the_missing_headers(browser, pages, pictures):
                 upstream.request("GET", self.path, headers=headers)
                 response = upstream.getresponse()
                 self.send_response(response.status)
-                self.send_header("Content-Type", response.getheader("Content-Type", ""))
+                for name in ("Content-Type", "Content-Encoding"):
+                    if value := response.getheader(name):
+                        self.send_header(name, value)
                 self.end_headers()
                 self.wfile.write(response.read())
 
