@@ -336,5 +336,6 @@ def test_the_metrics_of_a_script_are_logged(tmp_path):
 
 def test_only_a_new_custom_model_changes_the_numerics():
     stored = small(**{"model.numerics": 2})
-    configs = [small(), stored, stored.set(seed=1), small().set({"model.custom": ""})]
+    built_in = small().set({"model.custom": "", "inner.optimizer": "adamw"})
+    configs = [small(), stored, stored.set(seed=1), built_in]
     assert [config.model.numerics for config in configs] == [4, 2, 2, 2]
