@@ -84,7 +84,8 @@ def test_ratio_of_geometric_means_paired_and_not() -> None:
 
 
 def with_loss(last: float) -> list[Record]:
-    return [evaluated(0.1, 0, 5.5, 1), evaluated(9.0, 60, last, 2)]
+    """The loss falls exponentially, so that its interpolation is exact."""
+    return [evaluated(0.1 + n / 10, n, 5.5 * (last / 5.5) ** (n / 60), n + 1) for n in range(0, 61, 5)]
 
 
 def test_ratio_between_runs_over_seeds(tmp_path: Path) -> None:
@@ -100,8 +101,10 @@ def test_ratio_between_runs_over_seeds(tmp_path: Path) -> None:
     assert ratio.a == pytest.approx(wanted[0]) and ratio.b == pytest.approx(wanted[1])
     assert ratio.method == "paired t" and ratio.low < ratio.ratio < ratio.high and ratio.unreached == (0, 0)
     assert ratio.ratio == pytest.approx(math.exp(np.log(wanted[0]).mean() - np.log(wanted[1]).mean()))
-    assert (ratio.least, ratio.most) == (0, math.inf), "one evaluation at the start and one at the end tell nothing"
-    assert ratio.to_json()["brackets_a"] == [[0, 60]] * 3
+    assert ratio.least < ratio.ratio < ratio.most
+    assert ratio.to_json()["brackets_a"] == [[30, 35], [30, 35], [35, 40]]
+    coarse = efficiency_ratio(sides["a"], sides["b"], 5.4, "merges")
+    assert math.isnan(coarse.ratio) and (coarse.least, coarse.most) == (0, math.inf)
     other = efficiency_ratio(sides["a"][:2], sides["b"], 4.0, "merges")
     assert other.method == "Welch t" and other.to_json()["n_a"] == 2
     none = efficiency_ratio(sides["a"], sides["b"][0], 2.5)

@@ -1,10 +1,9 @@
 from __future__ import annotations
 
-import math
-
 import numpy as np
 import pytest
 
+from tests.analysis.cubics import cubic_reach
 from tests.analysis.runs import CONFIG, evaluated, merged, simulated, step, with_evals
 from workbench.analysis.metrics import validation
 from workbench.analysis.metrics.validation import REACHED, curve_of, processed_at_merges, reached
@@ -42,8 +41,8 @@ def test_a_loss_is_reached_the_first_time_that_it_is_passed() -> None:
     curve = {"loss": np.array([5.0, 3.0, 4.0, 2.0]), **{name: np.array([0, 100, 200, 300]) for name in REACHED}}
     rows = reached(curve, [5.0, 4.0, 3.0, 2.5, 1.9])
     assert [row["brackets"]["merges"] for row in rows] == [[0, 0], [0, 100], [0, 100], [200, 300], None]
-    four, between = (100 * math.log(high / low) / math.log(of) for high, low, of in ((5, 4, 5 / 3), (4, 2.5, 2)))
-    assert [row["merges"] for row in rows] == [0, pytest.approx(four), 100, pytest.approx(200 + between), None]
+    four, between = (cubic_reach(curve["merges"], curve["loss"], target) for target in (4, 2.5))
+    assert [row["merges"] for row in rows] == [0, pytest.approx(four), 100, pytest.approx(between), None]
     assert reached({"loss": np.array([]), **{name: np.array([]) for name in REACHED}}, [1.0])[0]["time_s"] is None
 
 

@@ -8,9 +8,11 @@ import pytest
 import xarray as xr
 
 import workbench as wb
+from tests.analysis.cubics import cubic_reach
 from tests.analysis.run_sets.made_runs import made
-from workbench.analysis.compare.gaps import Contender, TokenCurve, gap_between
+from workbench.analysis.compare.gaps import Contender, gap_between
 from workbench.analysis.compare.standings import comparison_finding
+from workbench.analysis.reach_costs import TokenCurve
 from workbench.sweeps.verdicts import findings, verdicts
 from workbench.views.figure_style import FigureStyle
 from workbench.views.run_sets import differences_of_runs, paired_differences
@@ -95,12 +97,12 @@ def test_no_tokens_are_counted_before_a_fork_or_between_distant_evaluations():
 
 
 def test_a_verdict_and_a_comparison_take_the_same_saving_from_the_runs(tmp_path):
-    losses = {"rda": [6.0, 4.0, 3.0, 2.5, 2.4], "mean": [6.0, 4.0, 3.0, 2.6, 2.5]}
+    losses = {"rda": [6, 4, 3.3, 3, 2.8, 2.6, 2.5, 2.45, 2.4], "mean": [6, 4, 3.3, 3, 2.8, 2.7, 2.6, 2.55, 2.5]}
     paths = [made(tmp_path / rule, curve, merge=rule) for rule, curve in losses.items()]
     runs = wb.open_runs(paths)
-    assert "25 % fewer" in wb.verdict(runs).headline
-    assert comparison_finding(wb.compare(*paths), list(losses)).claim == wb.verdict(paths).headline
-    assert "tokens" not in wb.verdict(runs.assign(val_loss=runs["val_loss"] * 2), better="lower").headline
+    assert "25 %" in wb.verdict(runs).finding.details[0] and "tokens" not in wb.verdict(runs).headline
+    assert comparison_finding(wb.compare(*paths), list(losses))[:2] == wb.verdict(paths).finding[:2]
+    assert not wb.verdict(runs.assign(val_loss=runs["val_loss"] * 2), better="lower").finding.details
 
 
 def test_no_tokens_are_counted_where_the_curves_cross_again():
@@ -110,4 +112,5 @@ def test_no_tokens_are_counted_where_the_curves_cross_again():
     early, late = side(3.0, 2.49, 2.5, 2.5), side(3.0, 2.6, 2.48, 2.4)
     assert gap_between(late, early, paired=True).saving is gap_between(early, late, paired=True).saving is None
     only_longer = side(3.0, 2.8, 2.7, 2.6, 2.5, 2.4)
-    assert gap_between(only_longer, early, paired=True).saving.tokens.middle == pytest.approx(-302, abs=1)
+    saved = cubic_reach([0, 100, 200, 300], [3.0, 2.49, 2.5, 2.5], 2.5) - 400
+    assert gap_between(only_longer, early, paired=True).saving.tokens.middle == pytest.approx(saved)

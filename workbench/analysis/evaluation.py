@@ -17,9 +17,10 @@ import xarray as xr
 from workbench.algorithms.merging import MergeInfo, MergeRow, MergeSettings
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.analysis.coordinates import with_coordinates
+from workbench.analysis.interpolation import first_reach
 from workbench.analysis.metrics.geometry import RECOMPUTED, against_m, by_merge, merge_coords
 from workbench.analysis.metrics.geometry import geometry_of as recorded_geometry
-from workbench.analysis.metrics.validation import efficiency, first_reach, merges_done, skipped_evaluations
+from workbench.analysis.metrics.validation import efficiency, merges_done, skipped_evaluations
 from workbench.analysis.tables import (
     Array,
     RunLike,

@@ -70,6 +70,10 @@ class ConfidenceInterval(NamedTuple):
     high: float
     method: str
 
+    def widen(self, error: float) -> ConfidenceInterval:
+        """Return the interval of a difference with room for an error that all seeds share."""
+        return self._replace(low=self.low - error, high=self.high + error)
+
 
 UNKNOWN = ConfidenceInterval(math.nan, math.nan, math.nan, "none")
 

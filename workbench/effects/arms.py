@@ -12,6 +12,7 @@ import msgspec
 from workbench.algorithms.digest import digest_of_weights
 from workbench.algorithms.flat_tensors import tensors_by_name
 from workbench.algorithms.rng import sub_seed
+from workbench.analysis.metrics.exclusions import describe_exclusion
 from workbench.analysis.run_sets.records import LOSS_GROWTH_MAX
 from workbench.config import RunConfig, registry
 from workbench.config.custom_code.loading import changed_variables, discard_instances
@@ -185,6 +186,7 @@ class ArmTrainer:
             start_digest=start_digest,
             unrestored=self._unrestored or "",
             logged=observer.log.metrics(observer.points),
+            exclusions=sorted(observer.exclusions),
         )
 
 
@@ -224,6 +226,7 @@ class _ArmObserver:
         self.points: list[ArmPoint] = []
         self.log = ArmLog()
         self.part_failures = 0
+        self.exclusions: set[str] = set()
         records = plan.parent.records
         self._first_loss = next((record.value for record in records if record.kind == Kind.EVALUATED), 0.0)
         self._downtimes_ns = [(resume.at_ns, resume.again_ns) for resume in plan.parent.losses]
@@ -277,6 +280,8 @@ class _ArmObserver:
             raise ConfigError(f"the syncer refuses the change at the fork: {record.reason}", code="conflict")
         elif self.points and failure_of(record):
             self.part_failures += 1
+        elif self.points and (line := describe_exclusion(record.kind, record.peer, record.reason, record.detail)):
+            self.exclusions.add(line)
 
     def _note(self, merges: int) -> None:
         while self.points and self.points[-1].merges >= merges:  # the run has returned to a checkpoint

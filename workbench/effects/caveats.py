@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 
 import numpy as np
 
+from workbench.analysis.metrics.exclusions import make_guard_caveat
 from workbench.config.combinations import ALWAYS
 from workbench.effects.design import Design, has_other_merges
 from workbench.effects.store import ARMS, FINISHED, UNCHANGED, ArmCurve, Pair
@@ -58,6 +59,9 @@ def caveats_of(plan: WhatIfPlan, design: Design, measured: MeasuredRun, pairs: M
             f"a merge rule or another part failed in {failing} of the {len(arms)} arms, which can skip rounds or "
             "contributions",
         )
+    if guarded := [arm for arm in arms if arm.exclusions]:
+        lines = [line for arm in guarded for line in arm.exclusions]
+        yield make_guard_caveat(f"{len(guarded)} of the {len(arms)} arms", lines)
     if has_other_merges(plan):
         yield Caveat(
             "other_merges",

@@ -62,7 +62,7 @@ class _Arm:
         return np.asarray(np.interp(merges, self.merges, self.columns[name], left=np.nan, right=np.nan))
 
     def loss_at(self, merges: Array) -> Array:
-        losses = loss_at(merges, self._evaluated_at, self._losses, smooth=True)
+        losses = loss_at(merges, self._evaluated_at, self._losses, logarithmic=False)
         if self.outcome == DIVERGED:
             losses[merges >= self.merges[-1]] = np.inf
         return losses

@@ -10,10 +10,11 @@ import numpy as np
 import xarray as xr
 
 from workbench import display
-from workbench.analysis.compare.gaps import Contender, TokenCurve, gap_between
+from workbench.analysis.compare.gaps import Contender, gap_between
 from workbench.analysis.compare.judge import LAST_LOSS, Criterion, Judge
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.metrics.logged_series import sorted_names
+from workbench.analysis.reach_costs import TokenCurve
 from workbench.analysis.statistics import mean_interval
 from workbench.effects.metric_effect import NO_DIFFERENCE, UNDECIDED, MetricEffect, metric_effect
 from workbench.effects.store import ARMS, CHANGED, FINISHED, OUTDATED_MARK, UNCHANGED

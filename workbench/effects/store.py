@@ -59,6 +59,7 @@ class ArmCurve(msgspec.Struct, omit_defaults=True):
     inputs: dict[str, str] = {}  # as `workbench.training.validity` compares them
     unrestored: str = ""  # why a script's arm was trained from the start of the run, although its fork is late
     logged: dict[str, ArmMetric] = {}  # earlier releases stored none
+    exclusions: list[str] = []  # of learners by guards, since the fork; earlier releases stored none
 
 
 Pair = dict[str, ArmCurve]

@@ -68,6 +68,7 @@ def labelled(
         texts["at_edge"][cell.place] = " ".join(best.at_edge)
         texts["too_short"][cell.place] = _too_short(cell.config, result)
         texts["part_failures"][cell.place] = (result or {}).get("part_failures", "")
+        texts["exclusions"][cell.place] = (result or {}).get("exclusions", "")
     warn_on_access()
     dataset = xr.Dataset(
         {name: (dims, column) for name, column in numbers.items()},

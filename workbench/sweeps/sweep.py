@@ -43,6 +43,7 @@ from workbench.sweeps.arms import ArmsSpec, chosen_arms, split_conditions
 from workbench.sweeps.conditions import ignores_transfer_steps
 from workbench.sweeps.dispatch import train_runs
 from workbench.sweeps.duration import workload_text
+from workbench.sweeps.evaluation_points import align_evaluations
 from workbench.sweeps.inputs import identities_of
 from workbench.sweeps.outdated import OUTDATED_BY, forget_outputs, mark_outdated, outdated_by, stored_runs
 from workbench.sweeps.paper.catalog import adapted, is_study, study_spec
@@ -160,6 +161,11 @@ def sweep(
     small preset, unless you give the sweep ``checkpoint_every``. With ``until.tokens``, the settings ``rounds`` and
     ``inner.decay_steps`` apply only if you give them too. The time of a script, a custom model or custom data cannot be
     estimated in advance, but the progress report soon has it.
+
+    ``eval_every`` is converted for each configuration, so that all plan the same tokens between two evaluations. The
+    shortest such interval counts, rounded to whole merges of all. Faults, slow learners and ``pace=any_step`` move the
+    tokens of a merge, and a cached run keeps its evaluations; verdicts allow for that. Nothing is converted if you
+    sweep ``eval_every``, give it to an arm, or set ``until.loss``.
 
     An arm may set ``quorum = "learners"`` to wait for all learners. It may also have a text ``paper``, which tables
     show beside its results. If every arm chooses a part, such as a codec, an option of the whole sweep like
@@ -406,7 +412,11 @@ def planned(
         trust_command(cell.config.script)
     if study and tune in (None, True):  # the chosen arms may lack some of the study's keys
         spec = spec._replace(tune=used_keys(spec.tune, cells))
-    return SweepPlan(axes, chosen, cells, searches_of(spec.tune, axes, cells, spec.search), spec, study)
+    searches = searches_of(spec.tune, axes, cells, spec.search)  # trials need only their last loss
+    varied = {axis.key for axis in axes}.union(*(arm.settings for arm in spec.arms.values()))
+    if "eval_every" not in varied:
+        cells = align_evaluations(cells)
+    return SweepPlan(axes, chosen, cells, searches, spec, study)
 
 
 def _spec_with(source: Mapping[str, Any] | str | Path, fixed: Mapping[str, Any]) -> SweepSpec:

@@ -85,6 +85,9 @@ class SweepCell(NamedTuple):
     config: RunConfig
     chaos: str = ""
     conditions: Conditions = NO_CONDITIONS
+    # It replaces that of ``config``. Since it follows from the other runs and changes no weights, it is no part of a
+    # run's identity: further values of a sweep outdate nothing.
+    eval_every: int | None = None
 
 
 def full_key(name: str) -> str:
@@ -273,6 +276,7 @@ class RunSpec(NamedTuple):
     identity: str = ""
     conditions: Conditions = NO_CONDITIONS
     array_folders: tuple[str, ...] = ()
+    eval_every: int | None = None  # as in `SweepCell`
 
     @property
     def inputs(self) -> dict[str, str]:
@@ -292,7 +296,9 @@ def order_of(cell: SweepCell, out: Path, identity: str) -> RunSpec:
     needed = toml + command_digest(config.script)
     sources = tuple((digest, source) for digest, source in registry.trusted().items() if digest in needed)
     folders = registry.folders_with_arrays(source for _, source in sources)
-    return RunSpec(str(folder), toml, sources, cell.chaos, identity, cell.conditions, folders)
+    return RunSpec(
+        str(folder), toml, sources, cell.chaos, identity, cell.conditions, folders, eval_every=cell.eval_every
+    )
 
 
 def result_of(order: RunSpec) -> dict[str, Any] | None:
@@ -328,7 +334,10 @@ def _load(order: RunSpec) -> tuple[RunConfig, list[str]]:
     registry.look_in(order.array_folders)
     sources = registry.sources_in(order.toml)
     begin_tracking(sources)  # reading the configuration may execute them
-    return from_toml(order.toml), sources
+    config = from_toml(order.toml)
+    if order.eval_every not in (None, config.eval_every):
+        config = config.set(eval_every=order.eval_every)
+    return config, sources
 
 
 def check_run(
@@ -438,6 +447,7 @@ def result_from(record: RunRecord) -> dict[str, Any]:
     optional = {
         "validation_set": record.validation_set,
         "part_failures": record.part_failures,
+        "exclusions": record.exclusions,
         "logged": without_curves(record.logged),
     }
     return {

@@ -177,9 +177,15 @@ def verdict(
     of the tokens down to the lowest that every run reaches. After a fork, the quarter counts from there. A target is
     left out if a run reached it before the fork, or between evaluations that lie more than 40 % of the tokens apart. A
     side has no entry with fewer than two targets, with failed runs, or if it is not comparable or ends at the same
-    losses. The intervals are not widened for the number of targets, so the sentence rests on ``ratio`` alone. The
-    headline names a value that is not ahead at the end if that interval lies below 1, and it saves at least 5 %. This
-    is a second test, which never changes the winner.
+    losses. The intervals are not widened for the number of targets, so the sentence rests on ``ratio`` alone. If more
+    than half of the targets lie between distant evaluations, there is no ratio, but the caveat ``coarse_curves``. The
+    headline is always about ``variable``, whatever the tokens show.
+
+    Both runs of a pair are read at the places of the rarer evaluations, on a monotone cubic through the logarithm of
+    the loss. Two estimates of the remaining error widen each interval of tokens: how far straight lines would move a
+    side, and how far each run's own evaluations would move the difference. They also widen a verdict on
+    ``tokens_to_loss`` or ``time_to_loss``. One on ``loss_by_tokens`` or ``loss_by_time`` is widened by the change of
+    the loss up to the nearer evaluation. All this needs the runs' folders.
 
     Examples
     --------

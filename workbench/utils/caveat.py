@@ -14,8 +14,8 @@ NOT_COMPARABLE = {
     "before_fork": "The last loss of a run, or the chosen place or target loss, lies in the past that two runs share.",
     "other_lengths": "The configurations differ only in their length, so a lead at one point is that of the learning "
     "rate schedule.",
-    "distant_evaluations": "The loss at the [point of comparison](../analyse/sweeps.md#the-point-of-comparison) is "
-    "interpolated, and may be off by more than the difference and its seed noise.",
+    "distant_evaluations": "The loss at the [point of comparison](../analyse/sweeps.md#the-point-of-comparison), or "
+    "the cost of reaching a loss, is interpolated, and may be off by more than the difference and its seed noise.",
 }
 OF_COMPARISONS = {
     "outdated": "An input of a [stored result](../analyse/sweeps.md#cached-runs) has changed, or is unknown.",
@@ -25,6 +25,9 @@ OF_COMPARISONS = {
     "unfinished": "Some runs were stopped, were cut off, or are still running.",
     "part_failed": "A merge rule or another part [failed](../extend/extending.md#failures) at times in a run "
     "that went on, so the result may include skipped rounds or contributions.",
+    "guard_excluded": "A [guard](../design/protocol.md#guards) refused contributions of a learner, or put it in "
+    "quarantine. If that learner was honest, the result includes the loss of its data; `guard_norm=0` switches the "
+    "norm guard off.",
     "incomparable": "The configurations were trained on different corpora.",
     "confounded": "The runs of a `verdict` differ in further settings, apart from learning rates and what a sweep, "
     "method or budget sets.",
@@ -43,6 +46,8 @@ OF_COMPARISONS = {
     "count as one: they draw only durations.",
     "unequal_tokens": "The configurations' token counts differ by more than 2 %, or those of an effect's arms "
     "by more than 10 % after a change of settings.",
+    "coarse_curves": "The evaluations lie too far apart for a [token ratio](../analyse/sweeps.md#sample-efficiency). "
+    "The final losses still compare.",
     "not_data_parallel": "`compare` met a run with one learner, which is no "
     "[baseline](../train/runs.md#a-fair-baseline).",
     "untuned": "A learning rate was not tuned separately for each configuration.",

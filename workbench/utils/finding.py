@@ -13,7 +13,8 @@ class SavingCurve(NamedTuple):
 
     name, against: the side that saves, and the best value, the parent or the unchanged arm
     target_loss: the targets, (target,), falling
-    tokens, low, high: the mean saving and its interval, (target,); the interval is NaN with one seed
+    tokens, low, high: the mean saving and its interval, (target,). The interval includes the error of reading
+        between evaluations, and is NaN with one seed.
     ratio, ratio_low, ratio_high: the geometric mean over all targets of the tokens of ``name`` over those of
         ``against``, and its interval. Only this one interval is tested, since one of many would exclude 0 by chance.
         An effect counts the tokens from its fork.
@@ -69,7 +70,7 @@ class Finding(NamedTuple):
     not_comparable: code of the caveat for which there is no winner; "" if the sides compare
     proviso: code of the caveat that qualifies the claim itself, if any
     tokens_saved: the saving of each other side against the best, or of a what-if against its parent; none for sides
-        with failures
+        with failures, with coarse curves, or whose tokens differ because of their faults
     """
 
     claim: str

@@ -36,7 +36,7 @@ def test_a_comparison_sets_the_best_against_the_runner_up_as_a_verdict_does(path
     answer, comparison = wb.verdict(paths), wb.compare(*paths)
     assert answer.between == ("mean", "rda") and comparison.contest[:2] == (1, 2)
     assert comparison.contest.difference[:3] == pytest.approx((answer.difference, answer.low, answer.high))
-    assert [caveat.code for caveat in answer.caveats] == ["too_short", "within_seed_noise", "untuned"]
+    assert [caveat.code for caveat in answer.caveats] == ["too_short", "within_seed_noise", "coarse_curves", "untuned"]
     assert comparison.caveats == answer.caveats
     finding = comparison_finding(comparison, cards.names_of(comparison, list(map(str, paths))))
     assert (finding.claim, finding.details) == (answer.headline, answer.finding.details)
@@ -57,7 +57,11 @@ def test_every_surface_has_the_caveats_that_its_finding_does_not_state(
         answers_html([wb.verdict(paths).finding]),
     ]
     for surface in surfaces:
-        assert [code for code, text in comparison.caveats if text[:30] in surface] == ["too_short", "untuned"]
+        assert [code for code, text in comparison.caveats if text[:30] in surface] == [
+            "too_short",
+            "coarse_curves",
+            "untuned",
+        ]
         assert wb.verdict(paths).headline in surface
 
 
@@ -76,7 +80,7 @@ def test_a_grid_of_learning_rates_counts_as_tuning_in_a_comparison(tmp_path: Pat
     losses = {0.1: 3.0, 0.2: 2.0, 0.4: 2.5}
     runs = [made(tmp_path / f"r{rate}", [6.0, loss], outer_rate=rate) for rate, loss in losses.items()]
     for some, codes in ((runs, {"within_seed_noise"}), (runs[:2], {"within_seed_noise", "grid_edge"})):
-        assert set(dict(wb.compare(*some).caveats)) == set(dict(wb.verdict(some).caveats)) == codes
+        assert set(dict(wb.compare(*some).caveats)) == set(dict(wb.verdict(some).caveats)) == {*codes, "coarse_curves"}
 
 
 @pytest.mark.parametrize(

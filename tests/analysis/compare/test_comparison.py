@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import math
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -9,6 +8,7 @@ import numpy as np
 import pytest
 
 import workbench as wb
+from tests.analysis.cubics import cubic_reach
 from tests.analysis.runs import CONFIG, began, ended, evaluated, joined, merged, rec, step
 from tests.analysis.tapes import taped
 from tests.importers.dialects import EVENTS_MAP, events, write
@@ -55,7 +55,7 @@ def test_two_runs_side_by_side(tmp_path: Path) -> None:
     assert comparison.differences["val_loss_last"] == [0.0, 1.0] and comparison.figures[1]["val_loss_last"] == 3.0
     assert comparison.curves["merges"].values.tolist() == [0, 1, 2]
     assert comparison.curves["difference"].values.tolist() == [[0, 0, 0], [0, 0, 1]]
-    assert comparison.reached[0]["merges"] == [pytest.approx(1 + math.log(4 / 3) / math.log(2)), 2]
+    assert comparison.reached[0]["merges"] == [pytest.approx(cubic_reach([0, 1, 2], [6.0, 4, 2], 3)), 2]
     assert comparison.reached[0]["brackets"]["time_s"] == [[1.5, 2.5]] * 2
     assert comparison.reached[1]["time_s"] == [
         None,

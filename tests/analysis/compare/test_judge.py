@@ -7,8 +7,7 @@ import xarray as xr
 from workbench.analysis.compare.findings import Wording, ranking
 from workbench.analysis.compare.judge import Criterion, Judge
 from workbench.analysis.compare.sides import Side, SideRun
-from workbench.analysis.interpolation import loss_at
-from workbench.analysis.metrics.validation import first_reach
+from workbench.analysis.interpolation import first_reach, loss_at
 from workbench.analysis.run_sets.records import RunRecord
 
 
@@ -61,6 +60,15 @@ def test_a_longer_run_does_not_win_against_the_what_if_of_another(header):
     assert judge.point.place == 1000
 
 
+@pytest.mark.parametrize("fault", ["chaos", "faults.scenario", "faults.added"])
+def test_tokens_that_a_fault_costs_count_unless_another_setting_changes_them(fault):
+    base = side("base", settings={fault: "", "period": 4})
+    killed = side("kill", 800, settings={fault: "kill", "period": 4})
+    assert judged(base, killed).rule("base", "kill").gap.is_won("lower")
+    assert judged(base, killed, side("as long", settings={fault: "", "period": 8})).point is None
+    assert judged(killed, side("longer", 2000, settings={fault: "", "period": 8})).point.place == 800
+
+
 def test_a_budget_that_the_rounds_did_not_reach_does_not_count():
     sides = [side(str(tokens), tokens, settings={"until.tokens": 9000, "rounds": 10}) for tokens in (1000, 2000)]
     for each in sides:
@@ -101,7 +109,7 @@ def test_one_model_and_seed_must_start_from_equal_weights(header, settings, refu
 
 
 def test_a_side_that_is_not_comparable_is_neither_ahead_nor_behind():
-    finding = ranking(judged(side("a"), side("b", shift=1), side("c", shift=2, validation_set="other")), Wording())
+    finding = ranking(judged(side("a"), side("b", shift=0.1), side("c", shift=2, validation_set="other")), Wording())
     assert (finding.leading, finding.behind, list(dict(finding.caveats))) == (("a",), ("b",), ["validation_sets"])
 
 

@@ -7,9 +7,10 @@ import xarray as xr
 
 import workbench as wb
 from workbench.analysis.compare.findings import Wording, ranking
-from workbench.analysis.compare.gaps import Contender, TokenCurve, gap_between
+from workbench.analysis.compare.gaps import Contender, gap_between
 from workbench.analysis.compare.judge import Criterion, Judge
 from workbench.analysis.compare.sides import Side, SideRun
+from workbench.analysis.reach_costs import TokenCurve
 from workbench.analysis.run_sets.records import RunRecord
 
 TOKENS = np.linspace(0, 1000, 101)
@@ -50,12 +51,12 @@ def side(name, speeds, offsets):
     return Side(name, name, xr.Dataset({"val_loss": ("seed", [run.value for run in runs])}), runs)
 
 
-@pytest.mark.parametrize(("speeds", "is_named"), [(SPEEDS, True), ([0.71] * 3, False), ([0.7, 0.7, 1.4], False)])
-def test_a_tie_names_a_clear_lead_on_the_way_and_stays_a_tie(speeds, is_named):
+@pytest.mark.parametrize("speeds", [SPEEDS, [0.71] * 3, [0.7, 0.7, 1.4]])
+def test_a_lead_on_the_way_does_not_change_the_headline_of_a_tie(speeds):
     sides = [side("fast", speeds, [0.002, -0.001, 0.001]), side("slow", [0.7] * 3, [0.0] * 3)]
     finding = ranking(Judge(sides, Criterion()), Wording())
     assert (finding.leading, finding.behind) == (("slow", "fast"), ())
-    assert ("%" in finding.claim) == is_named
+    assert "%" not in finding.claim
     (saved,) = finding.to_json()["tokens_saved"]
     assert (saved["name"], saved["against"]) == ("fast", "slow") and min(saved["tokens"]) > 0
     (band,) = wb.views.tokens_saved(finding).traverse(specs=[hv.Area])

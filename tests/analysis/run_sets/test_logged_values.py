@@ -122,7 +122,7 @@ def test_a_longer_run_is_cut_as_for_the_loss(parent, tmp_path):
     of_loss = wb.verdict(runs, between=("a", "b"))
     of_metric = wb.verdict(runs, "validation_total", between=("a", "b"))
     assert of_metric.difference == pytest.approx(of_loss.difference, rel=1e-4)
-    assert dict(of_metric.caveats).keys() == dict(of_loss.caveats).keys()
+    assert dict(of_metric.caveats).keys() == dict(of_loss.caveats).keys() - {"coarse_curves"}
     assert "uncut" in dict(wb.verdict(runs, "total").caveats)
     runs["validation_set"][0] = "other"
     assert wb.verdict(runs, DOMAIN).finding.not_comparable == "validation_sets"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 import shutil
 import tarfile
 from pathlib import Path
@@ -16,6 +15,7 @@ import pytest
 import xarray as xr
 
 import workbench as wb
+from tests.analysis.cubics import cubic_loss, cubic_reach
 from tests.analysis.run_sets.made_runs import LONG_ENOUGH, made, manifest
 from tests.tapes import DEMO
 from workbench.analysis.run_sets import reading
@@ -71,13 +71,13 @@ def test_curves_have_the_measured_losses_and_end_with_their_runs(runs: xr.Datase
     assert first["loss_by_tokens"].to_pandas().loc["rda"].to_dict() == pytest.approx({0: 6, 100: 3, 200: 2, 300: 1.9})
     np.testing.assert_array_equal(first["loss_by_tokens"].sel(merge="mean"), [6, 4, 3, np.nan])
     by_time = first["loss_by_time"].sel(time_s=[10, 20, 40])
-    np.testing.assert_allclose(by_time.sel(merge="mean"), [math.sqrt(6 * 4), 4, 3])
+    np.testing.assert_allclose(by_time.sel(merge="mean"), [cubic_loss([0, 20, 40], LOSSES["mean", 0], 10), 4, 3])
     np.testing.assert_array_equal(by_time.sel(merge="rda"), [3, 2, np.nan])
 
 
 def test_the_cost_of_a_loss_is_nan_where_it_was_not_reached(folder: Path, runs: xr.Dataset) -> None:
     costs = runs.sel(target_loss=2.5, seed=0)
-    share = math.log(3 / 2.5) / math.log(3 / 2)
+    share = cubic_reach(range(4), LOSSES["rda", 0], 2.5) - 1
     assert costs["tokens_to_loss"].sel(merge="rda") == pytest.approx(100 + 100 * share)
     assert costs["time_to_loss"].sel(merge="rda") == pytest.approx(10 + 10 * share)
     assert costs["tokens_to_loss"].sel(merge="mean").isnull()

@@ -14,6 +14,7 @@ from workbench.analysis.compare.injected_faults import (
     WITHOUT,
 )
 from workbench.analysis.compare.settings import SCRIPT_FILES, SEEDS, WITHIN
+from workbench.analysis.metrics.exclusions import make_guard_caveat
 from workbench.analysis.run_sets.curves import COSTS, CURVES
 from workbench.analysis.run_sets.grid import DERIVED, INCIDENTAL, SWEPT
 from workbench.analysis.run_sets.labels import renamed_settings
@@ -80,6 +81,7 @@ def caveats_between(sides: Sides, variable: str) -> Iterator[Caveat]:
     """Yield the caveats that the runs of two sides show, whichever settings differ."""
     yield from _left_out(sides, variable)
     yield from _part_failures(sides)
+    yield from _exclusions(sides)
     yield from _emulated(sides)
     table = next(iter(sides.values()))
     if variable not in ("tokens", *AT_EQUAL_PLACES) and not variable.endswith(tuple(SUFFIXES.values())):
@@ -142,6 +144,16 @@ def _part_failures(sides: Sides) -> Iterator[Caveat]:
                 f"a merge rule or another part of {value} failed in {seeds} of {side.sizes['seed']} seeds, which can "
                 "skip rounds or contributions; workbench inspect shows the error",
             )
+
+
+def _exclusions(sides: Sides) -> Iterator[Caveat]:
+    """Yield a caveat for each side in which a guard kept a learner out of merges; a failed run has its own."""
+    for value, side in sides.items():
+        if not (texts := _texts(side, "exclusions")):
+            continue
+        if seeds := _seeds_with(side["exclusions"].isin(sorted(texts)) & ~side["outcome"].isin(FAILURES)):
+            lines = [line for text in texts for line in text.splitlines()]
+            yield make_guard_caveat(f"{seeds} of {side.sizes['seed']} seeds of {value}", lines)
 
 
 def _too_short(sides: Sides) -> Iterator[Caveat]:

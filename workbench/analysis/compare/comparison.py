@@ -38,14 +38,13 @@ from workbench.analysis.compare.settings import (
     settings_of,
 )
 from workbench.analysis.compare.sides import Side
-from workbench.analysis.interpolation import evaluations_around, loss_at
+from workbench.analysis.interpolation import evaluations_around, first_reach, loss_at
 from workbench.analysis.metrics.validation import (
     MEANINGS,
     approximation_mark,
     bracket,
     check_axis,
     efficiencies_of,
-    first_reach,
 )
 from workbench.analysis.statistics import PAIRED
 from workbench.analysis.tables import (
@@ -300,7 +299,7 @@ def _caveats(comparison: Comparison, tapes: Sequence[xr.DataTree], rulings: Sequ
             yield Caveat("approximate", f"the losses of {label} that were measured after the run are {mark}")
     if NOT_DATA_PARALLEL in comparison.cautions:
         yield Caveat("not_data_parallel", NOT_DATA_PARALLEL)
-    grave = {"failed_seeds", "emulated", *NOT_COMPARABLE}
+    grave = {"failed_seeds", "emulated", "guard_excluded", *NOT_COMPARABLE}
     if len(comparison.groups) > 1:
         yield from rulings[0].caveats
     else:

@@ -27,6 +27,7 @@ PROVISOS = {
 ONE_SEED = "With only one seed, a small difference may be seed noise."
 CUT_SHORT = "The shortest run ends at that point; the learning rate of the others may have decayed less by then."
 FROM_CURVES = "Tokens to reach a loss are read from the curves, which the learning rate schedule shapes."
+LOST_TOKENS = "The tokens that a fault costs are part of its effect; set until.tokens to compare at equal tokens."
 NO_DIRECTION = "No side is called better, since it is not known whether lower or higher is."
 DETAILS_MAX = 4
 """Most pairs whose numbers a finding gives."""
@@ -74,7 +75,7 @@ def ranking(judge: Judge, wording: Wording, labels: Sequence[Any] = ()) -> Findi
     if standing:
         proviso = f" ({PROVISOS[code]})" if code else ""
         margin = f": {_margin(leads[0], wording, len(sides) > 2)}" if leads else ""
-        claim = f"{wording.setting} {standing}{proviso}{margin}{_lead_on_the_way(won, tied)}.".lstrip()
+        claim = f"{wording.setting} {standing}{proviso}{margin}.".lstrip()
         if leads:
             claim = f"{claim} {_sentence_case(other_cause(judge, best.label, leads[0].second.label))}".rstrip()
     elif refusal := next(filter(None, (ruling.refusal for ruling in rulings)), None):
@@ -94,13 +95,17 @@ def ranking(judge: Judge, wording: Wording, labels: Sequence[Any] = ()) -> Findi
     details += _on_the_way(measured[:DETAILS_MAX])
     if refused := [ruling.gap for ruling in rulings if ruling.refusal]:
         details.append(f"Not comparable with {best.name}: {_names(refused)}.")
+    faults_cost_tokens = any(gap.faults_cost_tokens for gap in measured)
     has_tokens = any(gap.saving or gap.tokens_saved for gap in measured)
     remarks = (
         _basis(measured, judge),
         FROM_CURVES if has_tokens else "",
         CUT_SHORT if judge.point else "",
+        LOST_TOKENS if faults_cost_tokens else "",
         wording.remark,
     )
+    if faults_cost_tokens:
+        caveats = unstated(caveats, "unequal_tokens")
     return Finding(
         _sentence_case(claim),
         tuple(details),
@@ -143,10 +148,7 @@ def change_finding(judge: Judge, conditions: tuple[str, str], unit: str) -> Find
     size = f"{two_digits(abs(change))} {unit} {direction} than" if change else "the same as"
     clauses = list(_side_effects(gap))
     if "unequal_tokens" in dict(caveats) and gap.second.tokens and not judge.point:
-        share = gap.first.tokens / gap.second.tokens - 1
-        clauses.insert(
-            0, f"trains on {two_digits(100 * abs(share))} % {'more' if share > 0 else 'fewer'} tokens in all"
-        )
+        clauses.insert(0, _total_tokens_text(gap))
     if gap.saving is not None:
         clauses.insert(0, _saving_text(gap.saving))
     details = [f"That run {listed(clauses)}."] if clauses else []
@@ -214,12 +216,10 @@ def _standing(judge: Judge, best: Contender, won: Sequence[Gap], tied: Sequence[
 
 
 def _margin(gap: Gap, wording: Wording, needs_names: bool) -> str:
-    """Return the size of a lead: in tokens if their interval agrees that there is one, else in the compared figure."""
-    subject, than = (gap.first.name, f" than {gap.second.name}") if needs_names else ("it", "")
-    saving = gap.saving
-    if saving is None or saving.share < 0 or saving.tokens.low <= 0:
-        return f"{subject} {_difference_text(gap, wording, than)}"
-    return f"{subject} needs {two_digits(100 * saving.share)} % fewer tokens{than} to reach a loss of {saving.loss:g}"
+    """Return the size of a lead, always in the figure that was asked about."""
+    if needs_names:
+        return f"{gap.first.name} {_difference_text(gap, wording, f' than {gap.second.name}')}"
+    return f"it {_difference_text(gap, wording)}"
 
 
 def _size(interval: ConfidenceInterval) -> str:
@@ -235,18 +235,13 @@ def _difference_text(gap: Gap, wording: Wording, than: str = "") -> str:
 
 def _saving_text(saving: TokenSaving) -> str:
     direction = "fewer" if saving.share > 0 else "more"
-    return f"needs {_size(saving.tokens)} {direction} tokens to reach a loss of {saving.loss:g}"
+    share = two_digits(100 * abs(saving.share))
+    return f"needs {_size(saving.tokens)} {direction} tokens ({share} %) to reach a loss of {saving.loss:g}"
 
 
-def _lead_on_the_way(won: Sequence[Gap], tied: Sequence[Gap]) -> str:
-    """Return a clause on the largest clear saving of a side that is not ahead at the end; "" if there is none."""
-    curves = [gap.tokens_saved.swapped() for gap in (*won, *tied) if gap.tokens_saved]
-    curves += [gap.tokens_saved for gap in tied if gap.tokens_saved]
-    leads = [curve for curve in curves if curve.ratio_high < 1 and curve.ratio <= 1 - NOTICEABLE]
-    if not leads:
-        return ""
-    lead = min(leads, key=lambda curve: curve.ratio)
-    return f"; on the way, {lead.name} needs {two_digits(100 * (1 - lead.ratio))} % fewer tokens than {lead.against}"
+def _total_tokens_text(gap: Gap) -> str:
+    share = gap.first.tokens / gap.second.tokens - 1
+    return f"trains on {two_digits(100 * abs(share))} % {'more' if share > 0 else 'fewer'} tokens in all"
 
 
 def _on_the_way(gaps: Sequence[Gap]) -> Iterator[str]:
@@ -280,6 +275,8 @@ def _clauses(gap: Gap, wording: Wording) -> Iterator[str]:
         yield _difference_text(gap, wording)
     if gap.saving is not None and not _is_tie(gap):
         yield _saving_text(gap.saving)
+    if gap.faults_cost_tokens:
+        yield _total_tokens_text(gap)
     yield from _side_effects(gap)
 
 

@@ -4,23 +4,21 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from statistics import fmean, geometric_mean
+from statistics import fmean
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from workbench.analysis.interpolation import loss_at
-from workbench.analysis.metrics.validation import first_reach
+from workbench.analysis.reach_costs import SideCurves, TokenCurve, align_curves, read_costs
 from workbench.analysis.statistics import (
     PAIRED,
     UNKNOWN,
     ConfidenceInterval,
-    log_ratio,
     mean_difference,
     t_power,
     t_quantile,
 )
-from workbench.analysis.tables import Array
 from workbench.utils.finding import SavingCurve
 
 SEEDS_SUGGESTED_MAX = 1000
@@ -28,30 +26,12 @@ POWER = 0.8
 """Chance with which the suggested number of seeds decides."""
 ROUNDING_SHARE_MAX = 0.2
 """Most that rounding adds to a target loss, as a share of the difference between the sides."""
-BRACKET_SHARE_MAX = 0.4
-"""Largest distance between the evaluations around a target loss, as a share of the tokens up to the later one."""
 SKIPPED_SHARE = 0.25
 """Share of the tokens whose losses are no targets: the first fall of the loss would take up most of their range."""
 TARGETS_MIN = 6
 """Fewest round losses that span the range of targets."""
-
-
-class TokenCurve(NamedTuple):
-    """The validation loss of a run and its processed tokens, both (evaluation,)."""
-
-    loss: Array
-    tokens: Array
-
-    @classmethod
-    def of(cls, columns: Mapping[str, Any]) -> TokenCurve:
-        """Return the curve in the columns ``loss`` and ``tokens_processed``; it is empty without them."""
-        loss, tokens = (np.asarray(columns.get(name, ()), float) for name in ("loss", "tokens_processed"))
-        order = np.argsort(tokens, kind="stable")
-        return cls(loss[order], tokens[order])
-
-
-SideCurves = Sequence[Sequence[Sequence[TokenCurve]]]
-"""Curves by side, seed and run."""
+COARSE_SHARE_MAX = 0.5
+"""Largest share of the targets that may lie between distant evaluations; the rest would stand for too little."""
 
 
 class Contender(NamedTuple):
@@ -93,6 +73,9 @@ class Gap(NamedTuple):
     level: float = 0.95
     saving: TokenSaving | None = None  # near the end
     tokens_saved: SavingCurve | None = None  # on the way
+    is_coarse: bool = False  # whether ``tokens_saved`` is missing because the evaluations lie too far apart
+    faults_cost_tokens: bool = False  # whether only faults differ, and the ends compare at unequal tokens
+    reading_error: float = 0.0  # the part of the difference's interval that more seeds would not narrow
 
     def is_won(self, better: str) -> bool:
         """Return whether the first side is ``lower`` or ``higher`` beyond seed noise.
@@ -104,11 +87,13 @@ class Gap(NamedTuple):
     def seeds_needed(self) -> int | None:
         """Return the paired seeds that decide this difference with `POWER`; None if too many or unknown."""
         middle, _, high, method = self.difference
-        if method != PAIRED or not middle:
+        if method != PAIRED or abs(middle) <= self.reading_error:
             return None
-        deviation = (high - middle) / t_quantile(self.seeds - 1, self.level) * math.sqrt(self.seeds)
+        deviation = (
+            (high - middle - self.reading_error) / t_quantile(self.seeds - 1, self.level) * math.sqrt(self.seeds)
+        )
         for count in range(self.seeds + 1, SEEDS_SUGGESTED_MAX + 1):
-            if not deviation or t_power(abs(middle) / deviation, count, self.level) >= POWER:
+            if deviation <= 0 or t_power((abs(middle) - self.reading_error) / deviation, count, self.level) >= POWER:
                 return count
         return None
 
@@ -125,42 +110,55 @@ def gap_between(
     mine, theirs = ([side.values[seed] for seed in seeds] for side, seeds in sides)
     difference = mean_difference(mine, theirs, paired=paired, level=level)
     curves = [[side.curves.get(seed, ()) for seed in seeds] for side, seeds in sides]
-    has_curves = all(side and all(side) for side in curves)
-    saving = _saving(curves, difference.middle, paired, level, fork_tokens) if has_curves else None
-    tokens_saved = None
-    if has_curves and not (first.failed or second.failed):  # a figure of the lucky seeds would flatter their side
-        tokens_saved = _saving_curve((first.name, second.name), curves, paired, level, fork_tokens)
-    return Gap(first, second, difference, min(len(mine), len(theirs)), level, saving, tokens_saved)
+    gap = Gap(first, second, difference, seeds=min(len(mine), len(theirs)), level=level)
+    runs = [curve for side in curves for seed in side for curve in seed]
+    if not all(side and all(side) for side in curves) or not all(len(curve.tokens) for curve in runs):
+        return gap
+    start = max(fork_tokens, *(curve.tokens[0] for curve in runs))
+    gap = gap._replace(saving=_saving(curves, difference.middle, paired, level, start))
+    if first.failed or second.failed:  # a figure of the lucky seeds would flatter their side
+        return gap
+    return _add_saving_curve(gap, curves, paired, start)
 
 
-def _saving_curve(
-    names: tuple[str, str], curves: SideCurves, paired: bool, level: float, fork_tokens: float
-) -> SavingCurve | None:
-    """Return the first side's saving at the targets that every run is measured to reach; None for fewer than two."""
-    targets = _targets(curves, fork_tokens)
+def _add_saving_curve(gap: Gap, curves: SideCurves, paired: bool, start: float) -> Gap:
+    """Add the first side's saving at the targets that every run is measured to reach after ``start`` tokens."""
+    targets = _targets(align_curves(curves, paired=paired), start)
     if len(targets) < 2:
-        return None
-    mine, theirs = (np.array([_tokens_by_seed(target, side, fork_tokens) for target in targets]) for side in curves)
-    kept = np.flatnonzero((mine > 0).all(1) & (theirs > 0).all(1))  # NaN where a run was not measured
-    if len(kept) < 2:
-        return None
-    if not any(np.ptp(side[kept], axis=1).any() for side in (mine, theirs)):  # equal seeds are one sample
-        mine = mine[:, :1]
-        theirs = theirs[:, :1]
-    intervals = (mean_difference(theirs[row], mine[row], paired=paired, level=level) for row in kept)
-    tokens, low, high, _ = zip(*intervals, strict=True)
-    typical = [list(map(geometric_mean, side[kept].T)) for side in (mine, theirs)]
-    ratio = log_ratio(typical[0], typical[1], paired=paired, level=level)
-    return SavingCurve(*names, tuple(targets[row] for row in kept), tokens, low, high, *ratio[:3], level)
+        return gap
+    costs = read_costs(curves, targets, paired=paired)
+    is_reached = costs.is_reached_after(start)
+    if is_reached.sum() < 2:
+        return gap
+    kept = np.flatnonzero(is_reached & ~costs.is_coarse)
+    if len(kept) < 2 or costs.is_coarse[is_reached].mean() > COARSE_SHARE_MAX:
+        return gap._replace(saving=None, is_coarse=True)
+    costs = costs.select(kept)
+    if not any(np.ptp(side.cost, axis=1).any() for side in (costs.first, costs.second)):
+        costs = costs.select(np.s_[:, :1])  # equal seeds are one sample
+    tokens, low, high, _ = zip(*costs.savings(gap.level), strict=True)
+    ratio = costs.ratio(gap.level)
+    tokens_saved = SavingCurve(
+        name=gap.first.name,
+        against=gap.second.name,
+        target_loss=tuple(targets[row] for row in kept),
+        tokens=tokens,
+        low=low,
+        high=high,
+        ratio=ratio.middle,
+        ratio_low=ratio.low,
+        ratio_high=ratio.high,
+        level=gap.level,
+    )
+    return gap._replace(tokens_saved=tokens_saved)
 
 
-def _targets(curves: SideCurves, fork_tokens: float) -> list[float]:
+def _targets(curves: SideCurves, start: float) -> list[float]:
     """Return round losses, from the worse side's after the `SKIPPED_SHARE` down to the lowest that all runs reach."""
     sides = [[curve for seed in side for curve in seed] for side in curves]
     runs = [curve for side in sides for curve in side]
-    if not all(len(curve.loss) and np.isfinite(curve).all() for curve in runs):
+    if not all(np.isfinite(curve).all() for curve in runs):
         return []
-    start = max(fork_tokens, *(curve.tokens[0] for curve in runs))
     end = min(curve.tokens[-1] for curve in runs)
     if end <= start:
         return []
@@ -185,34 +183,29 @@ def _round_losses(highest: float, lowest: float) -> list[float]:
     return [round(multiple * step, decimals) for multiple in multiples]
 
 
-def _tokens_by_seed(target: float, side: Sequence[Sequence[TokenCurve]], fork_tokens: float) -> list[float]:
-    return [fmean(_tokens_to(target, curve, fork_tokens) for curve in seed) for seed in side]
-
-
-def _saving(
-    curves: SideCurves, difference: float, paired: bool, level: float, fork_tokens: float
-) -> TokenSaving | None:
+def _saving(curves: SideCurves, difference: float, paired: bool, level: float, start: float) -> TokenSaving | None:
     """Return the first side's saving at the highest last loss of any run."""
-    last = [curve.loss[-1] if len(curve.loss) else math.nan for side in curves for seed in side for curve in seed]
+    last = [curve.loss[-1] for side in curves for seed in side for curve in seed]
     if not all(0 < loss < math.inf for loss in last):
         return None
     target = _rounded_up(max(last), ROUNDING_SHARE_MAX * abs(difference))
-    mine, theirs = (_tokens_by_seed(target, side, fork_tokens) for side in curves)
-    if not np.isfinite([*mine, *theirs]).all():
+    costs = read_costs(curves, [target], paired=paired)
+    if costs.is_coarse.item() or not costs.is_reached_after(start).item():
         return None
-    saved = mean_difference(theirs, mine, paired=paired, level=level)
+    (saved,) = costs.savings(level)
+    if math.isnan(saved.low) and abs(saved.middle) <= costs.reading_error().item():  # no interval would show it
+        return None
     # If the side that reached the target first is behind later on, a slightly different target would say the opposite.
     if abs(saved.middle) < 1 or saved.middle * _difference_at_equal_tokens(curves) > 0:
         return None
-    return TokenSaving(target, saved, saved.middle / fmean(theirs))
+    return TokenSaving(target, saved, saved.middle / float(costs.second.cost.mean()))
 
 
 def _difference_at_equal_tokens(curves: SideCurves) -> float:
     """Return the first side's mean loss minus the second's, after the most tokens that every run has processed."""
     tokens = min(curve.tokens[-1:] for side in curves for seed in side for curve in seed)
     mine, theirs = (
-        fmean(fmean(loss_at(tokens, curve.tokens, curve.loss, smooth=True)[0] for curve in seed) for seed in side)
-        for side in curves
+        fmean(fmean(loss_at(tokens, curve.tokens, curve.loss)[0] for curve in seed) for seed in side) for side in curves
     )
     return mine - theirs
 
@@ -230,10 +223,3 @@ def _rounded_up(loss: float, slack: float) -> float:
         if target - loss <= slack:
             break
     return target
-
-
-def _tokens_to(target: float, curve: TokenCurve, fork_tokens: float) -> float:
-    """Return the tokens at which a run reached a loss; NaN before the fork, or between evaluations too far apart."""
-    reach = first_reach(curve.loss, curve.tokens, target)
-    is_measured = reach.by > curve.tokens[0] and reach.by - reach.after <= BRACKET_SHARE_MAX * reach.by
-    return float(reach) if is_measured and reach > fork_tokens else math.nan

@@ -153,8 +153,8 @@ def with_injected_faults(
     earlier: list[tuple[_RunFaults, Settings]] = []
     for position in sorted(runs, key=lambda position: _distance_from_plan(runs[position])):
         if runs[position].lineage and (keys := _fault_keys(runs[position], earlier)) is not None:
-            known[position] = {key: value for key, value in known[position].items() if not _is_fault_key(key)} | keys
-        earlier.append((runs[position], {key: value for key, value in known[position].items() if _is_fault_key(key)}))
+            known[position] = {key: value for key, value in known[position].items() if not is_fault_key(key)} | keys
+        earlier.append((runs[position], {key: value for key, value in known[position].items() if is_fault_key(key)}))
     return [known.get(position) for position in range(len(settings))]
 
 
@@ -162,7 +162,7 @@ def _distance_from_plan(run: _RunFaults) -> tuple[int, int]:
     return int(run.lineage.get("generation", bool(run.lineage))), len(run.lineage.get("without", ()))
 
 
-def _is_fault_key(key: str) -> bool:
+def is_fault_key(key: str) -> bool:
     return key in (WITHOUT, "chaos") or key.startswith("faults.")
 
 

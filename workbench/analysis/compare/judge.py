@@ -11,14 +11,30 @@ import numpy as np
 
 from workbench.analysis.compare.caveats import OF_LOSS, caveats_between, failed_seeds, in_order, seed_noise
 from workbench.analysis.compare.forks import BEFORE_FORK, fork_caveats, fork_place
-from workbench.analysis.compare.gaps import Contender, Gap, TokenCurve, gap_between
-from workbench.analysis.compare.point import TOKENS, common_point, cut_at, interpolation_error, schedule_caveats
+from workbench.analysis.compare.gaps import Contender, Gap, gap_between
+from workbench.analysis.compare.point import (
+    TOKENS,
+    CommonPoint,
+    common_point,
+    cut_at,
+    differ_only_in_faults,
+    find_varied_keys,
+    schedule_caveats,
+)
+from workbench.analysis.compare.reading_errors import (
+    ReadingError,
+    advise_evaluations,
+    bound_loss_error,
+    estimate_cost_error,
+)
 from workbench.analysis.compare.run_pairs import NEGLIGIBLE, loop_caveats, related_tapes, run_pairs, start_caveats
 from workbench.analysis.compare.settings import LEVEL
 from workbench.analysis.compare.sides import Side, SideRun
-from workbench.analysis.run_sets.curves import COSTS, CURVES
+from workbench.analysis.reach_costs import TokenCurve
+from workbench.analysis.run_sets.curves import COSTS, CURVES, TARGET
 from workbench.analysis.run_sets.grid import RUN
 from workbench.analysis.run_sets.logged import judged_as
+from workbench.analysis.run_sets.sweep_files import CHAOS
 from workbench.analysis.statistics import UNKNOWN, mean_difference, widened_level
 from workbench.config.custom_code.sources import own_names
 from workbench.config.fold_counts import fold_caveats
@@ -94,6 +110,12 @@ class Judge:
         gap = self._gap(first, second)
         caveats = [*caveats_between({side.name: side.table for side in (first, second)}, variable)]
         caveats += self.criterion.setting_caveats(first, second)
+        if gap.seeds and differ_only_in_faults(first.counted, second.counted):
+            if CHAOS not in find_varied_keys([first.counted, second.counted]):  # nobody tunes for one fault
+                caveats = [caveat for caveat in caveats if caveat.code != "untuned"]
+            if variable == LAST_LOSS and not self.point and "unequal_tokens" in dict(caveats):
+                # A dead learner processes no tokens, so that its outage would read as a saving.
+                gap = gap._replace(saving=None, tokens_saved=None, is_coarse=False, faults_cost_tokens=True)
         if variable == "merged_share":
             caveats += [
                 Caveat("custom_fold", f"the merged share of {side.name} lacks whatever its custom fold has kept")
@@ -110,17 +132,41 @@ class Judge:
             caveats.append(Caveat("uncut", text))
         if self.point and gap.seeds:
             caveats += schedule_caveats(first, second)
-            error = sum(fmean(interpolation_error(self.point, run) for run in side.counted) for side in (first, second))
-            middle, low, high, _ = gap.difference
-            gap = gap._replace(difference=gap.difference._replace(low=low - error, high=high + error))
-            if not self.point.place or error > np.fmax(abs(middle), high - middle):
-                text = "the runs differ in length, and no evaluation lies close enough to the end of the shortest"
-                caveats.append(Caveat("distant_evaluations", f"{text}; set until.tokens, or run workbench evaluate"))
+        if gap.seeds:
+            error = self._reading_error(first, second, gap)
+            caveats += self._reading_caveats(first, second, gap, error)
+            gap = gap._replace(difference=gap.difference.widen(error.size), reading_error=error.size)
         if refusal := next((caveat for caveat in in_order(*caveats) if caveat.code in NOT_COMPARABLE), None):
             return Ruling(Gap(gap.first, gap.second, level=gap.level), in_order(*caveats), refusal)
+        if gap.is_coarse:
+            text = "no token ratio, since the evaluations lie too far apart"
+            caveats.append(Caveat("coarse_curves", f"{text}; {advise_evaluations([first, second])}"))
         if not (gap.first.failed or gap.second.failed):
             caveats += seed_noise(variable, gap.difference, gap.seeds)
         return Ruling(gap, in_order(*caveats))
+
+    def _reading_error(self, first: Side, second: Side, gap: Gap) -> ReadingError:
+        """Return by how much a difference may be off because it is read between evaluations."""
+        sides = [first, second]
+        if self.point:
+            return bound_loss_error(sides, self.point)
+        if self.judged_as not in AXIS_OF or gap.first.values == gap.second.values:
+            return ReadingError()
+        axis = AXIS_OF[self.judged_as]
+        if self.judged_as in COSTS.values():
+            return estimate_cost_error(sides, axis, float(first.table.coords.get(TARGET, math.nan)))
+        return bound_loss_error(sides, CommonPoint(axis, float(first.table.coords.get(axis, math.nan))))
+
+    def _reading_caveats(self, first: Side, second: Side, gap: Gap, error: ReadingError) -> Iterator[Caveat]:
+        """Yield a refusal if the error exceeds the difference and its seed noise, and no useful interval can say so."""
+        middle, _, high, _ = gap.difference
+        is_unreadable = error.size > np.fmax(abs(middle), high - middle) and (error.is_bound or gap.seeds < 2)
+        if self.point and (is_unreadable or not self.point.place):
+            text = "the runs differ in length, and no evaluation lies close enough to the end of the shortest"
+            yield Caveat("distant_evaluations", f"{text}; set until.tokens, or run workbench evaluate")
+        elif is_unreadable:
+            text = f"the evaluations lie too far apart to tell a difference in {self.criterion.variable}"
+            yield Caveat("distant_evaluations", f"{text}; {advise_evaluations([first, second])}")
 
     def _contender(self, side: Side) -> Contender:
         """Return the numbers of a side at the point."""

@@ -6,6 +6,7 @@ The ends are compared in these cases:
 - All runs finished the same budget of ``until.tokens``, ``until.seconds`` or ``until.epochs``.
 - They are a run and its what-ifs, trained to the same length, or the arms of an effect. Tokens that a fault costs are
   then part of its effect. An effect that changes ``rounds`` ends both arms with the shorter one.
+- They finished, and differ in their faults where they differ in tokens. This is the question of a what-if.
 - The runs' folders are not found, so that their curves are unknown. The sentence then names unequal tokens.
 
 A loss between two evaluations is interpolated by a monotone cubic. The interval is then widened by the change of the
@@ -22,10 +23,11 @@ from typing import NamedTuple
 
 import numpy as np
 
-from workbench.analysis.compare.gaps import BRACKET_SHARE_MAX
+from workbench.analysis.compare.injected_faults import is_fault_key
 from workbench.analysis.compare.settings import NAMES_ONLY, SEEDS, WITHIN, differing
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.interpolation import evaluations_around, loss_at
+from workbench.analysis.reach_costs import BRACKET_SHARE_MAX
 from workbench.analysis.run_sets.sweep_files import FINISHED
 from workbench.utils.caveat import Caveat
 
@@ -53,22 +55,48 @@ def common_point(sides: Sequence[Side], axis: str) -> CommonPoint | None:
 
 def _ends_compare(sides: Sequence[Sequence[SideRun]]) -> bool:
     """Return whether the sides were given the same: tokens, a budget, or as what-ifs the merges of their parent."""
-
-    def end_together(axis: str, tolerance: float = WITHIN) -> bool:
-        ends = [fmean(run.record.curve[axis][-1] for run in side) for side in sides]
-        return min(ends) >= (1 - tolerance) * max(ends)
-
     runs = [run for side in sides for run in side]
-    varied = set(differing([side[0].record.settings for side in sides])) - {*SEEDS, *NAMES_ONLY}
+    varied = find_varied_keys(sides)
     if varied and varied <= LENGTHS:  # however little longer, the longer run would win in every seed
-        return end_together(TOKENS, 0.0)
-    if end_together(TOKENS) or (all(run.settings.get("until.seconds") for run in runs) and end_together("time_s")):
+        return _end_together(sides, TOKENS, 0.0)
+    if _end_together(sides, TOKENS) or (
+        all(run.settings.get("until.seconds") for run in runs) and _end_together(sides, "time_s")
+    ):
         return True
     are_what_ifs = _are_of_one_parent(sides)
     if all(run.record.outcome == FINISHED for run in runs):
+        if _faults_explain_lengths(sides):
+            return True
         return not varied & LENGTHS and (are_what_ifs or all(map(_has_spent_budget, runs)))
     # A parent may have trained on since its what-if was made.
-    return are_what_ifs and (end_together("time_s") or len({run.record.figures.get("merges") for run in runs}) == 1)
+    return are_what_ifs and (
+        _end_together(sides, "time_s") or len({run.record.figures.get("merges") for run in runs}) == 1
+    )
+
+
+def _end_together(sides: Sequence[Sequence[SideRun]], axis: str, tolerance: float = WITHIN) -> bool:
+    ends = [fmean(run.record.curve[axis][-1] for run in side) for side in sides]
+    return min(ends) >= (1 - tolerance) * max(ends)
+
+
+def find_varied_keys(sides: Sequence[Sequence[SideRun]]) -> set[str]:
+    """Return the settings in which the training of some sides differs."""
+    return set(differing([side[0].record.settings for side in sides])) - {*SEEDS, *NAMES_ONLY, "eval_every"}
+
+
+def differ_only_in_faults(first: Sequence[SideRun], second: Sequence[SideRun]) -> bool:
+    """Return whether faults are all that tells two sides apart. The what-if of a real run also has another clock."""
+    varied = find_varied_keys([first, second]) - {"clock"}
+    return bool(varied) and all(map(is_fault_key, varied))
+
+
+def _faults_explain_lengths(sides: Sequence[Sequence[SideRun]]) -> bool:
+    """Return whether the sides end together, once the longest stands for those that differ only in their faults."""
+    longest: list[Sequence[SideRun]] = []
+    for side in sorted(sides, key=lambda side: -fmean(run.record.curve[TOKENS][-1] for run in side)):
+        if not any(differ_only_in_faults(side, other) for other in longest):
+            longest.append(side)
+    return _end_together(longest, TOKENS)
 
 
 def _are_of_one_parent(sides: Sequence[Sequence[SideRun]]) -> bool:
@@ -93,7 +121,7 @@ def schedule_caveats(first: Side, second: Side) -> Iterator[Caveat]:
     decays = any(run.settings.get("inner.schedule", "constant") != "constant" for run in runs)
     if not decays or any(run.record.outcome != FINISHED for run in runs) or _ends_compare(sides):
         return
-    varied = set(differing([side[0].record.settings for side in sides])) - {*SEEDS, *NAMES_ONLY}
+    varied = find_varied_keys(sides)
     if varied and varied <= {*LENGTHS, "inner.horizon"}:
         yield Caveat("other_lengths", "the runs differ only in their length, and so in their learning rate schedules")
     else:
@@ -106,7 +134,7 @@ def cut_at(point: CommonPoint, run: SideRun) -> SideRun:
     columns = {name: np.asarray(values, float) for name, values in run.record.curve.items()}
     places = columns[point.axis]
     last = {name: np.interp(point.place, places, values) for name, values in columns.items() if name != "loss"}
-    last["loss"] = loss_at(np.array([point.place]), places, columns["loss"], smooth=True).item()
+    last["loss"] = loss_at(np.array([point.place]), places, columns["loss"], logarithmic=False).item()
     curve = {name: [*values[places < point.place], last[name]] for name, values in columns.items()}
     return replace(run, value=float(last["loss"]), record=run.record._replace(curve=curve))
 

@@ -41,5 +41,7 @@ def with_probes(
     if not has_equal_weights:
         warning = "Its weights differ from the parent's, so these values describe another run."
         return finding._replace(details=(*finding.details, f"{logged} {warning}"))
-    caveats = tuple(caveat for caveat in finding.caveats if caveat.code in (*OF_WHAT_IFS, "part_failed"))
+    caveats = tuple(
+        caveat for caveat in finding.caveats if caveat.code in (*OF_WHAT_IFS, "part_failed", "guard_excluded")
+    )
     return Finding("The weights equal the parent's after every merge, bit for bit.", (logged,), caveats=caveats)

@@ -216,6 +216,9 @@ def naming(varied: Mapping[str, list[Any]], methods: Sequence[str]) -> dict[str,
     {'method': ['decoupled', 'decoupled', 'decoupled_paper'], 'max_staleness': [1, 2, 0]}
     """
     names = {key: values for key, values in varied.items() if key not in (*SEEDS, *NAMES_ONLY)}
+    others = {key: values for key, values in names.items() if key != "eval_every"}
+    if others and not _tells_apart(names.get("eval_every", ()), others):  # a sweep converts it to equal tokens
+        names = others
     if len(names) < 2 or len(set(methods)) < 2 or not all(methods):
         return names
     # A sweep converts the settings that count merges, because methods merge at different intervals.

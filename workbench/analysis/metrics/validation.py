@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Mapping, Sequence
 from itertools import combinations
@@ -11,8 +12,10 @@ from typing import Any, NamedTuple
 import numpy as np
 import xarray as xr
 
+from workbench.analysis.interpolation import Reach, first_reach
 from workbench.analysis.metrics.exchanges import bytes_at_merges, declined_rounds, has_payloads
-from workbench.analysis.statistics import in_pairs, log_ratio
+from workbench.analysis.reach_costs import TokenCurve, read_costs
+from workbench.analysis.statistics import UNKNOWN, in_pairs
 from workbench.analysis.tables import (
     Array,
     RunLike,
@@ -33,6 +36,8 @@ from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.eval_digests import merges_judged_alike
+
+logger = logging.getLogger(__name__)
 
 AXES = ("tokens_processed", "tokens_merged", "time_s", "merges", "rounds", "bytes_sent")
 """Costs that a loss may be plotted against."""
@@ -199,64 +204,6 @@ def curve_of(tables: Tables) -> dict[str, Array]:
         "tokens_processed": columns["tokens_processed"],
         "time_s": columns["time_s"],
     }
-
-
-class Reach(float):
-    """Cost at which a loss was first reached; NaN if it was not.
-
-    The loss is known only at evaluations, so it was reached after one and by the next. Between them the logarithm of
-    the loss is interpolated.
-
-    Attributes
-    ----------
-    after, by : float
-        Cost at the last evaluation above the loss, and at the next one.
-
-    Examples
-    --------
-    >>> Reach(41.5, 0.0, 100.0)
-    41.5 (after 0, by 100)
-    """
-
-    after: float
-    by: float
-
-    def __new__(cls, near: float, after: float, by: float) -> Reach:
-        instance = super().__new__(cls, near)
-        instance.after, instance.by = float(after), float(by)
-        return instance
-
-    def __reduce__(self) -> tuple[type[Reach], tuple[float, float, float]]:
-        """Keep the bracket in copies."""
-        return Reach, (float(self), self.after, self.by)
-
-    def __repr__(self) -> str:
-        return "nan" if math.isnan(self) else f"{float(self):.6g} (after {self.after:.6g}, by {self.by:.6g})"
-
-
-def first_reach(loss: Array, spent: Array, target: float) -> Reach:
-    """Return the cost at which a loss was first reached.
-
-    After an evaluation without a finite loss there is no line: the cost at the next one counts.
-
-    Examples
-    --------
-    >>> first_reach(np.array([4.0, 2.0]), np.array([0, 100]), 3.0)
-    41.5037 (after 0, by 100)
-    """
-    at = np.flatnonzero(np.asarray(loss, float) <= target)
-    if not len(at):
-        return Reach(math.nan, math.nan, math.nan)
-    last = int(at[0])
-    first = max(last - 1, 0)
-    above, below, after, by = float(loss[first]), float(loss[last]), float(spent[first]), float(spent[last])
-    if first == last or not math.isfinite(above - below):
-        return Reach(by, by if first == last else after, by)
-    if (np.asarray(loss, float) <= 0).any():  # a custom loss, which has no logarithm
-        part = (above - target) / (above - below)
-    else:
-        part = math.log(above / target) / math.log(above / below)
-    return Reach(after + part * (by - after), after, by)
 
 
 REACHED = ("merges", "tokens", "tokens_processed", "time_s")
@@ -494,6 +441,9 @@ def efficiency_ratio(
     If any run never reaches the loss, the ratio is NaN. In the result, ``a`` and ``b`` are numbers as from
     ``tokens_to``, and ``least`` and ``most`` are the ratios that the brackets allow.
 
+    The ratio is read from the curves as in `workbench.verdict`, and its interval includes the error of that. If a
+    bracket spans more than 40 % of its cost, the ratio is NaN, and a warning says what to set.
+
     Examples
     --------
     >>> wb.efficiency_ratio(["runs/a-0", "runs/a-1"], ["runs/b-0", "runs/b-1"], loss=2.0)   # doctest: +SKIP
@@ -510,12 +460,20 @@ def efficiency_ratio(
     if paired:
         sides = [sorted(side, key=lambda run: config_of(run[1]).seed) for side in sides]
     names, tapes = zip(*sides[0], *sides[1], strict=True)
-    reached = [first_reach(columns["loss"], columns[of], loss) for columns in efficiencies_of(tapes)]
+    curves = [TokenCurve.of(columns, of) for columns in efficiencies_of(tapes)]
+    reached = [first_reach(curve.loss, curve.tokens, loss) for curve in curves]
     a, b = tuple(reached[: len(sides[0])]), tuple(reached[len(sides[0]) :])
     if any(map(math.isnan, reached)) or min(reached) <= 0:
         never = tuple(name for name, took in zip(names, reached, strict=True) if math.isnan(took))
         return EfficiencyRatio(math.nan, math.nan, math.nan, loss, of, "none", level, a, b, never)
-    ratio = log_ratio(a, b, paired=paired, level=level)
+    by_seed = [[curve] for curve in curves]
+    costs = read_costs([by_seed[: len(a)], by_seed[len(a) :]], [loss], paired=paired)
+    if costs.is_coarse.item() or not costs.is_reached_after(0).item():
+        ratio = UNKNOWN
+        advice = f"set a lower eval_every, or run workbench evaluate RUN --reach {loss:g}"
+        logger.warning("no ratio, since the evaluations around this loss lie too far apart; %s", advice)
+    else:
+        ratio = costs.ratio(level)
     least, back = _possible(a, b), _possible(b, a)
     most = 1 / back if back else math.inf
     return EfficiencyRatio(ratio.middle, ratio.low, ratio.high, loss, of, ratio.method, level, a, b, (), least, most)

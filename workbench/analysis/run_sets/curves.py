@@ -8,8 +8,8 @@ from collections.abc import Sequence
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.interpolation import loss_at
-from workbench.analysis.metrics.validation import LADDER, MEANINGS, TENTHS, first_reach
+from workbench.analysis.interpolation import first_reach, loss_at
+from workbench.analysis.metrics.validation import LADDER, MEANINGS, TENTHS
 from workbench.analysis.run_sets.grid import RunLayout
 from workbench.analysis.run_sets.logged import logged_curves, places_of
 from workbench.analysis.run_sets.records import RunRecord

@@ -217,6 +217,7 @@ def texts_of(record: RunRecord, place: SweepPlace | None, varied: Iterable[str])
         "at_edge": " ".join(place.at_edge if place else []),
         "too_short": record.too_short,
         "part_failures": record.part_failures,
+        "exclusions": record.exclusions,
     }
 
 

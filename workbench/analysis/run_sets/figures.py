@@ -60,6 +60,7 @@ TEXTS = {
     "at_edge": "tuned keys whose best value is at the edge of the grid",
     "too_short": "why the run is too short for a verdict on its loss",
     "part_failures": "where and how often a merge rule or another part failed, a line each",
+    "exclusions": "which guard excluded which learner, a line each",
     "incomparable": "how its corpus, tokenizer or validation set differ from those of most runs",
 }
 """Variables of text; they are by run, so that the caveats of a verdict survive any selection."""

@@ -24,8 +24,8 @@ DERIVED = ("rounds", "eval_every", "first_round", "snapshot_every", "inner.horiz
 """Settings that often follow from others, by a budget or by tuning; the others are preferred as dimensions."""
 INCIDENTAL = ("preset", "machine.")
 """Prefixes of settings that become dimensions only if nothing else tells runs apart."""
-FITTED = ("inner.horizon", "inner.warmup", STEPS)
-"""Settings that a sweep may fit to the outages of each seed."""
+FITTED = ("inner.horizon", "inner.warmup", STEPS, "eval_every")
+"""Settings that a sweep may fit to the outages of each seed, or to the values that it had when a seed was added."""
 FILLED_MIN = 0.5
 """Runs form a grid if they fill more than this share of it."""
 

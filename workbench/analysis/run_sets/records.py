@@ -12,6 +12,7 @@ import xarray as xr
 
 from workbench.algorithms.digest import digest
 from workbench.analysis.compare.settings import settings_of
+from workbench.analysis.metrics.exclusions import list_exclusions
 from workbench.analysis.metrics.incidents import functions_failed
 from workbench.analysis.metrics.validation import efficiency_of
 from workbench.analysis.run_sets.figures import VARIABLES, numbers_of
@@ -50,6 +51,7 @@ class RunRecord(NamedTuple):
     too_short: why the run is too short for a verdict; "" if it is not
     part_failures: where and how often a merge rule or another part failed, a line each
     logged: what parts, loss or script have logged; empty if the run failed
+    exclusions: which guard excluded which learner, a line each
     """
 
     outcome: str
@@ -65,6 +67,7 @@ class RunRecord(NamedTuple):
     emulated: Sequence[str] = ()
     part_failures: str = ""
     logged: Mapping[str, LoggedMetric] = {}
+    exclusions: str = ""
 
     def failed(self, outcome: str, failure: str) -> RunRecord:
         """Return the record without its numbers."""
@@ -90,6 +93,7 @@ def record_of(tape: xr.DataTree, tables: Tables | None = None) -> RunRecord:
         too_short=still_falling(curve["tokens_processed"], curve["loss"]),
         part_failures="\n".join(f"{row['place']}: {row['times']:,}" for row in functions_failed(tables)),
         logged=metrics_of(tables),
+        exclusions="\n".join(list_exclusions(tables)),
     )
     if (settings := settings_of(tape, tables.config, tables)) is not None:
         config, steps = tables.config, int(tables["steps"]["g"].max(initial=0))

@@ -1,0 +1,44 @@
+"""Evaluations at equal tokens, although ``eval_every`` counts merges, whose tokens differ between configurations."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from fractions import Fraction
+
+from workbench.config import RunConfig
+from workbench.config.budgets import merges_in_period, step_tokens
+from workbench.sweeps.training import SweepCell
+
+STRETCH_MAX = 2
+"""Largest factor by which evaluations become rarer, so that they fall on a merge of every configuration."""
+
+
+def align_evaluations(cells: Sequence[SweepCell]) -> list[SweepCell]:
+    """Return the runs of a sweep with intervals of evaluation that hold equal tokens, if nothing fails or waits.
+
+    The configuration with the fewest tokens between its evaluations sets the interval.
+    """
+    configs = [cell.config for cell in cells]
+    if any(config.until.loss or not config.eval_every for config in configs):  # until.loss ends at an evaluation
+        return list(cells)
+    merge_sizes = [_plan_merge_size(config) for config in configs]
+    shortest = min(config.eval_every * size for config, size in zip(configs, merge_sizes, strict=True))
+    unit = _find_common_multiple(merge_sizes)
+    if unit > STRETCH_MAX * max(shortest, *merge_sizes):
+        unit = max(merge_sizes)  # the others come within half a merge of each interval
+    interval = unit * max(1, shortest // unit)
+    return [cell._replace(eval_every=round(interval / size)) for cell, size in zip(cells, merge_sizes, strict=True)]
+
+
+def _plan_merge_size(config: RunConfig) -> Fraction:
+    """Return the tokens from one merge to the next; of a script, whose tokens are unknown, its batches."""
+    step_size: float = step_tokens(config)
+    if config.script.command:
+        step_size = config.learners * (config.script.batch_scale or 1)
+    merges = Fraction(merges_in_period(vars(config))).limit_denominator()
+    return Fraction(step_size).limit_denominator() * config.period / merges
+
+
+def _find_common_multiple(sizes: Sequence[Fraction]) -> Fraction:
+    return Fraction(math.lcm(*(size.numerator for size in sizes)), math.gcd(*(size.denominator for size in sizes)))
