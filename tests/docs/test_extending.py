@@ -67,7 +67,7 @@ def test_the_sync_interval_grows(names: dict[str, Any]) -> None:
     assert [record.round for record in run.records if record.kind == Kind.MERGED] == [4, 12, 24, 40]
 
 
-def test_a_custom_fold_does_not_count_the_steps_that_it_keeps(names: dict[str, Any]) -> None:
+def test_a_custom_fold_counts_the_steps_that_it_keeps(names: dict[str, Any]) -> None:
     def keeping(local, update, ctx):
         return update + (local - (ctx.base if ctx.sent is None else ctx.sent))
 
@@ -76,7 +76,7 @@ def test_a_custom_fold_does_not_count_the_steps_that_it_keeps(names: dict[str, A
         run = live(build(asked({**small, "model": names["net"], "data": names["waves"], "fold": fold})))
         return sum(record.steps for record in run.records if record.kind == Kind.FRAGMENT_CAPTURED)
 
-    assert counted_steps(keeping) < counted_steps("delay_corrected")
+    assert counted_steps(keeping) == counted_steps("delay_corrected")
 
 
 def test_the_proximal_anchor_is_the_last_update(names: dict[str, Any], tmp_path: Path) -> None:

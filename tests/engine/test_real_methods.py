@@ -32,7 +32,7 @@ def controller(ctx, state=0):
 
 
 def fading(local, update, ctx, state=0):
-    return update + (local - update) / (2 + state + ctx.step), state + 1
+    return update + (local - update) / (2 + state + ctx.step + ctx.time_s), state + 1
 
 
 def by_seniority(steps, tokens, age, ctx, state=0):

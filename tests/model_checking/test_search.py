@@ -61,7 +61,7 @@ BUGS: dict[str, tuple[Root, ModuleType, str, str, str]] = {
     "counters not reset on fold": (
         MERGING,
         folding,
-        "    state.c_steps[p], state.c_tokens[p] = counters_after(rule, state.c_steps[p], state.c_tokens[p], since)\n",
+        "    state.c_steps[p], state.c_tokens[p] = counters\n",
         "    pass\n",
         "7: counters differ",
     ),

@@ -62,6 +62,7 @@ INTRODUCED = {
         "guards_first_norms",
     },
     21: {"keeps_eval_params"},
+    22: {"counts_kept_steps", "tells_time", "tells_row_learner"},
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
 

@@ -114,6 +114,18 @@ def logged_mean(v, w, ctx):
     wb.log(elapsed=ctx.elapsed, norms=np.linalg.norm(v, axis=1).mean(keepdims=True))
     return w @ v
 """
+BEFORE_EQUAL_PARTS = """
+import workbench as wb
+
+
+def keep_steps(local, update, ctx):
+    return update + (local - (ctx.base if ctx.sent is None else ctx.sent))
+
+
+def by_learner(theta, delta, ctx):
+    wb.log(who=ctx.learner)
+    return theta - delta / (3 + ctx.learner)
+"""
 RESUMED = (
     "custom_model",
     "custom_data",
@@ -128,6 +140,7 @@ RESUMED = (
     "script",
     "long_rounds",
     "numerics_3",
+    "gossip_parts",
 )
 """Runs that keep their checkpoints."""
 FOR_SAMPLES = ("imported_rule", "published_model", "update_codec")
@@ -194,7 +207,21 @@ def train_numerics_3(small):
     wb.train_virtual(config, "numerics_3", faults=[{"kind": "kill", "learner": 1, "at_merge": 5, "down_s": 0.1}])
 
 
-SCENARIOS = {"optax_switch": train_optax_switch, "long_rounds": train_long_rounds, "numerics_3": train_numerics_3}
+def train_gossip_parts(small):
+    """Train with a fold whose steps do not count, and an outer optimiser without its learner, as before revision 22."""
+    import workbench as wb
+
+    parts = custom_parts(BEFORE_EQUAL_PARTS, cell=3)
+    config = wb.RunConfig().set(small).set(method="noloco").set(rounds=12, snapshot_every=4, overlap=1, lead=1)
+    wb.train_virtual(config.set(fold=parts["keep_steps"], outer=parts["by_learner"]), "gossip_parts")
+
+
+SCENARIOS = {
+    "optax_switch": train_optax_switch,
+    "long_rounds": train_long_rounds,
+    "numerics_3": train_numerics_3,
+    "gossip_parts": train_gossip_parts,
+}
 """Runs that need more than a configuration."""
 
 

@@ -6,8 +6,10 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from tests.stored_inputs import HITS, changes  # noqa: F401
@@ -15,14 +17,17 @@ from tests.training.test_process_setup import host  # noqa: F401
 from workbench.analysis.run_sets.finding import runs_in
 from workbench.analysis.run_sets.sweep_files import INPUTS, is_outdated, read_inputs, write_versioned
 from workbench.config import load
+from workbench.config.registry import function_of, read_part
 from workbench.errors import ConfigError
+from workbench.host.worker_pool import WorkerPool
 from workbench.sweeps import inputs, recording, training
 from workbench.sweeps.on_ray import train_on_node
 from workbench.sweeps.outdated import forget_outputs
 from workbench.sweeps.recording import ReadTracker, UserFiles
 from workbench.sweeps.sweep import orders_of, planned, uncached
+from workbench.training.script.copy_files import CopyFiles
 from workbench.training.validity import ARITHMETIC, UNKNOWN, changed_inputs, without_remarks
-from workbench.utils.environ import child_environment
+from workbench.utils.environ import caller_environment, child_environment
 
 OUT = Path("runs")
 
@@ -76,6 +81,57 @@ def test_each_input_in_turn(change, name):
     if name not in HITS:  # the other seed is kept, and no longer counts
         assert sorted(map(is_outdated, OUT.iterdir())) == [False, True, True]
         assert len(runs_in(OUT)) == plan_of().so_far(OUT)["val_loss"].count() == 1
+
+
+def gained(v, w, state):
+    import gain_helper
+
+    shutil.get_terminal_size()  # a library that reads COLUMNS
+    return gain_helper.GAIN * float(os.getenv("SCALE", "1")) * (w @ v), state
+
+
+def test_variables_that_a_part_or_its_module_reads_are_inputs(change, monkeypatch):
+    counted = training._trained
+
+    def trained(order, config):
+        function_of("aggregators", read_part(config.merge))(np.ones((1, 1)), np.ones(1), None)
+        del sys.modules["gain_helper"]  # as in a new worker
+        return counted(order, config)
+
+    Path("gain_helper.py").write_text("from os import environ\nGAIN = len(environ['GAIN'])")
+    monkeypatch.syspath_prepend(Path.cwd())
+    monkeypatch.setattr(training, "_trained", trained)
+    monkeypatch.delenv("SCALE", raising=False)
+    attributes = dict(vars(os.environ))
+    results = []
+    for name, value in [("GAIN", "a secret"), ("COLUMNS", "7"), ("GAIN", "another secret"), ("SCALE", "1")]:
+        monkeypatch.setenv(name, value)
+        results += losses(planned({"merge": [gained]}, seeds=1, **{"data.path": "text.txt"}))
+    assert results == [1, 1, 2, 3]
+    assert vars(os.environ) == attributes
+    assert not any(b"secret" in path.read_bytes() for path in OUT.rglob("*") if path.is_file())
+
+
+def test_a_worker_knows_its_callers_variables(monkeypatch):
+    monkeypatch.setenv("GAIN", "1")
+    with closing(WorkerPool({"GAIN": "2", "ONLY_FOR_WORKERS": "3"})) as pool:
+        seen = pool.run(caller_environment)
+    assert (seen["GAIN"], seen.get("ONLY_FOR_WORKERS")) == ("1", None)
+
+
+def test_a_scripts_variables_are_inputs_and_those_of_its_launcher_are_not(tmp_path, monkeypatch):
+    code = "import os, shutil; os.environ['RANK'], 'LR' in os.environ, os.path.expandvars('$DATA'), shutil.which('sh')"
+    for name in ("scratch", "folder"):
+        (tmp_path / name).mkdir()
+    places = {name: tmp_path / name for name in ("folder", "log")}
+    with recording.recording(UserFiles(cwd=str(tmp_path))) as recorded:
+        environment = child_environment() | {"RANK": "3", "PYTHONPATH": ""}
+        files = CopyFiles("L0", str(tmp_path), environment, scratch=str(tmp_path / "scratch"), run=None, **places)
+        with closing(files):
+            subprocess.run([sys.executable, "-c", code], cwd=tmp_path, env=files.environment, check=True)
+    assert {name for name in recorded if name.startswith("$")} == {"$RANK", "$LR", "$DATA"}
+    monkeypatch.setenv("LR", "")
+    assert changed_inputs(recorded) == ["$LR"]
 
 
 def test_other_settings_faults_and_conditions_are_other_runs(change):

@@ -44,6 +44,10 @@ class PartContext(TensorContext):
     # and gets ``None`` if their number is unknown, as with a budget of seconds. It is also ``None`` in an
     # ``update_codec``, and in the merges of a run that began before 0.9.0.
     elapsed: float | None = None
+    # the time since the start of training [s], real or virtual, as in the tape's ``time_s``; a replay has the same. In
+    # ``summarize`` it is that of the step's start. A learner has 0 until it hears of the start, within a heartbeat. It
+    # is ``None`` in a run that began before 0.11.0.
+    time_s: float | None = None
 
     @property
     def key(self) -> np.ndarray:
@@ -114,5 +118,14 @@ def trial_context(size: int) -> EncodeContext:
     """Return the context for trying a codec outside a run: one matrix of ``size`` elements, as square as possible."""
     rows = max(rows for rows in range(1, math.isqrt(size) + 1) if size % rows == 0) if size else 1
     return EncodeContext(
-        ("kernel",), ((rows, size // rows),), ("matrix",), fragment=0, seed=0, learner=0, step=1, version=1, elapsed=0.0
+        ("kernel",),
+        ((rows, size // rows),),
+        ("matrix",),
+        fragment=0,
+        seed=0,
+        learner=0,
+        step=1,
+        version=1,
+        elapsed=0.0,
+        time_s=0.0,
     )

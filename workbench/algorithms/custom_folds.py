@@ -5,12 +5,15 @@ is read-only. It returns the learner's next fragment (n,). Its ``ctx`` is a `Fol
 
 A learner's first update of each fragment overwrites it without calling the fold, and so does one that replaces corrupt
 weights. A learner may miss versions, if a newer update arrives before it has folded the last. If a standalone learner
-lacks the fold's source, its process ends with that error. If the update holds a stale contribution, the learner may
-have folded another version since it sent that, and ``local - ctx.sent`` then includes an outer step.
+lacks the fold's source, its process ends with that error.
 
-After a fold, the steps and tokens that weigh the next outer gradient begin at 0. In the ledger, tokens that the syncer
-has merged stay ``merged``. The others are ``blended`` with the reason ``custom``, because the ledger cannot see what a
-fold kept, or that it failed.
+A fold that keeps the learner's unmerged steps (`workbench.algorithms.kept_steps`) is counted and booked as
+``delay_corrected`` is. If the learner has folded another version since it sent a stale contribution,
+``local - ctx.sent`` includes an outer step, so the learner then overwrites its fragment without calling such a fold.
+
+After any other fold, the steps and tokens that weigh the next outer gradient begin at 0. In the ledger, tokens that the
+syncer has merged stay ``merged``. The others are ``blended`` with the reason ``custom``. The ledger cannot see that a
+fold failed.
 """
 
 from __future__ import annotations
@@ -34,6 +37,11 @@ class FoldContext(PartContext):
     base: np.ndarray  # (n,): the version that the learner took in before
     sent: np.ndarray | None  # (n,): its params in the contribution that the update holds; None if it holds none
     delay: int | None = None  # its local steps since ``sent``, or None likewise
+
+    @property
+    def reference(self) -> np.ndarray:
+        """The params (n,) at which its unmerged steps began: ``sent``, or ``base`` if that is None."""
+        return self.base if self.sent is None else self.sent
 
 
 def apply_fold(

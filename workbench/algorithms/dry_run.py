@@ -1,4 +1,4 @@
-"""Trial calls of topology, trigger, work policy and schedule, so that their errors show before a run begins."""
+"""Trial calls of topology, trigger, work policy, schedule and fold, so that their errors show before a run begins."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import numpy as np
 from workbench.algorithms.assignments import Assignment, LiveSettings, WorkContext, call_policy
 from workbench.algorithms.context import NotLogged, SteeringContext, TensorContext, trial_context
 from workbench.algorithms.custom_parts import RuleFailed
+from workbench.algorithms.kept_steps import find_kept_steps
 from workbench.algorithms.outer_schedule import fragment_schedule_note, scheduled_rate
 from workbench.algorithms.topology import TopologyContext, exchange_of
 from workbench.algorithms.trigger import DriftContext, decision_of, lost_variable, reads_drift, summary_of
@@ -32,7 +33,13 @@ DRIFT_SIZE = 64
 
 def try_coordination(settings: Mapping[str, Any]) -> None:
     """Call the parts among some settings, by dotted key; raise `ConfigError` for the first that fails."""
-    trials = {"topology": _try_topology, "trigger": _try_trigger, "work": try_work, "outer_rate": _try_schedule}
+    trials = {
+        "topology": _try_topology,
+        "trigger": _try_trigger,
+        "work": try_work,
+        "outer_rate": _try_schedule,
+        "fold": _try_fold,
+    }
     for key, trial in trials.items():
         if settings.get(key, SETTINGS[key].default) != SETTINGS[key].default:
             try:
@@ -53,6 +60,26 @@ def part_notes(settings: Mapping[str, Any], clock: str) -> list[str]:
     steered = try_work(settings)
     notes = [f"the work policy's {note}" for note in idle_notes({**settings, **steered}, steered, clock)]
     return [*notes, *filter(None, [fragment_schedule_note(settings)])]
+
+
+def _try_fold(settings: Mapping[str, Any]) -> None:
+    part = read_part(settings["fold"])
+    if not part.digest:
+        return
+    kept = find_kept_steps(settings["fold"])
+    if kept.since_sent and not kept.since_base:
+        logger.warning(
+            "%s drops a learner's steps where ctx.sent is None, as it often is for a far learner; delay_corrected "
+            "keeps those too: update + (local - ctx.reference)",
+            part.name,
+        )
+    elif kept.trial_error is not None:
+        logger.warning(
+            "%s failed on made-up params (%s), so steps that it keeps do not count toward a contribution; give it the "
+            "option keeps_steps=True if it keeps them as delay_corrected does, and else keeps_steps=False",
+            part.name,
+            kept.trial_error,
+        )
 
 
 def _try_schedule(settings: Mapping[str, Any]) -> None:
@@ -119,6 +146,7 @@ def try_work(settings: Mapping[str, Any]) -> dict[str, Any]:
             allows_deadlines=allows_deadlines(settings["period"], settings["merge"]),
             merges=0,
             elapsed=0.0,
+            time_s=0.0,
             last_merge=None,
             rounds=settings["rounds"],
             scripted=bool(settings["script.command"]),

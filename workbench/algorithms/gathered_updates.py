@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -54,6 +54,8 @@ class ReceivedPayload(NamedTuple):
 
 _SENT_SETTINGS = MergeSettings._fields.index("step")
 """Number of the settings in a recipe. Later ones are for custom parts, whose merges no learner repeats."""
+_SENT_WITH_TIME = MergeSettings._fields.index("time_s") + 1
+"""The same if a custom inner optimiser may read the time."""
 
 
 class _MergeRecipe(msgspec.Struct, array_like=True):
@@ -87,7 +89,10 @@ def gather(job: MergeJob, info: MergeInfo, payloads: Mapping[int, ReceivedPayloa
     if len(job.memory) + sum(len(payload.data) for payload in merged) >= job.theta.nbytes:
         return info, b""
     codec_names = sorted({payload.codec for payload in merged})
-    recipe = msgspec.msgpack.encode((job.settings[:_SENT_SETTINGS], codec_names, job.memory))  # a `_MergeRecipe`
+    settings: tuple[Any, ...] = job.settings[:_SENT_SETTINGS]
+    if job.tells_inner_step_time:
+        settings = MergeSettings(*settings)._replace(time_s=job.settings.time_s)[:_SENT_WITH_TIME]
+    recipe = msgspec.msgpack.encode((settings, codec_names, job.memory))  # a `_MergeRecipe`
     columns = zip(job.learners, job.weights.tolist(), job.local_steps, merged, strict=True)
     rows = [
         _GatheredRow(learner, codec_names.index(payload.codec), weight, steps, payload.digest, len(payload.data))

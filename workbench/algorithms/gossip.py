@@ -17,6 +17,7 @@ from workbench.algorithms.custom_parts import joined, pack, parted, unpack
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import STATISTIC, FragmentLayout
+from workbench.algorithms.logged.collector import separate_call
 from workbench.algorithms.merging import MergeInfo, MergeJob, merge_fragment, read_only, shares_of, with_statistics
 from workbench.algorithms.topology import Mixing, layer_names
 from workbench.config.registry import without_options
@@ -113,8 +114,10 @@ def _outer_step(
         theta_out=np.empty_like(job.theta),
         state_out=np.empty_like(job.state),
         memory=memory,
+        row_learner=job.learners[index] if job.settings.tells_row_learner else None,
     )
-    info = merge_fragment(alone, scratch, digests=False)
+    with separate_call(alone.row_learner):
+        info = merge_fragment(alone, scratch, digests=False)
     return alone.theta_out, alone.state_out, bytes(info.memory), info.eval_params
 
 

@@ -75,8 +75,18 @@ INNER = "inner"
 class InnerStep(Protocol):
     """Step of the inner optimiser at the syncer, at global step ``g``; its state is None at first."""
 
+    @property
+    def takes_context(self) -> bool:
+        """Whether it may read the run's time."""
+
     def __call__(
-        self, theta: np.ndarray, gradient: np.ndarray, state: list[np.ndarray] | None, g: int, rate_scale: float
+        self,
+        theta: np.ndarray,
+        gradient: np.ndarray,
+        state: list[np.ndarray] | None,
+        g: int,
+        rate_scale: float,
+        time_s: float | None = None,
     ) -> tuple[np.ndarray, list[np.ndarray]]:
         """Return the next params (size,) and state, for float32 params and gradient (size,)."""
 
@@ -104,6 +114,8 @@ class MergeSettings(NamedTuple):
     step: int | None = None  # global step, if it is known apart from the round; like the next only for custom parts
     elapsed: float | None = None  # share of the run that is used
     keeps_eval_params: bool = True  # of an outer optimiser that averages; false in old runs
+    time_s: float | None = None  # since the start of training
+    tells_row_learner: bool = True  # to an outer optimiser under gossip; false in old runs
 
 
 class MergeInfo(NamedTuple):
@@ -141,6 +153,11 @@ class MergeJob(NamedTuple):
     ages: tuple[int, ...] = ()
     local_steps: tuple[int, ...] = ()
     inner_step: InnerStep | None = None  # replaces the outer step if the contributions are gradients
+    row_learner: int | None = None  # under gossip: the learner whose outer step this is
+
+    @property
+    def tells_inner_step_time(self) -> bool:
+        return self.settings.time_s is not None and self.inner_step is not None and self.inner_step.takes_context
 
 
 def context_of(job: MergeJob, slot: str, index: int = -1) -> MergeContext:
@@ -163,9 +180,10 @@ def context_of(job: MergeJob, slot: str, index: int = -1) -> MergeContext:
         fragment=job.fragment,
         version=job.version,
         round=job.settings.round,
-        learner=learner,
+        learner=learner if job.row_learner is None else job.row_learner,
         step=job.settings.round if job.settings.step is None else job.settings.step,
         elapsed=job.settings.elapsed,
+        time_s=job.settings.time_s,
         seed=sub_seed(job.settings.seed, slot, job.fragment, job.version, learner),
         index=index,
         layers=job.layout.layers,
@@ -284,7 +302,7 @@ def _merge_whole(job: MergeJob, shares: np.ndarray, total: _MergeTotals) -> Merg
     if job.inner_step is not None:
         state = unpack(of_outer)[1] if of_outer else None
         job.theta_out[:], state = job.inner_step(
-            job.theta, delta, state, job.settings.round - 1, job.settings.rate_scale
+            job.theta, delta, state, job.settings.round - 1, job.settings.rate_scale, job.settings.time_s
         )
         of_outer = pack((INNER, state))
     elif job.settings.outer in OUTER_OPTIMIZERS:

@@ -466,6 +466,9 @@ class SyncerArithmetic:
         if self._gathered is not None:
             info, difference = gather(job, info, payloads or {})
             self._gathered.put(p, new_version, difference)
+        # The machine records the time only for the parts in its own settings.
+        if job.tells_inner_step_time or (settings.time_s is not None and read_part(self.update_codec).digest):
+            info = info._replace(measures={**info.measures, "time_s": settings.time_s})
         if info.eval_params is not None:
             info = info._replace(measures={**info.measures, "eval_digest": digest(info.eval_params)})
         self._memory.put(p, new_version, prepend_eval_params(info.eval_params, info.memory))

@@ -109,7 +109,14 @@ def _encode(
             return memory
     seed = sub_seed(job.settings.seed, "update_codec", job.fragment, job.version)
     ctx = EncodeContext(
-        layout.names, layout.shapes, layout.kinds, job.fragment, seed, step=job.version, version=job.version
+        layout.names,
+        layout.shapes,
+        layout.kinds,
+        job.fragment,
+        seed,
+        step=job.version,
+        version=job.version,
+        time_s=job.settings.time_s,
     )
     # Without its state, since the codec's own error feedback would add the remainder a second time.
     payload = codecs.code(job.fragment, job.theta_out, job.theta, codec, b"", ctx).payload

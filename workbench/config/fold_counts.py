@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from workbench.config.custom_code.sources import own_names
 from workbench.utils.caveat import Caveat
 
-_KEPT_STEPS = {
-    "delay_corrected": "counts the steps that it keeps",
-    "overwrite": "may keep and count the steps of a slow learner",
-}
-"""Behaviour of built-in folds that a custom one lacks, since the protocol cannot see which steps it keeps."""
+KEEPS_STEPS = "keeps_steps"
+"""Option by which a custom fold declares whether it keeps a learner's unmerged steps."""
 
 
-def fold_caveats(first: str, second: str) -> Iterator[Caveat]:
-    """Yield a caveat if two values of ``fold`` may train differently even with the same formula."""
-    for custom, built_in in ((first, second), (second, first)):
-        if own_names(custom) and built_in in _KEPT_STEPS:
-            yield Caveat(
-                "fold_counts",
-                f"a custom fold resets a learner's count of steps, whereas {built_in} {_KEPT_STEPS[built_in]}; to "
-                "compare the formulas alone, write both as custom folds",
-            )
+def fold_caveats(custom: str, other: str, counts_steps: Callable[[], bool]) -> Iterator[Caveat]:
+    """Yield a caveat if ``custom`` is a custom fold that may train unlike the fold ``other`` with the same formula.
+
+    ``counts_steps`` returns whether the custom fold's steps count in its run.
+    """
+    if not own_names(custom):
+        return
+    if other == "overwrite":
+        yield Caveat(
+            "fold_counts",
+            "overwrite may keep and count the steps of a slow learner; to compare the formulas alone, write both as "
+            "custom folds",
+        )
+    elif other == "delay_corrected" and not counts_steps():
+        yield Caveat(
+            "fold_counts",
+            "the custom fold resets a learner's count of steps, whereas delay_corrected counts those that it keeps; "
+            f"if it keeps them too, give it the option {KEEPS_STEPS}=True in a new run",
+        )

@@ -63,6 +63,12 @@ def _from_factory(function: Any) -> str:
     raise _wrong_arguments(OPTIMIZER)
 
 
+def optimizer_takes_context(setting: str) -> bool:
+    """Return whether the value of ``inner.optimizer`` is a custom function that names ``ctx``."""
+    part = registry.read_part(setting)
+    return bool(part.digest) and registry.takes_context(registry.function_of("optimizers", part))
+
+
 def _accepts(function: Any, *args: Any, **keywords: Any) -> bool:
     try:
         signature_of(function).bind(*args, **keywords)

@@ -9,7 +9,7 @@ from statistics import fmean, median
 from typing import Any, NamedTuple
 
 from workbench.health.links import ARRIVALS, LinkMeter, MeasuredLink
-from workbench.protocol.records import FIRST_LEARNER, NEVER, SYNCER, Kind, Record, learner_of
+from workbench.protocol.records import FIRST_LEARNER, NEVER, SYNCER, Kind, Record, keeps_steps, learner_of
 from workbench.protocol.settings import POLICY_KEYS, SECOND
 from workbench.protocol.syncer.admission import cause_of
 
@@ -97,7 +97,7 @@ class _LearnerMeter:
         else:
             self._was_passed_over = True
         self._merged_work += (fold.steps - unmerged_steps) * self._sizes[fold.fragment]
-        if fold.reason != "delay_corrected":
+        if not keeps_steps(fold.reason, fold.value):
             self._discarded_work += unmerged_steps * self._sizes[fold.fragment]
 
     def result(self, missed_share: float, span_ns: tuple[int, int], fold_wait_steps: int) -> LearnerWork:

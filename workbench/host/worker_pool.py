@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from workbench.host.cores import usable_cores
-from workbench.utils.environ import child_environment
+from workbench.utils.environ import remember_caller, worker_environment
 from workbench.utils.interrupts import first_interrupt, leave_interrupts_to_parent
 
 POLL_S = 0.25
@@ -72,7 +72,7 @@ class WorkerPool:
             [sys.executable, "-m", "workbench.host.worker_pool"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            env=child_environment() | self.variables,
+            env=worker_environment(self.variables),
         )
         self.all.append(process)
         return process
@@ -90,6 +90,7 @@ class WorkerPool:
 def serve() -> None:
     """Serve the requests on stdin until it is closed; only the parent handles Ctrl-C."""
     leave_interrupts_to_parent()
+    remember_caller()
     answers = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # native code and child processes print too
     sys.stdout = sys.stderr

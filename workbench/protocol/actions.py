@@ -71,6 +71,7 @@ class StartStep(msgspec.Struct, tag="start_step", gc=False):
     slowdown: float = 1.0  # factor on its time
     schedule_offset: int = 0  # added to ``global_step`` for the learning rate
     keeps_variables: bool = True  # `workbench.protocol.rules.RuleFlags.keeps_trigger_variables`
+    time_s: float | None = None  # the run's time, for custom parts
 
     def progress(self, whole_ns: float) -> float:
         """Return the share of the step that is done by the deadline, if all of it takes ``whole_ns``."""
@@ -116,6 +117,7 @@ class Capture(msgspec.Struct, tag="capture", gc=False):
     fragment: int
     step: int
     codec: str
+    time_s: float | None = None  # the run's time, for a custom codec
 
 
 class Fold(msgspec.Struct, tag="fold", gc=False):
@@ -128,6 +130,7 @@ class Fold(msgspec.Struct, tag="fold", gc=False):
     alpha: float
     reference: int
     global_step: int = 0
+    time_s: float | None = None  # the run's time, for a custom fold
 
 
 class ForgetCapture(msgspec.Struct, tag="forget_capture", gc=False):

@@ -32,6 +32,7 @@ class FoldDetail(TypedDict, total=False):
     anew: int  # number of the syncer's request to fold anew, 0 without one
     carry: int  # 1 if the reference was buffered: an overwrite becomes delay-corrected
     rebased: int  # 1 if a fold followed the reference: a delay-corrected fold becomes an overwrite
+    time_s: float  # the run's time that a custom fold was told
 
 
 class FragmentDetail(TypedDict, total=False):
@@ -39,6 +40,7 @@ class FragmentDetail(TypedDict, total=False):
 
     bytes: int  # of the payload; UPDATE_SENT: of the differences, absent if the whole fragment was sent
     deferred_ns: int  # time for which the learner held back its answer to the PULL
+    time_s: float  # FRAGMENT_CAPTURED: the run's time that a custom codec was told
     captured_ns: int
     buffered_ns: int
     codec: str
@@ -101,6 +103,7 @@ class _MergeKeys(TypedDict, total=False):
     fresh_weights: list[float]  # at age 0, if a contribution is stale and the weights have a state or a context
     step: int  # global step that custom parts were told
     elapsed: float  # share of the run that they were told, 0 to 1
+    time_s: float  # the run's time that they, an update codec or an inner optimiser were told
     shaped: bool  # an optax optimiser gets shaped tensors
     eval_digest: int  # xxh3-64 of the fragment's evaluation params, if the outer optimiser averages
     flagged: list[int]  # learners that are against the others in 3 rounds running and more

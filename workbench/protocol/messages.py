@@ -53,6 +53,7 @@ class FromSyncer(msgspec.Struct, kw_only=True, omit_defaults=True, gc=False):
     closed_below: int  # oldest round that is not closed
     clock: tuple[int, ...]
     serial: int = 0  # number in the journal, from the driver
+    began_ns: int | None = None  # start of training, once it has started
 
 
 class Join(FromLearner, tag="join", gc=False):

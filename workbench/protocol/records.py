@@ -66,7 +66,7 @@ class Kind(IntEnum):
     STATE_ADOPTED = 0
     STEP_ENDED = 1  # step, global_step (used by the schedule), steps=1, tokens, value=loss
     # fragment, round, version, base_version (before), step (after which local step), global_step, steps and tokens (the
-    # interval it ends), value=alpha or `UNKNOWN_ALPHA`, reason=rule; cause=UPDATE_SENT
+    # interval it ends), value=alpha, `UNKNOWN_ALPHA` or `KEPT_ALPHA`, reason=rule; cause=UPDATE_SENT
     UPDATE_FOLDED = 2
     # fragment, round, base_version, step (captured after), steps, tokens, reason=codec, digest, value=||v - v'|| /
     # ||v|| of the difference v and its decoded form v' (0 for f32 and bf16); cause=PULL_SENT
@@ -249,8 +249,18 @@ RULE = "rule"
 
 FOLD_ERROR = "fold_error"
 """Measure of a step: the error of a custom fold before it, in whose place the learner has overwritten its fragment."""
+PART_TIME = "part_time_s"
+"""Measure of a step: the run's time that a custom inner optimiser or ``summarize`` was told."""
 UNKNOWN_ALPHA = -1.0
 """Value of the record of a custom fold, which may keep any share of the learner's params."""
+KEPT_ALPHA = -2.0
+"""The same if the fold keeps the learner's unmerged steps. With 0, the learner overwrote without calling the fold."""
+
+
+def keeps_steps(rule: Any, alpha: Any) -> Any:
+    """Return whether a learner's unmerged steps outlast a fold, by its record's reason and value, or arrays of them."""
+    return (rule == "delay_corrected") | (alpha == KEPT_ALPHA)
+
 
 LOOP_END = "loop_ended"
 """Measure of the step with which a script's loop ends. If that step has no tokens, the loop ended before its update."""

@@ -41,7 +41,8 @@ HEALTHY_WORK = 18
 LARGE_CHECKPOINTS = 19
 STATEFUL_PARTS = 20
 EVAL_PARAMS = 21
-NEWEST = EVAL_PARAMS
+EQUAL_PARTS = 22
+NEWEST = EQUAL_PARTS
 """Revision of new runs."""
 
 
@@ -173,6 +174,13 @@ class RuleFlags:
 
         self.keeps_eval_params: Final = revision >= EVAL_PARAMS
         """An outer optimiser that averages is evaluated and exported at its evaluation params."""
+
+        self.counts_kept_steps: Final = revision >= EQUAL_PARTS
+        """The steps that a custom fold keeps count as those of ``delay_corrected`` do."""
+        self.tells_time: Final = revision >= EQUAL_PARTS
+        """Custom parts are told the run's time, and the records of their calls hold it."""
+        self.tells_row_learner: Final = revision >= EQUAL_PARTS
+        """Under gossip an outer optimiser is told its learner, and logs values for each learner."""
 
 
 @functools.cache

@@ -166,6 +166,11 @@ def _combined(fixed: FixedSettings) -> dict[str, Any]:
     return values | {"inner.payload": payload, "data.own": "", "update_codec": WHOLE}
 
 
+def seconds_since(began_ns: int, now_ns: int) -> float:
+    """Return the run's time [s] for a custom part; never below 0, although the clocks of machines differ a little."""
+    return max(now_ns - began_ns, 0) / SECOND
+
+
 def learner_settings_of(config: RunConfig) -> LearnerSettings:
     return LearnerSettings(
         config.fold, config.fold_alpha, config.lead, 1.0, config.inner.batch, config.inner.accumulation

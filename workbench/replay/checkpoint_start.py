@@ -106,6 +106,7 @@ def encode_again(
     n: int,
     base_version: int,
     codec: str,
+    time_s: float | None = None,
 ) -> Any:
     """Return the payload of the copy of fragment ``p`` after local step ``n`` in a learner's part; None without one.
 
@@ -115,7 +116,7 @@ def encode_again(
     if values is None:
         return None
     memory = state.coded[p, TAKEN].tobytes() if (p, TAKEN) in state.coded else b""
-    ctx = encode_context(config, fragmentation.layout(p), p, learner, n, base_version)
+    ctx = encode_context(config, fragmentation.layout(p), p, learner, n, base_version, time_s)
     try:
         return codecs.code(p, values, _origin(config, state, p), codec, memory, ctx).payload
     except ValueError:
@@ -270,8 +271,9 @@ class _StartBuilder:
         for copy in self.copies[process].get(p, ()):
             if (copy.round, copy.step) != (pulled_for(merge, c), c.n):
                 continue
+            time_s = None if copy.time_s is msgspec.UNSET else copy.time_s
             payload = encode_again(
-                self.config, self.fragmentation, c.learner, state, p, c.n, copy.base_version, copy.codec
+                self.config, self.fragmentation, c.learner, state, p, c.n, copy.base_version, copy.codec, time_s
             )
             origin = _origin(self.config, state, p)
             if payload is not None and digest(codecs.decode(p, payload, origin, copy.codec, ctx)) == c.digest:

@@ -14,7 +14,16 @@ from workbench.algorithms.logged.entries import LogEntry, entries_in, without_en
 from workbench.algorithms.trigger import HAS_VARIABLES, SUMMARY, SUMMARY_ERROR, SUMMARY_OF
 from workbench.config import RunConfig
 from workbench.protocol.actions import StartStep
-from workbench.protocol.records import FOLD_ERROR, LOOP_END, RENEWED, Kind, Record, adopts_autosave, learner_of
+from workbench.protocol.records import (
+    FOLD_ERROR,
+    LOOP_END,
+    PART_TIME,
+    RENEWED,
+    Kind,
+    Record,
+    adopts_autosave,
+    learner_of,
+)
 from workbench.replay.program import METHODS, ProgramStep, starts_process
 from workbench.replay.report import UNFIT, DifferenceLog
 from workbench.replay.syncer import CopiedState, StateStore
@@ -90,6 +99,7 @@ def recorded_order(step_ended: Record, rate_scale: float) -> StartStep:
         rate_scale,
         schedule_offset=detail.get("schedule_offset", 0),
         keeps_variables=HAS_VARIABLES in detail.get("measures", {}),
+        time_s=detail.get("measures", {}).get(PART_TIME),
     )
 
 
@@ -274,7 +284,16 @@ class ReplayedLearner:
         self.findings.values(step, "tape", "local step n of the fold", r.step, self.n)
         self.findings.values(step, "tape", "version folded before", r.base_version, self.executor.base_versions[p])
         reference = r.detail["reference"] if r.detail["reference"] >= 0 else None
-        self.executor.fold(p, self.syncer.take_theta(step), r.version, r.reason, r.value, reference, r.global_step)
+        self.executor.fold(
+            p,
+            self.syncer.take_theta(step),
+            r.version,
+            r.reason,
+            r.value,
+            reference,
+            r.global_step,
+            r.detail.get("time_s"),
+        )
         self._copies.release(p, self.executor.forget)
         if r.version != r.base_version:
             self._without_last_update.discard(p)
@@ -293,7 +312,7 @@ class ReplayedLearner:
         self.findings.values(step, "tape", "base version of the copy", r.base_version, base)
         # The run published every fragment after every step; a replay copies only those that are captured.
         self.executor.publish_fragment(p)
-        captured = self.executor.capture(p, r.step, r.reason, step.poison)
+        captured = self.executor.capture(p, r.step, r.reason, step.poison, r.detail.get("time_s"))
         self.captures += self.findings.compares(step.event)
         self._copies[p].append(ReplayedCapture(step.event, r.round, r.step, r.base_version))
         same = self.findings.digests(step, PLACE, "hash of the payload", r.digest, captured.digest)

@@ -339,6 +339,8 @@ class ReplayedSyncer:
             step=d.get("step"),
             elapsed=d.get("elapsed"),
             keeps_eval_params="eval_digest" in d,
+            time_s=d.get("time_s"),
+            tells_row_learner="time_s" in d,  # one revision brought both
         )
         if self.before_merge is not None:
             self.before_merge(step, rows, settings)

@@ -8,8 +8,8 @@ import json
 import os
 import re
 import sys
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from importlib.util import resolve_name
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -20,11 +20,25 @@ import psutil
 
 import workbench
 from workbench.config.custom_code.array_files import is_array_file
-from workbench.training.validity import ARITHMETIC, CWD, UNKNOWN, changed_inputs, content_digest, software, source_files
+from workbench.training.script.startup.workbench_files.variable_reads import watch_variables
+from workbench.training.validity import (
+    ARITHMETIC,
+    CWD,
+    UNKNOWN,
+    VARIABLE_PREFIX,
+    changed_inputs,
+    content_digest,
+    software,
+    source_files,
+    variable_digest,
+)
+from workbench.utils.environ import caller_environment
 from workbench_loop.reads import LOG_VARIABLE, changed_ns, is_tracked, watch_files
 
 _CUSTOM_PART = re.compile(r"<\w+@[0-9a-f]{16}>")
 """File name of the code of a custom part (`workbench.config.registry.place_of`)."""
+_PLACEMENT_VARIABLE = re.compile(r"\w+_VISIBLE_(DEVICES|CHIPS)|OMP_NUM_THREADS|PYTHONPATH|RAY_\w+")
+"""Variables that are no inputs, since Ray sets them for its workers, which do not know the caller's values."""
 
 
 class UserFiles(NamedTuple):
@@ -38,25 +52,33 @@ class UserFiles(NamedTuple):
 @contextmanager
 def recording(files: UserFiles) -> Iterator[dict[str, str]]:
     """Yield the inputs of the training in this context; they are complete once it has ended."""
-    begin_tracking(files.sources)
+    environment = caller_environment()
     inputs = dict(loaded_software())
-    with NamedTemporaryFile("r", encoding="utf-8", prefix="workbench-reads-") as log:
+    with tracking(files.sources), NamedTemporaryFile("r", encoding="utf-8", prefix="workbench-reads-") as log:
         began_ns = changed_ns(log.name)  # the clock of files lags behind time.time()
         os.environ[LOG_VARIABLE] = log.name
         try:
             yield inputs
         finally:
             os.environ.pop(LOG_VARIABLE, None)
-        inputs |= _logged_inputs(list(map(json.loads, log)), files, began_ns)
+        rows = list(map(json.loads, log))
+    inputs |= _logged_inputs([row for row in rows if not isinstance(row, dict)], files, began_ns)
+    names = {row["name"] for row in rows if isinstance(row, dict) and is_tracked(row["reader"])}
+    inputs |= _variable_inputs(sorted(names), environment)
     if files.sources and (digests := read_tracker().digests()):
         inputs |= digests | {CWD: os.getcwd()}
 
 
-def begin_tracking(sources: Sequence[str]) -> None:
-    """Note this process's software, and from now on what these custom parts read; call it before they are executed."""
+@contextmanager
+def tracking(sources: Sequence[str]) -> Iterator[None]:
+    """Note this process's software, and what these custom parts read; execute them only in this context."""
     loaded_software()
     for source in sources:
         read_tracker().add_named_in(source)
+    with ExitStack() as stack:
+        if sources:
+            stack.callback(watch_variables(functools.partial(read_tracker().note_variable, caller_environment())))
+        yield
 
 
 def is_fresh(sources: Sequence[str]) -> bool:
@@ -94,6 +116,15 @@ def _logged_inputs(rows: list[tuple[str, bool, int]], files: UserFiles, began_ns
     return digests
 
 
+def _variable_inputs(names: Iterable[str], environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the inputs for variables that were read, with their values in the caller's ``environment``.
+
+    The reader may have seen another value, which we, a launcher or its own code have set. That follows from the inputs.
+    """
+    tracked = (name for name in names if not _PLACEMENT_VARIABLE.fullmatch(name))
+    return {VARIABLE_PREFIX + name: variable_digest(name, environment) for name in tracked}
+
+
 def _nodes(source: str | bytes) -> Iterable[ast.AST]:
     try:
         return ast.walk(ast.parse(source))
@@ -122,7 +153,7 @@ def _loaded_imports(source: str | bytes, package: str = "") -> dict[str, str]:
 
 
 class ReadTracker:
-    """Modules, files and folders that custom parts have read in this process, with their digests at that time.
+    """Modules, files, folders and variables that custom parts have read in this process, with their digests then.
 
     Nothing is forgotten between runs: a later run uses the modules and caches that an earlier one has loaded.
     """
@@ -153,6 +184,18 @@ class ReadTracker:
             self._written.add(path)
         else:
             self._add(path)
+
+    def note_variable(self, environment: Mapping[str, str], name: str, reader: FrameType) -> None:
+        """Take an event of `watch_variables`, unless a library has read the variable."""
+        if reader.f_globals is is_tracked.__globals__:  # it reads a variable itself
+            return
+        path = reader.f_code.co_filename
+        is_users = _CUSTOM_PART.fullmatch(path) or (os.path.isabs(path) and is_tracked(path))
+        if not is_users or not _inside_custom_part(reader):
+            return
+        for key, digest in _variable_inputs([name], environment).items():
+            if self._digests.setdefault(key, digest) != digest:  # a module may still hold the earlier value
+                self._digests[key] = UNKNOWN
 
     def _add(self, path: str, package: str = "") -> None:
         if path not in self._digests:

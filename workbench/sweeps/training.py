@@ -56,7 +56,7 @@ from workbench.host.cores import keep_compiled
 from workbench.sweeps.arms import SweepArm, arm_changes, options_of_arms_parts
 from workbench.sweeps.conditions import NO_CONDITIONS, Conditions, conditions_of, under_conditions, with_length
 from workbench.sweeps.inputs import data_digest, script_inputs
-from workbench.sweeps.recording import UserFiles, begin_tracking, recording
+from workbench.sweeps.recording import UserFiles, recording, tracking
 from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_folder import RunFolder, being_written
@@ -333,10 +333,10 @@ def _load(order: RunSpec) -> tuple[RunConfig, list[str]]:
     registry.trust(dict(order.sources))
     registry.look_in(order.array_folders)
     sources = registry.sources_in(order.toml)
-    begin_tracking(sources)  # reading the configuration may execute them
-    config = from_toml(order.toml)
-    if order.eval_every not in (None, config.eval_every):
-        config = config.set(eval_every=order.eval_every)
+    with tracking(sources):  # reading the configuration may execute them
+        config = from_toml(order.toml)
+        if order.eval_every not in (None, config.eval_every):
+            config = config.set(eval_every=order.eval_every)
     return config, sources
 
 
@@ -352,12 +352,13 @@ def check_run(
     from workbench.virtual.train import checked_program
 
     try:
-        config, _ = _load(order)
+        config, sources = _load(order)
         check_length(config)
         under_conditions(config, order.conditions)
         if config.virtual.trace:
             read_trace(config.virtual.trace)
-        program = checked_program(config)
+        with tracking(sources):  # the runs of this worker will use the modules that are imported here
+            program = checked_program(config)
         if not program.evaluates and needs_loss:
             raise ConfigError(
                 "the script has no validation loss to decide by; give its join an evaluate=, or decide by another "
@@ -367,7 +368,8 @@ def check_run(
             )
         if tries_placeholders:
             check_placeholders(program)
-        return _measured(program)
+        with tracking(sources):
+            return _measured(program)
     except ConfigError:
         raise
     except Exception:  # the run will crash in the same way, and keep the traceback

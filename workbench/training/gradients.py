@@ -28,6 +28,7 @@ from workbench.algorithms.logged.traced import TracedCollector, split_outputs
 from workbench.algorithms.norms import norm
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.config import RunConfig
+from workbench.config.inner_optimizers import optimizer_takes_context
 from workbench.training.optimizer_context import SYNCER, OptimizerInputs, position_of
 from workbench.training.optimizer_traits import OptimizerTraits
 from workbench.training.optimizers import Optimizer, optimizer_of, traits_of
@@ -86,6 +87,10 @@ class SyncerOptimizer:
         self._update = jax.jit(self._updated)
 
     @cached_property
+    def takes_context(self) -> bool:
+        return optimizer_takes_context(self._config.inner.optimizer)
+
+    @cached_property
     def _traits(self) -> OptimizerTraits | None:
         return traits_of(self._config.model, self._config.inner, self._tensors)
 
@@ -94,7 +99,13 @@ class SyncerOptimizer:
         return optimizer_of(replace(self._config.inner, clip=0.0), self._kinds, self._traits)
 
     def __call__(
-        self, theta: np.ndarray, gradient: np.ndarray, state: list[np.ndarray] | None, g: int, rate_scale: float
+        self,
+        theta: np.ndarray,
+        gradient: np.ndarray,
+        state: list[np.ndarray] | None,
+        g: int,
+        rate_scale: float,
+        time_s: float | None = None,
     ) -> tuple[np.ndarray, list[np.ndarray]]:
         params, grads = unflatten(theta, self._layout), unflatten(gradient, self._layout)
         with jax.default_device("cpu"):
@@ -106,7 +117,7 @@ class SyncerOptimizer:
             grad_scale = self._grad_scale(grads, learning_rate)
             inputs: Any = learning_rate
             if self._traits is not None:
-                inputs = OptimizerInputs(learning_rate, position_of(self._config.seed, SYNCER, g + 1, g))
+                inputs = OptimizerInputs(learning_rate, position_of(self._config.seed, SYNCER, g + 1, g, time_s))
             params, opt_state, outputs = self._update(params, opt_state, grads, grad_scale, inputs)
         pass_on(split_outputs(outputs)[1])
         # as bytes, since a packed state has no bfloat16

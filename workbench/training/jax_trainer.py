@@ -69,7 +69,7 @@ class JaxTrainer:
         self._prefetched: dict[tuple[int, int, int], tuple[Any, int, list[LogEntry]]] = {}
         self._on_gradient: list[tuple[FragmentLayout, Corruption]] = []
         # By the arguments of `begin_step`. Whatever changes an input of that step clears it.
-        self._begun: dict[tuple[int, int, float, int, int], DispatchedStep | Exception] = {}
+        self._begun: dict[tuple[int, int, float, int, int, float | None], DispatchedStep | Exception] = {}
 
     @property
     def _devices(self) -> TrainingProgram | DeviceGroup:
@@ -91,19 +91,29 @@ class JaxTrainer:
             if isinstance(tensor := self.params[name], jax.Array):
                 tensor.copy_to_host_async()
 
-    def begin_step(self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int) -> None:
+    def begin_step(
+        self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int, time_s: float | None = None
+    ) -> None:
         if self._on_gradient:  # the host makes a part of such a step, so nothing would run beside it
             return
-        order = (n, g, rate_scale, sequences, accumulation)
+        order = (n, g, rate_scale, sequences, accumulation, time_s)
         try:
             self._begun = {order: self._dispatch(*order)}
         except Exception as error:  # the run may end before this step does, for example together with its data
             self._begun = {order: error}
 
     def step(
-        self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int, meanwhile: Callable[[], object]
+        self,
+        n: int,
+        g: int,
+        rate_scale: float,
+        sequences: int,
+        accumulation: int,
+        meanwhile: Callable[[], object],
+        time_s: float | None = None,
     ) -> StepResult:
-        config, order = self._program.config, (n, g, rate_scale, sequences, accumulation)
+        config = self._program.config
+        order = (n, g, rate_scale, sequences, accumulation, time_s)
         dispatched = self._begun.get(order) or self._dispatch(*order)
         self._begun.clear()
         if isinstance(dispatched, Exception):
@@ -133,7 +143,9 @@ class JaxTrainer:
     def close(self) -> None:
         """It has no process to end."""
 
-    def _dispatch(self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int) -> DispatchedStep:
+    def _dispatch(
+        self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int, time_s: float | None
+    ) -> DispatchedStep:
         request = (n, sequences, accumulation)
         batch, tokens, logged = self._prefetched.get(request) or self._fetch(*request)
         with LogCollector() as collector:
@@ -142,15 +154,15 @@ class JaxTrainer:
         if not self.in_host_memory:  # else the step takes numpy arrays faster than `jax.device_put` does
             self._put_params()
         step = self._poisoned_step if self._on_gradient else self._devices.step
-        inputs = self._program.train_step.inputs(learning_rate, self._position(n, g))
+        inputs = self._program.train_step.inputs(learning_rate, self._position(n, g, time_s))
         outputs = step(self.params, self._opt_state, batch, inputs)
         return DispatchedStep(learning_rate, tokens, outputs, [*logged, *collector.entries])
 
-    def _position(self, n: int, g: int) -> np.ndarray:
+    def _position(self, n: int, g: int, time_s: float | None = 0.0) -> np.ndarray:
         if self._traits is None:
             return NO_POSITION
         seed = data_seed(self._program.config, self._program.fresh_data, self._learner, n)
-        return position_of(seed, self._learner, n, g)
+        return position_of(seed, self._learner, n, g, time_s)
 
     def _fetch(self, n: int, sequences: int, accumulation: int) -> tuple[Any, int, list[LogEntry]]:
         """Return a batch on its way to the device, its tokens, and what its source logged."""

@@ -39,11 +39,13 @@ from workbench.algorithms.trigger import (
 from workbench.algorithms.update_coding import apply_differences, follow_differences
 from workbench.config import RunConfig
 from workbench.config.combinations import ALWAYS
+from workbench.config.inner_optimizers import optimizer_takes_context
+from workbench.config.registry import read_part
 from workbench.config.requirements import ALL_GATHER, WHOLE
 from workbench.errors import ConfigError
 from workbench.faults.active import GRADIENT, OPT_STATE, RESULT, WEIGHTS
 from workbench.protocol.actions import StartStep
-from workbench.protocol.records import FOLD_ERROR
+from workbench.protocol.records import FOLD_ERROR, PART_TIME
 from workbench.protocol.settings import captures_when_due
 from workbench.training.gradients import PendingGradient, SyncerOptimizer, inner_step_of
 from workbench.training.part_contexts import encode_context, learner_context
@@ -274,7 +276,14 @@ class LearnerArithmetic:
 
     def dispatch_step(self, order: StartStep) -> None:
         """Let the device start on the next `make_step`; until that call the step counts as in progress."""
-        self.trainer.begin_step(*self._trainer_arguments(order))
+        self.trainer.begin_step(*self._trainer_arguments(order), self._optimizer_time_s(order))
+
+    def _optimizer_time_s(self, order: StartStep) -> float | None:
+        return order.time_s if self._optimizer_takes_context else None
+
+    @cached_property
+    def _optimizer_takes_context(self) -> bool:
+        return not self._sends_gradient and optimizer_takes_context(self.config.inner.optimizer)
 
     def _trainer_arguments(self, order: StartStep) -> tuple[int, int, float, int, int]:
         schedule_step = max(order.global_step + order.schedule_offset, 0)
@@ -292,7 +301,10 @@ class LearnerArithmetic:
         inner = self.config.inner
         n = order.step
         g = order.global_step
-        result = self.trainer.step(*self._trainer_arguments(order), meanwhile)
+        time_s = self._optimizer_time_s(order)
+        result = self.trainer.step(*self._trainer_arguments(order), meanwhile, time_s)
+        if time_s is not None:
+            result.measures[PART_TIME] = time_s
         self._n = n
         if self._sends_gradient:
             self._gradient.add(self.trainer.descent, result.tokens)
@@ -306,7 +318,7 @@ class LearnerArithmetic:
         self.keep_due(g)
         if due >= 0 and self._has_trigger:
             with LogCollector() as collector:
-                result.measures.update(self._drift_metrics(due, g + 1, order.keeps_variables))
+                result.measures.update(self._drift_metrics(due, g + 1, order))
             self.logged += collector.entries
         if self.logged:
             result.measures.update(with_entries(result.measures, self.logged))
@@ -326,22 +338,26 @@ class LearnerArithmetic:
         if self._keeps_due and (p := due_fragment(g + 1, self._offsets, self.config.period)) >= 0:
             self._due[p] = {self._n: self._read(p)}
 
-    def _drift_metrics(self, p: int, step: int, keeps_variables: bool) -> dict[str, Any]:
+    def _drift_metrics(self, p: int, step: int, order: StartStep) -> dict[str, Any]:
         """Return the trigger's summary of a fragment's drift at a global step; it is left out if it is not finite."""
         base = self._bases[p]
         if base is None:
             return {}
-        common = self._context(p, sub_seed(self.config.seed, "trigger", p), step, self.base_versions[p] + 1)
+        common = self._context(
+            p, sub_seed(self.config.seed, "trigger", p), step, self.base_versions[p] + 1, order.time_s
+        )
         ctx = DriftContext(**vars(common), last_update=self._last_updates.get(p))
         before = self._memories[p].get(OF_TRIGGER, b"")
         about: dict[str, Any] = {SUMMARY_OF: [p, self.base_versions[p]]}
+        if order.time_s is not None and read_part(self.config.trigger).digest:
+            about[PART_TIME] = order.time_s
         try:
             if not reads_drift(self.config.trigger):
                 return {}
             drift = self._read(p) - base
             if not is_sound(drift):
                 return about
-            summary, memory = summary_of(self.config.trigger, drift, ctx, before, keeps_variables)
+            summary, memory = summary_of(self.config.trigger, drift, ctx, before, order.keeps_variables)
         except RuleFailed as error:
             return about | {SUMMARY_ERROR: str(error)}
         self._memories[p][OF_TRIGGER] = memory
@@ -381,7 +397,9 @@ class LearnerArithmetic:
         """Copy fragments out of a script between two steps, so that `capture` can read them during the next one."""
         self.trainer.copy_to_host([name for p in fragments for name in self._layouts[p].names])
 
-    def capture(self, p: int, n: int, codec: str, poison: Corruption | None = None) -> CapturedPayload:
+    def capture(
+        self, p: int, n: int, codec: str, poison: Corruption | None = None, time_s: float | None = None
+    ) -> CapturedPayload:
         """Code a fragment as published or due after own step ``n``, and keep that copy for a delay-corrected fold.
 
         ``poison`` acts on what goes out, after the copy is kept; one that acts after the codec is not in the digest.
@@ -397,7 +415,7 @@ class LearnerArithmetic:
         self._captured[p][n] = values
         before = self._memories[p].get(TAKEN, b"")
         base = np.zeros_like(values) if self._sends_gradient else self._bases[p]
-        ctx = encode_context(self.config, self._layouts[p], p, self.learner, n, self.base_versions[p])
+        ctx = encode_context(self.config, self._layouts[p], p, self.learner, n, self.base_versions[p], time_s)
         is_payload = self._is_scripted and codec == "f32"  # the buffer is aligned, and nobody writes it
         with LogCollector() as collector:
             encoded = EncodedContribution(values) if is_payload else code(p, values, base, codec, before, ctx)
@@ -482,6 +500,7 @@ class LearnerArithmetic:
         alpha: float,
         reference_step: int | None,
         g: int = 0,
+        time_s: float | None = None,
     ) -> None:
         """Absorb the syncer's fragment, remember it as the base of p, and renew the host copy of p.
 
@@ -489,12 +508,16 @@ class LearnerArithmetic:
         `workbench.algorithms.folds.FOLDS`; a blend keeps the share ``alpha`` of the learner's own parameters. A
         delay-corrected fold counts from the copy captured after own step ``reference_step``, without one from the base,
         or, if the syncer's fragment was never folded before, from the parameters as they are. `LookupError` if that
-        copy is not kept. ``rule`` may also be a custom fold, which is told the global step ``g``.
+        copy is not kept. ``rule`` may also be a custom fold, which is told the global step ``g`` and the run's
+        ``time_s``. With an ``alpha`` of 0 it is not called, and keeps its state.
         """
         base = (theta if isinstance(theta, IncomingFragment) else self.incoming(p, theta)).theta
         memory = self._memories[p].pop(OF_FOLD, b"")
-        if rule not in FOLDS:
-            ctx = self._fold_context(p, g, version, reference_step)
+        if rule not in FOLDS and alpha == 0:
+            self._memories[p][OF_FOLD] = memory
+            self._write(p, base)
+        elif rule not in FOLDS:
+            ctx = self._fold_context(p, g, version, reference_step, time_s)
             with LogCollector() as collector:
                 folded, self._memories[p][OF_FOLD] = self._custom_fold(rule, base, ctx, memory)
             self.logged += [{**entry, "fold": [p, version]} for entry in collector.entries]
@@ -513,12 +536,14 @@ class LearnerArithmetic:
         self._gradient.clear()
         self.publish_fragment(p)
 
-    def _fold_context(self, p: int, g: int, version: int, reference_step: int | None) -> FoldContext:
+    def _fold_context(
+        self, p: int, g: int, version: int, reference_step: int | None, time_s: float | None
+    ) -> FoldContext:
         base = self._bases[p]
         if base is None:
             raise LookupError(f"fragment {p} has no base; a process takes in its first update by an overwrite")
         sent = None if reference_step is None else read_only(self._reference(p, base, reference_step))
-        common = self._context(p, sub_seed(self.config.seed, "fold", p, version), g, version)
+        common = self._context(p, sub_seed(self.config.seed, "fold", p, version), g, version, time_s)
         delay = None if reference_step is None else self._n - reference_step
         return FoldContext(**vars(common), base=read_only(base), sent=sent, delay=delay)
 
@@ -536,9 +561,9 @@ class LearnerArithmetic:
             return update, memory
         return _own_copy(folded), memory  # a device may use it in place, and the function may write it again
 
-    def _context(self, p: int, seed: int, step: int, version: int) -> PartContext:
+    def _context(self, p: int, seed: int, step: int, version: int, time_s: float | None) -> PartContext:
         return learner_context(
-            self.config, self._layouts[p], p, seed=seed, learner=self.learner, step=step, version=version
+            self.config, self._layouts[p], p, seed=seed, learner=self.learner, step=step, version=version, time_s=time_s
         )
 
     def _note_update(self, p: int, base: np.ndarray, version: int) -> None:

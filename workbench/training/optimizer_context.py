@@ -13,16 +13,17 @@ from workbench.algorithms.rng import sub_seed
 
 SYNCER = -1
 """The learner of an optimiser that runs in the syncer."""
-NO_POSITION = np.zeros(4, np.int32)
+NO_POSITION = np.zeros(5, np.int32)
 """A `position_of` for traces and trial steps."""
 ZERO = np.float32(0)
 """A learning rate or a loss for those."""
 
 
-def position_of(seed: int, learner: int, n: int, g: int) -> np.ndarray:
-    """Return learner, global step and key of a learner's local step ``n`` as one argument of the step, int32 (4,)."""
+def position_of(seed: int, learner: int, n: int, g: int, time_s: float | None = 0.0) -> np.ndarray:
+    """Return learner, global step, key and time of local step ``n`` as one argument of the step, int32 (5,)."""
     key_data = np.array([sub_seed(seed, "optimizer", learner, n)], "<u8").view("<i4")
-    return np.array([learner, g, *key_data], np.int32)
+    time_bits = np.float32(np.nan if time_s is None else time_s).view(np.int32)
+    return np.array([learner, g, *key_data, time_bits], np.int32)
 
 
 class OptimizerInputs(NamedTuple):
@@ -74,7 +75,12 @@ class OptimizerContext:
     @property
     def key(self) -> jax.Array:
         """A key for `jax.random`, uint32 (2,), which is new for each learner and step. A replay has the same."""
-        return jax.lax.bitcast_convert_type(self._inputs.position[2:], jnp.uint32)
+        return jax.lax.bitcast_convert_type(self._inputs.position[2:4], jnp.uint32)
+
+    @property
+    def time_s(self) -> jax.Array:
+        """The run's time at the start of the step [s], float32; 0 in ``init``, and NaN in a run from before 0.11.0."""
+        return jax.lax.bitcast_convert_type(self._inputs.position[4], jnp.float32)
 
     @property
     def fold_params(self) -> Any:

@@ -11,19 +11,35 @@ from workbench.config.combinations import ALWAYS
 
 
 def learner_context(
-    config: RunConfig, layout: FragmentLayout, p: int, *, seed: int, learner: int, step: int, version: int
+    config: RunConfig,
+    layout: FragmentLayout,
+    p: int,
+    *,
+    seed: int,
+    learner: int,
+    step: int,
+    version: int,
+    time_s: float | None,
 ) -> PartContext:
     """Return the context of a learner's part at ``step``, for the round that makes ``version`` of fragment ``p``."""
     elapsed = planned_share(config, p, step, version)
-    return PartContext(layout.names, layout.shapes, layout.kinds, p, seed, learner, step, version, elapsed)
+    return PartContext(layout.names, layout.shapes, layout.kinds, p, seed, learner, step, version, elapsed, time_s)
 
 
 def encode_context(
-    config: RunConfig, layout: FragmentLayout, p: int, learner: int, n: int, base_version: int
+    config: RunConfig,
+    layout: FragmentLayout,
+    p: int,
+    learner: int,
+    n: int,
+    base_version: int,
+    time_s: float | None = None,
 ) -> EncodeContext:
     """Return what a codec is told about a learner's copy of fragment ``p`` after local step ``n``."""
     seed = sub_seed(config.seed, "codec", p, learner, n)
-    ctx = learner_context(config, layout, p, seed=seed, learner=learner, step=n, version=base_version + 1)
+    ctx = learner_context(
+        config, layout, p, seed=seed, learner=learner, step=n, version=base_version + 1, time_s=time_s
+    )
     return EncodeContext(**vars(ctx))
 
 

@@ -71,16 +71,28 @@ class Trainer(Protocol):
     def copy_to_host(self, names: Iterable[str]) -> None:
         """Start the transfer of tensors that will be read soon."""
 
-    def begin_step(self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int) -> None:
+    def begin_step(
+        self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int, time_s: float | None = None
+    ) -> None:
         """Let the device start on what `step` will be asked for next, without waiting for it.
 
         Params stay as they are until then, and `step` raises this step's errors. A donated opt_state is gone meanwhile.
         """
 
     def step(
-        self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int, meanwhile: Callable[[], object]
+        self,
+        n: int,
+        g: int,
+        rate_scale: float,
+        sequences: int,
+        accumulation: int,
+        meanwhile: Callable[[], object],
+        time_s: float | None = None,
     ) -> StepResult:
-        """Make local step ``n`` at global step ``g``; call ``meanwhile`` once the device has begun."""
+        """Make local step ``n`` at global step ``g``; call ``meanwhile`` once the device has begun.
+
+        ``time_s`` is the run's time, for an optimiser that reads it.
+        """
 
     def drain(self) -> None:
         """Apply the grads in flight, right after a step with ``inner.delay_per = stage``."""

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import functools
+import hashlib
 import os
 import re
 from collections import defaultdict
@@ -17,9 +18,12 @@ import xxhash
 from workbench.datasets.cache import cached_until_changed
 from workbench.errors import ConfigError
 from workbench.host.plugins import package_version
+from workbench.utils.environ import caller_environment
 
 Inputs = Mapping[str, str]
 """The inputs of a result: texts by the names below, and digests of files and folders by absolute path."""
+VARIABLE_PREFIX = "$"
+"""Start of the input for an environment variable, before its name. Its value is a `variable_digest`."""
 CONFIG = "settings"
 DATA = "data"
 DEVICES = "devices"
@@ -50,7 +54,7 @@ def changed_inputs(digests: Mapping[str, str], asked: Mapping[str, str] = {}) ->
     Parameters
     ----------
     digests : mapping
-        The inputs that the result recorded. Files, libraries and the workbench's code are looked up here.
+        The inputs that the result recorded. Files, variables, libraries and the workbench's code are looked up here.
     asked : mapping
         Today's values of further inputs, such as settings and devices. Any other input is not compared.
 
@@ -62,6 +66,7 @@ def changed_inputs(digests: Mapping[str, str], asked: Mapping[str, str] = {}) ->
     - its settings, seed, faults and conditions; for an effect, the run and the question;
     - a custom part or a script, and the modules of yours that it imports;
     - the corpus; a file that a setting or a script's command names; each file or folder listing that your code reads;
+    - each environment variable that your code reads, set or not, as ``$NAME``; only a digest of its value is stored;
     - the kind of its devices, and for a script their number for each copy; on Ray, only whether they are CPUs, GPUs or
       TPUs;
     - the workbench's code without comments, docstrings, commands, pages and figures;
@@ -82,6 +87,9 @@ def changed_inputs(digests: Mapping[str, str], asked: Mapping[str, str] = {}) ->
     """
     present = {**(software() if ARITHMETIC in digests.keys() - asked.keys() else {}), **asked}
     present |= {path: _present_digest(path, digests) for path in digests if os.path.isabs(path)}
+    if variables := [name for name in digests if name.startswith(VARIABLE_PREFIX)]:
+        environment = caller_environment()
+        present |= {name: variable_digest(name.removeprefix(VARIABLE_PREFIX), environment) for name in variables}
     return [name for name, value in digests.items() if value == UNKNOWN or value != present.get(name, value)]
 
 
@@ -145,6 +153,11 @@ def without_remarks(source: str) -> str:
 def _code_digest(paths: tuple[str, ...], stamps: tuple[tuple[int, ...], ...]) -> str:
     sources = (without_remarks(Path(path).read_text(encoding="utf-8")) for path in paths)
     return xxhash.xxh3_64_hexdigest("\0".join(sources).encode())
+
+
+def variable_digest(name: str, environment: Mapping[str, str]) -> str:
+    """Return the digest of a variable's value, or of its absence. It may be a secret, so the hash is cryptographic."""
+    return hashlib.sha256(ascii((name, environment.get(name))).encode()).hexdigest()[:16]
 
 
 def content_digest(path: str) -> str:

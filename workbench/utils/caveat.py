@@ -37,8 +37,8 @@ OF_COMPARISONS = {
     "or because a logged value is a mean over each whole run.",
     "custom_fold": "The merged share of a configuration is a lower bound, since it lacks what its "
     "[custom fold](../extend/extending.md#a-fold) has kept for later merges.",
-    "fold_counts": "A [custom fold](../extend/extending.md#a-fold) is compared with a built-in one that counts the "
-    "steps it keeps. These counts decide a contribution's weight, and how soon it can be sent.",
+    "fold_counts": "A [custom fold](../extend/extending.md#a-fold) is compared with a built-in one that counts "
+    "steps which it does not. These counts decide a contribution's weight, and how soon it can be sent.",
     "no_effect": "Another setting switches this one off, or all results are identical.",
     "too_short": "The warmup took over half of a run's steps, or each fragment was merged under 10 times. Or the "
     "loss still fell by over 10 % in the last quarter of the tokens.",

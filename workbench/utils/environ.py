@@ -6,6 +6,7 @@ in the second.
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from collections.abc import Mapping
@@ -27,6 +28,10 @@ They only act if they are set before the process starts.
 PARENT_PATH = "WORKBENCH_PARENT_PATH"
 """Variable with the `sys.path` of the process that started this one, where custom parts may have their modules."""
 
+CALLER_VALUES = "WORKBENCH_CALLER_VALUES"
+"""Variable that tells a worker its caller's values of the variables that were set for it, as JSON; null for unset."""
+
+_of_caller: dict[str, str] | None = None
 _overridden: dict[str, tuple[str | None, str]] = {}
 """The user's value and ours, by name."""
 
@@ -75,3 +80,23 @@ def parent_path() -> list[str]:
 def child_environment() -> dict[str, str]:
     """Return the environment for a new interpreter: the user's, with `import_variables` and `MALLOC_ADVICE`."""
     return {**MALLOC_ADVICE, **user_environment(), **import_variables()}
+
+
+def worker_environment(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the `child_environment` with further variables, for a process that calls `remember_caller`."""
+    environment = {**child_environment(), **variables}
+    of_caller = caller_environment()
+    changed = {name: of_caller.get(name) for name, value in environment.items() if of_caller.get(name) != value}
+    return environment | {CALLER_VALUES: json.dumps(changed)}
+
+
+def remember_caller() -> None:
+    """Note the `caller_environment` at a worker's start, before libraries and custom code set variables."""
+    global _of_caller
+    changed = json.loads(os.environ.pop(CALLER_VALUES, "{}"))
+    _of_caller = {name: value for name, value in (user_environment() | changed).items() if value is not None}
+
+
+def caller_environment() -> dict[str, str]:
+    """Return the `user_environment` of the process that this one works for, or else its own."""
+    return user_environment() if _of_caller is None else dict(_of_caller)

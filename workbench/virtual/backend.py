@@ -14,7 +14,7 @@ from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
 from workbench.protocol.actions import Adopt, CopyState, Fold, Merge, StartStep, WriteCheckpoint
 from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Update
-from workbench.protocol.records import RENEWED
+from workbench.protocol.records import RENEWED, keeps_steps
 
 if TYPE_CHECKING:
     from workbench.training.program import ValidationScores
@@ -57,7 +57,7 @@ class Backend(Protocol):
     def step(self, learner: int, order: StartStep) -> StepOutput: ...  # at its end
     def publish(self, learner: int, fragment: int) -> None: ...  # to the host copy; all fragments, if -1
     def capture(
-        self, learner: int, fragment: int, step: int, codec: str, poison: Corruption | None
+        self, learner: int, fragment: int, step: int, codec: str, poison: Corruption | None, time_s: float | None = None
     ) -> CaptureOutput: ...
     def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None: ...  # its own
     def fold(self, learner: int, order: Fold) -> None: ...
@@ -216,7 +216,9 @@ class SymbolicBackend(PayloadStore):
             move = self.published_unsound.add if (learner, p) in self.unsound else self.published_unsound.discard
             move((learner, p))
 
-    def capture(self, learner: int, fragment: int, step: int, codec: str, poison: Corruption | None) -> CaptureOutput:
+    def capture(
+        self, learner: int, fragment: int, step: int, codec: str, poison: Corruption | None, time_s: float | None = None
+    ) -> CaptureOutput:
         steps = tuple(n for n in self.host[learner][fragment] if n <= step)  # a copy that was due lacks later ones
         self.kept[learner, fragment, step] = steps
         kind = poison.kind if poison is not None else ""
@@ -254,7 +256,7 @@ class SymbolicBackend(PayloadStore):
         if order.rule == "overwrite":  # other rules keep values that are not finite
             self.unsound.discard((learner, p))
             self.foreign.discard((learner, p))
-        if order.rule == "delay_corrected":
+        if keeps_steps(order.rule, order.alpha):
             gone = set(self.kept.get((learner, p, order.reference), ())) if order.reference >= 0 else set()
             self.work[learner][p] = [n for n in self.work[learner][p] if n not in gone]
         else:

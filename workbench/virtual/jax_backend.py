@@ -181,10 +181,12 @@ class JaxBackend(PayloadStore):
         if fragment < 0:
             self.learners[learner].publish()
 
-    def capture(self, learner: int, fragment: int, step: int, codec: str, poison: Corruption | None) -> CaptureOutput:
+    def capture(
+        self, learner: int, fragment: int, step: int, codec: str, poison: Corruption | None, time_s: float | None = None
+    ) -> CaptureOutput:
         executor = self.learners[learner]
         try:
-            captured = executor.capture(fragment, step, codec, poison)
+            captured = executor.capture(fragment, step, codec, poison, time_s)
         except RuleFailed as error:
             return CaptureOutput(0, 0, -1, True, str(error))
         base_version = executor.base_versions[fragment]
@@ -210,7 +212,7 @@ class JaxBackend(PayloadStore):
         # Nobody writes a committed version, so all learners can have the same array as their base.
         update = IncomingFragment(theta) if theta is self.current[order.fragment] else theta
         self.learners[learner].fold(
-            order.fragment, update, order.version, order.rule, order.alpha, reference, order.global_step
+            order.fragment, update, order.version, order.rule, order.alpha, reference, order.global_step, order.time_s
         )
 
     def forget(self, learner: int, fragment: int, step: int, taken: bool = False) -> None:

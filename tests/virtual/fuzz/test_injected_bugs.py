@@ -60,7 +60,7 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "counters not reset on fold": (
         folding,
-        "    state.c_steps[p], state.c_tokens[p] = counters_after(rule, state.c_steps[p], state.c_tokens[p], since)\n",
+        "    state.c_steps[p], state.c_tokens[p] = counters\n",
         "    pass\n",
     ),
     "UPDATE before commit": (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from statistics import fmean
 from typing import Any, NamedTuple
 
@@ -38,6 +39,7 @@ from workbench.analysis.run_sets.sweep_files import CHAOS
 from workbench.analysis.statistics import UNKNOWN, mean_difference, widened_level
 from workbench.config.custom_code.sources import own_names
 from workbench.config.fold_counts import fold_caveats
+from workbench.protocol.records import KEPT_ALPHA, UNKNOWN_ALPHA
 from workbench.utils.caveat import NOT_COMPARABLE, Caveat
 
 LAST_LOSS = "val_loss"
@@ -214,7 +216,8 @@ class Judge:
         for run, other in run_pairs(first, second):
             yield from start_caveats(run, other)
             yield from loop_caveats(run, other)
-            yield from fold_caveats(_fold_of(run), _fold_of(other))
+            yield from fold_caveats(_fold_of(run), _fold_of(other), partial(_counts_steps, run))
+            yield from fold_caveats(_fold_of(other), _fold_of(run), partial(_counts_steps, other))
             if not (tapes := related_tapes(run, other)):
                 continue
             if variable == LAST_LOSS and not self.point:
@@ -230,7 +233,18 @@ class Judge:
 
 def _has_custom_fold(side: Side) -> bool:
     """Return whether the merged share of a side is only a lower bound."""
-    return any(own_names(_fold_of(run)) for run in side.runs)
+    return any(
+        own_names(_fold_of(run)) and (run.tape is None or UNKNOWN_ALPHA in _fold_values(run)) for run in side.runs
+    )
+
+
+def _counts_steps(run: SideRun) -> bool:
+    """Return whether the tape of a run shows that its custom fold has kept and counted steps."""
+    return KEPT_ALPHA in _fold_values(run)
+
+
+def _fold_values(run: SideRun) -> set[float]:
+    return set() if run.tape is None else set(run.tape.wb.events("update_folded")["value"].values.tolist())
 
 
 def _fold_of(run: SideRun) -> str:

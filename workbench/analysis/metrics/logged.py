@@ -18,7 +18,7 @@ from workbench.algorithms.row_blocks import whole_name
 from workbench.analysis.metrics.validation import merged_s, merges_behind, merges_done, processed_at_merges
 from workbench.analysis.tables import Array, Tables, TableSource, has_kept_weights, tables_of, variable
 from workbench.errors import ConfigError
-from workbench.protocol.records import FIRST_LEARNER, UNKNOWN_ALPHA, Kind
+from workbench.protocol.records import FIRST_LEARNER, KEPT_ALPHA, UNKNOWN_ALPHA, Kind
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.coordinates import ATTRIBUTES
 from workbench.utils.formatting import plural
@@ -88,7 +88,8 @@ def logged(source: TableSource, *names: str, per: str | None = None) -> xr.Datas
     The part that logs a value decides its ``per``:
 
     - ``merge``: merge rule, outer optimiser and schedule, update codec, topology, policy
-    - ``contribution``: correction and weights in one row, and the codec's ``encode`` in another
+    - ``contribution``: correction, weights and under gossip the outer optimiser in one row, and the codec's
+      ``encode`` in another
     - ``round``: a trigger's decision, and the parts of a merge that was skipped
     - ``fold``: fold
     - ``step``: loss, model, data source, inner optimiser, inner schedule, a trigger's summary, a script's ``step``
@@ -131,7 +132,7 @@ def _folds_without_step(tables: Tables) -> set[int]:
     for event, kind, process, incarnation, alpha in zip(events.tolist(), *columns, strict=True):
         if kind == Kind.STEP_ENDED:
             waiting[process, incarnation].clear()
-        elif alpha == UNKNOWN_ALPHA:
+        elif alpha in (UNKNOWN_ALPHA, KEPT_ALPHA):
             waiting[process, incarnation].append(event)
     return {event for folds in waiting.values() for event in folds}
 

@@ -40,7 +40,18 @@ from workbench.faults.active import TO_LEARNER, ActiveFault, Corruptions
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.learner.machine import LearnerMachine
-from workbench.protocol.messages import BULK, Fragment, Marker, PeerState, Pull, StateCopy, SyncerMessage, Update
+from workbench.protocol.messages import (
+    BULK,
+    Change,
+    Fragment,
+    Marker,
+    PeerState,
+    Pull,
+    StateCopy,
+    SyncerMessage,
+    Update,
+    Welcome,
+)
 from workbench.protocol.settings import LIMITS_MAX
 from workbench.training.learner_arithmetic import IncomingFragment, LearnerArithmetic
 from workbench.training.script.trainer import ScriptTrainer
@@ -331,6 +342,9 @@ class LearnerDriver:
 
     def give(self, event: Any) -> None:
         """Pass an event to the machine, and the events that follow from it at once."""
+        message = getattr(event, "message", None)
+        if isinstance(message, Welcome | Change) and self._checkpoints is not None:
+            load_part_source(message.settings["fold"], self._checkpoints.parent)
         with self._lock:
             if not self._halted:
                 self._do_all(self.machine.handle(self.now(), event))
@@ -389,7 +403,7 @@ class LearnerDriver:
         if self._checkpoints is not None:
             load_part_source(order.codec, self._checkpoints.parent)
         try:
-            captured = self.arithmetic.capture(order.fragment, order.step, order.codec, poison)
+            captured = self.arithmetic.capture(order.fragment, order.step, order.codec, poison, order.time_s)
         except RuleFailed as error:
             return [*faults, ev.Captured(order.round, order.fragment, 0, 0, -1, trouble=str(error))]
         self._next_copy += 1
@@ -402,8 +416,6 @@ class LearnerDriver:
 
     def _fold(self, order: act.Fold) -> None:
         reference = order.reference if order.reference >= 0 else None
-        if self._checkpoints is not None:
-            load_part_source(order.rule, self._checkpoints.parent)
         self.arithmetic.fold(
             order.fragment,
             self._updates[order.handle],
@@ -412,6 +424,7 @@ class LearnerDriver:
             order.alpha,
             reference,
             order.global_step,
+            order.time_s,
         )
 
     def _release(self, handle: int) -> None:

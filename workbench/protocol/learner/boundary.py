@@ -145,6 +145,7 @@ def _start_step(core: LearnerCore) -> None:
         settings.slowdown,
         settings.steps_ahead,
         state.flags.keeps_trigger_variables,
+        time_s=core.time_s(),
     )
     core.out.append(step)
 

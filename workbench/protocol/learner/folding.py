@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from workbench.algorithms.kept_steps import find_kept_steps
 from workbench.algorithms.logged.entries import with_entries
 from workbench.config.registry import read_part
 from workbench.protocol.actions import Capture, Fold, ForgetCapture, Publish, Release
@@ -11,7 +12,7 @@ from workbench.protocol.learner import due_copies, host_copies, state_copy
 from workbench.protocol.learner.state import CapturedCopy, LearnerCore, PendingUpdate
 from workbench.protocol.learner.state_copy import is_behind, note_in_flight
 from workbench.protocol.messages import BULK, Fragment, Pull, Refused, Update
-from workbench.protocol.records import CODEC, SYNCER, UNKNOWN_ALPHA, Kind
+from workbench.protocol.records import CODEC, KEPT_ALPHA, SYNCER, UNKNOWN_ALPHA, Kind, keeps_steps
 from workbench.protocol.settings import LearnerSettings
 
 
@@ -118,9 +119,13 @@ def _fold(core: LearnerCore, p: int, update: PendingUpdate) -> None:
     merged_copies = (c for c in copies if included and c.step == update.last_merged_step and not c.before_renewal)
     reference = next(merged_copies, None)
     reference_step = -1 if reference is None else reference.step
-    marks = _marks(core, p, update, reference)
-    rule, alpha = rule_of(state.settings, state.base[p], update.anew, marks)
-    core.out.append(Fold(p, update.version, update.handle, rule, alpha, reference_step, state.g))
+    detail: Detail = {"reference": reference_step, "included": int(included), "anew": update.anew}
+    detail |= _marks(core, p, update, reference)
+    rule, alpha = rule_of(state.settings, state.base[p], update.anew, detail, state.flags.counts_kept_steps)
+    time_s = core.time_for(rule)
+    if time_s is not None:
+        detail["time_s"] = time_s
+    core.out.append(Fold(p, update.version, update.handle, rule, alpha, reference_step, state.g, time_s))
     core.record(
         Kind.UPDATE_FOLDED,
         cause=(SYNCER, update.origin),
@@ -134,12 +139,13 @@ def _fold(core: LearnerCore, p: int, update: PendingUpdate) -> None:
         tokens=state.c_tokens[p],
         value=alpha,
         reason=rule,
-        detail={"reference": reference_step, "included": int(included), "anew": update.anew, **marks},
+        detail=detail,
     )
     since = None
     if reference is not None:
         since = (state.n - reference.step, state.total_tokens - reference.total_tokens)
-    state.c_steps[p], state.c_tokens[p] = counters_after(rule, state.c_steps[p], state.c_tokens[p], since)
+    counters = counters_after(rule, state.c_steps[p], state.c_tokens[p], since, alpha)
+    state.c_steps[p], state.c_tokens[p] = counters
     state.base[p] = update.version
     state.due.pop(p, None)
     if state.settings.lead is not None and update.round >= state.closed_below:
@@ -164,8 +170,13 @@ def _marks(core: LearnerCore, p: int, update: PendingUpdate, reference: Captured
     return {"carry": 1} if update.carry else {}
 
 
-def rule_of(settings: LearnerSettings, base: int, anew: int, marks: Detail | None = None) -> tuple[str, float]:
-    """Return fold rule and alpha: without a base, or if a new fold was requested, it is always an overwrite."""
+def rule_of(
+    settings: LearnerSettings, base: int, anew: int, marks: Detail | None = None, counts_kept_steps: bool = True
+) -> tuple[str, float]:
+    """Return fold rule and alpha: without a base, or if a new fold was requested, it is always an overwrite.
+
+    ``marks`` is the detail of the fold's record, and ``counts_kept_steps`` the flag of the run's rules.
+    """
     rule, marks = settings.fold, marks or {}
     if base < 0 or anew:
         rule = "overwrite"
@@ -174,18 +185,30 @@ def rule_of(settings: LearnerSettings, base: int, anew: int, marks: Detail | Non
     elif rule == "delay_corrected" and marks.get("rebased"):
         rule = "overwrite"  # the change since the reference holds an outer step, which the update has too
     elif read_part(rule).digest:
-        return rule, UNKNOWN_ALPHA
+        return rule, _custom_alpha(rule, marks) if counts_kept_steps else UNKNOWN_ALPHA
     return rule, settings.fold_alpha if rule == "blend" else 0.0
 
 
-def counters_after(rule: str, steps: int, tokens: int, since_reference: tuple[int, int] | None) -> tuple[int, int]:
+def _custom_alpha(rule: str, marks: Detail) -> float:
+    """Return the value of a custom fold's record, which says what becomes of the learner's steps."""
+    kept = find_kept_steps(rule)
+    has_sent = marks.get("reference", -1) >= 0
+    is_kept = kept.since_sent if has_sent else kept.since_base
+    if not is_kept:
+        return UNKNOWN_ALPHA
+    return 0.0 if marks.get("rebased") else KEPT_ALPHA  # an overwrite, for the same reason as with delay_corrected
+
+
+def counters_after(
+    rule: str, steps: int, tokens: int, since_reference: tuple[int, int] | None, alpha: float = 0.0
+) -> tuple[int, int]:
     """Return the learner's own steps and tokens in a fragment after a fold.
 
-    They are zero, except after a delay-corrected fold: then they are those ``since_reference``, the merged copy, or
+    They are zero, except after a fold that `keeps_steps`: then they are those ``since_reference``, the merged copy, or
     since the base (None). A copy may be older than the last reset (the rule was changed live); then nothing before the
     reset counts.
     """
-    if rule != "delay_corrected":
+    if not keeps_steps(rule, alpha):
         return 0, 0
     if since_reference is None:
         return steps, tokens
@@ -258,7 +281,10 @@ def _answer(core: LearnerCore, message: Pull, deferred_ns: int = 0) -> None:
         copy.tokens -= copy.total_tokens - due.total_tokens
         copy.step, copy.total_tokens = due.step, due.total_tokens
     state.captures.setdefault(p, []).append(copy)
-    core.out.append(Capture(message.round, p, copy.step, message.codec))
+    time_s = core.time_for(message.codec)
+    if time_s is not None:
+        copy.time_s = time_s
+    core.out.append(Capture(message.round, p, copy.step, message.codec, time_s))
 
 
 def _why_refuse(core: LearnerCore, message: Pull) -> str:
@@ -316,6 +342,9 @@ def on_captured(core: LearnerCore, event: Captured) -> None:
                 _refuse(core, p, copy, CODEC, event.trouble)
         return
     copy.sent = True
+    detail: Detail = {"bytes": event.nbytes, **_deferral(copy)}
+    if isinstance(copy.time_s, float):
+        detail["time_s"] = copy.time_s
     counted = {name: getattr(copy, name) for name in ("round", "base_version", "step", "steps", "tokens")}
     origin = core.record(
         Kind.FRAGMENT_CAPTURED,
@@ -324,7 +353,7 @@ def on_captured(core: LearnerCore, event: Captured) -> None:
         reason=copy.codec,
         digest=event.digest,
         value=event.error,
-        detail=with_entries({"bytes": event.nbytes} | _deferral(copy), event.logged or ()),
+        detail=with_entries(detail, event.logged or ()),
         **counted,
     )
     payload = {"digest": event.digest, "nbytes": event.nbytes, "handle": event.handle, "captured_ns": core.now}

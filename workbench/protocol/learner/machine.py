@@ -151,6 +151,8 @@ def _received(core: LearnerCore, event: ev.Received) -> None:
     if event.connection != state.connection:
         _let_go(core, message)
         return
+    if message.began_ns is not None:
+        state.began_ns = message.began_ns
     if isinstance(message, msg.Welcome):
         _welcomed(core, message)
         return

@@ -7,6 +7,7 @@ from typing import Any, Unpack
 
 import msgspec
 
+from workbench.config.registry import read_part
 from workbench.protocol.actions import Action, Adopt, Send
 from workbench.protocol.details import Detail
 from workbench.protocol.messages import (
@@ -23,7 +24,7 @@ from workbench.protocol.messages import (
 )
 from workbench.protocol.records import NEVER, UNSET, Kind, Record, RecordColumns, merge_clocks, process_of, tick_clock
 from workbench.protocol.rules import RuleFlags, flags_of
-from workbench.protocol.settings import FixedSettings, LearnerSettings
+from workbench.protocol.settings import FixedSettings, LearnerSettings, seconds_since
 from workbench.utils.unvalidated import Unvalidated
 
 
@@ -61,6 +62,7 @@ class CapturedCopy(msgspec.Struct, gc=False):
     """Whether the learner has replaced its state since this copy; then no fold may refer to it."""
     early: bool = False  # as in `Fragment`, like the next
     deferred_ns: int = 0
+    time_s: float | msgspec.UnsetType = msgspec.UNSET  # that a custom codec was told
 
 
 class DueCopy(msgspec.Struct, gc=False):
@@ -241,6 +243,7 @@ class LearnerState(msgspec.Struct):
     is_pulled_early: bool = False  # whether a round has pulled this script before it had reached the round's step
     due: dict[int, DueCopy] = {}  # by fragment, until it is folded; only with ``capture_at = due``
     has_ended_loop: bool | msgspec.UnsetType = msgspec.UNSET  # of a script; unset, stored states stay as they were
+    began_ns: int | msgspec.UnsetType = msgspec.UNSET  # start of training, once the syncer has told it
 
     @property
     def flags(self) -> RuleFlags:
@@ -301,6 +304,17 @@ class LearnerCore:
         )
         state.outbox.put(record, self.now)
         return state.seq
+
+    def time_for(self, part: str) -> float | None:
+        """Return the run's time [s] for the part in a setting; None for a built-in one, whose records lack it."""
+        return self.time_s() if read_part(part).digest else None
+
+    def time_s(self) -> float | None:
+        """Return the time since the start of training [s], 0 until the syncer has told that; None under old rules."""
+        state = self.state
+        if not state.flags.tells_time:
+            return None
+        return 0.0 if state.began_ns is msgspec.UNSET else seconds_since(state.began_ns, self.now)
 
     def merge_clock(self, clock: tuple[int, ...]) -> None:
         """Update the clock at a receive: elementwise maximum."""

@@ -169,7 +169,7 @@ def start_rounds(core: SyncerCore) -> None:
 def begin(core: SyncerCore, reason: str) -> None:
     """Allow rounds to open from now on."""
     core.state.began = True
-    if core.state.fixed.until_ns:
+    if core.state.fixed.until_ns or core.state.flags.tells_time:
         core.state.began_at = core.now
     core.state.short_since = UNSET
     core.record(Kind.ROUNDS_BEGAN, value=float(len(core.state.members)), reason=reason)

@@ -87,6 +87,10 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
     }
     if not state.flags.keeps_eval_params:
         settings["keeps_eval_params"] = False
+    if not state.flags.tells_row_learner:
+        settings["tells_row_learner"] = False
+    if state.flags.tells_time:
+        settings["time_s"] = part_contexts.time_s(core)
     core.out.append(
         Merge(
             round_.t,
@@ -130,6 +134,8 @@ def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> Detai
     if has_custom_part and state.flags.records_progress:
         options["step"] = part_contexts.global_step(core, round_.t)
         options["elapsed"] = part_contexts.elapsed(core, state.rounds_done)
+    if has_custom_part and (time_s := part_contexts.time_s(core)) is not None:
+        options["time_s"] = time_s
     return options
 
 

@@ -8,6 +8,7 @@ from workbench.algorithms.assignments import LiveSettings
 from workbench.algorithms.context import PartContext, SteeringContext
 from workbench.algorithms.rng import sub_seed
 from workbench.protocol.records import UNSET
+from workbench.protocol.settings import seconds_since
 from workbench.protocol.syncer import logged_values
 from workbench.protocol.syncer.policy_view import PolicyView
 from workbench.protocol.syncer.state import Round, SyncerCore
@@ -25,6 +26,14 @@ def elapsed(core: SyncerCore, rounds_done: int) -> float:
     return min(max(spent), 1.0)
 
 
+def time_s(core: SyncerCore) -> float | None:
+    """Return the time since the start of training [s], 0 before it; None under rules that do not tell it."""
+    state = core.state
+    if not state.flags.tells_time:
+        return None
+    return 0.0 if state.began_at == UNSET else seconds_since(state.began_at, core.now)
+
+
 def of_round(core: SyncerCore, round_: Round, slot: str, learner: int = -1) -> PartContext:
     """Return the context of the part in a slot, in a round that is not committed yet, perhaps about one learner."""
     state = core.state
@@ -40,6 +49,7 @@ def of_round(core: SyncerCore, round_: Round, slot: str, learner: int = -1) -> P
         step=global_step(core, round_.t),
         version=version,
         elapsed=elapsed(core, state.rounds_done),
+        time_s=time_s(core),
     )
 
 

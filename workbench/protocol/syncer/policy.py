@@ -68,7 +68,9 @@ def ask_about_learners(core: SyncerCore) -> PolicyDecision:
         return NO_CHANGE
     seed = sub_seed(state.fixed.seed, FOLDER, "learners", state.merges)
     step = part_contexts.global_step(core, max(state.version_rounds))
-    shared = PartContext((), (), (), fragment=-1, seed=seed, step=step, version=max(state.versions))
+    shared = PartContext(
+        (), (), (), fragment=-1, seed=seed, step=step, version=max(state.versions), time_s=part_contexts.time_s(core)
+    )
     return _decide(core, _context(core, shared, None))
 
 

@@ -242,7 +242,7 @@ def _apply(restoring: RecoveryState, record: Record) -> None:
         _note_cut(restoring.cuts, record)
     elif kind == Kind.ROUNDS_BEGAN:
         state.began = True
-        if state.fixed.until_ns:
+        if state.fixed.until_ns or state.flags.tells_time:
             state.began_at = record.time_ns
     elif kind == Kind.LEARNER_JOINED:
         _joined(state, record)

@@ -334,8 +334,8 @@ class SyncerState(msgspec.Struct):
     ending_until: int = UNSET  # time limit for the learners to leave
     finished: bool = False
     wake_at: int = UNSET
-    began_at: int = UNSET  # start of training, for runs with a budget; so are the next two
-    tokens_made: int = 0  # of all steps
+    began_at: int = UNSET  # start of training; under old rules only in runs with a budget of seconds
+    tokens_made: int = 0  # of all steps; like the next only in runs with such a budget
     loss_reached: bool = False  # an evaluation has reached the target loss
     declined: int = 0  # rounds closed without a merge by the trigger, or at the end of a script's loop
     assignments: dict[int, Assignment] = {}  # of the work policy, by learner
@@ -570,6 +570,8 @@ class SyncerCore:
         """Send a learner a message of a kind; the fields that all messages have are filled in here."""
         state, acked = self.state, member.known_seq
         common = {"acked": acked, "closed_below": state.closed_for(member), "clock": state.clock}
+        if state.flags.tells_time and state.began_at != UNSET:
+            common["began_ns"] = state.began_at
         message = kind(incarnation=member.incarnation, **common, **fields)
         self.out.append(Send(member.connection, BULK if bulk else CONTROL, message))
 

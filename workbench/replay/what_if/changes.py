@@ -246,8 +246,10 @@ def differs(recorded: Record, recomputed: Record) -> str:
 
 
 def _scheduled(record: Record, column: str) -> Any:
-    """Return a column without logged values, which any record may have, and which are no part of the schedule."""
-    return without_entries(record.detail) if column == "detail" else getattr(record, column)
+    """Return a column without what custom parts have logged and were told, which is no part of the schedule."""
+    if column != "detail":
+        return getattr(record, column)
+    return {key: value for key, value in without_entries(record.detail).items() if key != "time_s"}
 
 
 class RecordedFault(NamedTuple):

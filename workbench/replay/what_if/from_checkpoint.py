@@ -236,7 +236,15 @@ class CheckpointReplay(ScheduleReplay):
                 continue
             waiting.remove((r.fragment, r.round, r.step))
             payload = encode_again(
-                self.config, self.numbers.fragmentation, learner, state, r.fragment, r.step, r.base_version, r.reason
+                self.config,
+                self.numbers.fragmentation,
+                learner,
+                state,
+                r.fragment,
+                r.step,
+                r.base_version,
+                r.reason,
+                r.detail.get("time_s"),
             )
             if (
                 payload is not None

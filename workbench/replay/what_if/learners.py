@@ -13,6 +13,7 @@ import msgspec
 import numpy as np
 
 from workbench.algorithms.logged.entries import LogEntry, entries_in, with_entries, without_entries
+from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 from workbench.protocol.actions import Adopt
 from workbench.protocol.learner.folding import counters_after, rule_of
@@ -30,7 +31,8 @@ from workbench.protocol.records import (
     first_unlike,
     learner_of,
 )
-from workbench.protocol.settings import LearnerSettings
+from workbench.protocol.rules import flags_of, recorded_rules
+from workbench.protocol.settings import LearnerSettings, seconds_since
 from workbench.replay.learners import ReplayedCapture, ReplayedCaptures, adopt_copied, recorded_order, state_bytes
 from workbench.replay.program import METHODS, Programs, ProgramStep
 from workbench.replay.syncer import CopiedState, StateStore
@@ -235,6 +237,7 @@ class RecomputedLearner:
         self.process, self.learner = process, learner_of(process)
         self._steps = steps
         self._records = records
+        self._flags = flags_of(recorded_rules(records))
         self._numbers = numbers
         self._theta = theta
         self._by_revision = settings
@@ -272,7 +275,7 @@ class RecomputedLearner:
             return record
         if record.kind == Kind.STATE_LEFT:
             values["digest"] = self._handed_on.digest(self.process, record.version, record.digest)
-        if "detail" in values:
+        if "detail" in values and record.kind != Kind.UPDATE_FOLDED:  # that of a fold is whole
             values["detail"] = {**without_entries(record.detail), **values["detail"]}
             if values["detail"].get("measures") == {}:  # all that the step had, such as a fold's error, is gone
                 del values["detail"]["measures"]
@@ -382,22 +385,39 @@ class RecomputedLearner:
 
     def on_update_folded(self, step: ProgramStep, r: Record) -> RecordColumns:
         p, executor = r.fragment, self._numbers.learners[self.learner]
-        rule, alpha = rule_of(self.settings, r.base_version, int(r.detail.get("anew", 0)), r.detail)
+        rule, alpha = rule_of(
+            self.settings, r.base_version, int(r.detail.get("anew", 0)), r.detail, self._flags.counts_kept_steps
+        )
+        detail = r.detail.copy()
+        time_s = self._fold_time_s(r, rule)
+        if time_s is None:
+            detail.pop("time_s", None)
+        else:
+            detail["time_s"] = time_s
         before = (self._c_steps[p], self._c_tokens[p])
         n = r.detail["reference"]
-        executor.fold(p, self._theta(p, r.version), r.version, rule, alpha, n if n >= 0 else None, r.global_step)
+        executor.fold(
+            p, self._theta(p, r.version), r.version, rule, alpha, n if n >= 0 else None, r.global_step, time_s
+        )
         copy = next((c for c in self._copies[p] if c.n == n), None)
         since = (self._n - copy.n, self._total - copy.total) if copy is not None else None
-        self._c_steps[p], self._c_tokens[p] = counters_after(rule, *before, since)
+        self._c_steps[p], self._c_tokens[p] = counters_after(rule, *before, since, alpha)
         self._copies.release(p, executor.forget)
         self._count(r)
-        return {"reason": rule, "value": alpha, "steps": before[0], "tokens": before[1]}
+        return {"reason": rule, "value": alpha, "steps": before[0], "tokens": before[1], "detail": detail}
+
+    def _fold_time_s(self, r: Record, rule: str) -> float | None:
+        """Return the time that a learner tells ``rule`` at a recorded fold, which may have been a built-in one."""
+        if not self._flags.tells_time or not read_part(rule).digest:
+            return None
+        began = next(record for record in self._records if record.kind == Kind.ROUNDS_BEGAN)
+        return seconds_since(began.time_ns, r.time_ns)
 
     def fold_unrecorded(self, r: Record, theta: np.ndarray) -> None:
         """Fold an update whose record was lost with the process."""
         reference = r.detail["reference"] if r.detail["reference"] >= 0 else None
         executor = self._numbers.learners[self.learner]
-        executor.fold(r.fragment, theta, r.version, r.reason, r.value, reference, r.global_step)
+        executor.fold(r.fragment, theta, r.version, r.reason, r.value, reference, r.global_step, r.detail.get("time_s"))
         self._copies.release(r.fragment, executor.forget)  # a codec's memory follows the copy that was taken
 
     def acknowledge_unrecorded(self, r: Record) -> None:
@@ -407,7 +427,7 @@ class RecomputedLearner:
     def on_fragment_captured(self, step: ProgramStep, r: Record) -> RecordColumns:
         p = r.fragment
         self._numbers.learners[self.learner].publish_fragment(p)
-        captured = self._numbers.capture(self.learner, p, r.step, r.reason, step.poison)
+        captured = self._numbers.capture(self.learner, p, r.step, r.reason, step.poison, r.detail.get("time_s"))
         if captured.trouble:
             raise ConfigError(f"codec = {r.reason} cannot take what this run would send: {captured.trouble}")
         self.keep_payload(step.event, self._numbers.payloads.pop(captured.handle))

@@ -15,16 +15,20 @@ learning rate was varied.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from itertools import islice
+from functools import partial
+from itertools import islice, permutations
 from typing import Any, NamedTuple
 
+from workbench.algorithms.kept_steps import find_kept_steps
 from workbench.algorithms.outer import OUTER_OPTIMIZERS
 from workbench.algorithms.part_state import keeps_state
 from workbench.config import flatten
 from workbench.config.fold_counts import fold_caveats
 from workbench.config.keys import slot_of, with_options
 from workbench.config.outer_step import step_length_change
+from workbench.config.registry import known
 from workbench.protocol.records import Kind
+from workbench.protocol.rules import flags_of, recorded_rules
 from workbench.protocol.settings import MERGE_KEYS, is_another_part, live_value
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
@@ -53,7 +57,14 @@ def side_effect_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
     """Yield for each side effect how to ask without it."""
     yield from side_effects_of(plan).caveats()
     for switch in _switches(plan):
-        yield from fold_caveats(switch.before["fold"], switch.after["fold"])
+        for fold, other in permutations([switch.before["fold"], switch.after["fold"]]):
+            yield from fold_caveats(fold, other, partial(_counts_steps, plan.parent, fold))
+
+
+def _counts_steps(parent: ParentRun, fold: str) -> bool:
+    if not flags_of(recorded_rules(parent.records)).counts_kept_steps:
+        return False
+    return known(fold) and find_kept_steps(fold).since_sent
 
 
 def _switches(plan: WhatIfPlan) -> Iterator[_Switch]:

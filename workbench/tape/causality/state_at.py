@@ -13,7 +13,8 @@ import numpy as np
 import xarray as xr
 
 from workbench.config import RunConfig, from_toml
-from workbench.protocol.records import EVALUATOR, RENEWED, SUPERVISOR, SYNCER, Kind, learner_of, process_of
+from workbench.config.registry import own_names
+from workbench.protocol.records import EVALUATOR, RENEWED, SUPERVISOR, SYNCER, Kind, keeps_steps, learner_of, process_of
 from workbench.protocol.settings import FixedSettings, VersionedSettings, fixed_settings_of, settings_book_of
 from workbench.protocol.syncer.membership import REMOVED
 from workbench.protocol.syncer.state import RoundState
@@ -26,8 +27,6 @@ from workbench.tape.errors import TapeError
 from workbench.tape.ledger.vectorized import totals_at
 from workbench.tape.slices.tape import SlicedTape, sliced
 
-CORRECTED = "delay_corrected"
-"""Rule whose folds do not reset the counters to 0."""
 INITIAL = "initial"
 """Reason of the adoption that begins an incarnation."""
 
@@ -164,7 +163,10 @@ class LearnerStateIndex:
         """History of each learner, by process."""
         events = self.events
         steps, folds = events.of(Kind.STEP_ENDED), events.of(Kind.UPDATE_FOLDED)
-        folds = folds[events["reason"][folds] == CORRECTED] if CORRECTED in self._tree.attrs["words"] else folds[:0]
+        if any(word == "delay_corrected" or own_names(word) for word in self._tree.attrs["words"]):
+            folds = folds[keeps_steps(events["reason"][folds], events["value"][folds])]
+        else:  # all reset the counters, so their columns need not be read
+            folds = folds[:0]
         references = _reference_of_folds(self._tree) if len(folds) else {}
         of_steps = {"event": steps} | {name: events[name][steps] for name in ("process", "step", "tokens")}
         of_folds = {"event": folds} | {name: events[name][folds] for name in ("process", "step", "steps", "tokens")}

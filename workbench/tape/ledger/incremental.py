@@ -18,6 +18,7 @@ from workbench.protocol.records import (
     UNKNOWN_ALPHA,
     Kind,
     Record,
+    keeps_steps,
     label_of,
     process_of,
 )
@@ -281,7 +282,7 @@ def update_folded(ledger: Ledger, record: Record) -> None:
     book.folded = True
     if record.base_version < 0:
         book.close(total, total, LOST, "healing")
-    elif record.reason == "delay_corrected":
+    elif keeps_steps(record.reason, record.value):
         _carry(account, book, record.detail.get("reference", -1))
     elif record.value > 0 or record.value == UNKNOWN_ALPHA:
         book.close(total, total, BLENDED, blend_key(record.value))

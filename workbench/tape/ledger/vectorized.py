@@ -22,7 +22,7 @@ import xarray as xr
 from msgspec.structs import replace
 
 from workbench.protocol.details import Detail
-from workbench.protocol.records import FIRST_LEARNER, UNKNOWN_ALPHA, Kind, Record
+from workbench.protocol.records import FIRST_LEARNER, UNKNOWN_ALPHA, Kind, Record, keeps_steps
 from workbench.tape.ledger.book import BLENDED, OVERWRITTEN, LedgerError, blend_key
 from workbench.tape.ledger.book import MERGED as FATE_MERGED
 from workbench.tape.ledger.incremental import MOVES, Ledger
@@ -277,7 +277,7 @@ class _FoldCycles:
         learner, self.event, self.book = learner[order], folds[order], (learner * fragments + fragment)[order]
         self.keys = self.book * self.steps.width + self.event
         base, value, tokens, step = (events[n][self.event] for n in ("base_version", "value", "tokens", "step"))
-        corrected = events["reason"][self.event] == "delay_corrected"
+        corrected = keeps_steps(events["reason"][self.event], value)
         reference = movements.folds["reference"][np.searchsorted(movements.folds["event"], self.event)]
         total = self.steps.total_after(learner, step, self.event)
         end = np.where(corrected, self.steps.total_after(learner, reference, self.event), total)

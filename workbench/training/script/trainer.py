@@ -157,11 +157,20 @@ class ScriptTrainer:
     def drain(self) -> None:
         """Do nothing: a script has no gradient delay."""
 
-    def begin_step(self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int) -> None:
+    def begin_step(
+        self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int, time_s: float | None = None
+    ) -> None:
         """Do nothing: a script changes its params in place, and they must be readable until `step`."""
 
     def step(
-        self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int, meanwhile: Callable[[], object]
+        self,
+        n: int,
+        g: int,
+        rate_scale: float,
+        sequences: int,
+        accumulation: int,
+        meanwhile: Callable[[], object],
+        time_s: float | None = None,
     ) -> StepResult:
         rate_scale *= self._inner.rate  # with a script, that setting is a factor
         order = step_order(self._config, self._learner, n, g, rate_scale, self._fresh_data())

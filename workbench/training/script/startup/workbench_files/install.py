@@ -17,6 +17,7 @@ from typing import Any
 from . import libraries, trackers, views
 from .python_calls import hide_overlay, redirect_python
 from .redirection import PathRedirector
+from .variable_reads import log_variable_reads
 
 VIEWS: dict[str, Callable[[views.ViewPlan], views.FileView]] = {
     views.RUN: views.RunFileView,
@@ -52,6 +53,7 @@ def install() -> None:
     for name in patches.keys() & sys.modules.keys():
         _apply(patches.pop(name), sys.modules[name])
     sys.meta_path.insert(0, PatchingFinder(patches))
+    log_variable_reads()
 
 
 def _apply(patch: Callable[[Any], None], module: Any) -> None:

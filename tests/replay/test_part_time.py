@@ -1,0 +1,108 @@
+"""Parts that read the run's time, and under gossip their learner, through faults, resumes, replays and forks."""
+
+import math
+
+import numpy as np
+import optax
+import pytest
+
+import workbench as wb
+from tests.replay.runs import live, replayed
+from tests.replay.test_part_states import KILL, RESTART, config, disturbed, merge_digests  # noqa: F401
+from workbench.protocol.records import Kind, failure_of
+from workbench.replay.machines import rerun_machines
+
+
+def timed_outer(theta, delta, ctx):
+    wb.log(outer_s=ctx.time_s, who=ctx.learner)
+    return theta - delta / (1 + ctx.time_s)
+
+
+def timed_fold(local, update, ctx):
+    wb.log(fold_s=ctx.time_s)
+    return update + (1 - 0.1 / (1 + ctx.time_s)) * (local - ctx.reference)
+
+
+def timed_weights(steps, tokens, age, ctx):
+    return 1 + ctx.learner * ctx.time_s
+
+
+def timed_codec():
+    def encode(v, ctx):
+        wb.log(codec_s=ctx.time_s)
+        return (v / (1 + ctx.time_s)).astype(np.float16).tobytes()
+
+    return encode, lambda data, n: data.view(np.float16)
+
+
+def timed_sgd(learning_rate, ctx):
+    wb.log(step_s=ctx.time_s)
+    return optax.sgd(learning_rate / (1 + ctx.time_s))
+
+
+def timed_summary():
+    return (lambda drift, ctx: ctx.time_s), (lambda summaries, ctx: bool(0.5 < np.max(summaries) < ctx.time_s))
+
+
+def adacomm(ctx, state=None, *, first_interval=16, every_s=1.5):
+    first_loss, interval, due_s, merged_step = state or (ctx.loss, first_interval, every_s, 0)
+    if ctx.time_s >= due_s:
+        proposed = math.ceil(first_interval * math.sqrt(ctx.loss / first_loss))
+        interval = proposed if proposed < interval else max(1, interval // 2)
+        due_s += every_s
+    merges = ctx.step - merged_step >= interval
+    return merges, (first_loss, interval, due_s, ctx.step if merges else merged_step)
+
+
+TIMED = {
+    "outer": timed_outer,
+    "fold": timed_fold,
+    "weights": timed_weights,
+    "codec": timed_codec,
+    "inner.optimizer": timed_sgd,
+}
+
+
+@pytest.mark.parametrize(
+    "parts", [TIMED | {"trigger": timed_summary}, {"trigger": adacomm, "update_codec": timed_codec}]
+)
+def test_parts_that_read_the_time_replay_after_kills_and_a_resume(parts, config, tmp_path):  # noqa: F811
+    run = disturbed(config.set(parts), tmp_path, (KILL, RESTART))
+    began_ns = next(r.time_ns for r in run.records if r.kind == Kind.ROUNDS_BEGAN)
+    merges = [r.detail for r in run.records if r.kind == Kind.MERGED]
+    assert len(merges) > 4
+    assert [merge["time_s"] for merge in merges] == [(merge["pull_ns"] - began_ns) / 1e9 for merge in merges]
+
+
+def test_the_time_is_that_of_the_tape_in_a_run_and_its_what_ifs(config, tmp_path):  # noqa: F811
+    run = wb.train_virtual(config.set(TIMED), tmp_path / "run", checkpoint_every=6)
+    unchanged = wb.what_if(run, {"pull_limit_min_s": 1.5}, from_round=36)
+    assert merge_digests(unchanged.tape.wb.records()) == merge_digests(run.tape.wb.records())
+    plain = wb.train_virtual(config, tmp_path / "plain", checkpoint_every=6)
+    for result in (
+        run,
+        wb.what_if(plain, codec=timed_codec, fold=timed_fold),
+        wb.what_if(plain, fold=timed_fold, from_round=36),
+    ):
+        assert not any(map(failure_of, result.tape.wb.records()))
+        assert wb.replay(result.tape).report.bit_exact
+        logged = result.tape.wb.logged().drop_vars("who", errors="ignore")
+        assert abs(logged["fold_s"] - logged["time_s"]).max() < 1e-6
+        late = logged.isel(row=logged["time_s"].values > 1)
+        assert abs(late.to_dataarray() - late["time_s"]).max() < 0.2  # a row has the time at which its work ended
+
+
+def test_learners_that_repeat_a_merge_tell_its_optimiser_the_same_time(config):  # noqa: F811
+    settings = {"rounds": 4, "topology": "all_gather", "codec": "int4", "inner.optimizer": timed_sgd}
+    run = live(config.set(method="data_parallel").set(settings))
+    updates = [r for r in run.records if r.kind == Kind.UPDATE_SENT and r.version > 0]
+    assert updates and all("bytes" in r.detail for r in updates)
+    assert replayed(run).bit_exact
+
+
+def test_under_gossip_an_outer_optimiser_knows_and_logs_for_each_learner(config, tmp_path):  # noqa: F811
+    run = wb.train_virtual(config.set(method="noloco"), tmp_path / "run", learners=4, outer=timed_outer, rounds=3)
+    who = run.tape.wb.logged()["who"]
+    assert who.values.tolist() == who["learner"].values.tolist() == [0, 1, 2, 3] * 3
+    assert wb.replay(run.path).report.bit_exact
+    assert rerun_machines(run.tape).equal
