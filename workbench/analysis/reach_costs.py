@@ -44,12 +44,15 @@ class SideCosts(NamedTuple):
     cost: on the cubic through the places that both sides share
     by_chord: on straight lines between these places
     by_own: on the cubic through all of a run's own evaluations
+    by_even, by_odd: on the cubic through every second of the shared places
     after, by: the places around ``cost`` between which nothing is known
     """
 
     cost: Array
     by_chord: Array
     by_own: Array
+    by_even: Array
+    by_odd: Array
     after: Array
     by: Array
 
@@ -69,11 +72,8 @@ class ReachCosts(NamedTuple):
 
     def is_reached_after(self, place: float) -> Array:
         """Return whether all seeds reached a target, and only after a place, (target,)."""
-        return np.asarray((np.hstack([self.first.by_own, self.second.by_own]) > place).all(axis=1) & self._is_reached)
-
-    @property
-    def _is_reached(self) -> Array:
-        return np.asarray(np.isfinite(np.hstack([self.first.cost, self.second.cost])).all(axis=1))
+        costs = np.hstack([self.first.cost, self.first.by_own, self.second.cost, self.second.by_own])
+        return np.asarray((costs > place).all(axis=1))
 
     def select(self, index: Any) -> ReachCosts:
         """Return some targets or seeds, by an index into (target, seed)."""
@@ -90,8 +90,17 @@ class ReachCosts(NamedTuple):
         sides = (self.first, self.second)
         # Chords err to the same side on both curves, so these two do not add up.
         of_shape = np.max([abs(np.mean(side.by_chord - side.cost, axis=1)) for side in sides], axis=0)
-        shifts = [np.mean(side.by_own - side.cost, axis=1) for side in sides]
-        return np.asarray(of_shape + abs(shifts[0] - shifts[1]))
+        difference = self.first.cost.mean(axis=1) - self.second.cost.mean(axis=1)
+
+        def shift(mine: Array, theirs: Array) -> Array:
+            return np.asarray(abs(mine.mean(axis=1) - theirs.mean(axis=1) - difference))
+
+        of_cadence = shift(self.first.by_own, self.second.by_own)
+        # The loss falls in steps as fragments take turns, and two intervals may meet these in different phases.
+        of_phase = np.maximum(
+            shift(self.first.by_even, self.second.by_even), shift(self.first.by_odd, self.second.by_odd)
+        )
+        return np.asarray(of_shape + np.maximum(of_cadence, of_phase))
 
     def savings(self, level: float) -> list[ConfidenceInterval]:
         """Return the second side's cost minus the first's for each target, with seed noise and reading error."""
@@ -125,13 +134,16 @@ def read_costs(curves: SideCurves, targets: Sequence[float], *, paired: bool) ->
 
 def _read_run(own: TokenCurve, aligned: TokenCurve, targets: Sequence[float]) -> Array:
     """Return the fields of `SideCosts` for one run, (target, field)."""
+    halves = [_resample(aligned, aligned.tokens[start::2]) for start in (0, 1)]
     rows = []
     for target in targets:
         cost = first_reach(aligned.loss, aligned.tokens, target)
         by_chord = first_reach(aligned.loss, aligned.tokens, target, on_chord=True)
         by_own = first_reach(own.loss, own.tokens, target)
+        by_halves = np.array([first_reach(half.loss, half.tokens, target) for half in halves])
+        by_halves[np.isnan(by_halves)] = aligned.tokens[-1]  # it lacks the only dip that is so low
         widest = max(by_own, cost, key=lambda reach: reach.by - reach.after)
-        rows.append([cost, by_chord, by_own, widest.after, widest.by])
+        rows.append([cost, by_chord, by_own, *by_halves, widest.after, widest.by])
     return np.array(rows)
 
 

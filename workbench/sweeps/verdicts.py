@@ -183,9 +183,9 @@ def verdict(
 
     Both runs of a pair are read at the places of the rarer evaluations, on a monotone cubic through the logarithm of
     the loss. Two estimates of the remaining error widen each interval of tokens: how far straight lines would move a
-    side, and how far each run's own evaluations would move the difference. They also widen a verdict on
-    ``tokens_to_loss`` or ``time_to_loss``. One on ``loss_by_tokens`` or ``loss_by_time`` is widened by the change of
-    the loss up to the nearer evaluation. All this needs the runs' folders.
+    side, and how far each run's own evaluations, or only every second one, would move the difference. They also widen a
+    verdict on ``tokens_to_loss`` or ``time_to_loss``. One on ``loss_by_tokens`` or ``loss_by_time`` is widened by the
+    change of the loss up to the nearer evaluation. All this needs the runs' folders.
 
     Examples
     --------

@@ -17,13 +17,14 @@ TARGET = 2.6
 PLACE = 3000.0
 
 
-def side(name, rng, every, noise=0.001, speed=1.0):
+def side(name, rng, every, noise=0.001, speed=1.0, lag=0):
     """Return four runs whose convex curves each have a speed and noise of their own, with the variables of a sweep."""
     tokens = np.union1d(TOKENS[::every], TOKENS[-1])
+    progress = tokens - lag * (tokens / 100 % 2)  # the first of two fragments gains less
     runs = []
     rows = []
     for seed in range(4):
-        loss = 2 + 3 / (1 + speed * rng.normal(1, 0.002) * tokens / 1000) + rng.normal(0, noise, len(tokens))
+        loss = 2 + 3 / (1 + speed * rng.normal(1, 0.002) * progress / 1000) + rng.normal(0, noise, len(tokens))
         curve = {"tokens_processed": tokens, "loss": loss}
         record = RunRecord("finished", settings={"eval_every": every}, figures={"merges": MERGES}, curve=curve)
         runs.append(SideRun(seed, loss[-1], record))
@@ -65,6 +66,14 @@ def test_a_figure_between_evaluations_makes_no_winner(variable, every):
 def test_a_true_lead_between_evaluations_is_found(variable):
     rng = np.random.default_rng(0)
     assert ranking(judge(side("a", rng, 1), side("b", rng, 8, speed=1.2), variable), Wording()).behind == ("a",)
+
+
+@pytest.mark.parametrize("intervals", [(1, 2), (2, 3), (3, 4), (4, 5)])
+def test_the_turns_of_fragments_make_no_saving(intervals):
+    rng = np.random.default_rng(0)
+    sides = [side(every, rng, every, noise=0, lag=60) for every in intervals]
+    saved = judge(*sides).rule(*intervals).gap.tokens_saved
+    assert saved.ratio_low < 1 < saved.ratio_high
 
 
 def test_coarse_curves_give_no_ratio_and_the_advice_gives_one():

@@ -168,7 +168,7 @@ def unstated(caveats: Iterable[Caveat], *stated: str) -> tuple[Caveat, ...]:
     distinct: dict[str, Caveat] = {}
     for caveat in caveats:
         if caveat.code not in ("within_seed_noise", *stated):
-            distinct.setdefault(caveat.code if caveat.code == "too_short" else caveat.text, caveat)
+            distinct.setdefault(caveat.code if caveat.code in ("too_short", "coarse_curves") else caveat.text, caveat)
     return tuple(distinct.values())
 
 

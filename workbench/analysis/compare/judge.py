@@ -141,7 +141,7 @@ class Judge:
         if refusal := next((caveat for caveat in in_order(*caveats) if caveat.code in NOT_COMPARABLE), None):
             return Ruling(Gap(gap.first, gap.second, level=gap.level), in_order(*caveats), refusal)
         if gap.is_coarse:
-            text = "no token ratio, since the evaluations lie too far apart"
+            text = "no token ratio where the evaluations lie too far apart"
             caveats.append(Caveat("coarse_curves", f"{text}; {advise_evaluations([first, second])}"))
         if not (gap.first.failed or gap.second.failed):
             caveats += seed_noise(variable, gap.difference, gap.seeds)
