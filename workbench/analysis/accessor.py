@@ -25,6 +25,7 @@ from workbench.analysis.metrics.staleness import (
     behind,
     effective_period,
     staleness,
+    staleness_by_learner,
     staleness_by_learner_and_fragment,
     staleness_over_time,
 )
@@ -137,6 +138,7 @@ class TapeAnalyses(TapeAccessor):
     rounds = _metric(rounds)
     router_load = _metric(router_load)
     staleness = _metric(staleness)
+    staleness_by_learner = _metric(staleness_by_learner)
     staleness_by_learner_and_fragment = _metric(staleness_by_learner_and_fragment)
     staleness_over_time = _metric(staleness_over_time)
     summary = _metric(summary)

@@ -144,7 +144,8 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
         ``val_loss_last``, ``accuracy`` [%] of a classifier, ``merged_share`` (of the processed tokens),
         ``goodput``, ``participation_of_possible`` (participation: contributions over merges x learners), ``uptime``,
         ``merge_availability``, ``participation`` (attendance: contributions over those expected of unharmed learners),
-        ``staleness_versions`` and ``local_steps`` (means over merged contributions);
+        ``staleness_versions`` and ``local_steps`` (means over merged contributions), ``staleness_dropped`` and
+        ``staleness_all`` (means over dropped contributions, and over both);
         ``time_s`` from the start of training to the close of the run [s]. ``epochs`` are passes over the training set.
         A value is None if it is unknown, for example because an imported log lacks it.
     """
@@ -162,7 +163,6 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
         "uptime": uptime_of(tables),
         "merge_availability": gaps(tables).merge_availability,
         "participation": part.share,
-        **contribution_means(tables),
     }
     figures = {
         "rounds": len(np.unique(tables.events["round"][tables.events_of(Kind.ROUND_OPENED)])),
@@ -173,6 +173,7 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
         "val_loss_last": losses[-1] if losses else None,
         **({"accuracy": right[-1]} if losses and np.isfinite(right[-1]) else {}),
         **{name: or_none(value) for name, value in numbers.items()},
+        **contribution_means(tables),
         "time_s": (closed - began) * NS,
     }
     untold = source.wb.untold if isinstance(source, xr.DataTree) else {}

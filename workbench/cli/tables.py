@@ -22,7 +22,8 @@ from workbench.utils.formatting import (
     tenths,
 )
 from workbench.views import tape_text
-from workbench.views.summary_table import not_due, of_expected, participation_row, staleness_row
+from workbench.views.staleness_text import STALENESS_HEADS, STALENESS_NOTE, format_staleness_cells
+from workbench.views.summary_table import dropped_staleness_row, not_due, of_expected, participation_row, staleness_row
 from workbench.views.tape_text import REASONS, label, word
 
 Report = Mapping[str, Any]
@@ -171,13 +172,19 @@ SPREAD = ("median", "p95", "max")
 def staleness(report: Report, width: int) -> Iterator[Any]:
     from workbench.analysis.metrics.staleness import DEFINITIONS
 
-    headline = staleness_row(report)
-    yield Text(f"{headline.label} {headline.line}", style="bold")
+    for headline in (staleness_row(report), dropped_staleness_row(report)):
+        yield Text(f"{headline.label} {headline.line}", style="bold")
+    yield ""
+    shown, _ = some(report["learners"], LEARNERS_MAX)
+    cells = [(label(row["learner"]), *format_staleness_cells(row)) for row in shown]
+    yield aligned("by learner", ("", *(f">{head}" for head in STALENESS_HEADS)), cells)
+    yield Text(STALENESS_NOTE, style="dim")
+    yield ""
     rows = []
     for key, measure in DEFINITIONS.items():
         write = seconds if measure.unit == "s" else plain
         rows.append((measure.name, *(write(report["all"][key][which]) for which in SPREAD), measure.definition))
-    yield aligned("", ("", ">median", ">p95", ">max", ""), rows)
+    yield aligned("merged work", ("", ">median", ">p95", ">max", ""), rows)
     yield ""
     learners, hidden = some(report["by_learner"], LEARNERS_MAX)
     rows = [
@@ -189,7 +196,7 @@ def staleness(report: Report, width: int) -> Iterator[Any]:
         for row in learners
     ]
     heads = ("", ">staleness", ">local steps", ">base age [s]", ">merge lag [ms]", ">versions behind")
-    yield aligned("by learner: median/p95/max", heads, rows)
+    yield aligned("merged work by learner: median/p95/max", heads, rows)
     yield Text("versions behind: mean over fragments of version - base, after each merge while connected", style="dim")
     if hidden:
         yield hidden

@@ -33,6 +33,7 @@ class HealthMonitor:
         self._clock = clock
         self._merges_per_interval = math.ceil(merges_in_period(vars(config)))
         self._rejoins = Counter[int]()  # since each learner's last fold
+        self._has_measured = False
         self._restart()
 
     def _restart(self) -> None:
@@ -41,6 +42,7 @@ class HealthMonitor:
         self._merges = 0
         self._has_moved = False
         self._lost_work: list[LostWork] = []
+        self._merged_shares: dict[str, float] = {}
         self._long_rounds: LongRounds | None = None
 
     def note(self, records: Sequence[Record]) -> None:
@@ -78,6 +80,8 @@ class HealthMonitor:
         rows = [row for row in self._lost_work if row["learner"] not in rejoining]
         rows += [diagnosis.unreachable(learner, flatten(self._config)) for learner in rejoining]
         status["lost_work"] = [row for row in rows if state.members[row["learner"]].connected]
+        if self._has_measured:
+            status["merged_shares"] = self._merged_shares
         status["long_rounds"] = self._long_rounds
         remedies = {str(row["learner"]): changes_text(row["settings"]) for row in rows}
         for learner, member in status["learners"].items():
@@ -90,6 +94,10 @@ class HealthMonitor:
         if window is None:
             return
         self._lost_work = diagnosis.lost_work(window, values, sum(self._sizes))
+        self._has_measured = True
+        self._merged_shares = {
+            str(learner): work.merged_share for learner, work in window.learners.items() if work.is_steady
+        }
         stretch = diagnosis.long_rounds(window, values, sum(self._sizes), self._clock)
         global_step = max(member.g for member in state.members.values())
         merges_left = state.fixed.rounds - state.rounds_done

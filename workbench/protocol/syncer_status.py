@@ -145,6 +145,7 @@ class TrainingStatus(TypedDict, total=False):
     removed: list[int]  # ids of the learners that were removed
     checkpoint: CheckpointStatus  # the run's protection by checkpoints
     lost_work: list[LostWork]  # learners that lost work in the last few sync intervals
+    merged_shares: dict[str, float]  # merged share in those intervals, by id of the learners that trained throughout
     long_rounds: LongRounds | None  # whether rounds stretched those intervals, and by how much
     refused: dict[str, int]  # numbers of refused frames and connections, by reason
 

@@ -22,7 +22,7 @@ COLUMNS = {
     "merged_share": ("merged", ".1%"),
     "goodput": ("goodput", ".3f"),
     "participation_of_possible": ("participation", ".1%"),
-    "staleness_versions": ("staleness", ".2f"),
+    "staleness_all": ("staleness", ".2f"),
     "time": ("time [s]", ".1f"),
 }
 """Head and format of the means beside the validation loss, by variable."""

@@ -32,7 +32,7 @@ ATTRIBUTES: dict[str, dict[str, str]] = {
     "tokens_processed": {"units": "1", "long_name": "tokens processed by all learners so far"},
 }
 """The coordinates, with the attributes of those that are derived."""
-DERIVED_VARIABLES = {"contributions": {"staleness": {"units": "1", "long_name": "staleness [versions]"}}}
+DERIVED_VARIABLES = {"contributions": {"staleness": {"units": "1", "long_name": "staleness if merged [versions]"}}}
 """Data variables that are derived in the same way, by table, with their attributes."""
 _DTYPES = {"learner": np.int32, "fragment": np.int32, "time_s": np.float64, "staleness": np.float64}
 _PROGRESS = ("time_s", "tokens_processed")

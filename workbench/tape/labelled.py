@@ -7,6 +7,7 @@ unless the index does it all. Here the coordinates stay plain, so every other me
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Hashable, Mapping
 from functools import wraps
 from typing import Any, Self, TypeVar
@@ -104,7 +105,37 @@ def _numbering_steps(method: Callable[..., Any]) -> Any:
     return wrapper
 
 
-class RowArray(xr.DataArray):
+class _HoloViewsTable:
+    """Makes HoloViews read contributions as it reads a DataFrame.
+
+    It takes any xarray object for a grid, so it would not find ``learner``, or cross it with other coordinates. But it
+    asks an object that has an ``interface`` for its ``dframe``, for which nothing has to be registered.
+    """
+
+    __slots__ = ()
+
+    @property
+    def interface(self: Any) -> type:
+        holoviews_data = sys.modules.get("holoviews.core.data")  # it is loaded if HoloViews asks
+        if holoviews_data is None or tuple(self.dims) != ("contribution",):
+            raise AttributeError("interface")
+        return holoviews_data.Interface
+
+    @property
+    def datatype(self) -> list[str]:
+        return ["dataframe"]
+
+    def dframe(self: Any) -> pd.DataFrame:
+        """Return the row numbers, the values and then the coordinates; HoloViews draws the first two by default."""
+        table = self
+        if isinstance(self, xr.DataArray):
+            name = self.name or "value"
+            table = self.drop_vars(name, errors="ignore").to_dataset(name=name)
+        columns = dict.fromkeys([*table.dims, *table.data_vars, *table.coords])
+        return table.to_dataframe().reset_index()[list(columns)]
+
+
+class RowArray(xr.DataArray, _HoloViewsTable):
     """DataArray of a tape or a metric. It selects as `RowDataset` does, and ``plot(hue=…)`` takes any coordinate."""
 
     __slots__ = ()
@@ -138,7 +169,7 @@ class RowArray(xr.DataArray):
         return _RowPlots(self)
 
 
-class RowDataset(xr.Dataset):
+class RowDataset(xr.Dataset, _HoloViewsTable):
     """Dataset of a tape or a metric, whose rows are selected by the values of their columns."""
 
     __slots__ = ()
@@ -173,7 +204,7 @@ class RowDataset(xr.Dataset):
         return with_row_selection(super().__getitem__(key))
 
 
-class RowDatasetView(DatasetView):
+class RowDatasetView(DatasetView, _HoloViewsTable):
     """`RowDataset` that is part of a tree, and so cannot be changed."""
 
     __slots__ = ()

@@ -1,4 +1,4 @@
-"""Figures over the staleness of merged contributions."""
+"""Figures over the staleness of contributions."""
 
 from __future__ import annotations
 
@@ -11,40 +11,68 @@ import xarray as xr
 from workbench.analysis.metrics.usefulness import gains_within_merges, loss_gain_by_staleness
 from workbench.analysis.tables import Array
 from workbench.errors import ConfigError
-from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, line
+from workbench.tape.schema import OPEN
+from workbench.views.figure_style import AxisSpec, FigureStyle, HatchHook, axis, chart, dims, line, margin_notes
 from workbench.views.palette import line_colour
-from workbench.views.sources import FigureSource, dataset, known
+from workbench.views.sources import FigureSource, LoadedSource, dataset, find_absences, known
 
 GROUP_WIDTH = 0.8
 """Width of all learners' bars at one staleness [versions]."""
 TICKS_MAX = 16
+ABSENCES_MAX = 4
+"""Most learners without work that a figure names."""
 
 
 def ages(
     source: FigureSource, *, width: int | None = None, height: int | None = None, theme: str = "light"
 ) -> hv.Overlay:
-    """Distribution of the staleness of merged contributions, a bar for each learner and staleness.
+    """Distribution of staleness, a bar for each learner and staleness; dropped work is hatched, on top of merged work.
 
     Parameters
     ----------
-    source : tape, run folder, run, or Dataset of ``tape.wb.usefulness()``
+    source : tape, run folder, run, or Dataset of ``tape.wb.staleness()`` or ``tape.wb.usefulness()``
+        The last has only merged work.
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    data = dataset(known(source), "usefulness", "age").dropna("contribution", subset=["age"])
-    age, learner, style = data["age"].values, data["learner"].values, FigureStyle.of(width, height, theme)
+    given = known(source)
+    style = FigureStyle.of(width, height, theme)
+    age, learner, is_merged = _read_ages(given)
     learners = np.unique(learner).tolist()
-    layers, heights = [], []
+    keys = ["age", "contributions", "right", "top"]
+    layers = []
+    heights = []
+    dropped = []
     for place, m in enumerate(learners):
-        values, counts = np.unique(age[learner == m], return_counts=True)
+        values, bar, counts = np.unique(age[learner == m], return_inverse=True, return_counts=True)
+        merged = np.bincount(bar, is_merged[learner == m])
         left = values + GROUP_WIDTH * (place / len(learners) - 0.5)
-        corners = (left, np.zeros(len(left)), left + GROUP_WIDTH / len(learners), counts)
-        bars = hv.Rectangles(corners, ["age", "contributions", "right", "top"], label=f"L{m}")
+        right = left + GROUP_WIDTH / len(learners)
+        bars = hv.Rectangles((left, np.zeros(len(left)), right, counts), keys, label=f"L{m}")
         layers.append(bars.opts(color=line_colour(style.theme, m), line_alpha=0, show_legend=True, backend="bokeh"))
         heights += counts.tolist()
+        dropped += np.stack([left, merged, right, counts], 1)[merged < counts].tolist()
+    if dropped:
+        veil = {"color": style.theme.ground, "fill_alpha": 0.45, "line_alpha": 0, "hooks": [HatchHook(style.theme)]}
+        layers.append(hv.Rectangles(dropped, keys, label="dropped").opts(**veil, show_legend=True, backend="bokeh"))
     across, ticks = _age_axis(age)
-    axes = across, axis("contributions", "merged contributions", heights, zero=True)
-    return chart(layers, style, "Staleness of merged contributions", axes, empty="nothing was merged", more=ticks)
+    absences = [f"L{m}: {text}" for m, text in find_absences(given).items()]
+    up = axis("contributions", "contributions", heights, zero=True, room=0.2 if absences else 0.05)
+    if absences and layers:
+        if len(absences) > ABSENCES_MAX:
+            absences[ABSENCES_MAX:] = [f"and {len(absences) - ABSENCES_MAX} more"]
+        layers.append(margin_notes([(0.92 * up.high, "; ".join(absences))], (across, up), style.theme))
+    return chart(layers, style, "Staleness of contributions", (across, up), empty="no work arrived", more=ticks)
+
+
+def _read_ages(source: LoadedSource) -> tuple[Array, Array, Array]:
+    """Return the known staleness of contributions, their learners, and whether they were merged; (contribution,)."""
+    if isinstance(source, xr.Dataset) and "age" in source:
+        data = source.dropna("contribution", subset=["age"])
+        return data["age"].values, data["learner"].values, np.ones(data["age"].size, bool)
+    data = dataset(source, "staleness", "staleness_all")
+    data = data.isel(contribution=np.isfinite(data["staleness_all"].values) & (data["fate"].values != OPEN))
+    return data["staleness_all"].values, data["learner"].values, data["merged"].values
 
 
 def usefulness(

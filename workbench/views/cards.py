@@ -21,6 +21,7 @@ from workbench.analysis.compare.standings import comparison_finding
 from workbench.analysis.merge_reasons import Why
 from workbench.analysis.metrics import goodput, participation, validation
 from workbench.analysis.metrics.faults import fault_effects
+from workbench.analysis.metrics.staleness import summarize_learners
 from workbench.analysis.run_summary import FINISHED, RUNNING, facts, processes_started, step_times
 from workbench.analysis.tables import Tables, tables_of
 from workbench.config import flatten
@@ -32,6 +33,7 @@ from workbench.utils.caveat import Caveat
 from workbench.utils.finding import Finding
 from workbench.views import incident_text, markup
 from workbench.views.palette import GREEN, ORANGE, SKY, VERMILLION
+from workbench.views.staleness_text import STALENESS_HEADS, STALENESS_NOTE, format_staleness_cells
 from workbench.views.summary_table import HEADLINE_KEYS, Quantity, comparison_row, quantity
 from workbench.views.tape_text import evaluation_notes, first_settings, setting_text
 
@@ -288,10 +290,13 @@ def _learners(tape: xr.DataTree, tables: Tables) -> str:
             formatting.percent(part["of_possible"]),
             f"{part['contributed']:,}",
             f"{starts:,}",
+            *format_staleness_cells(staleness),
         )
-        for time, part, steps, starts in zip(
-            shares, took_part, step_times(tables), processes_started(tables), strict=True
+        for time, part, steps, starts, staleness in zip(
+            shares, took_part, step_times(tables), processes_started(tables), summarize_learners(tables), strict=True
         )
     ]
-    heads = ("learner", "steps", "goodput", "participation", "in merges", "processes")
-    return markup.table(heads, rows, right=(False, True, True, True, True, True)) if rows else ""
+    heads = ("learner", "steps", "goodput", "participation", "in merges", "processes", *STALENESS_HEADS)
+    if not rows:
+        return ""
+    return markup.table(heads, rows, right=[head != "learner" for head in heads]) + markup.note(STALENESS_NOTE)

@@ -256,6 +256,14 @@ def _centred_label(text: str, x: AxisSpec, y: AxisSpec, theme: Theme) -> hv.Labe
     return label.opts(text_color=theme.faint, text_font_size="11pt", backend="bokeh")
 
 
+def margin_notes(notes: Sequence[tuple[float, str]], axes: tuple[AxisSpec, AxisSpec], theme: Theme) -> hv.Labels:
+    """Return texts that end at the right edge of a figure, each given with its place on the y axis."""
+    x, y = axes
+    right = x.high - 0.01 * (x.high - x.low)
+    labels = hv.Labels([(right, height, text) for height, text in notes], [x.key, y.key], "text")
+    return labels.opts(text_color=theme.text, text_font_size="9pt", text_align="right", backend="bokeh")
+
+
 class BandLabel(NamedTuple):
     """The name of a fault or change. Its ``align`` edge stands at the event's ``x``, at any width and zoom."""
 
@@ -370,12 +378,15 @@ def shaded(image: hv.Image, theme: Theme, high: float) -> hv.Image:
 
 @dataclass(frozen=True)
 class HatchHook:
-    """Hook that hatches boxes, so that they differ by more than colour."""
+    """Hook that hatches boxes, so that they differ by more than colour; faintly, unless it has a ``colour``."""
 
     theme: Theme
+    colour: str | None = None
 
     def __call__(self, plot: Any, element: Any) -> None:
-        renderer, colour = plot.handles["glyph_renderer"], self.theme.text
+        renderer = plot.handles["glyph_renderer"]
+        colour = self.colour or self.theme.text
+        alpha = 1.0 if self.colour else 0.5
         for glyph in (renderer.glyph, renderer.muted_glyph, renderer.nonselection_glyph, renderer.selection_glyph):
             if isinstance(glyph, Glyph):
-                glyph.update(hatch_pattern="/", hatch_color=colour, hatch_alpha=0.5, hatch_scale=8, hatch_weight=1)
+                glyph.update(hatch_pattern="/", hatch_color=colour, hatch_alpha=alpha, hatch_scale=8, hatch_weight=1)

@@ -10,10 +10,21 @@ import numpy as np
 from workbench.analysis.metrics.staleness import DEFINITIONS
 from workbench.analysis.tables import Array, tables_of
 from workbench.errors import ConfigError
-from workbench.views.figure_style import AxisSpec, FigureStyle, HatchHook, chart, grid, height_of, rows_axis, shaded
+from workbench.tape.schema import OPEN
+from workbench.views.figure_style import (
+    AxisSpec,
+    FigureStyle,
+    HatchHook,
+    chart,
+    grid,
+    height_of,
+    margin_notes,
+    rows_axis,
+    shaded,
+)
 from workbench.views.lines import stretches
 from workbench.views.palette import ORANGE, Theme
-from workbench.views.sources import FigureSource, dataset, known, marks, merged_s, placed, rounds_at
+from workbench.views.sources import FigureSource, dataset, find_absences, known, marks, merged_s, placed, rounds_at
 
 BOXES_MAX = 4000
 COLUMNS_MAX = 400
@@ -89,14 +100,14 @@ def staleness(
     height: int | None = None,
     theme: str = "light",
 ) -> hv.Overlay:
-    """Staleness of merged contributions, learner by round; a learner outside the merge has no cell.
+    """Staleness of contributions, learner by round; dropped work is hatched, and where none arrived there is no cell.
 
     Parameters
     ----------
     source : tape, run folder, run, or Dataset of ``tape.wb.staleness()``
     measure : str
         ``versions`` is staleness. The others draw a quantity beside it: ``steps`` (local steps), ``rounds`` and
-        ``seconds`` (base age), ``lag`` (merge lag); see docs/analyse/metrics.md.
+        ``seconds`` (base age), ``lag`` (merge lag), for merged work only; see docs/analyse/metrics.md.
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
 
@@ -109,25 +120,55 @@ def staleness(
         raise ConfigError(f"measure = {measure!r}; allowed: {', '.join(DEFINITIONS)}")
     given = known(source)
     data = dataset(given, "staleness", measure)
-    inside = data["merge"].values >= 0
+    is_merged = data["merge"].values >= 0
+    inside = is_merged
+    column = data[measure]
+    if measure == "versions" and "staleness_all" in data:
+        inside = data["fate"].values != OPEN
+        column = data["staleness_all"]
     learner, rounds = data["learner"].values[inside], data["round"].values[inside]
-    values, unit = _scaled(data[measure].values[inside].astype(float), DEFINITIONS[measure].unit)
-    labels = [f"L{m}" for m in range(int(learner.max(initial=-1)) + 1)]
+    values, unit = _scaled(column.values[inside].astype(float), DEFINITIONS[measure].unit)
+    is_dropped = ~is_merged[inside]
+    absences = find_absences(given)
+    labels = [f"L{m}" for m in range(max([int(learner.max(initial=-1)), *absences]) + 1)]
     style = FigureStyle.of(width, height, theme, usual=height_of(len(labels)))
     low, step, columns = _columns(rounds)
     across = AxisSpec("rounds", "step of the round", low, low + step * columns)
     layers = []
     if np.isfinite(values).any():
         cells = np.full((len(labels), columns), -np.inf)
-        np.fmax.at(cells, (learner, ((rounds - low) // step).astype(np.int64)), values)
+        places = learner, ((rounds - low) // step).astype(np.int64)
+        np.fmax.at(cells, places, values)
         image = grid(np.where(np.isfinite(cells), cells, np.nan), across, low, across.high)
         layers.append(shaded(image, style.theme, float(np.nanmax(np.r_[values, 0.0]))))
+        if is_dropped.any():
+            balance = np.zeros(cells.shape)  # a cell of several contributions shows what became of most
+            np.add.at(balance, places, np.where(is_dropped, 1, -1))
+            layers.append(_hatch_cells(np.isfinite(cells) & (balance >= 0), across, style.theme))
+        if absences:
+            notes = [(len(labels) - 1 - m, text) for m, text in absences.items()]
+            layers.append(margin_notes(notes, (across, rows_axis(labels)), style.theme))
     each = "" if step == _least(rounds) else f", most of {step / _least(rounds):.0f} rounds"
     name, definition, _ = DEFINITIONS[measure]
+    if is_dropped.any():
+        definition = "merges of the fragment since the base (hatched: dropped)"
     title = f"{name.capitalize()}{unit}: {definition}{each}"
     empty = f"the {name} of what was merged is unknown" if len(values) else "nothing was merged"
     injected = placed(marks(given), partial(rounds_at, given)) if len(values) else []
     return chart(layers, style, title, (across, rows_axis(labels)), injected, empty=empty, legend=False, rows=labels)
+
+
+def _hatch_cells(is_hatched: Array, across: AxisSpec, theme: Theme) -> hv.Rectangles:
+    """Return hatching over some cells of a grid, (row, column), which leaves their colours as they are."""
+    edges = np.linspace(across.low, across.high, is_hatched.shape[1] + 1)
+    boxes = []
+    for y, cells in enumerate(is_hatched[::-1]):
+        for start, stop, is_set in zip(*stretches(cells), strict=True):
+            if is_set:
+                boxes.append((edges[start], y - 0.5, edges[stop], y + 0.5))
+    rectangles = hv.Rectangles(boxes, [across.key, "from", "until", "rows"], label="dropped")
+    hatch = HatchHook(theme, colour=ORANGE)  # it must show on both ends of the scale
+    return rectangles.opts(color="#00000000", line_alpha=0, hooks=[hatch], backend="bokeh")
 
 
 def _scaled(values: Array, unit: str) -> tuple[Array, str]:

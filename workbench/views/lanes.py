@@ -17,7 +17,7 @@ from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind
 from workbench.tape.schema import DROPPED, MERGED
 from workbench.views.figure_style import AxisSpec, FigureStyle, HatchHook, chart, grid, height_of, rows_axis, time_axis
 from workbench.views.lines import covered, evenly
-from workbench.views.palette import GREEN, ORANGE, VERMILLION, YELLOW, Theme, line_colour
+from workbench.views.palette import GREEN, VERMILLION, YELLOW, Theme, line_colour
 from workbench.views.sources import EventBand, FigureSource, bands, known, placed, span_s, tables
 from workbench.views.status import fault_word
 from workbench.views.timeline.model import HEAT_MAP_FROM
@@ -206,7 +206,7 @@ def late_layers(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
     box = hv.Rectangles(ends, KEYS, ["reason"], label="not merged")
     return [
         box.opts(
-            color=ORANGE,
+            color=window.theme.ground,  # any hue is some learner's
             line_color=window.theme.text,
             line_width=0.5,
             tools=["hover"],

@@ -13,11 +13,13 @@ import xarray as xr
 from workbench.analysis import ACCESSORS
 from workbench.analysis.metrics.faults import fault_spans
 from workbench.analysis.metrics.incidents import settings_changed
+from workbench.analysis.metrics.staleness import summarize_learners
 from workbench.analysis.tables import NS, Array, Tables, tables_of
 from workbench.errors import ConfigError
 from workbench.protocol.records import SYNCER
 from workbench.tape import open_tape
 from workbench.views import tape_text
+from workbench.views.staleness_text import format_staleness
 from workbench.views.status import fault_name
 
 LoadedSource = xr.DataTree | xr.Dataset | Tables
@@ -110,6 +112,14 @@ def dataset(source: LoadedSource, analysis: str, *needed: str, **options: Any) -
         has = ", ".join(map(str, source.data_vars)) or "nothing"
         raise ConfigError(f"the Dataset has no {', '.join(missing)}, only {has}; expected one of tape.wb.{analysis}()")
     return source
+
+
+def find_absences(source: LoadedSource) -> dict[int, str]:
+    """Return the learners whose work does not arrive, with that in words; a Dataset knows of none."""
+    if isinstance(source, xr.Dataset):
+        return {}
+    rows = summarize_learners(tables_of(source))
+    return {row["learner"]: format_staleness(row) for row in rows if row["absent_since_s"] is not None}
 
 
 def tables(source: FigureSource, figure: str) -> Tables:

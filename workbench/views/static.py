@@ -215,7 +215,7 @@ def _style(element: Any, default_colour: str) -> dict[str, Any]:
         hatch = _hook(bokeh, HatchHook)
         return style | {
             "facecolor": colour,
-            "edgecolor": hatch.theme.faint if hatch else bokeh.get("line_color", colour),
+            "edgecolor": (hatch.colour or hatch.theme.faint) if hatch else bokeh.get("line_color", colour),
             "linewidth": linewidth if outlined else 0,
             "hatch": "////" if hatch else None,
         }

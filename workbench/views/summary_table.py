@@ -12,6 +12,7 @@ from workbench.tape.ledger.book import CUSTOM_FOLD
 from workbench.utils import formatting
 from workbench.utils.formatting import median_p95_max, percent, plural, seconds
 from workbench.views import tape_text
+from workbench.views.staleness_text import format_ranking
 from workbench.views.tape_text import label, word
 
 if TYPE_CHECKING:
@@ -79,11 +80,18 @@ QUANTITIES = {
         "attendance", "Contributions merged, over those expected of connected learners under no fault.", ".1%"
     ),
     "staleness_versions": Quantity(
-        "staleness",
+        "staleness, merged",
         "Merges of a fragment between a contribution's base and its merge; 0 is fresh. Mean of those merged.",
         ".2f",
         "versions",
     ),
+    "staleness_dropped": Quantity(
+        "staleness, dropped",
+        "Merges of a fragment that a contribution had missed when it was dropped. Mean of those not merged.",
+        ".2f",
+        "versions",
+    ),
+    "stalest_learners": Quantity("stalest learners", "Mean staleness of each learner's work, merged or dropped."),
     "local_steps": Quantity("local steps", "Steps of a learner in a merged contribution, mean.", ".1f"),
     "merge_lag": Quantity("merge lag", "Time from the capture of a contribution to its merge."),
     "versions_behind": Quantity(
@@ -112,6 +120,8 @@ HEADLINE_KEYS = (
     "goodput",
     "uptime",
     "participation_of_possible",
+    "staleness_versions",
+    "staleness_dropped",
     "time_s",
 )
 """Keys of ``tape.wb.summary()`` by which cards and pages compare runs."""
@@ -193,6 +203,7 @@ def summary_rows(report: Report) -> dict[str, SummaryRow]:
         participation_row(report["participation"]),
         _sync_latency(report["rounds"]),
         staleness_row(report["staleness"]),
+        dropped_staleness_row(report["staleness"]),
         *_beside_staleness(report["staleness"]),
         *_exchanges(report["exchanges"]),
     ]
@@ -301,7 +312,18 @@ def staleness_row(staleness: Report) -> SummaryRow:
     return SummaryRow("staleness_versions", mean, "versions on average", (stale,), caption=stale)
 
 
+def dropped_staleness_row(staleness: Report) -> SummaryRow:
+    dropped = staleness["dropped"]
+    if not dropped["count"]:
+        return SummaryRow("staleness_dropped", "–", "(nothing was dropped)", caption="nothing was dropped")
+    count = f"{plural(dropped['count'], 'contribution')}, stale by at most {dropped['max']:g}"
+    mean = quantity("staleness_dropped").text(dropped["mean"])
+    return SummaryRow("staleness_dropped", mean, "versions on average", (count,), caption=count)
+
+
 def _beside_staleness(staleness: Report) -> Iterator[SummaryRow]:
+    if any(row["staleness_all"] or row["absent_since_s"] is not None for row in staleness["learners"]):
+        yield SummaryRow("stalest_learners", format_ranking(staleness["learners"]))
     spreads = staleness["all"]
     steps = median_p95_max(spreads["steps"], between="/")
     yield SummaryRow("local_steps", steps, "in a contribution (median/p95/max)")

@@ -1,14 +1,21 @@
-"""Staleness of merged contributions, versions behind, and effective period (docs/analyse/metrics.md)."""
+"""Staleness of contributions, versions behind, and effective period (docs/analyse/metrics.md)."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 import xarray as xr
 
+from workbench.analysis.metrics.learner_staleness import (
+    LEARNER_MEANINGS,
+    DecidedWork,
+    LearnerStaleness,
+    mean_staleness,
+    summarize_learner,
+)
 from workbench.analysis.metrics.participation import participation_of
 from workbench.analysis.statistics import grouped_spread, spread
 from workbench.analysis.tables import (
@@ -20,13 +27,12 @@ from workbench.analysis.tables import (
     dataset,
     last_before,
     once,
-    or_none,
     tables_of,
     variable,
 )
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, process_of
 from workbench.tape.causality.restored_versions import NO_VERSION, restored_versions
-from workbench.tape.schema import MERGED
+from workbench.tape.schema import MERGED, OPEN
 
 
 class Measure(NamedTuple):
@@ -64,7 +70,8 @@ def staleness_of(tables: Tables) -> dict[str, Array]:
 
     ``versions``: version merged into - 1 - base version, of merged ones with a known base; ``steps``: own ones in it;
     ``rounds``: t - round of the base, NaN for version 0; ``seconds``: capture - fold of the base, both on the learner's
-    clock; ``lag``: merge - capture [s], across clocks, of merged ones only.
+    clock; ``lag``: merge - capture [s], across clocks, of merged ones only. ``staleness_all`` is ``versions`` for all,
+    whether ``merged`` or not.
     """
     contributions, merges = tables["contributions"], tables["merges"]
     base, captured_ns = contributions["base_version"], contributions["captured_ns"]
@@ -72,29 +79,83 @@ def staleness_of(tables: Tables) -> dict[str, Array]:
     captured = np.where(captured_ns >= 0, captured_ns, np.nan)
     keys, wanted = [merges["fragment"], merges["version"]], [contributions["fragment"], base]
     origin = last_before(keys, merges["event"], wanted, contributions["event"])
+    versions = measure_staleness(tables, np.arange(len(base)))
     return {
-        "versions": _versions(tables),
+        "versions": np.where(merge >= 0, versions, np.nan),
         "steps": contributions["c_steps"].astype(float),
         "rounds": contributions["round"] - at_rows(merges["round"], origin),
         "seconds": (captured - _folded_ns(tables, captured)) * NS,
         "lag": (at_rows(tables.merged_ns, merge) - captured) * NS,
+        "staleness_all": versions,
+        "merged": merge >= 0,
         **{name: contributions[name] for name in ("round", "fragment", "learner", "merge", "fate")},
     }
 
 
-def _versions(tables: Tables) -> Array:
-    """Return the staleness of every contribution [versions]; NaN if it was not merged, or its base is unknown."""
-    contributions = tables["contributions"]
-    base, merge = contributions["base_version"], np.where(contributions["fate"] == MERGED, contributions["merge"], -1)
-    return np.where(base >= 0, at_rows(tables["merges"]["version"], merge) - 1 - base, np.nan)
+def measure_staleness(tables: Tables, rows: Array) -> Array:
+    """Return the staleness of some rows of /contributions, merged or not [versions].
+
+    It is the syncer's version of the fragment minus the base, just before the merge, or else when the syncer dropped
+    the contribution or gave it to a round. It is NaN if the base is unknown, or if a rollback has discarded it.
+    """
+    table = tables.sliced["contributions"]
+    is_merged = table["fate"][rows] == MERGED
+    others = rows[~is_merged]
+    version = np.empty(len(rows))
+    version[is_merged] = at_rows(tables.sliced["merges"]["version"], table["merge"][rows[is_merged]]) - 1
+    version[~is_merged] = _find_syncer_versions(tables, table["fragment"][others], table["event"][others])
+    base = table["base_version"][rows]
+    return np.where((base >= 0) & (base <= version), version - base, np.nan)
 
 
-def contribution_means(tables: Tables) -> dict[str, float]:
-    """Return the mean ``staleness_versions`` and ``local_steps`` of merged contributions; NaN without any."""
-    rows = tables.merged_rows
-    columns = {"staleness_versions": _versions(tables)[rows], "local_steps": tables["contributions"]["c_steps"][rows]}
-    known = {name: values[np.isfinite(values)] for name, values in columns.items()}
-    return {name: float(values.mean()) if len(values) else math.nan for name, values in known.items()}
+def _find_syncer_versions(tables: Tables, fragments: Array, at: Array) -> Array:
+    """Return the syncer's version of a fragment at an event; both arguments are (query,)."""
+    versions = np.full(len(at), NO_VERSION)
+    if not len(at):
+        return versions
+    start = int(at.min())
+    merged = tables.events.of(Kind.MERGED, start=start, stop=int(at.max()))
+    made = {"event": merged} | {name: tables.events[name][merged] for name in ("fragment", "version")}
+    for fragment, held in enumerate(_trace_versions(tables, SYNCER, start, made, at)):
+        versions = np.where(fragments == fragment, held, versions)
+    return versions
+
+
+def read_decided_work(tables: Tables, rows: Array) -> DecidedWork:
+    """Return those of some rows of /contributions that no longer wait for their round."""
+    table = tables.sliced["contributions"]
+    rows = rows[table["fate"][rows] != OPEN]
+    return DecidedWork(
+        learner=table["learner"][rows],
+        time_s=tables.since_began(tables.events["time_ns"][table["fate_event"][rows]]),
+        staleness=measure_staleness(tables, rows),
+        is_merged=table["fate"][rows] == MERGED,
+    )
+
+
+@once
+def _read_all_work(tables: Tables) -> DecidedWork:
+    return read_decided_work(tables, np.arange(tables.sliced["contributions"].count))
+
+
+@once
+def summarize_learners(tables: Tables) -> list[LearnerStaleness]:
+    """Return the staleness of each learner over the whole run."""
+    work = _read_all_work(tables)
+    merges_s = tables.since_began(tables.merged_ns)
+    return [summarize_learner(work, learner, merges_s, len(tables.sizes)) for learner in range(tables.learners)]
+
+
+def contribution_means(tables: Tables) -> dict[str, float | None]:
+    """Return the mean staleness of merged, of dropped and of all contributions, and the local steps of merged ones."""
+    work = _read_all_work(tables)
+    steps = tables["contributions"]["c_steps"][tables.merged_rows]
+    return {
+        "staleness_versions": mean_staleness(work.staleness[work.is_merged]),
+        "staleness_dropped": mean_staleness(work.staleness[~work.is_merged]),
+        "staleness_all": mean_staleness(work.staleness),
+        "local_steps": float(steps.mean()) if len(steps) else None,
+    }
 
 
 def _folded_ns(tables: Tables, captured: Array) -> Array:
@@ -148,20 +209,27 @@ def _resets(tables: Tables, process: int) -> tuple[Array, Array]:
 
 
 def _mean_version(tables: Tables, process: int, start: int, changes: Mapping[str, Array], at: Array) -> Array:
-    """Return the mean version, by size, that a process holds just after each event.
+    """Return the mean of `_trace_versions` over the fragments, by size."""
+    held = zip(tables.sizes, _trace_versions(tables, process, start, changes, at), strict=True)
+    return np.asarray(sum(size * versions for size, versions in held) / sum(tables.sizes))
+
+
+def _trace_versions(
+    tables: Tables, process: int, start: int, changes: Mapping[str, Array], at: Array
+) -> Iterator[Array]:
+    """Yield for each fragment the version that a process holds just after each event, (event,).
 
     ``changes`` are the columns event, fragment and version of its merges or folds from the event ``start`` on.
     """
     events, (resets, reset_versions) = tables.events, _resets(tables, process)
     kind = Kind.MERGED if process == SYNCER else Kind.UPDATE_FOLDED
-    reset, total = np.maximum(np.searchsorted(resets, at, "right") - 1, 0), np.zeros(len(at), np.int64)
-    for p, size in enumerate(tables.sizes):
+    reset = np.maximum(np.searchsorted(resets, at, "right") - 1, 0)
+    for p in range(len(tables.sizes)):
         earlier, is_own = events.last(kind, start, process=process, fragment=p), changes["fragment"] == p
         changed = np.r_[earlier, changes["event"][is_own]]
         versions = np.r_[events["version"][earlier] if earlier >= 0 else NO_VERSION, changes["version"][is_own]]
         last = np.maximum(np.searchsorted(changed, at, "right") - 1, 0)
-        total += size * np.where(changed[last] > resets[reset], versions[last], reset_versions[reset, p])
-    return np.asarray(total / sum(tables.sizes))
+        yield np.where(changed[last] > resets[reset], versions[last], reset_versions[reset, p])
 
 
 def periods_of(tables: Tables, period: int) -> dict[str, Array]:
@@ -191,13 +259,36 @@ def staleness(source: TableSource) -> xr.Dataset:
     Returns
     -------
     xarray.Dataset
-        Along ``contribution``: ``staleness`` [versions], which ``versions`` repeats; local ``steps``; the base age in
-        global steps (``rounds``) and in ``seconds``; the merge ``lag`` [s].
+        Along ``contribution``: ``staleness_all`` [versions], whether it was ``merged`` or not; ``staleness`` and
+        ``versions``, which are the same but NaN unless it was merged; local ``steps``; the base age in global steps
+        (``rounds``) and in ``seconds``; the merge ``lag`` [s].
     """
-    keys = ("round", "fragment", "learner", "merge", "fate")
+    keys = ("round", "fragment", "learner", "merge", "fate", "merged")
     columns = staleness_of(tables_of(source))
-    meanings = {"staleness": "staleness [versions]", **METRICS}
+    meanings = {
+        "staleness": "staleness if merged [versions]",
+        "staleness_all": "staleness, merged or not [versions]",
+        **METRICS,
+    }
     return dataset("contribution", {"staleness": columns["versions"], **columns}, meanings).set_coords(keys)
+
+
+def staleness_by_learner(source: TableSource) -> xr.Dataset:
+    """Return the mean staleness of each learner's work, merged and dropped, and whether its work still arrives.
+
+    Returns
+    -------
+    xarray.Dataset
+        Along ``learner``: ``staleness_all``, ``staleness_merged`` and ``staleness_dropped`` [versions], NaN without
+        such work; the numbers of contributions ``merged`` and ``dropped``; and ``absent_since_s``, the time since
+        which nothing has arrived from it [s]. The means of such a learner describe only the time before that.
+    """
+    rows: Sequence[Mapping[str, Any]] = summarize_learners(tables_of(source))
+    columns = {}
+    for name in LEARNER_MEANINGS:
+        dtype = int if name in ("merged", "dropped") else float
+        columns[name] = np.array([row[name] for row in rows], dtype)
+    return dataset("learner", columns, LEARNER_MEANINGS).assign_coords(learner=np.arange(len(rows)))
 
 
 def behind(source: TableSource, at: Array | None = None) -> xr.Dataset:
@@ -295,6 +386,9 @@ def report(source: TableSource) -> dict[str, Any]:
     more than 0. It ``varies`` if there are any, or with anchor = base. ``behind`` has the versions behind after each
     merge while connected. ``effective_period`` has for each learner the steps between folds, and how many were
     ``below`` or ``above`` `UNUSUAL` x H; it is ``unusual`` if the median is one of those.
+
+    ``dropped`` has the spread and the mean of the staleness of the other contributions. ``learners`` has the rows of
+    `staleness_by_learner`.
     """
     tables = tables_of(source)
     columns, merged = staleness_of(tables), tables["contributions"]["fate"] == MERGED
@@ -304,10 +398,14 @@ def report(source: TableSource) -> dict[str, Any]:
         return {name: spread(columns[name][where]) for name in METRICS}
 
     stale = int((columns["versions"][merged] > 0).sum())
+    means = contribution_means(tables)
+    work = _read_all_work(tables)
     return {
         "contributions": int(merged.sum()),
         "stale": stale,
-        "mean": or_none(contribution_means(tables)["staleness_versions"]),
+        "mean": means["staleness_versions"],
+        "dropped": {**spread(work.staleness[~work.is_merged]), "mean": means["staleness_dropped"]},
+        "learners": [dict(row) for row in summarize_learners(tables)],
         "varies": tables.config.anchor != "current" or stale > 0,
         "all": spreads(merged),
         **{

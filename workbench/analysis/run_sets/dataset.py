@@ -57,7 +57,8 @@ def open_runs(source: Any, *, reach: float | Iterable[float] | None = None, tabl
         Validation losses to reach [nats]; by default every tenth that some run passed.
     table : str, optional
         Return this table of every run in place of figures and curves, along ``row`` and padded with NaN: ``steps``,
-        ``folds``, ``contributions``, ``merges``, ``evals``, ``efficiency``, ``staleness`` or ``usefulness``.
+        ``folds``, ``contributions``, ``merges``, ``evals``, ``efficiency``, ``staleness`` or ``usefulness``. The
+        table ``staleness_by_learner`` lies along ``learner``.
 
     Returns
     -------

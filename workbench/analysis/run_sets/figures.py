@@ -38,6 +38,8 @@ VARIABLES = {
     "staleness_versions": SweepMetric("staleness_versions", "versions", "staleness of merged contributions", "lower"),
     "local_steps": SweepMetric("local_steps", "steps", "local steps in a merged contribution"),
     "bytes_down": SweepMetric("bytes_down", "B", "bytes of the updates that the syncer sent", "lower"),
+    "staleness_dropped": SweepMetric("staleness_dropped", "versions", "staleness of dropped contributions"),
+    "staleness_all": SweepMetric("staleness_all", "versions", "staleness of contributions, merged or dropped", "lower"),
 }
 """Numbers of each run, by name."""
 MISNAMED = {

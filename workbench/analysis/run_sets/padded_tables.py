@@ -12,7 +12,7 @@ from workbench.analysis.tables import Array
 
 ROW = "row"
 STORED = ("steps", "folds", "contributions", "merges", "evals")
-COMPUTED = ("efficiency", "staleness", "usefulness")
+COMPUTED = ("efficiency", "staleness", "staleness_by_learner", "usefulness")
 TABLES = (*STORED, *COMPUTED)
 """Groups of a tape, and methods of ``tape.wb``."""
 
@@ -32,15 +32,16 @@ def padded(tables: Sequence[xr.Dataset | None], name: str, layout: RunLayout, ta
     if not known:
         return dataset
     row_dim = next(column.dims[0] for column in known[0].data_vars.values() if column.dims)
+    new_dim = row_dim if row_dim == "learner" else ROW  # a learner's row is its id in every run
     columns = {str(key): column for table in known for key, column in table.variables.items()}
     for key, column in columns.items():
-        if column.dims[:1] != (row_dim,):
+        if column.dims[:1] != (row_dim,) or key == new_dim:
             continue
         arrays = [None if table is None or key not in table.variables else table[key].values for table in tables]
         *runs, empty = _to_one_shape([*arrays, None])
         target = dataset.coords if key in known[0].coords else dataset
         new_name = f"{name}_{key}" if key in taken else key
-        target[new_name] = ((*layout.dims, ROW, *column.dims[1:]), layout.spread(runs, empty), column.attrs)
+        target[new_name] = ((*layout.dims, new_dim, *column.dims[1:]), layout.spread(runs, empty), column.attrs)
     own_dims = [dim for dim in dataset.dims if dim not in layout.dims]
     return dataset.assign_coords({dim: np.arange(dataset.sizes[dim]) for dim in own_dims})
 

@@ -26,7 +26,9 @@ USUAL = {
     "events": "kind process fragment version time_ns reason peer value epoch round step tokens base_version",
     "steps": "learner start_ns event end_ns injected_ns waited_ns n batch epoch loss tokens g",
     "folds": "reference event",
-    "contributions": "fate base_version captured_ns merge fragment event c_steps round learner bytes c_tokens step",
+    "contributions": (
+        "fate fate_event base_version captured_ns merge fragment event c_steps round learner bytes c_tokens step"
+    ),
     "merges": "fragment version event round included epoch commit_ns",
     "evals": "merges loss event tokens",
     "details": "data event offset bytes",

@@ -7,7 +7,15 @@ from pathlib import Path
 from typing import Any
 
 from workbench.analysis.timelines import NAMES
-from workbench.dashboard.compare.tables import AXES, OF_CURVES, LinkedRuns, figures_html, settings_html, story_html
+from workbench.dashboard.compare.tables import (
+    AXES,
+    OF_CURVES,
+    LinkedRuns,
+    figures_html,
+    learners_html,
+    settings_html,
+    story_html,
+)
 from workbench.dashboard.components import style
 from workbench.dashboard.components.curve_grid import CurveGrid
 from workbench.dashboard.components.select import select
@@ -89,7 +97,7 @@ class _CompareView:
             session.header(f"Comparison of {len(linked.names)} runs", "", ("other runs", session.link(COMPARE))),
             style.card(html('{}<div class="dos">{}</div>', style.finding_html(linked.finding), take_html(*EXPORTS))),
             self._figures.card,
-            *map(style.card, (settings_html(linked), figures_html(linked), self._story)),
+            *map(style.card, (settings_html(linked), figures_html(linked), learners_html(linked), self._story)),
             self._curves.card,
             self._browser,
         ]

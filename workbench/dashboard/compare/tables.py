@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from itertools import zip_longest
 from typing import Any
 
 from markupsafe import Markup
@@ -12,6 +13,9 @@ from workbench.analysis.compare.comparison import Comparison, compare
 from workbench.analysis.compare.divergence import setting_title
 from workbench.analysis.compare.judge import Judge
 from workbench.analysis.compare.standings import comparison_finding, named_judge
+from workbench.analysis.metrics.learner_staleness import LearnerStaleness
+from workbench.analysis.metrics.staleness import summarize_learners
+from workbench.analysis.tables import tables_of
 from workbench.dashboard.components import style
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
@@ -20,6 +24,7 @@ from workbench.tape.causality.queries import MEANINGS
 from workbench.utils.finding import Finding
 from workbench.views.cards import DIGEST, names_of, value_text
 from workbench.views.markup import html, join, table_cell
+from workbench.views.staleness_text import STALENESS_NOTE, format_staleness_cells
 from workbench.views.summary_table import HEADLINE_KEYS, comparison_row
 
 AXES = ("wall", "tokens", "rounds")
@@ -37,6 +42,7 @@ class LinkedRuns:
     names: names as in addresses; the first run is the reference
     titles: names made from the settings that differ, which runs of one group of seeds share
     labels: a name of its own for each run
+    staleness: of each run, by learner
     """
 
     def __init__(self, names: Sequence[str], recordings: Sequence[Recording]) -> None:
@@ -44,6 +50,7 @@ class LinkedRuns:
         self.comparison: Comparison = compare(*(recording.tape for recording in recordings))
         self.titles = names_of(self.comparison, self.names)
         self.labels = _distinct(self.titles, self.comparison.settings.get("seed"), self.names)
+        self.staleness = [summarize_learners(tables_of(recording.tape)) for recording in recordings]
 
     @property
     def finding(self) -> Finding:
@@ -148,6 +155,20 @@ def figures_html(linked: LinkedRuns) -> str:
     """Return the final numbers, each with its difference to the first run."""
     rows = [comparison_row(linked.comparison, key) for key in HEADLINE_KEYS if key in linked.comparison.differences]
     return html("<h2>At the end</h2>") + style.table("numbers at the end", ("", *_heads(linked)), rows)
+
+
+def learners_html(linked: LinkedRuns) -> str:
+    """Return the staleness of each learner in each run."""
+    by_learner = enumerate(zip_longest(*linked.staleness))
+    rows = [(f"L{learner}", *map(_staleness_cell, runs)) for learner, runs in by_learner]
+    table = style.table("staleness by learner", ("learner", *_heads(linked)), rows)
+    return html('<h2>Staleness by learner</h2>{}<p class="quiet small">{}</p>', table, STALENESS_NOTE)
+
+
+def _staleness_cell(row: LearnerStaleness | None) -> str:
+    if row is None:
+        return "not in this run"
+    return html('<b>{}</b><div class="quiet small">merged: {}, dropped: {}</div>', *format_staleness_cells(row))
 
 
 def _heads(linked: LinkedRuns) -> list[str]:

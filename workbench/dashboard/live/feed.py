@@ -17,6 +17,7 @@ from workbench.dashboard.components.effect_feed import EffectFeed
 from workbench.dashboard.components.layouts import choice_in
 from workbench.dashboard.components.timeline import Timeline
 from workbench.dashboard.live.tracks import MERGES_MAX, Window, live_tracks, outline
+from workbench.dashboard.live.vitals import read_recent_shares
 from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.session import Session
 from workbench.effects.findings import findings_stamp, read_findings
@@ -110,7 +111,6 @@ class LiveTimelineFeed:
         """Send the data up to a time of the run's clock [s]. Call with the watcher's lock held."""
         history = self._watcher.history
         self._update_effects()
-        self.timeline.merged_shares = history.merged_shares(self._watcher.sizes)
         now_s = LEAST_S if history.began_s is None else max(now_s - history.began_s, LEAST_S)
         if self._following or self._view is None:
             window, explained = (max(self._kept_from_s(), now_s - self._length_s(now_s)), now_s), EXPLAINED_AT_NOW
@@ -122,6 +122,13 @@ class LiveTimelineFeed:
             return
         if window[0] < window[1]:
             self.timeline.data = live_tracks(history, window, now_s, self._notes(), explained, self._logged)
+
+    def update_shares(self) -> None:
+        """Send the merged shares that the syncer's alerts are about; without any, those of the whole run."""
+        watcher = self._watcher
+        shares = read_recent_shares(watcher.status) if watcher.status and watcher.is_running else None
+        self.timeline.shares_are_recent = shares is not None
+        self.timeline.merged_shares = shares or watcher.history.merged_shares(watcher.sizes)
 
     def _update_effects(self) -> None:
         merges = self._watcher.history.merge_events

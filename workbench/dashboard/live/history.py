@@ -6,6 +6,9 @@ from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+import numpy as np
+
+from workbench.analysis.metrics.learner_staleness import LearnerStaleness, summarize_learner
 from workbench.analysis.metrics.live_goodput import WINDOW_S, GoodputTracker
 from workbench.analysis.metrics.rounds import FEWEST
 from workbench.dashboard.components.event_text import NOTABLE
@@ -13,6 +16,7 @@ from workbench.dashboard.live.logged import RecentValues
 from workbench.dashboard.live.loss_curve import LossOverview, StepLog, ValidationLog
 from workbench.dashboard.live.merge_log import MergeLog, MergeStats, stats_of
 from workbench.dashboard.live.spans import FaultSpanTracker
+from workbench.dashboard.live.staleness_log import StalenessLog
 from workbench.effects.findings import change_incident
 from workbench.protocol.records import DECLINED, Kind, Record, learner_of
 from workbench.views import tape_text
@@ -20,6 +24,8 @@ from workbench.views.timeline.model import SettingChange
 
 EVENTS_KEPT = 40
 CHANGES_KEPT = 100
+STALENESS_VERSIONS = 12
+"""Fewest versions over which the staleness of learners is averaged: a far one contributes only to some."""
 
 
 class RunHistory:
@@ -38,6 +44,7 @@ class RunHistory:
         self.records = self.tokens_processed = 0
         self.steps, self.overview, self.validation = StepLog(), LossOverview(), ValidationLog()
         self.merges = MergeLog(learners, settings or {})
+        self.staleness = StalenessLog()
         self.faults, self.goodput = FaultSpanTracker(), GoodputTracker()
         self.logged = RecentValues()
         self.events: deque[Record] = deque(maxlen=EVENTS_KEPT)
@@ -48,13 +55,14 @@ class RunHistory:
 
     @property
     def complete_from_s(self) -> float:
-        """Time after which all steps and merges are kept."""
-        return max(self.steps.complete_from_s, self.merges.complete_from_s)
+        """Time after which all steps, merges and drops are kept."""
+        return max(self.steps.complete_from_s, self.merges.complete_from_s, self.staleness.complete_from_s)
 
     def note(self, record: Record) -> None:
         """Take the next record of the journal."""
         self.records += 1
         self.goodput.note(record)
+        self.staleness.note(record)
         self.logged.add(record, self._evaluated_s(record) if record.kind == Kind.EVALUATED else record.time_ns / 1e9)
         if record.kind == Kind.STEP_ENDED:
             end_s = record.detail["end_ns"] / 1e9
@@ -117,6 +125,17 @@ class RunHistory:
             processed = sum(sizes) * self._processed[learner]
             shares.append(round(min(merged / processed, 1.0), 4) if processed else None)
         return shares
+
+    def summarize_staleness(self, now_s: float) -> list[LearnerStaleness]:
+        """Return each member's staleness in the last `WINDOW_S` seconds, or the last versions of a slow run."""
+        fragments = self.staleness.fragments
+        origin_s = self.began_s or 0.0
+        start_s = self.merges.window_start_s(now_s, WINDOW_S, STALENESS_VERSIONS * fragments)
+        start_s = max(start_s, self.staleness.complete_from_s)
+        merges = self.merges.since(start_s)
+        work = self.staleness.collect_work(merges, (start_s, now_s), origin_s)
+        merges_s = np.array([merge.time_s - origin_s for merge in merges])
+        return [summarize_learner(work, learner, merges_s, fragments) for learner in sorted(self.merges.members)]
 
     def recent(self, now_s: float) -> MergeStats | None:
         """Describe the merges of the last `WINDOW_S` seconds, or the last few of a slow run."""

@@ -250,6 +250,7 @@ class LiveView:
                 self.controls.end()
             recent = self._recent(now_s)
             self._show_heading(self._show_banners(silent_s), recent, note)
+            self.feed.update_shares()  # with every banner, which may quote them
             self.controls.update()
             self._show_tab(recent, now_s)
             if time.monotonic() - self._drawn_s >= CALM_S - TICK_MS / 2e3:
@@ -309,8 +310,13 @@ class LiveView:
         if tab == "status" and watcher.status is not None:
             cards = vitals.status_cards(watcher.status, recent) if watcher.is_running else ""
             setup = ", ".join(filter(None, (preset_words(watcher.config), f"seed {watcher.config.seed}")))
+            staleness = vitals.recent_staleness_html(watcher.history.summarize_staleness(now_s))
             self._status.object = html(
-                '{}<div class="boxed">{}<p class="quiet small">{}</p></div>', cards, vitals.learners_html(cells), setup
+                '{}<div class="boxed">{}<p class="quiet small">{}</p>{}</div>',
+                cards,
+                vitals.learners_html(cells),
+                setup,
+                staleness,
             )
         elif tab == "curves" and now_s >= self._curves_due_s:
             self._curves_due_s = now_s + max(CURVES_EVERY_S, CURVES_AGE_SHARE * now_s)

@@ -34,10 +34,12 @@ from workbench.views.timeline.model import (
     plain,
     thinned_merges_text,
 )
+from workbench.views.timeline.staleness import add_staleness
 
 MERGES_MAX, STEPS_MAX = 320, 1600
 """Most merges that are drawn, and most steps that are drawn one by one."""
 LOSS_POINTS = 240
+STALENESS_MARKS_MAX = 640
 BUSY_CELLS, BUSY_BINS_MAX = 3200, 400
 """Most bins of all lanes together, and of one lane, where steps are not drawn one by one."""
 MARKED_MERGES_MAX = 160
@@ -87,6 +89,10 @@ def live_tracks(
     validation = np.array(history.validation.points, float).reshape(-1, 2)
     validation = validation[max(int(np.searchsorted(validation[:, 0], low_s)) - 1, 0) :]
     losses = binned_means(*history.steps.losses(low_s, high_s), _bin_width_s(window, LOSS_POINTS))
+    lanes = _lanes(history, drawn, (low_s, high_s), notes)
+    work = history.staleness.collect_work(merges, (low_s, high_s), origin_s)
+    merges_s = np.array([merge.time_s - origin_s for merge in merges])
+    add_staleness(lanes, work, merges_s, history.staleness.fragments, STALENESS_MARKS_MAX)
     return {
         **outline(history, now_s),
         "window": window,
@@ -97,7 +103,7 @@ def live_tracks(
             sorted_names(history.logged.points), lambda name: history.logged.series(name, origin_s), window, logged
         ),
         "merges": track,
-        "lanes": _lanes(history, drawn, (low_s, high_s), notes),
+        "lanes": lanes,
         "thinned": thinned,
     }
 

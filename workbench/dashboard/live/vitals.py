@@ -6,6 +6,7 @@ import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from workbench.analysis.metrics.learner_staleness import LearnerStaleness
 from workbench.analysis.metrics.live_goodput import SILENT_S, WINDOW_S, WindowGoodput, awaits_revival
 from workbench.config import RunConfig
 from workbench.config.budgets import merges_text
@@ -18,6 +19,7 @@ from workbench.utils import formatting
 from workbench.views import tape_text
 from workbench.views.markup import html, join, table_cell, table_row
 from workbench.views.page_parts import KeyFigure
+from workbench.views.staleness_text import staleness_html
 from workbench.views.status import LearnerCell, kept_out, losses, mirror_lag, quorum_of, state_of, troubled
 from workbench.views.summary_table import quantity
 
@@ -31,7 +33,7 @@ HELP = {
     "validation loss": "Loss of the merged weights on the validation set, at the newest evaluation.",
     "goodput": f"Useful time over allocated time of the learners that have joined, in the {LAST}. {WHEN}",
     "participation": "Contributions over merges x learners, in the newest merges.",
-    "staleness": "Merges of a fragment between a contribution's base and its merge; mean of the newest merges.",
+    "staleness, merged": "Merges of a fragment between a contribution's base and its merge; mean of the newest merges.",
     "tokens per second": f"Tokens trained per second in the {LAST}, summed over the learners. {WHEN}",
     "checkpoint": "Age of the newest complete checkpoint, to which a resume would go back.",
     "mirror": "Time since the mirror last had all events; below it the checkpoint that a failover would go back to.",
@@ -146,6 +148,17 @@ def _lost(status: RunStatus, now: RecentMetrics) -> str:
     return LAST if state == "training" else f"{LAST}; L{learner} is {state}"
 
 
+def read_recent_shares(status: RunStatus) -> list[float | None] | None:
+    """Return each learner's merged share in the last few sync intervals; None if the syncer has measured none yet."""
+    shares = {int(learner): share for learner, share in status.get("merged_shares", {}).items()}
+    shares |= {row["learner"]: row["merged_share"] for row in status.get("lost_work", ())}
+    if not shares and "merged_shares" not in status:
+        return None
+    # An alert rounds the lost share, and the two must add up to 100 %.
+    rounded = {learner: 1 - round(100 * (1 - share)) / 100 for learner, share in shares.items()}
+    return [rounded.get(learner) for learner in range(len(status["learners"]))]
+
+
 def status_cards(status: RunStatus, now: RecentMetrics) -> str:
     """Return the numbers that the heading has no room for."""
     merges, tokens_per_s = now.merges, now.shares.tokens_per_s
@@ -168,12 +181,12 @@ def _card(name: str, number: str, more: str, *, bad: bool = False) -> str:
 def _merge_cards(merges: MergeStats | None) -> list[str]:
     latency = quantity("sync_latency")
     if merges is None:
-        cards = [_card(name, "–", "no merge yet") for name in ("participation", "staleness")]
+        cards = [_card(name, "–", "no merge yet") for name in ("participation", "staleness, merged")]
         return [*cards, style.metric_card(latency.label, "–", "no merge yet", latency.help)]
     grace = f"of which grace window {formatting.seconds(merges.grace_s)}"
     return [
         _card("participation", f"{merges.participation:.0%}", f"{merges.learners:.1f} learners in a merge"),
-        _card("staleness", f"{merges.staleness:.2f}", "versions, on average"),
+        _card("staleness, merged", f"{merges.staleness:.2f}", "versions, on average"),
         style.metric_card(latency.label, formatting.seconds(merges.latency_s), grace, latency.help),
     ]
 
@@ -219,6 +232,11 @@ def learners_html(cells: Sequence[LearnerCell]) -> str:
         for cell in cells
     ]
     return style.table("learners", (), rows, "learners")
+
+
+def recent_staleness_html(rows: Sequence[LearnerStaleness]) -> str:
+    table = style.region("staleness by learner", staleness_html(rows))
+    return html('<h2 class="next">Staleness of recent work</h2>{}', table)
 
 
 def states_html(cells: Sequence[LearnerCell]) -> str:

@@ -25,11 +25,12 @@ from workbench.views import incident_text, tape_text
 from workbench.views.markup import data_table, html, join, table_cell
 from workbench.views.page_parts import KeyFigure, heading_html
 from workbench.views.run_heading import RunHeading, heading_of, imported_heading
+from workbench.views.staleness_text import staleness_html
 from workbench.views.summary_table import summary_rows
 
 Report = Mapping[str, Any]
 READING = "Reading the whole run …"
-CARDS = ("participation_of_possible", "staleness_versions", "sync_latency")
+CARDS = ("participation_of_possible", "staleness_versions", "staleness_dropped", "sync_latency")
 """Rows of the summary that the page shows beside those of its heading."""
 
 
@@ -115,10 +116,14 @@ class ResultPanel:
 
 
 def sums_html(report: Report) -> str:
-    """Return the summary of a run as cards."""
+    """Return the summary of a run as cards, and the staleness of each learner."""
     rows = summary_rows(report)
     shown = (rows[key] for key in CARDS)
-    return style.metric_cards([style.metric_card(row.label, row.value, row.caption, row.help) for row in shown], "sums")
+    cards = style.metric_cards(
+        [style.metric_card(row.label, row.value, row.caption, row.help) for row in shown], "sums"
+    )
+    learners = style.region("staleness by learner", staleness_html(report["staleness"]["learners"]))
+    return html('{}<div class="boxed">{}</div>', cards, learners)
 
 
 def incidents_html(report: Report) -> str:

@@ -46,7 +46,9 @@ VARIABLES = {
     "training time": "time",
     "goodput": "goodput",
     "participation": "participation_of_possible",
-    "staleness": "staleness_versions",
+    "staleness": "staleness_all",
+    "staleness of merged work": "staleness_versions",
+    "staleness of dropped work": "staleness_dropped",
     "share of tokens merged": "merged_share",
 }
 AXES = {"tokens": "tokens_processed", "training time": "time_s"}

@@ -31,6 +31,7 @@ from workbench.views.page_parts import heading_html
 from workbench.views.run_heading import heading_of, imported_heading
 from workbench.views.sharing import document
 from workbench.views.sharing.redaction import Redactor, error_type
+from workbench.views.staleness_text import staleness_html
 from workbench.views.summary_table import summary_rows
 from workbench.views.timeline import TimelineData, merge_window, timeline_data, timeline_html
 
@@ -97,7 +98,8 @@ def run_file(
     else:
         report = overview(tape, written=folder is not None and being_written(folder))
         story = document.columns(_result(report), _incidents(report))
-        heading, details = heading_of(report), [story, _curves(tape), _settings(report["run"])]
+        staleness = document.card("Staleness by learner", staleness_html(report["staleness"]["learners"]))
+        heading, details = heading_of(report), [story, staleness, _curves(tape), _settings(report["run"])]
     top = heading_html(name, heading.state, heading.sentence, heading.figures, tone=heading.tone)
     parts = [
         redactor.markup(top + document.note_html(note)),

@@ -14,7 +14,7 @@ from workbench.views.palette import QUIET, THEMES
 from workbench.views.timeline.model import HEAT_MAP_FROM, TimelineData, WhatIfLine
 
 FOLDER = Path(__file__).parent
-SCRIPTS = ("scales", "tracks", "lanes", "why", "effect", "interventions", "logged", "input", "timeline")
+SCRIPTS = ("scales", "tracks", "staleness", "lanes", "why", "effect", "interventions", "logged", "input", "timeline")
 WHAT_IF = {"light": "#8250df", "dark": "#c4a3ff"}
 """Colour of a what-if, which no learner has."""
 FAULT = {"light": "#cf222e", "dark": "#ff7b72"}

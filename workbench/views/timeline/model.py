@@ -83,6 +83,23 @@ class MergeTrack(TypedDict):
     why: NotRequired[list[MergeExplanation | None]]
 
 
+class StalenessMarks(TrackLine):
+    """Staleness of contributions [versions]. If they are thinned, each value is the mean of ``count`` of them."""
+
+    count: NotRequired[list[int]]
+
+
+class LaneStaleness(TypedDict):
+    """Staleness of a learner's contributions, at the times at which they were merged or dropped.
+
+    absent_since: time from which none of its work arrives in the window; None if it still does at the end
+    """
+
+    merged: StalenessMarks
+    dropped: StalenessMarks
+    absent_since: float | None
+
+
 class LearnerLane(TypedDict):
     """The steps and contributions of a learner.
 
@@ -100,6 +117,7 @@ class LearnerLane(TypedDict):
     sent: NotRequired[list[float]]
     merged: NotRequired[list[float]]
     dropped: NotRequired[list[float]]
+    staleness: NotRequired[LaneStaleness]
     note: NotRequired[str]
 
 

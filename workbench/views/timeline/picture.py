@@ -16,6 +16,7 @@ from PIL import Image
 
 from workbench.utils.formatting import plural
 from workbench.views.palette import LIGHT, QUIET, line_colour
+from workbench.views.tape_text import labels
 from workbench.views.timeline.embedding import FAULT, WHAT_IF
 from workbench.views.timeline.model import HEAT_MAP_FROM, SYNCER_LANE, EffectTrack, LearnerLane, TimelineData
 
@@ -37,13 +38,14 @@ def timeline_png(data: TimelineData, cursor_s: float) -> bytes:
     canvas = Figure((WIDTH / DPI, HEIGHT / DPI), dpi=DPI, facecolor=LIGHT.ground)
     margins = {"left": 0.11, "right": 0.76, "top": 0.97, "bottom": 0.09, "hspace": 0.14}
     effect = effect_at(data, cursor_s)
-    heights = {"loss": 3, **({"effect": 2} if effect else {}), "staleness": 1, "in merges": 1, "": 4}
+    heights = {"loss": 3, **({"effect": 2} if effect else {}), "staleness": 2, "in merges": 1, "": 4}
     tracks = canvas.subplots(len(heights), sharex=True, height_ratios=list(heights.values()), gridspec_kw=margins)
     loss, *_, staleness, count, lanes = tracks
     if effect:
         _draw_effect(tracks[1], effect)
     _draw_loss(loss, data)
-    _draw_merges(staleness, count, data)
+    _draw_staleness(staleness, data)
+    _draw_count(count, data)
     _draw_lanes(lanes, data)
     for track, name in zip(tracks, heights, strict=True):
         track.set(xlim=data["window"], facecolor=LIGHT.ground)
@@ -126,18 +128,38 @@ def _draw_loss(track: Axes, data: TimelineData) -> None:
             _label(track, *place, change["name"], color=GREY, transform=track.get_xaxis_transform())
 
 
-def _draw_merges(staleness: Axes, count: Axes, data: TimelineData) -> None:
-    # A thinned track may come with the aggregates of the merges that it leaves out.
+def _draw_staleness(track: Axes, data: TimelineData) -> None:
     merges: Mapping[str, Any] = data["merges"]
     versions = np.nan_to_num(np.array(merges.get("staleness_max", merges["staleness"]), float))
-    staleness.vlines(merges["t"], 0, versions, color=GREY, linewidth=2)
+    track.vlines(merges["t"], 0, versions, color=LIGHT.grid, linewidth=1.5, zorder=1)
+    highest = versions.max(initial=1)
+    key = "● merged   ○ dropped"
+    absent = []
+    for lane in data["lanes"]:
+        if staleness := lane.get("staleness"):
+            colour = line_colour(LIGHT, lane["learner"])
+            for marks, fill, size in ((staleness["merged"], colour, 2.5), (staleness["dropped"], LIGHT.ground, 4.5)):
+                values = np.array(marks["y"], float)
+                track.plot(marks["t"], values, "o", color=colour, markerfacecolor=fill, markersize=size)
+                highest = np.nanmax(np.r_[highest, values])
+            if staleness["absent_since"] is not None:
+                absent.append(lane["learner"])
+    if absent:
+        key += f"   no more work arrives from {labels(absent)}"
+    _label(track, 0.005, 0.9, key, color=GREY, transform=track.transAxes)
+    track.set_ylim(-0.12 * highest, 1.5 * highest)  # the key must not cover the marks
+    track.set_yticks([0, round(highest)])
+
+
+def _draw_count(count: Axes, data: TimelineData) -> None:
+    # A thinned track may come with the aggregates of the merges that it leaves out.
+    merges: Mapping[str, Any] = data["merges"]
     taken = np.array(merges.get("count_mean", merges["count"]), float)
     members = taken + merges.get("missing_mean", [len(absent) for absent in merges["missing"]])
     count.fill_between(merges["t"], taken, step="post", color=LIGHT.faint, alpha=0.5, linewidth=0)
     count.fill_between(merges["t"], taken, members, step="post", color=RED, alpha=0.5, linewidth=0)
-    for track, values in ((staleness, versions), (count, members)):
-        track.set_ylim(0, 1.1 * values.max(initial=1))
-        track.set_yticks([0, round(values.max(initial=1))])
+    count.set_ylim(0, 1.1 * members.max(initial=1))
+    count.set_yticks([0, round(members.max(initial=1))])
 
 
 def _draw_lanes(track: Axes, data: TimelineData) -> None:

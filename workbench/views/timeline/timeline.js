@@ -9,7 +9,7 @@ function createTimeline(host, { report = null, pageKeys = false } = {}) {
   const state = {
     data: null, cursor_s: null, view: null, learner: -1, selection: null, playing: false, speed: 1, focus: null, axis: null,
     what_ifs: [], effects: [], subjects: [], subject: "", logged: "", can_ask: false, live: false, following: true, cone: true,
-    merged_shares: null, room: Infinity,
+    merged_shares: null, shares_are_recent: false, room: Infinity,
   };
   const timeline = { state }, parts = buildElements(host, timeline);
   const bounds = () => report ? state.data.span : state.data.window;

@@ -125,23 +125,6 @@ const drawLoss = (paint, { data, palette, layout, view, cursor_s, whatIf }) => {
   ]);
 };
 
-const drawStaleness = (paint, { data, palette, layout, view, merge }) => {
-  const track = layout.staleness, { t, staleness_max } = data.merges, shown = indicesIn(t, view);
-  const staleness = staleness_max ?? data.merges.staleness;
-  const value = staleness[merge.at] ?? null;
-  drawLabel(paint, palette, track, "staleness", value === null ? "" : (staleness_max && value ? "≤ " : "") + plural(value, "version"));
-  const most = Math.ceil(shown.reduce((high, at) => Math.max(high, staleness[at] ?? 0), 1));
-  const floor = track.bottom - 5, y = versions => floor - (track.height - 14) * versions / most;
-  const width = clamp((paint.right - paint.left) / Math.max(shown.length, 1) - 3, 1, 6);
-  paint.text(String(most), paint.left - 6, y(most) + 2, palette.quiet, { size: 10, align: "right" });
-  paint.clipped(track.top, track.height, () => {
-    for (const at of shown) {
-      if ((staleness[at] ?? null) === null) continue;
-      paint.box(paint.x(t[at]) - width / 2, y(staleness[at]) - 1, width, floor - y(staleness[at]) + 2, palette.text, 0.85);
-    }
-  });
-};
-
 const drawCount = (paint, { data, palette, layout, view, merge, whatIf }) => {
   const track = layout.count, { merges } = data, most = Math.max(data.learners.length, 1);
   const t = merges.group_t ?? merges.t, count = merges.count_mean ?? merges.count;
@@ -162,10 +145,13 @@ const drawCount = (paint, { data, palette, layout, view, merge, whatIf }) => {
 };
 
 // Beside each name, the share of the learner's tokens that were merged, above its state. A low lane has room for one.
-const drawMergedShares = (paint, { data, palette, layout, merged_shares }) => {
+const drawMergedShares = (paint, { data, palette, layout, merged_shares, shares_are_recent }) => {
   if (layout.heatMap) return;
   const shares = merged_shares ?? data.merged_shares ?? [], x = paint.left - 6, small = { size: 10, align: "right" };
-  if (shares.length) paint.text("merged", x, layout.lanes.get(SYNCER).bottom - 7, palette.quiet, small);
+  if (shares.length) {
+    paint.text("merged", x, layout.lanes.get(SYNCER).bottom - 19, palette.quiet, small);
+    paint.text(shares_are_recent ? "lately" : "overall", x, layout.lanes.get(SYNCER).bottom - 7, palette.quiet, small);
+  }
   for (const { learner, note } of data.lanes) {
     const { top, height } = layout.lanes.get(learner), middle = top + height / 2;
     const hasShare = Number.isFinite(shares[learner]) && (!note || height >= 24), shift = hasShare && note ? 6 : 0;

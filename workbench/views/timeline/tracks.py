@@ -11,16 +11,17 @@ import xarray as xr
 from workbench.analysis import spans
 from workbench.analysis.metrics.faults import fault_effects, fault_spans
 from workbench.analysis.metrics.incidents import settings_changed
+from workbench.analysis.metrics.learner_staleness import DecidedWork
 from workbench.analysis.metrics.ledger import by_learner, ledger_of
 from workbench.analysis.metrics.logged_series import logged_series
 from workbench.analysis.metrics.participation import first_opened_ns
+from workbench.analysis.metrics.staleness import measure_staleness, read_decided_work
 from workbench.analysis.metrics.validation import merges_behind
 from workbench.analysis.presence import presences
 from workbench.analysis.tables import NS, Array, Tables, once, tables_of
 from workbench.effects.findings import change_incident, fault_incident
 from workbench.errors import ConfigError
 from workbench.protocol.records import SYNCER, Kind, learner_of
-from workbench.tape.schema import MERGED
 from workbench.tape.slices.extents import covering
 from workbench.views import incident_text, tape_text
 from workbench.views.status import fault_name
@@ -41,6 +42,7 @@ from workbench.views.timeline.model import (
     plain,
     thinned_merges_text,
 )
+from workbench.views.timeline.staleness import add_staleness
 
 LINE_POINTS, OVERVIEW_POINTS = 1500, 300
 BUSY_CELLS, BUSY_BINS_MAX = 24_000, 1200
@@ -128,6 +130,8 @@ def timeline_data(
         "thinned": "; ".join(thinned),
         "untold": untold,
     }
+    work = _read_work(tables, window, inside)
+    add_staleness(data["lanes"], work, _merged_s(tables, np.arange(first, stop)), len(tables.sizes), 2 * merges_max)
     if with_shares and "merged_share" not in tape.wb.untold:
         data["merged_shares"] = plain([row["merged_share"] for row in by_learner(ledger_of(tables))])
     if series := logged_series(tables):
@@ -223,10 +227,26 @@ def _staleness(tables: Tables, rows: Array) -> Array:
     if len(rows):
         near = tables.sliced.extent("merged").rows_between(rows[0], rows[-1])
         near = near[np.isin(table["merge"][near], rows)]
-        near = near[(table["fate"][near] == MERGED) & (table["base_version"][near] >= 0)]
-        into, versions = np.searchsorted(rows, table["merge"][near]), tables.sliced["merges"]["version"][rows]
-        np.fmax.at(staleness, into, versions[into] - 1 - table["base_version"][near])
+        np.fmax.at(staleness, np.searchsorted(rows, table["merge"][near]), measure_staleness(tables, near))
     return staleness
+
+
+def _read_work(tables: Tables, window: Window, merges: Array) -> DecidedWork:
+    """Return what was merged or dropped in a window; ``merges`` are its rows of /merges, and one more on each side."""
+    table = tables.sliced["contributions"]
+    start = 0
+    stop = table.count
+    if len(merges) and len(merged := tables.sliced.extent("merged").rows_between(merges[0], merges[-1])):
+        first_s, last_s = _merged_s(tables, merges[[0, -1]])
+        if first_s < window[0]:
+            start = merged[0]
+        if last_s > window[1]:  # rows are in order of arrival, and more may arrive while that merge is computed
+            last_event = tables.sliced["merges"]["event"][merges[-1]]
+            stop = next((row for row in range(merged[-1], stop) if table["event"][row] > last_event), stop)
+    work = read_decided_work(tables, np.arange(start, stop))
+    # Work that is still on its way at the end of a run is dropped after it, and counts as in the run's summary.
+    time_s = np.minimum(work.time_s, run_span(tables)[1])
+    return work._replace(time_s=time_s).select((time_s >= window[0]) & (time_s <= window[1]))
 
 
 def _fewest_of_groups(rows: Array, counts: Array, most: int) -> Array:

@@ -1,0 +1,65 @@
+"""Staleness by learner in words and table cells, for the terminal, cards and pages."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from workbench.utils.formatting import moment
+from workbench.views.markup import data_table, html
+from workbench.views.tape_text import label
+
+if TYPE_CHECKING:
+    from workbench.analysis.metrics.learner_staleness import LearnerStaleness
+
+STALENESS_HEADS = ("staleness", "of merged work", "of dropped work")
+STALENESS_NOTE = "Staleness is a mean in versions; in brackets is the number of contributions."
+NOTHING_ARRIVED = "no work arrived"
+NAMED_MAX = 4
+"""Most learners that a ranking names."""
+
+
+def format_staleness(row: LearnerStaleness) -> str:
+    """Return the mean staleness of all of a learner's work, or that its work does not arrive."""
+    if not row["merged"] + row["dropped"]:
+        return NOTHING_ARRIVED
+    if row["absent_since_s"] is not None:
+        return f"no work since {moment(row['absent_since_s'])}"
+    return _format_mean(row["staleness_all"])
+
+
+def format_staleness_cells(row: LearnerStaleness) -> tuple[str, str, str]:
+    """Return a learner's cells under `STALENESS_HEADS`."""
+    merged = _format_part(row["staleness_merged"], row["merged"])
+    dropped = _format_part(row["staleness_dropped"], row["dropped"])
+    return format_staleness(row), merged, dropped
+
+
+def staleness_html(rows: Sequence[LearnerStaleness]) -> str:
+    """Return a page's table with a row for each learner."""
+    cells = [(label(row["learner"]), *format_staleness_cells(row)) for row in rows]
+    return html('{}<p class="quiet small">{}</p>', data_table(("learner", *STALENESS_HEADS), cells), STALENESS_NOTE)
+
+
+def format_ranking(rows: Sequence[LearnerStaleness]) -> str:
+    """Return the stalest learners with their staleness; those whose work does not arrive come first."""
+    ranked = sorted(rows, key=_rank_learner, reverse=True)
+    text = ", ".join(f"{label(row['learner'])} {format_staleness(row)}" for row in ranked[:NAMED_MAX])
+    if len(ranked) > NAMED_MAX:
+        text += f", and {len(ranked) - NAMED_MAX:,} more"
+    return text
+
+
+def _rank_learner(row: LearnerStaleness) -> float:
+    if row["absent_since_s"] is not None:
+        return math.inf
+    return row["staleness_all"] or 0.0
+
+
+def _format_part(mean: float | None, contributions: int) -> str:
+    return f"{_format_mean(mean)} ({contributions:,})" if contributions else "none"
+
+
+def _format_mean(mean: float | None) -> str:
+    return "unknown" if mean is None else f"{mean:.2f}"

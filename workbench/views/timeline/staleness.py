@@ -1,0 +1,59 @@
+"""The staleness track of a timeline: the marks of each learner's merged and dropped contributions."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+import numpy as np
+
+from workbench.analysis.metrics.learner_staleness import DecidedWork, find_absence_s
+from workbench.analysis.tables import Array
+from workbench.views.timeline.model import LearnerLane, StalenessMarks, plain
+
+MARKS_MIN = 4
+"""Marks that a learner may have of each outcome, however many learners there are."""
+
+
+def add_staleness(
+    lanes: Sequence[LearnerLane], work: DecidedWork, merges_s: Array, fragments: int, marks_max: int
+) -> None:
+    """Give each lane the staleness of its learner.
+
+    Parameters
+    ----------
+    lanes : sequence of LearnerLane
+    work : DecidedWork
+        Contributions of the window.
+    merges_s : array
+        (merge,): times of all merges of the window [s].
+    fragments : int
+        Number of fragments.
+    marks_max : int
+        Most marks of one outcome in all lanes together; beyond it, a mark stands for a stretch of time.
+    """
+    work = work.select(np.argsort(work.time_s, kind="stable"))
+    for lane in lanes:
+        own = work.select(work.learner == lane["learner"])
+        most = max(marks_max // len(lanes), MARKS_MIN)
+        lane["staleness"] = {
+            "merged": _make_marks(own.select(own.is_merged), most),
+            "dropped": _make_marks(own.select(~own.is_merged), most),
+            "absent_since": find_absence_s(own, merges_s, fragments),
+        }
+
+
+def _make_marks(work: DecidedWork, most: int) -> StalenessMarks:
+    if len(work.time_s) <= most:
+        return {"t": plain(work.time_s, 3), "y": plain(work.staleness)}
+    # With a power of two, stretches stay where they are while a live window moves.
+    stretch_s = 2.0 ** math.ceil(math.log2(max(np.ptp(work.time_s), 1e-3) / (most - 1)))
+    _, stretch, sizes = np.unique(work.time_s // stretch_s, return_inverse=True, return_counts=True)
+    counts = np.bincount(stretch, np.isfinite(work.staleness))
+    with np.errstate(invalid="ignore"):  # no base of a stretch may be known
+        means = np.bincount(stretch, np.nan_to_num(work.staleness)) / counts
+    return {
+        "t": plain(np.bincount(stretch, work.time_s) / sizes, 3),
+        "y": plain(means, 3),
+        "count": counts.astype(int).tolist(),
+    }
