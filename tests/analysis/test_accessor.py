@@ -87,6 +87,8 @@ def test_summary_has_the_keys_of_train(tape: xr.DataTree) -> None:
         "merge_availability",
         "participation",
         "staleness_versions",
+        "staleness_dropped",
+        "staleness_all",
         "local_steps",
         "time_s",
     ]

@@ -128,6 +128,12 @@ def test_work_that_stops_arriving_is_not_shown_as_fresh(tape, records):
     assert cut["staleness_all"] is None and format_staleness(cut) == NOTHING_ARRIVED
 
 
+def test_far_learners_that_are_no_longer_pulled_are_absent():
+    journal = simulate(FOUR.set(max_staleness=0, early_pull=False), DELAYS)
+    rows = summarize_learners(tables_of_records(journal))
+    assert [row["learner"] for row in rows if row["absent_since_s"] is not None] == [1, 2]
+
+
 def test_timelines_have_the_means_of_the_table_live_and_thinned(tape, records):
     live = live_tracks(follow(records, 4), (0, 300), 300, dict.fromkeys(range(4), ""))
     for data in (live, timeline_data(tape, explained=0), timeline_data(tape, explained=0, merges_max=8)):

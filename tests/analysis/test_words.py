@@ -60,7 +60,7 @@ def test_staleness_is_versions_on_every_surface(tape, inspect):
     assert tape.wb.usefulness()["age"].values.tolist() == raw.tolist()
     assert tape.wb.summary()["staleness_versions"] == result_from(record_of(tape))["staleness_versions"] == raw.mean()
     for text in (inspect(), inspect("staleness")):
-        assert f"staleness {raw.mean():.2f} versions on average; {np.count_nonzero(raw)} of {len(raw)} " in text
+        assert f"staleness, merged {raw.mean():.2f} versions on average; {np.count_nonzero(raw)} of {len(raw)} " in text
     assert summary_rows(overview(tape))["staleness_versions"].value == f"{raw.mean():.2f}"
     (image,) = views.staleness(tape).traverse(lambda element: element, [hv.Image])
     assert image.range(2) == (0, raw.max())

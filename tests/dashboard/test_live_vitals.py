@@ -8,7 +8,14 @@ from tests.analysis.runs import CONFIG
 from tests.messages import assert_mentions
 from workbench.analysis.metrics.live_goodput import WindowGoodput
 from workbench.dashboard.live.merge_log import MergeStats
-from workbench.dashboard.live.vitals import RecentMetrics, key_figures, progress_sentence, seconds_left, status_cards
+from workbench.dashboard.live.vitals import (
+    RecentMetrics,
+    key_figures,
+    progress_sentence,
+    read_recent_shares,
+    seconds_left,
+    status_cards,
+)
 
 HEALTHY = {"state": "running", "connected": True, "healed": True, "counts": True, "loss": 2.0}
 STATUS = {
@@ -53,6 +60,12 @@ def test_a_silent_learner_is_named_beside_the_numbers_that_lack_it() -> None:
     now = NOW._replace(shares=WindowGoodput(0.5, 123.0, {1: 6.2}))
     goodput = key_figures(STATUS, now)[1]
     assert goodput.value == "≥ 33.3 %" and "L1" in goodput.detail and "without L1" in status_cards(STATUS, now)
+
+
+def test_lanes_have_the_merged_shares_that_alerts_are_about() -> None:
+    assert read_recent_shares(STATUS) is None
+    status = {**STATUS, "merged_shares": {"0": 0.9}, "lost_work": [{"learner": 2, "merged_share": 0.125}]}
+    assert read_recent_shares(status) == pytest.approx([0.9, None, 0.12])  # the alert says 88 %
 
 
 def test_cards_show_participation_staleness_and_the_cost_of_waiting() -> None:

@@ -126,8 +126,10 @@ def test_a_live_run_names_the_learner_within_five_sync_intervals_of_its_first_re
     world = phased_world(even_config(SMALL | values), faults)
     first_report_s = START_SPREAD_S + 3 * max(world.config.virtual.far_s, default=0)  # JOIN, WELCOME and METADATA
     world.run(until_ns=int((first_report_s + 5 * world.config.period) * SECOND))
-    row = row_of(2, live_status(world)["lost_work"])
+    status = live_status(world)
+    row = row_of(2, status["lost_work"])
     assert (row["cause"], row["settings"]) == (cause, settings)
+    assert status["merged_shares"]["2"] == row["merged_share"]
 
 
 def test_a_link_that_barely_suffices_is_the_cause_while_its_first_weights_queue():

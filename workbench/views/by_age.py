@@ -53,7 +53,8 @@ def ages(
         heights += counts.tolist()
         dropped += np.stack([left, merged, right, counts], 1)[merged < counts].tolist()
     if dropped:
-        veil = {"color": style.theme.ground, "fill_alpha": 0.45, "line_alpha": 0, "hooks": [HatchHook(style.theme)]}
+        hatch = HatchHook(style.theme, colour=style.theme.text)
+        veil = {"color": style.theme.ground, "fill_alpha": 0.45, "line_alpha": 0, "hooks": [hatch]}
         layers.append(hv.Rectangles(dropped, keys, label="dropped").opts(**veil, show_legend=True, backend="bokeh"))
     across, ticks = _age_axis(age)
     absences = [f"L{m}: {text}" for m, text in find_absences(given).items()]

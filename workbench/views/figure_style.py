@@ -386,7 +386,7 @@ class HatchHook:
     def __call__(self, plot: Any, element: Any) -> None:
         renderer = plot.handles["glyph_renderer"]
         colour = self.colour or self.theme.text
-        alpha = 1.0 if self.colour else 0.5
+        stripes = {"hatch_alpha": 1.0, "hatch_scale": 16} if self.colour else {"hatch_alpha": 0.5, "hatch_scale": 8}
         for glyph in (renderer.glyph, renderer.muted_glyph, renderer.nonselection_glyph, renderer.selection_glyph):
             if isinstance(glyph, Glyph):
-                glyph.update(hatch_pattern="/", hatch_color=colour, hatch_alpha=alpha, hatch_scale=8, hatch_weight=1)
+                glyph.update(hatch_pattern="/", hatch_color=colour, hatch_weight=1, **stripes)

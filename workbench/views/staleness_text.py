@@ -18,6 +18,8 @@ STALENESS_NOTE = "Staleness is a mean in versions; in brackets is the number of 
 NOTHING_ARRIVED = "no work arrived"
 NAMED_MAX = 4
 """Most learners that a ranking names."""
+ROWS_MAX = 16
+"""Most learners in the table of a page."""
 
 
 def format_staleness(row: LearnerStaleness) -> str:
@@ -37,9 +39,13 @@ def format_staleness_cells(row: LearnerStaleness) -> tuple[str, str, str]:
 
 
 def staleness_html(rows: Sequence[LearnerStaleness]) -> str:
-    """Return a page's table with a row for each learner."""
+    """Return a page's table with a row for each learner, or for the stalest of many."""
+    note = STALENESS_NOTE
+    if len(rows) > ROWS_MAX:
+        note += f" These are the {ROWS_MAX} stalest of {len(rows):,} learners."
+        rows = sorted(rows, key=_rank_learner, reverse=True)[:ROWS_MAX]
     cells = [(label(row["learner"]), *format_staleness_cells(row)) for row in rows]
-    return html('{}<p class="quiet small">{}</p>', data_table(("learner", *STALENESS_HEADS), cells), STALENESS_NOTE)
+    return html('{}<p class="quiet small">{}</p>', data_table(("learner", *STALENESS_HEADS), cells), note)
 
 
 def format_ranking(rows: Sequence[LearnerStaleness]) -> str:

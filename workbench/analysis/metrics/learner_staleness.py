@@ -45,7 +45,7 @@ LEARNER_MEANINGS = {
     "dropped": "contributions dropped",
     "absent_since_s": "time since which none of its work has arrived; NaN if work still arrives [s]",
 }
-OVERDUE_TURNS = 3
+OVERDUE_TURNS = 2
 """Turns without a contribution after which a learner's work counts as not arriving.
 
 A learner whose work is s versions stale has a turn at least every s + 1 versions.

@@ -40,8 +40,8 @@ const drawStalenessKey = (paint, palette, track, ranked) => {
     drawStalenessMark(paint, palette, right, y, palette.quiet, outcome === "dropped");
     right -= 14;
   }
-  paint.text("mean", paint.left + 4, y, palette.quiet);
-  let x = paint.left + paint.measure("mean") + 14;
+  paint.text("mean in view", paint.left + 4, y, palette.quiet);
+  let x = paint.left + paint.measure("mean in view") + 14;
   for (const { learner, text } of ranked) {
     const entry = `${laneName(learner)} ${text}`, width = paint.measure(entry) + 24;
     if (x + width > right) return paint.text("…", x - 6, y, palette.quiet);
