@@ -47,6 +47,7 @@ class EffectQuestion:
 
     subject: an incident to leave out, or a change to try
     horizon: most merges that the answer should cover; 0 for the usual number
+    while_it_lasted: as for `workbench.effect`
     finding, band: the answer from the finished pairs, and the band that includes those in training
     doing, left_s: while it is open, what is being done, and the time that this will still take if that is known
     problem: why it ended without a whole answer
@@ -55,6 +56,7 @@ class EffectQuestion:
     run: Path
     subject: str | ProposedChange
     horizon: int = 0
+    while_it_lasted: bool = False
     finding: EffectFinding | None = None
     band: CostBand | None = None
     doing: str = "Starting"
@@ -118,12 +120,15 @@ class EffectQueue:
     def failed_questions(self, run: Path) -> list[EffectQuestion]:
         return [question for question in self._questions if question.problem and question.run == run]
 
-    def ask(self, run: Path, subject: str | ProposedChange, horizon: int = 0) -> EffectQuestion:
+    def ask(
+        self, run: Path, subject: str | ProposedChange, horizon: int = 0, *, while_it_lasted: bool = False
+    ) -> EffectQuestion:
         """Return the open question about a subject, a new one, or one that is refused since too many are open."""
         with self._lock:
             if same := [question for question in self.open_questions(run) if question.subject == subject]:
                 return same[0]
-            question, earlier = EffectQuestion(run, subject, horizon), self.open_questions()
+            question = EffectQuestion(run, subject, horizon=horizon, while_it_lasted=while_it_lasted)
+            earlier = self.open_questions()
             failed = [old for old in self._questions if old.problem and (old.run, old.subject) != (run, subject)]
             self._questions = [*failed[-FAILURES_KEPT:], *earlier, question]
             if len(earlier) >= QUESTIONS_MAX:
@@ -171,6 +176,7 @@ class EffectQueue:
                 question.subject,
                 question.report,
                 horizon=question.horizon,
+                while_it_lasted=question.while_it_lasted,
                 trust=self._trust,
                 is_beside_run=self._is_beside_run(question.run),
             )

@@ -18,8 +18,8 @@ from workbench.effects.calibration import calibrated
 from workbench.effects.comparison import PairedComparison, comparison_of, incidents_of, planner_of
 from workbench.effects.equivalents import CALIBRATION_PAIRS
 from workbench.effects.on_ray import train_on_ray
-from workbench.effects.result import LEVEL, Effect
-from workbench.effects.store import Pair
+from workbench.effects.result import Effect
+from workbench.effects.store import LEVEL, Pair
 from workbench.effects.workers import train_here, workload_of
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
@@ -45,6 +45,7 @@ def effect(
     *,
     pairs: int = 5,
     horizon: int | None = None,
+    while_it_lasted: bool = False,
     from_round: int | None = None,
     without: Sequence[int | str] | int = (),
     moved: Mapping[int, float] | None = None,
@@ -56,8 +57,8 @@ def effect(
 ) -> Effect:
     """Measure what a fault or a change of settings costs in loss, with a confidence interval.
 
-    From the fork, each pair trains a changed and an unchanged arm on the same fresh data. Both run in virtual time with
-    the durations of the tape. Pairs are kept in the run's folder, and serve until one of their inputs changes.
+    From the fork, each pair trains a changed and an unchanged arm in virtual time. Both have the same fresh data and
+    random draws, which no other pair has. Pairs are kept in the run's folder, and serve until an input changes.
 
     To express a difference as an equivalent in training, the run is calibrated once by arms that are planned a fifth
     shorter. This happens only if it adds at most half to the merges of the question.
@@ -75,6 +76,10 @@ def effect(
         Number of pairs. With 0 nothing is trained, and all stored pairs are returned.
     horizon : int, optional
         Merges after the fork; by default up to the end of the tape.
+    while_it_lasted : bool
+        Whether to stop at the end of the fault, or at the next intervention if that comes first, and to answer with the
+        mean over all evaluations until then. The arms cover at least two sync intervals. By default the answer is the
+        lasting cost, at the last evaluation.
     on : str
         ``"ray"`` trains on a Ray cluster; by default this machine trains as many arms at once as fit.
     progress : callable, optional
@@ -109,10 +114,10 @@ def effect(
     a notebook starts at once. ``pairs=0`` works while another process is adding pairs, but a run with custom code or a
     script needs ``trust=True`` even then.
 
-    A timeline draws the summary and the band in ``finding.json``, beside the pairs. If an effect was measured with
-    several horizons, the longest one with at least five pairs is shown. Effects are still drawn after a resume that
-    continues from the last merge. After a return to a checkpoint, those that were measured before it are no longer
-    drawn.
+    A timeline draws the summary and the band in ``finding.json``, which has the pairs and the level of the latest call.
+    If an effect was measured with several horizons, the longest one with at least five pairs is shown. Effects are
+    still drawn after a resume that continues from the last merge. After a return to a checkpoint, those that were
+    measured before it are no longer drawn.
 
     Examples
     --------
@@ -124,7 +129,10 @@ def effect(
     tape = planner.tape
     question = replace(question_of(tape, {**(changes or {}), **values}, from_round, without, moved, added), paired=True)
     is_each = EACH in question.without
-    rows = _each_row(planner, question, horizon) if is_each else [comparison_of(planner, question, horizon)]
+    if is_each:
+        rows = _each_row(planner, question, horizon, bool(while_it_lasted))
+    else:
+        rows = [comparison_of(planner, question, horizon, bool(while_it_lasted))]
     with reporting("pairs", progress, QUIET_S) as report:
         _train_missing(rows, pairs, on, report)
         asked = pairs * len(rows)
@@ -135,7 +143,7 @@ def effect(
         rows = calibrated(planner, rows, pairs, calibrate)
     if pairs:
         for row in rows:
-            row.store_finding()
+            row.store_finding(pairs)
     return _result(rows, pairs, is_each)
 
 
@@ -154,20 +162,22 @@ def _check_arguments(pairs: int, horizon: int | None, on: str) -> None:
         )
 
 
-def _each_row(planner: Planner, question: WhatIfQuestion, horizon: int | None) -> list[PairedComparison]:
+def _each_row(
+    planner: Planner, question: WhatIfQuestion, horizon: int | None, while_it_lasted: bool
+) -> list[PairedComparison]:
     if question != WhatIfQuestion(without=(EACH,), paired=True):
         raise ConfigError(f"without = {EACH!r} leaves out one thing at a time; give no other change", code="conflict")
     rows: list[PairedComparison] = []
     for _, name, _ in sorted(incidents_of(planner.outline)):
         try:
-            rows.append(comparison_of(planner, replace(question, without=(name,)), horizon))
+            rows.append(comparison_of(planner, replace(question, without=(name,)), horizon, while_it_lasted))
         except ConfigError as error:
             if error.code != AFTER_THE_END:
                 raise
             logger.warning("%s", error)
     if not rows:
         raise ConfigError("the tape has no fault and no live change before its last merge", code=AFTER_THE_END)
-    return rows
+    return [row._replace(level=widened_level(LEVEL, len(rows))) for row in rows]
 
 
 def _train_missing(rows: list[PairedComparison], pairs: int, on: str, report: ProgressCallback) -> None:
@@ -206,4 +216,4 @@ def _result(rows: list[PairedComparison], pairs: int, is_each: bool) -> Effect:
         return effects[0]
     dataset = xr.concat(effects, "change", "all", "all", compat="equals", join="outer", fill_value={"outcome": ""})
     attrs = {name: text for effect in effects for name, text in effect.attrs.items()}
-    return Effect(dataset.data_vars, dataset.coords, attrs | {"level": widened_level(LEVEL, len(rows))})
+    return Effect(dataset.data_vars, dataset.coords, attrs)

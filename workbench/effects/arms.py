@@ -11,7 +11,6 @@ import msgspec
 
 from workbench.algorithms.digest import digest_of_weights
 from workbench.algorithms.flat_tensors import tensors_by_name
-from workbench.algorithms.rng import sub_seed
 from workbench.analysis.metrics.exclusions import describe_exclusion
 from workbench.analysis.run_sets.records import LOSS_GROWTH_MAX
 from workbench.config import RunConfig, registry
@@ -19,6 +18,7 @@ from workbench.config.custom_code.loading import changed_variables, discard_inst
 from workbench.datasets.sampling import FreshData
 from workbench.effects.design import Design
 from workbench.effects.drafts import DraftWriter
+from workbench.effects.draws import PairDraws
 from workbench.effects.logged import ArmLog
 from workbench.effects.store import CHANGED, FINISHED, ArmCurve, ArmPoint
 from workbench.errors import ConfigError, ReplayDiffers
@@ -161,9 +161,8 @@ class ArmTrainer:
     def _train(self, fork: Fork, pair: int, arm: str, draft: DraftWriter) -> ArmCurve:
         design, parent = self.job.design, fork.plan.parent
         plan = fork.plan if arm == CHANGED else fork.plan.unchanged()
-        # Below 2**31, since a custom loader may pass it to any generator.
-        data_seed = sub_seed(parent.config.seed, "pair", pair) % 2**31
-        program = self._program(plan, FreshData(data_seed, design.fresh_steps))
+        draws = PairDraws(fork, design, pair)
+        program = self._program(plan, draws.fresh_data)
         world = fork.world(plan, program, fork.durations(plan, pair), None, is_last=fork is not self._fork)
         # Nothing but a target loss and a custom policy reads the run's own evaluations.
         if not (plan.config.until.loss or registry.read_part(plan.config.work).digest):
@@ -171,8 +170,13 @@ class ArmTrainer:
         _drop_final_stop(world, max((resume.again_ns for resume in parent.losses), default=-1))
         start_digest = _weights_digest(world)
         observer = _ArmObserver(world, design, fork.plan, draft)
-        observer.is_done()
-        run_to_end(world, fork.patience_ns, until=observer.is_done)
+
+        def is_done() -> bool:
+            draws.reseed_at_fork(world)
+            return observer.is_done()
+
+        is_done()
+        run_to_end(world, fork.patience_ns, until=is_done)
         outcome = observer.finish()
         draft.note(design.last_merge, observer.points, is_last=True)
         return ArmCurve(

@@ -13,15 +13,16 @@ from typing import Protocol
 
 import numpy as np
 
-from workbench.analysis.tables import NS, tables_of
+from workbench.analysis.metrics.faults import fault_spans
+from workbench.analysis.tables import NS, Tables, tables_of
 from workbench.config.footprint import Work
 from workbench.effects.arms import restored_merges
 from workbench.effects.calibration import calibrated
 from workbench.effects.comparison import PairedComparison, comparison_of, incidents_of, planner_of
-from workbench.effects.design import Design
+from workbench.effects.design import SYNC_INTERVALS_MIN, Design, has_other_merges
 from workbench.effects.drafts import ArmDraft, read_drafts
 from workbench.effects.equivalents import CALIBRATION_PAIRS
-from workbench.effects.findings import HORIZON, PAIRS, CostBand, EffectFinding, ProposedChange
+from workbench.effects.findings import HORIZON, PAIRS, CostBand, EffectFinding, ProposedChange, interim_sentence
 from workbench.effects.store import ARMS, ArmCurve, Pair
 from workbench.effects.workers import Background, train_here, workload_of
 from workbench.errors import ConfigError, ReplayDiffers
@@ -66,6 +67,7 @@ def answer(
     report: ProgressReport,
     *,
     horizon: int = 0,
+    while_it_lasted: bool = False,
     trust: bool = False,
     is_beside_run: bool,
 ) -> EffectFinding:
@@ -80,17 +82,21 @@ def answer(
         Called several times a second.
     horizon : int
         Most merges to cover; by default all of a finished run, and `HORIZON` of any other.
+    while_it_lasted : bool
+        As for `workbench.effect`. A run whose arms can be compared only at their ends gets the lasting cost instead.
     trust : bool
         Whether code that the run has stored may be executed.
     is_beside_run : bool
         Whether a run is live on this machine; see `Background`.
     """
     if isinstance(incident, str):
-        _await_merges(run, incident, report)
+        _await_merges(run, incident, report, while_it_lasted)
     report("Reading the tape")
     planner = planner_of(run, trust)
     horizon_max = horizon or (None if _has_reached_its_end(planner) else HORIZON)
-    comparison = comparison_of(planner, _question(planner, incident), horizon_max)
+    question = _question(planner, incident)
+    while_it_lasted = while_it_lasted and not has_other_merges(planner.first(question))
+    comparison = comparison_of(planner, question, horizon_max, while_it_lasted)
     plan = comparison.plan
     if not (plan.changes.values or plan.faults.gone):
         raise ConfigError("the run already has these settings, so there is nothing to compare", code="conflict")
@@ -101,7 +107,9 @@ def answer(
         planner, [comparison], PAIRS, lambda shorter: _calibrate(shorter, comparison.finding(), report, is_beside_run)
     )
     answered.store_finding()
-    return answered.finding()
+    finding = answered.finding()
+    finding.interim = interim_sentence(run, finding)
+    return finding
 
 
 def warm_up(run: Path, incident: str, poll: Callable[[], None]) -> None:
@@ -138,7 +146,7 @@ def seconds_left(design: Design, drafts: Sequence[ArmDraft], arms: int, arms_at_
     return max(by_worker) * median(draft.merge_s or 0.0 for draft in timed)
 
 
-def _await_merges(run: Path, incident: str, report: ProgressReport) -> None:
+def _await_merges(run: Path, incident: str, report: ProgressReport, while_it_lasted: bool) -> None:
     """Wait until the tape of a live run, which lags behind its journal, holds enough merges after an incident."""
     time_ns, until_s = int(incident.rpartition(":")[2]), time.monotonic() + PATIENCE_S
     wanted = HORIZON_MIN if incident.startswith(f"{CHANGE}:") else FAULT_HORIZON_MIN
@@ -149,10 +157,23 @@ def _await_merges(run: Path, incident: str, report: ProgressReport) -> None:
         patience_s = PATIENCE_S - max(0, tables.span_ns[1] - time_ns) * NS
         if not lacking or patience_s <= 0:
             return
+        has_shortest_span = wanted - lacking >= SYNC_INTERVALS_MIN * tables.config.fragments
+        if while_it_lasted and has_shortest_span and _is_over(tables, time_ns):
+            return
         left_s = min(lacking * float(np.diff(merged_ns).mean()) * NS, patience_s) if len(merged_ns) > 1 else None
         for _ in range(round(REOPEN_S / POLL_S)):
             report(f"Waiting for {plural(lacking, 'more merge')} of the run", left_s)
             time.sleep(POLL_S)
+
+
+def _is_over(tables: Tables, time_ns: int) -> bool:
+    """Return whether the fault of that time has ended before the tape's last merge, or another one has begun."""
+    for span in fault_spans(tables):
+        if span.start_ns > time_ns:
+            return True
+        if span.start_ns == time_ns and span.start_ns < span.injection_end_ns < tables.merged_ns[-1]:
+            return True
+    return False
 
 
 def _has_reached_its_end(planner: Planner) -> bool:

@@ -24,7 +24,7 @@ from workbench.effects.differences import differences
 from workbench.effects.equivalents import Calibration, with_equivalents
 from workbench.effects.findings import CostBand, EffectFinding, change_incident, fault_incident, write_finding
 from workbench.effects.result import CAVEAT, Effect, summary_of
-from workbench.effects.store import UNRECORDED, Pair, inputs_of, make_room, read_pairs, write_pair
+from workbench.effects.store import LEVEL, UNRECORDED, Pair, inputs_of, make_room, read_pairs, write_pair
 from workbench.effects.workers import workload_of
 from workbench.errors import ConfigError
 from workbench.faults.incident_name import CHANGE, END
@@ -73,6 +73,7 @@ class PairedComparison(NamedTuple):
     job: EffectJob
     pairs: dict[int, Pair]
     calibration: Calibration = Calibration()
+    level: float = LEVEL
 
     @property
     def inputs(self) -> dict[str, str]:
@@ -104,13 +105,17 @@ class PairedComparison(NamedTuple):
         self.pairs[number] = pair
         self.store_finding()
 
-    def store_finding(self) -> None:
+    def store_finding(self, pairs: int = 0) -> None:
+        """Store the finding of the first so many pairs, or of all, for the run's timelines."""
         if not self.plan.question.calibrates:
-            write_finding(Path(self.job.run), self.job.design.key, self.finding())
+            write_finding(Path(self.job.run), self.job.design.key, self._first(pairs).finding())
+
+    def _first(self, pairs: int) -> PairedComparison:
+        return self._replace(pairs={number: pair for number, pair in self.pairs.items() if not pairs or number < pairs})
 
     def effect(self, pairs: int = 0) -> Effect:
         """Return the effect over the first so many pairs, or over all."""
-        chosen = {number: pair for number, pair in self.pairs.items() if not pairs or number < pairs}
+        chosen = self._first(pairs).pairs
         dataset = differences(self.job.design, chosen, unit_of(self.plan.parent.tape))
         dataset.coords["side_effects"] = side_effects_of(self.plan).sentence
         dataset = with_equivalents(dataset, chosen, self.calibration)
@@ -118,7 +123,7 @@ class PairedComparison(NamedTuple):
         caveats = {CAVEAT + caveat.code: caveat.text for caveat in doubts}
         if changed := changed_inputs(self.inputs):
             caveats = {CAVEAT + "outdated": outdated_text(changed), **caveats}
-        return Effect(dataset.data_vars, dataset.coords, {"run": self.job.run, **caveats})
+        return Effect(dataset.data_vars, dataset.coords, {"run": self.job.run, "level": self.level, **caveats})
 
     def finding(self) -> EffectFinding:
         parent, faults, design, effect = self.plan.parent, self.plan.faults, self.job.design, self.effect()
@@ -137,7 +142,9 @@ class PairedComparison(NamedTuple):
             caveats=[caveat.text for caveat in effect.caveats],
             pairs=len(self.pairs),
             horizon=design.last_merge - design.fork_merge,
-            is_whole=parent.is_closed and design.last_merge == max(design.times_s),
+            is_whole=parent.is_closed and design.last_merge == max(design.times_s) and not design.while_it_lasted,
+            level=self.level,
+            while_it_lasted=design.while_it_lasted,
             inputs=self.inputs,
             is_outdated="outdated" in dict(effect.caveats),
             band=self.band({}),
@@ -151,7 +158,7 @@ class PairedComparison(NamedTuple):
         intervals = [(0.0, 0.0, 0.0)]
         for at_merge in (-1 if design.happened else 1) * difference.values.T:
             costs = at_merge[is_finished | np.isfinite(at_merge)]
-            intervals.append(mean_interval(costs.tolist() if np.isfinite(costs).all() else []))
+            intervals.append(mean_interval(costs.tolist() if np.isfinite(costs).all() else [], self.level))
         merges = sorted(design.times_s)
         times_s = np.interp(
             [design.fork_merge, *difference["merge"].values], merges, [design.times_s[merge] for merge in merges]
@@ -171,10 +178,12 @@ def planner_of(run: str | Path | xr.DataTree, trust: Any) -> Planner:
     return Planner(tape, str(folder), None if tape.attrs["closed"] else tape["events"].dataset.sizes["event"])
 
 
-def comparison_of(planner: Planner, question: WhatIfQuestion, horizon: int | None) -> PairedComparison:
+def comparison_of(
+    planner: Planner, question: WhatIfQuestion, horizon: int | None, while_it_lasted: bool = False
+) -> PairedComparison:
     """Plan a question and read its stored pairs."""
     plan = planner.first(question)
-    design = design_of(plan, None if horizon is None else int(horizon))
+    design = design_of(plan, None if horizon is None else int(horizon), while_it_lasted)
     job = EffectJob(
         ticket=uuid.uuid4().hex,
         run=planner.path,

@@ -7,6 +7,7 @@ from dataclasses import fields
 from typing import NamedTuple
 
 from workbench.algorithms.digest import digest
+from workbench.effects.spans import lasted_until_ns
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import SYNCER, Kind
@@ -24,6 +25,9 @@ EVALUATIONS_MIN, EVALUATIONS_MAX = 8, 48
 """Bounds on the evaluations of an arm; between them the run's own ``eval_every`` holds."""
 CALIBRATION_PREFIX = "calibration-"
 """Start of the key of a run's calibration."""
+WHILE_IT_LASTED_SUFFIX = "-mean"
+SYNC_INTERVALS_MIN = 2
+"""Shortest span of a cost while it lasted. The first interval still merges steps from before the fork."""
 
 
 class Design(NamedTuple):
@@ -38,6 +42,7 @@ class Design(NamedTuple):
     eval_every: int
     fresh_steps: dict[int, int]  # by learner, the first local step with a pair's own data; 1 if it is missing
     times_s: Mapping[int, float] = {}  # of the fork and the tape's later merges, from the start of training
+    while_it_lasted: bool = False  # the answer is the mean over `merges`; else it is the last evaluation
 
     @property
     def merges(self) -> list[int]:
@@ -46,8 +51,11 @@ class Design(NamedTuple):
         return [*range(first, self.last_merge, self.eval_every), self.last_merge]
 
 
-def design_of(plan: WhatIfPlan, horizon: int | None) -> Design:
-    """Return the design for a plan, ``horizon`` merges long at most; `ConfigError` if no merge follows the fork."""
+def design_of(plan: WhatIfPlan, horizon: int | None, while_it_lasted: bool = False) -> Design:
+    """Return the design for a plan, ``horizon`` merges long at most; `ConfigError` if no merge follows the fork.
+
+    It follows from the question and the tape alone, so no result can choose how it is read.
+    """
     parent, records = plan.parent, plan.parent.records
     later = (event for event, r in enumerate(records) if r.process == SYNCER and r.time_ns >= plan.fork_ns)
     fork_event = next(later, len(records))
@@ -77,6 +85,9 @@ def design_of(plan: WhatIfPlan, horizon: int | None) -> Design:
         # Runs of different lengths are compared where the shorter one ends, as everywhere else.
         last_merge = min(last_merge, max(plan.config.rounds, fork_merge + 1))
         to_the_end = False
+    if while_it_lasted:
+        last_merge = min(last_merge, _last_merge_of_subject(plan, times_s, fork_merge))
+        to_the_end = False
     span = last_merge - fork_merge
     eval_every = max(-(-span // EVALUATIONS_MAX), min(parent.config.eval_every or span, span // EVALUATIONS_MIN))
     if plan.turn is not None and span <= open_rounds:
@@ -89,11 +100,31 @@ def design_of(plan: WhatIfPlan, horizon: int | None) -> Design:
     identity = REVISION, parent.header["run_id"], recovery.state.epoch, change, plan.fork_ns, last_merge, to_the_end
     happened = bool(plan.faults.gone) and not (plan.changes.values or plan.faults.added)
     key = f"{digest(repr(identity).encode()):016x}"
+    if while_it_lasted:
+        key += WHILE_IT_LASTED_SUFFIX
     if plan.question.calibrates:
         key = CALIBRATION_PREFIX + key
         eval_every = span  # only its final losses are read
     times_s = {merge: time_s for merge, time_s in times_s.items() if merge <= tape_merges}
-    return Design(key, subject, happened, fork_merge, last_merge, to_the_end, eval_every, fresh_steps, times_s)
+    return Design(
+        key=key,
+        subject=subject,
+        happened=happened,
+        fork_merge=fork_merge,
+        last_merge=last_merge,
+        to_the_end=to_the_end,
+        eval_every=eval_every,
+        fresh_steps=fresh_steps,
+        times_s=times_s,
+        while_it_lasted=while_it_lasted,
+    )
+
+
+def _last_merge_of_subject(plan: WhatIfPlan, times_s: Mapping[int, float], fork_merge: int) -> int:
+    """Return the run's merges when the subject ended, or when the next intervention came."""
+    end_s = (lasted_until_ns(plan) - plan.parent.began_ns) / 1e9
+    merges = [merge for merge, time_s in times_s.items() if time_s <= end_s]
+    return max([fork_merge + SYNC_INTERVALS_MIN * plan.parent.config.fragments, *merges])
 
 
 def has_other_merges(plan: WhatIfPlan) -> bool:

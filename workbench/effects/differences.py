@@ -22,6 +22,7 @@ VARIABLES: dict[str, tuple[tuple[str, ...], str]] = {
     "loss_difference_at_equal_tokens": (CURVES, "the same at the tokens that both arms had by then [{unit}]"),
     "loss_difference_at_equal_time": (CURVES, "the same at the time at which the faster arm got there [{unit}]"),
     "final_loss_difference": (OF_PAIRS, "last validation loss, changed minus unchanged [{unit}]"),
+    "mean_loss_difference": (OF_PAIRS, "mean of loss_difference over the merges that both arms reached [{unit}]"),
     "difference_in_tokens": (
         OF_PAIRS,
         "last tokens over which the better arm's loss fell by as much, with its sign [tokens]",
@@ -103,6 +104,7 @@ def differences(design: Design, pairs: Mapping[int, Pair], unit: str) -> xr.Data
         "fork_merge": design.fork_merge,
         "horizon": design.last_merge - design.fork_merge,
         "to_the_end": design.to_the_end,
+        "while_it_lasted": design.while_it_lasted,
     }
     return xr.Dataset(variables, coords).assign(logged_differences([pairs[number] for number in sorted(pairs)], merges))
 
@@ -121,6 +123,9 @@ def _of_pair(pair: Pair, merges: Array) -> dict[str, Any]:
         "loss_difference": changed.loss_at(merges) - unchanged.loss_at(merges),
         "final_loss_difference": changed.final_loss - unchanged.final_loss,
     }
+    reached = row["loss_difference"][~np.isnan(row["loss_difference"])]
+    has_mean = reached.size and math.isfinite(row["final_loss_difference"])
+    row["mean_loss_difference"] = reached.mean() if has_mean else row["final_loss_difference"]
     for name, equal, unit in (("tokens", "tokens", "tokens"), ("time_s", "time", "seconds")):
         budgets = np.fmin(changed.at(name, merges), unchanged.at(name, merges))
         losses = [arm.loss_within(name, budgets, merges) for arm in arms]

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from workbench.analysis.run_sets.sweep_files import is_outdated
-from workbench.effects.store import OUTDATED_MARK, UNRECORDED
+from workbench.effects.store import LEVEL, OUTDATED_MARK, SHARED_DRAWS
 from workbench.protocol.records import SYNCER
 from workbench.tape.run_folder import RunFolder
 from workbench.training.validity import REVISION, changed_inputs, outdated_text
@@ -22,8 +22,8 @@ from workbench.utils.files import write_private
 
 logger = logging.getLogger(__name__)
 
-FORMAT = 2
-"""Format 2 adds the inputs."""
+FORMAT = 3
+"""Format 2 adds the inputs. Format 3 adds the level and the estimator, and rests on pairs of format 3."""
 FILE = "finding.json"
 PAIRS = 5
 """Pairs that a page trains for a question."""
@@ -32,7 +32,7 @@ HORIZON = 160
 
 
 class CostBand(msgspec.Struct):
-    """Validation loss with a change minus that without it: the ``mean`` over pairs and its 95 % interval.
+    """Validation loss with a change minus that without it: the ``mean`` over pairs and its interval.
 
     ``t`` has the times at which the recorded run made the compared merges [s from the start of training], and begins at
     the fork. None stands where there are too few pairs, or where an arm has diverged or ended.
@@ -62,7 +62,10 @@ class EffectFinding(msgspec.Struct, kw_only=True):
     caveats: list[str]
     pairs: int
     horizon: int  # merges after the fork
-    is_whole: bool  # the run has ended, and the arms reach its last merge
+    is_whole: bool  # the run has ended, and the answer is the difference at its last merge
+    level: float = LEVEL  # of the sentence's interval and of the band
+    while_it_lasted: bool = False  # the answer is the mean up to the horizon
+    interim: str = ""  # beside a lasting cost, the sentence on the cost while it lasted; added when it is read
     inputs: dict[str, str] = {}  # of its pairs
     is_outdated: bool = False  # its sentence and caveats then say so
     band: CostBand
@@ -106,11 +109,26 @@ def read_findings(run: Path, epoch: int, run_id: str | None = None) -> list[Effe
             logger.warning("%s is left out: it has format %d; update the workbench", path, finding.format)
         elif (finding.revision, finding.epoch) == (REVISION, epoch) and run_id in (None, finding.run_id):
             findings.append(_marked(finding))
-    findings.sort(
-        key=lambda finding: (not finding.is_outdated, min(finding.pairs, PAIRS), finding.horizon, finding.is_whole)
-    )
+    findings.sort(key=_precedence)
     best = {finding.incident: finding for finding in findings if finding.band.t}
+    for finding in findings:
+        shown = best.get(finding.incident, finding)
+        if finding.while_it_lasted and not shown.while_it_lasted:
+            shown.interim = finding.sentence
     return sorted(best.values(), key=lambda finding: finding.band.t[0])
+
+
+def interim_sentence(run: Path, finding: EffectFinding) -> str:
+    """Return the stored sentence on the cost while it lasted that goes beside a lasting cost; "" if there is none."""
+    stored = read_findings(run, finding.epoch, finding.run_id)
+    sentences = (other.interim for other in stored if other.incident == finding.incident)
+    return "" if finding.while_it_lasted else next(sentences, "")
+
+
+def _precedence(finding: EffectFinding) -> tuple[int, ...]:
+    """Rank the findings about one incident by what was asked, and never by what came out."""
+    pairs = min(finding.pairs, PAIRS)
+    return not finding.is_outdated, pairs, finding.horizon, not finding.while_it_lasted, finding.is_whole
 
 
 def findings_stamp(run: Path) -> dict[Path, int]:
@@ -123,8 +141,9 @@ def findings_stamp(run: Path) -> dict[Path, int]:
 
 
 def _marked(finding: EffectFinding) -> EffectFinding:
-    inputs = UNRECORDED if finding.format == 1 else finding.inputs  # its equivalents were not calibrated either
-    if finding.is_outdated or not (changed := changed_inputs(inputs)):
+    if finding.format < 3:
+        finding = msgspec.structs.replace(finding, inputs=finding.inputs | SHARED_DRAWS)
+    if finding.is_outdated or not (changed := changed_inputs(finding.inputs)):
         return finding
     caveats = [outdated_text(changed), *finding.caveats]
     return msgspec.structs.replace(

@@ -56,7 +56,7 @@ def metric_effect(effect: xr.Dataset, name: str, level: float) -> MetricEffect:
     until = "by the end" if effect["to_the_end"] else "so far"
     figure = f"{name} {until}" if effect["is_validation"] else f"the mean of {name} since then"
     predicate = _predicate(figure, verdict, mean, high - mean, bool(effect["happened"]))
-    return MetricEffect(f"{subject[0].upper()}{subject[1:]} {predicate}.", verdict, (mean, low, high))
+    return MetricEffect(f"In this run, {subject} {predicate}.", verdict, (mean, low, high))
 
 
 def _side(arm: str, values: np.ndarray) -> Side:

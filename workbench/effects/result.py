@@ -17,7 +17,7 @@ from workbench.analysis.metrics.logged_series import sorted_names
 from workbench.analysis.reach_costs import TokenCurve
 from workbench.analysis.statistics import mean_interval
 from workbench.effects.metric_effect import NO_DIFFERENCE, UNDECIDED, MetricEffect, metric_effect
-from workbench.effects.store import ARMS, CHANGED, FINISHED, OUTDATED_MARK, UNCHANGED
+from workbench.effects.store import ARMS, CHANGED, FINISHED, LEVEL, OUTDATED_MARK, UNCHANGED
 from workbench.protocol.divergence import FAILED
 from workbench.utils.caveat import Caveat
 from workbench.utils.finding import SavingCurve
@@ -27,7 +27,7 @@ WORSE = "worse"
 BETTER = "better"
 PENDING = "pending"
 """Verdicts on the changed arm, beside the outcomes ``diverged`` and ``stalled`` of either arm."""
-LEVEL = 0.95
+WHILE_IT_LASTED = "while it lasted"
 NOTICEABLE_TIME = 0.02
 """Share by which the arms' durations must differ for the sentence to say so."""
 METRICS_SHOWN = 4
@@ -70,14 +70,26 @@ class Effect(xr.Dataset):
         return self.isel(pair=np.isin(self["outcome"].values, (FINISHED, *FAILED)).all(-1))
 
     @property
+    def _while_it_lasted(self) -> bool:
+        return "while_it_lasted" in self.coords and bool(self["while_it_lasted"].all())
+
+    @property
+    def _estimator(self) -> str:
+        """The variable that answers the question, for the interval, the verdict and every text."""
+        return "mean_loss_difference" if self._while_it_lasted else "final_loss_difference"
+
+    @property
     def level(self) -> float:
         """Coverage of each interval: 0.95, or more with ``without="each"``, so that all rows hold together at 0.95."""
         return float(self.attrs.get("level", LEVEL))
 
     @property
     def interval(self) -> tuple[float, float, float]:
-        """Mean of ``final_loss_difference``, and the ends of its interval at `level`, which are NaN with one pair."""
-        differences = self._trained["final_loss_difference"].values
+        """Mean of ``final_loss_difference``, and the ends of its interval at `level`, which are NaN with one pair.
+
+        If the question was ``while_it_lasted``, they are those of ``mean_loss_difference``.
+        """
+        differences = self._trained[self._estimator].values
         if not np.isfinite(differences).all():
             return math.nan, math.nan, math.nan
         return mean_interval(differences.tolist(), self.level)
@@ -93,7 +105,7 @@ class Effect(xr.Dataset):
             return PENDING
         if failures := [outcome for outcome in FAILED if (trained["outcome"] == outcome).any()]:
             return failures[0]
-        return _verdict_on(trained, trained["final_loss_difference"].values)
+        return _verdict_on(trained, trained[self._estimator].values)
 
     @property
     def tokens_saved(self) -> tuple[SavingCurve, ...]:
@@ -140,7 +152,9 @@ class Effect(xr.Dataset):
 
     @property
     def _is_whole(self) -> bool:
-        has_variables = all(name in self.variables for name in (*_READ, "loss_difference", "change", "horizon"))
+        has_variables = all(
+            name in self.variables for name in (*_READ, self._estimator, "loss_difference", "change", "horizon")
+        )
         if not has_variables or not {"pair", "merge"} <= set(self.dims) or self.sizes.get("arm") != len(ARMS):
             return False
         return bool(np.isin(self["fork_merge"] + self["horizon"], self["merge"]).all())
@@ -221,7 +235,9 @@ def _sentence(effect: Effect) -> str:
     subject, happened, verdict = effect["change"].item(), bool(effect["happened"]), effect.verdict
     merges = plural(effect["horizon"].item(), "merge")
     until = "by the end" if effect["to_the_end"] else "so far"
-    when = f"{until}, {merges} later"
+    when = f"in this run {until}, {merges} later"
+    if effect._while_it_lasted:
+        when = f"in this run {WHILE_IT_LASTED}, as the mean over {merges}"
     if verdict == PENDING:
         return f"no pair has been trained for {subject}, over {merges}"
     if verdict in FAILED:
@@ -229,8 +245,8 @@ def _sentence(effect: Effect) -> str:
     # The sentence is about its subject. If that happened, it is the unchanged arm that has it.
     sign, made = (-1, "made") if happened else (1, "would make")
     with_it, without_it = (effect["last_merge"].mean("pair") - effect["fork_merge"]).values[::sign]
-    if abs(with_it - without_it) >= 1:  # a budget has ended an arm
-        when = f"{until}, after {with_it:,.0f} merges with it and {without_it:,.0f} without"
+    if abs(with_it - without_it) >= 1 and not effect._while_it_lasted:  # a budget has ended an arm
+        when = f"in this run {until}, after {with_it:,.0f} merges with it and {without_it:,.0f} without"
     mean, low, high = effect.interval
     unit, timing = effect["loss"].attrs.get("units", "nats"), _timing(effect, sign)
     if verdict == NO_DIFFERENCE:
@@ -242,11 +258,10 @@ def _sentence(effect: Effect) -> str:
         )
     if verdict == UNDECIDED:
         size = f"{_plus_minus(sign * mean, (high - low) / 2, '+')} {unit}"
-        if average := _average_cost(effect):
-            over = f"on average over {effect.sizes['merge']:,} evaluations {when}"
-            return f"{subject} {average} {unit} {over}; the last alone shows no clear difference ({size}){timing}"
         return f"{subject} {made} no clear difference to the loss {when} ({size}){timing}"
-    return f"{subject} {summary_of(effect)} {unit} {when}{_worth(effect)}{timing}"
+    # The equivalents convert the last difference, which a mean would overstate.
+    worth = "" if effect._while_it_lasted else _worth(effect)
+    return f"{subject} {_cost_text(effect, mean, low, high)} {unit} {when}{worth}{timing}"
 
 
 def summary_of(effect: Effect) -> str:
@@ -255,23 +270,9 @@ def summary_of(effect: Effect) -> str:
     if verdict in (WORSE, BETTER, UNDECIDED) and not low < high:
         return "one sample"
     if verdict in (WORSE, BETTER):
-        return _cost_text(effect, *effect.interval)
-    if verdict == UNDECIDED and (average := _average_cost(effect._trained)):
-        return f"{average} on average"
+        cost = _cost_text(effect, *effect.interval)
+        return f"{cost} {WHILE_IT_LASTED}" if effect._while_it_lasted else cost
     return {UNDECIDED: "no clear effect", NO_DIFFERENCE: "no effect"}.get(verdict, f"arms {verdict}")
-
-
-def _average_cost(effect: Effect) -> str:
-    """Return the cost over all evaluations since the fork, if that is clear and the arms end before the run does.
-
-    Until the learning rate has decayed, a single evaluation varies by more than the loss of one learner costs.
-    """
-    if effect["to_the_end"] or "loss_difference" not in effect or effect.sizes.get("merge", 0) < 2:
-        return ""
-    averages = effect["loss_difference"].mean("merge", skipna=False).values
-    if not np.isfinite(averages).all() or _verdict_on(effect, averages) not in (WORSE, BETTER):
-        return ""
-    return _cost_text(effect, *mean_interval(averages.tolist(), effect.level))
 
 
 def _cost_text(effect: Effect, mean: float, low: float, high: float) -> str:

@@ -17,11 +17,15 @@ from workbench.utils.files import write_private
 
 logger = logging.getLogger(__name__)
 
-FORMAT = 2
-"""Format 2 adds the inputs of each arm."""
+FORMAT = 3
+"""Format 2 adds the inputs of each arm. From format 3 on, no two pairs share a random draw."""
+LEVEL = 0.95
+"""Coverage of the interval of a single question."""
 OUTDATED_MARK = "Outdated: "
 UNRECORDED = {"custom code": UNKNOWN}
-"""Inputs of a result in format 1 that may rest on the user's code."""
+"""Inputs of a result that records none, and may rest on the user's code."""
+SHARED_DRAWS = {"the random draws": UNKNOWN}
+"""Input of every result before format 3, which makes it outdated."""
 CHANGED, UNCHANGED = ARMS = ("changed", "unchanged")
 FINISHED = "finished"
 
@@ -90,6 +94,9 @@ def read_pairs(run: Path, key: str) -> dict[int, Pair]:
             continue
         if stored.format > FORMAT:
             raise TapeError(f"{path} has format {stored.format}, newer than {FORMAT}; update the workbench")
+        if stored.format < 3:
+            for arm in stored.arms.values():
+                arm.inputs |= SHARED_DRAWS
         if stored.arms.keys() == set(ARMS):
             pairs[number] = stored.arms
     return pairs

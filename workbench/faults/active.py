@@ -44,6 +44,10 @@ class StateCorruption(NamedTuple):
     event: FaultActed
 
 
+def _seed_of(fault: Fault, fresh_seed: int | None) -> int:
+    return fault.seed if fresh_seed is None else sub_seed(fresh_seed, "fault", fault.seed)
+
+
 class _ArmedCorruption:
     """A numeric fault after ``used`` of its effects, which have a seed each."""
 
@@ -51,9 +55,8 @@ class _ArmedCorruption:
         self.number, self.fault, self.used = acting.number, acting.fault, used
         self.share = acting.fault.share if acting.has(SHARE) else 1.0
 
-    @property
-    def next(self) -> Corruption:
-        seed = sub_seed(self.fault.seed, self.used) & 0x7FFFFFFFFFFFFFFF
+    def draw(self, fresh_seed: int | None) -> Corruption:
+        seed = sub_seed(_seed_of(self.fault, fresh_seed), self.used) & 0x7FFFFFFFFFFFFFFF
         return Corruption(self.fault.kind, self.fault.factor, seed)
 
 
@@ -70,6 +73,7 @@ class Corruptions:
         self._weights: deque[tuple[int, Corruption]] = deque()
         self._own: deque[_ArmedCorruption] = deque()
         self.used_up: list[int] = []
+        self.fresh_seed: int | None = None  # gives all faults other draws than those of their own seeds
 
     def add(self, acting: ActiveFault, used: int = 0) -> None:
         """Add a fault after ``used`` of its effects; contributions are for one fault after the other."""
@@ -88,7 +92,7 @@ class Corruptions:
         if not self._contributions:
             return None
         armed = self._contributions[0]
-        poison = armed.next
+        poison = armed.draw(self.fresh_seed)
         if armed.fault.persistent and armed.fault.kind not in AFTER_CODEC:
             self._weights.append((fragment, poison))
         if not self._goes_on(armed):
@@ -102,7 +106,8 @@ class Corruptions:
             corruptions.append(StateCorruption(WEIGHTS, *on_weights))
         for _ in range(len(self._own)):  # another thread may add one meanwhile
             armed = self._own.popleft()
-            poison, part = armed.next, OWN_PARTS[armed.fault.part]
+            poison = armed.draw(self.fresh_seed)
+            part = OWN_PARTS[armed.fault.part]
             hits = rng.uniform(poison.seed, n) < armed.share
             if hits:
                 fragment = poison.seed % fragments
@@ -153,6 +158,7 @@ class ActiveFaults:
         self._left: dict[int, int] = {}
         self._seen: dict[tuple[int, int], int] = {}
         self.used_up: list[int] = []
+        self.fresh_seed: int | None = None  # gives all faults other draws than those of their own seeds
 
     @property
     def any(self) -> bool:
@@ -251,9 +257,8 @@ class ActiveFaults:
         limits = [a.fault.bytes_per_s for a in self._acting.get(learner, ()) if a.has(SPEED)]
         return min(limits, default=0.0)
 
-    @staticmethod
-    def _drawn(acting: ActiveFault, what: int, direction: int, nth: int) -> float:
-        return rng.uniform(acting.fault.seed, what, direction, nth)
+    def _drawn(self, acting: ActiveFault, what: int, direction: int, nth: int) -> float:
+        return rng.uniform(_seed_of(acting.fault, self.fresh_seed), what, direction, nth)
 
 
 def batches_under(faults: Iterable[Fault], learner: int, batch: int) -> set[int]:

@@ -29,7 +29,7 @@ from workbench.algorithms.norms import norm
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.config import RunConfig
 from workbench.config.inner_optimizers import optimizer_takes_context
-from workbench.training.optimizer_context import SYNCER, OptimizerInputs, position_of
+from workbench.training.optimizer_context import NO_POSITION, SYNCER, OptimizerInputs, position_of
 from workbench.training.optimizer_traits import OptimizerTraits
 from workbench.training.optimizers import Optimizer, optimizer_of, traits_of
 from workbench.training.program import schedule_horizon
@@ -82,8 +82,8 @@ class SyncerOptimizer:
         self._statistics = {name for name, kind in kinds.items() if kind == STATISTIC}
         self._kinds = kinds
         self._tensors = fragmentation.tensors
-        first_position = position_of(config.seed, SYNCER, 0, 0)
-        self._init = jax.jit(lambda params: self._optimizer.init(self._trainable(params), first_position))
+        self.seed = config.seed  # of ``ctx.key``
+        self._init = jax.jit(lambda params, position: self._optimizer.init(self._trainable(params), position))
         self._update = jax.jit(self._updated)
 
     @cached_property
@@ -113,11 +113,14 @@ class SyncerOptimizer:
                 with LogCollector():  # the horizon may need a trial batch
                     self._schedule = schedule_of(self._config.inner, schedule_horizon(self._config), self._traits)
             learning_rate = np.float32(self._schedule(g) * rate_scale)
-            opt_state = self._init(params) if state is None else self._from_bytes(state, params)
+            if state is None:
+                opt_state = self._init(params, position_of(self.seed, SYNCER, 0, 0))
+            else:
+                opt_state = self._from_bytes(state, params)
             grad_scale = self._grad_scale(grads, learning_rate)
             inputs: Any = learning_rate
             if self._traits is not None:
-                inputs = OptimizerInputs(learning_rate, position_of(self._config.seed, SYNCER, g + 1, g, time_s))
+                inputs = OptimizerInputs(learning_rate, position_of(self.seed, SYNCER, g + 1, g, time_s))
             params, opt_state, outputs = self._update(params, opt_state, grads, grad_scale, inputs)
         pass_on(split_outputs(outputs)[1])
         # as bytes, since a packed state has no bfloat16
@@ -125,7 +128,7 @@ class SyncerOptimizer:
         return flatten(params, self._layout), leaves
 
     def _from_bytes(self, state: list[np.ndarray], params: Mapping[str, np.ndarray]) -> Any:
-        shapes, structure = jax.tree.flatten(self._init.eval_shape(params))
+        shapes, structure = jax.tree.flatten(self._init.eval_shape(params, NO_POSITION))
         leaves = [raw.view(like.dtype).reshape(like.shape) for raw, like in zip(state, shapes, strict=True)]
         return jax.tree.unflatten(structure, leaves)
 

@@ -161,7 +161,8 @@ class JaxTrainer:
     def _position(self, n: int, g: int, time_s: float | None = 0.0) -> np.ndarray:
         if self._traits is None:
             return NO_POSITION
-        seed = data_seed(self._program.config, self._program.fresh_data, self._learner, n)
+        # ``init`` has step 0, and draws with the seed of the first step.
+        seed = data_seed(self._program.config, self._program.fresh_data, self._learner, max(n, 1))
         return position_of(seed, self._learner, n, g, time_s)
 
     def _fetch(self, n: int, sequences: int, accumulation: int) -> tuple[Any, int, list[LogEntry]]:

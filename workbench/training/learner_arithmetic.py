@@ -130,6 +130,7 @@ class LearnerArithmetic:
     def __init__(self, config: RunConfig, learner: int, program: Program, fragmentation: Fragmentation) -> None:
         self.config = config
         self.learner = learner
+        self.seed = config.seed  # of ``ctx.key`` in its codec, fold and trigger
         self.program = program
         self.fragmentation = fragmentation
         self.trainer: Trainer = program.trainer(learner, config.inner)
@@ -343,9 +344,7 @@ class LearnerArithmetic:
         base = self._bases[p]
         if base is None:
             return {}
-        common = self._context(
-            p, sub_seed(self.config.seed, "trigger", p), step, self.base_versions[p] + 1, order.time_s
-        )
+        common = self._context(p, sub_seed(self.seed, "trigger", p), step, self.base_versions[p] + 1, order.time_s)
         ctx = DriftContext(**vars(common), last_update=self._last_updates.get(p))
         before = self._memories[p].get(OF_TRIGGER, b"")
         about: dict[str, Any] = {SUMMARY_OF: [p, self.base_versions[p]]}
@@ -415,7 +414,9 @@ class LearnerArithmetic:
         self._captured[p][n] = values
         before = self._memories[p].get(TAKEN, b"")
         base = np.zeros_like(values) if self._sends_gradient else self._bases[p]
-        ctx = encode_context(self.config, self._layouts[p], p, self.learner, n, self.base_versions[p], time_s)
+        ctx = encode_context(
+            self.config, self._layouts[p], p, self.learner, n, self.base_versions[p], time_s, run_seed=self.seed
+        )
         is_payload = self._is_scripted and codec == "f32"  # the buffer is aligned, and nobody writes it
         with LogCollector() as collector:
             encoded = EncodedContribution(values) if is_payload else code(p, values, base, codec, before, ctx)
@@ -543,7 +544,7 @@ class LearnerArithmetic:
         if base is None:
             raise LookupError(f"fragment {p} has no base; a process takes in its first update by an overwrite")
         sent = None if reference_step is None else read_only(self._reference(p, base, reference_step))
-        common = self._context(p, sub_seed(self.config.seed, "fold", p, version), g, version, time_s)
+        common = self._context(p, sub_seed(self.seed, "fold", p, version), g, version, time_s)
         delay = None if reference_step is None else self._n - reference_step
         return FoldContext(**vars(common), base=read_only(base), sent=sent, delay=delay)
 

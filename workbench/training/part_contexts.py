@@ -34,9 +34,11 @@ def encode_context(
     n: int,
     base_version: int,
     time_s: float | None = None,
+    *,
+    run_seed: int,
 ) -> EncodeContext:
     """Return what a codec is told about a learner's copy of fragment ``p`` after local step ``n``."""
-    seed = sub_seed(config.seed, "codec", p, learner, n)
+    seed = sub_seed(run_seed, "codec", p, learner, n)
     ctx = learner_context(
         config, layout, p, seed=seed, learner=learner, step=n, version=base_version + 1, time_s=time_s
     )

@@ -82,16 +82,20 @@ def _progress(run: Report, losses: Sequence[float | None]) -> str:
 
 
 def _faults(faults: Sequence[Report]) -> str:
-    """Return the end of the sentence: how many faults acted, and what the costliest did."""
+    """Return the end of the sentence: how many faults acted, and which one made a learner miss most merges.
+
+    That need not be the one that cost most loss, which only an effect can tell.
+    """
     acted = [row for row in faults if row["effect"]]
     if not acted:
         return ", with no fault injected"
-    worst = max(acted, key=lambda row: row.get("merges_missed", 0))
-    if not worst.get("merges_missed"):
+    longest = max(acted, key=lambda row: row.get("merges_missed", 0))
+    if not longest.get("merges_missed"):
         return f", through {plural(len(acted), 'fault')}"
-    fault, missed = incident_text.named(worst), plural(worst["merges_missed"], "merge")
-    which = "One fault" if len(acted) == 1 else f"Worst of {len(acted):,} faults"
-    return f". {which}: {fault}, with {missed} missed"
+    fault, missed = incident_text.named(longest), plural(longest["merges_missed"], "merge")
+    if len(acted) == 1:
+        return f". One fault: {fault}, with {missed} missed"
+    return f", through {len(acted):,} faults. Longest absence: {fault}, with {missed} missed"
 
 
 def _changes(incidents: Report) -> str:

@@ -105,14 +105,15 @@ class JaxBackend(PayloadStore):
         count, sizes = slots_needed(config.anchor, config.anchors_kept), self.fragmentation.sizes
         mapped = mapped_slots(slots, sizes, count, OUTER_VECTORS) if slots is not None else None
         memory = RuleMemory(None if slots is None else RunFolder(slots.parent).memory)
-        inner_step = inner_step_of(config, self.fragmentation)
+        self._seed = config.seed
+        self._inner_step = inner_step_of(config, self.fragmentation)
         self.syncer = SyncerArithmetic(
             self.fragmentation,
             self.initial,
             mapped,
             count,
             memory,
-            inner_step,
+            self._inner_step,
             has_rows(config.topology),
             config.update_codec,
             RuleMemory() if config.topology == ALL_GATHER else None,
@@ -166,7 +167,17 @@ class JaxBackend(PayloadStore):
             if replaced is not None:
                 replaced.close()
         self._last_to_leave = None
-        return LearnerArithmetic(self.config, learner, self.program, self.fragmentation)
+        arithmetic = LearnerArithmetic(self.config, learner, self.program, self.fragmentation)
+        arithmetic.seed = self._seed
+        return arithmetic
+
+    def reseed(self, seed: int) -> None:
+        """Derive ``ctx.key`` from another seed from now on, in the learners' parts and the syncer's inner optimiser."""
+        self._seed = seed
+        for arithmetic in self.learners.values():
+            arithmetic.seed = seed
+        if self._inner_step is not None:
+            self._inner_step.seed = seed
 
     def begin_step(self, learner: int, order: StartStep) -> None:
         """Give the device a step at its start, so that it has work while the host captures, checks and merges."""

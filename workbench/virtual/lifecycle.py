@@ -35,6 +35,7 @@ def start_learner(world: World, learner: int, number: int, checkpoint: int | Non
     if checkpoint is not None:
         state_copy.restore(process.machine.state, world.arithmetic.facts(checkpoint, learner), checkpoint)
     world.learners[learner] = process
+    world.pass_on_seed(process)
     world.supervisor.expect(learner)
     world.dispatch(ProcessStarted(world.supervisor.learners[learner], number, world.identity))
     world.at(world.now + world.times.start_ns(learner, number), wake_up_learner, (world, process))
@@ -97,6 +98,7 @@ def restart_syncer(world: World) -> None:
 
 def replace_syncer(world: World, state: SyncerState) -> None:
     world.syncer = VirtualSyncer(state, world.syncer.incarnation + 1, world.arithmetic.layouts)
+    world.pass_on_seed(world.syncer)
     world.dispatch(ProcessStarted(world.supervisor.syncer, world.syncer.incarnation, None))
 
 

@@ -232,9 +232,12 @@ class ConfiguredDurations(Durations):
         return self.delay_ns(count) + (int(far_s[learner] * SECOND) if learner < len(far_s) else 0)
 
 
-def modelled_times(config: RunConfig) -> ConfiguredDurations:
-    """Return the durations of a run. Data parallel training needs its syncer only for the tape, so that is free."""
-    seed = rng.sub_seed(config.seed, "virtual", "steps")
+def modelled_times(config: RunConfig, run_seed: int | None = None) -> ConfiguredDurations:
+    """Return the durations of a run, by default with its own seed.
+
+    Data parallel training needs its syncer only for the tape, so that is free.
+    """
+    seed = rng.sub_seed(config.seed if run_seed is None else run_seed, "virtual", "steps")
     if not is_joint(flatten(config)):
         return ConfiguredDurations(config.virtual, seed)
     free: dict[str, Any] = {key.removeprefix("virtual."): 0.0 for key in SYNCER_COSTS}

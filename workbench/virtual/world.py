@@ -101,6 +101,7 @@ class World:
         self.outlasting: tuple[Callable[..., None], ...] = ()
         self.after_end: Callable[[World], None] | None = None
         self.lost = False
+        self.fresh_seed: int | None = None  # see `reseed`
         self.identity = identity or {}
         self.supervisor_records = AuxiliaryProcess(SUPERVISOR)
         self.evaluations = EvaluationHistory(self, list(sizes) or [1] * config.fragments)
@@ -129,6 +130,28 @@ class World:
         for managed in self.supervisor.learners:
             at = 0 if managed.learner in self.supervisor.injector.late else self.times.begin_ns(managed.process)
             self.at(at, self.dispatch, (supervisor_events.FirstStartDue(managed),))
+
+    def reseed(self, seed: int) -> None:
+        """Let the syncer's parts, the faults and the packet loss draw with another seed from now on.
+
+        No record tells of it, so a world with a journal could not be replayed.
+        """
+        assert self.journal is None
+        self.fresh_seed = seed
+        self.network.seed = sub_seed(seed, "virtual", "network")
+        self.network.acting.fresh_seed = seed
+        for process in (self.syncer, *self.learners.values()):
+            self.pass_on_seed(process)
+
+    def pass_on_seed(self, process: VirtualProcess) -> None:
+        """Give a process the seed of `reseed`, if there is one."""
+        if self.fresh_seed is None:
+            return
+        if isinstance(process, VirtualLearner):
+            process.poisons.fresh_seed = self.fresh_seed
+        else:
+            state = process.machine.state
+            state.fixed = msgspec.structs.replace(state.fixed, seed=self.fresh_seed)
 
     # the heap
 

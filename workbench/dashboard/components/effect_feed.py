@@ -39,8 +39,7 @@ class EffectFeed:
     def ask(self, subject: str | ProposedChange) -> None:
         """Queue a question and choose its row, if this tab may control the run."""
         if self._session.may_control:
-            horizon = self._next_horizon(subject) if isinstance(subject, str) else 0
-            question = self._queue.ask(self._run, subject, horizon)
+            question = self._ask_next(subject)
             self._awaited.append(question)
             self._shown = question, ""
             self.update()
@@ -79,11 +78,18 @@ class EffectFeed:
             self._timer.stop()
             self._timer = None
 
-    def _next_horizon(self, incident: str) -> int:
-        """Return the horizon that completes an interrupted answer, or that looks twice as far as a whole one."""
-        if (known := self._answers.get(incident)) is None:
-            return 0
-        return known["horizon"] if known["pairs"] < PAIRS else max(HORIZON, 2 * known["horizon"])
+    def _ask_next(self, subject: str | ProposedChange) -> EffectQuestion:
+        """Ask what an incident cost while it lasted, then for its lasting cost, and then twice as far each time."""
+        if isinstance(subject, ProposedChange):
+            return self._queue.ask(self._run, subject)
+        known = self._answers.get(subject)
+        if known is None:
+            return self._queue.ask(self._run, subject, while_it_lasted=True)
+        if known["pairs"] < PAIRS or known["is_outdated"]:
+            return self._queue.ask(self._run, subject, known["horizon"], while_it_lasted=known["while_it_lasted"])
+        if known["while_it_lasted"] and known["horizon"] < HORIZON:
+            return self._queue.ask(self._run, subject)
+        return self._queue.ask(self._run, subject, max(HORIZON, 2 * known["horizon"]))
 
     def _keep_answer(self, question: EffectQuestion) -> None:
         """Keep the finding of a closed question, unless it was interrupted with fewer pairs than the known one has."""

@@ -289,7 +289,7 @@ def faults_of(parent: ParentRun) -> list[RecordedFault]:
             own = int(r.detail.get("fault", len(injected) + 1))
             # a resume of real processes restarts the numbers of faults
             number = own if all(s.number != own for s in injected) else max(s.number for s in injected) + 1
-            fault = _fault(r, number, _end_of(parent.records, event, own), parent)
+            fault = _fault(r, number, end_record_of(parent.records, event, own), parent)
             effect = bool(r.detail.get("effect"))
             skipped = bool(r.detail.get("skipped"))
             injected.append(
@@ -298,7 +298,7 @@ def faults_of(parent: ParentRun) -> list[RecordedFault]:
     return sorted(injected, key=lambda s: s.time_ns)
 
 
-def _end_of(records: Sequence[Record], event: int, number: int) -> Record | None:
+def end_record_of(records: Sequence[Record], event: int, number: int) -> Record | None:
     """Return the record that ends the fault of an event; None if another fault has its number before that."""
     fault_records = (r for r in islice(records, event + 1, None) if r.kind in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
     record = next((r for r in fault_records if r.detail.get("fault") == number), None)

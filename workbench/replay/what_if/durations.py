@@ -18,7 +18,7 @@ from workbench.protocol import messages as msg
 from workbench.replay.what_if.changes import Changes
 from workbench.replay.what_if.links import LinkEstimate
 from workbench.replay.what_if.measured import MeasuredDurations, MeasuredRun
-from workbench.virtual.network import COMMIT_NS, COPY_NS, WRITE_NS, Durations
+from workbench.virtual.network import COMMIT_NS, COPY_NS, WRITE_NS, ConfiguredDurations, Durations
 
 _KINDS = (
     "step",
@@ -68,6 +68,7 @@ class RecordedDurations(Durations):
     ) -> None:
         self.by_epoch, self.seed, self.epoch = by_epoch, seed, epoch
         self._merge_ratio = merge_ratio
+        self._model: ConfiguredDurations | None = None
         self._starting: set[int] = set()  # learners whose process has made no step yet
         self._stepped: set[int] = set()  # learners that have begun a step in this simulation
         self._pools: dict[tuple[int, str, int], list[int]] = {}  # by epoch, kind and learner
@@ -75,6 +76,11 @@ class RecordedDurations(Durations):
         self.numbers: dict[int, int] = {}  # of each learner's present process
         self.asked: Counter[str] = Counter()  # durations needed, by kind
         self.drawn: Counter[str] = Counter()  # those of them that the tape lacks
+
+    def reseed(self, seed: int, model: ConfiguredDurations | None) -> None:
+        """Draw with another seed from now on. The ``model`` of a virtual run draws again what it drew for the tape."""
+        self.seed = seed
+        self._model = model
 
     @property
     def measured(self) -> MeasuredDurations:
@@ -196,6 +202,8 @@ class RecordedDurations(Durations):
 
     def _of(self, kind: str, learner: int, key: Hashable) -> int:
         self.asked[kind] += 1
+        if (redrawn := self._redraw(kind, learner, key)) is not None:
+            return redrawn
         is_cut_off = kind == "step" and (learner, key, self.numbers.get(learner, 1)) in self.measured.cut_off
         known = None if is_cut_off else self._known(kind, learner, key)
         if known is not None:
@@ -208,6 +216,20 @@ class RecordedDurations(Durations):
         u = rng.uniform(self.seed, _KINDS.index(kind), learner + 1, *(int(part) for part in parts))
         duration = pool[int(u * len(pool))]
         return max(duration, self.measured.least.get((kind, learner, key), duration))
+
+    def _redraw(self, kind: str, learner: int, key: Any) -> int | None:
+        """Return a new draw of the run's model of time; None for a duration that is not random in it."""
+        if self._model is None:
+            return None
+        virtual = self._model.config
+        if kind == "step" and virtual.jitter and virtual.step_model in ("jitter", "heavy"):
+            return self._model.step_ns(learner, key)
+        if kind in _DIRECTIONS and virtual.delay_jitter:
+            # Named by the message and not by its count, so that two simulations give it the same delay.
+            parts = key if isinstance(key, tuple) else (key,)
+            draw = rng.sub_seed(learner, kind, *map(int, parts)) % 2**63
+            return self._model.message_ns(learner, _DIRECTIONS[kind], None, draw)
+        return None
 
     def _pool(self, kind: str, learner: int) -> list[int]:
         """Return the durations to draw from, at least one."""

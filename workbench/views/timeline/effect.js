@@ -44,6 +44,6 @@ const drawEffect = (paint, { palette, layout, view, cursor_s, subject }) => {
   paint.text("↑ worse with it", x, y(0) - 9, palette.quiet, { halo: palette.ground });
   paint.text("↓ better with it", x, y(0) + 10, palette.quiet, { halo: palette.ground });
   drawKey(paint, palette, track, [
-    [`loss with ${subject.name.length > 16 ? "it" : subject.name} minus without`, palette.whatIf, { width: 2 }], ["95 % interval", palette.whatIf, { width: 9, alpha: BAND_ALPHA }],
+    [`loss with ${subject.name.length > 16 ? "it" : subject.name} minus without`, palette.whatIf, { width: 2 }], [`${Number((100 * (subject.effect.level ?? 0.95)).toPrecision(4))} % interval`, palette.whatIf, { width: 9, alpha: BAND_ALPHA }],
   ]);
 };

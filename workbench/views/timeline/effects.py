@@ -23,6 +23,8 @@ def stored_effects(tape: xr.DataTree) -> list[EffectTrack]:
 
 def effect_track(finding: EffectFinding) -> EffectTrack:
     again = "" if finding.is_whole else "Look further"
+    if finding.while_it_lasted:
+        again = "Lasting cost"
     if finding.pairs < PAIRS:
         again = "Add pairs"
     return {
@@ -31,6 +33,10 @@ def effect_track(finding: EffectFinding) -> EffectTrack:
         "sentence": finding.sentence,
         "summary": "outdated" if finding.is_outdated else finding.summary or "answered",
         "is_whole": finding.is_whole,
+        "while_it_lasted": finding.while_it_lasted,
+        "is_outdated": finding.is_outdated,
+        "interim": finding.interim,
+        "level": finding.level,
         "caveats": finding.caveats,
         "pairs": finding.pairs,
         "horizon": finding.horizon,

@@ -33,6 +33,7 @@ const basisOf = ({ pairs, caveats, is_whole }) => {
 
 const detailsOf = ({ outcome, effect = {} }) => [
   ...(effect.sentence ? [element("p", "tl-finding", effect.sentence)] : []),
+  ...(effect.interim ? [element("p", "", effect.interim)] : []),
   ...(effect.pairs && !effect.is_open ? [basisOf(effect)] : []),
   ...(outcome ? [sentenceOf(outcome.replace(/(\d) s\b/g, "$1\u00a0s"))] : []),
 ];
@@ -72,7 +73,7 @@ const showRow = (row, subject, isChosen, canAsk) => {
   row.cancel.hidden = !(canAsk && effect.status);
   row.choose.setAttribute("aria-expanded", isChosen);
   Object.assign(row.item.dataset, { pairs: effect.pairs ?? 0, open: isOpen });
-  const shown = JSON.stringify(isChosen && [outcome, effect.sentence, effect.caveats, isOpen]);
+  const shown = JSON.stringify(isChosen && [outcome, effect.sentence, effect.interim, effect.caveats, isOpen]);
   if (shown !== row.shown) row.details.replaceChildren(...(isChosen ? detailsOf(subject) : []));
   row.shown = shown;
 };

@@ -1,0 +1,49 @@
+"""The random draws of one pair: the run's own up to the fork, and from there on those of the pair's seed.
+
+Both arms of a pair share their draws, so that most noise cancels in their difference. No two pairs share any, since
+an interval over the pairs would take the luck of a shared draw for an effect.
+"""
+
+from __future__ import annotations
+
+from workbench.algorithms.rng import sub_seed
+from workbench.datasets.sampling import FreshData
+from workbench.effects.design import Design
+from workbench.replay.what_if.durations import RecordedDurations
+from workbench.replay.what_if.routes import Fork
+from workbench.virtual.jax_backend import JaxBackend
+from workbench.virtual.network import modelled_times
+from workbench.virtual.world import World
+
+
+class PairDraws:
+    """The draws of one arm of the pair with this number."""
+
+    def __init__(self, fork: Fork, design: Design, pair: int) -> None:
+        self._fork = fork
+        self._design = design
+        # Below 2**31, since a custom loader may pass it to any generator.
+        self.seed = sub_seed(fork.plan.parent.config.seed, "pair", pair) % 2**31
+        self._is_reseeded = False
+
+    @property
+    def fresh_data(self) -> FreshData | None:
+        """The seed of each later step: of its batch, its dropout, its inner optimiser's key and a script."""
+        return FreshData(self.seed, self._design.fresh_steps)
+
+    def reseed_at_fork(self, world: World) -> None:
+        """Reseed all other draws if the world's next event is the first from the fork on; call it before each event."""
+        if self._is_reseeded or not world.heap:
+            return
+        next_event_ns = world.heap[0][0]
+        if next_event_ns < self._fork.plan.fork_ns:
+            return
+        self._is_reseeded = True
+        assert isinstance(world.arithmetic, JaxBackend)
+        assert isinstance(world.times, RecordedDurations)
+        assert self._fork.measured is not None
+        world.reseed(self.seed)
+        world.arithmetic.reseed(self.seed)
+        # The durations of real processes were measured, and no model could draw them again.
+        model = None if self._fork.measured.is_real else modelled_times(self._fork.plan.parent.config, self.seed)
+        world.times.reseed(self.seed, model)
