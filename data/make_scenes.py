@@ -196,7 +196,10 @@ def merges_in(timeline: TimelineData, window: Window) -> MergeTrack:
 
 
 def main() -> None:
-    print(wb.effect(TAPE, without="each"))
+    shutil.rmtree(TAPE / "effects", ignore_errors=True)
+    faults = timeline_data(wb.open_tape(TAPE), explained=0)["faults"]
+    for number in range(1, len(faults) + 1):
+        print(wb.effect(TAPE, without=number))
     for path in (TAPE / "effects").rglob("*.json"):  # published results hold on every machine, until REVISION rises
         path.write_text(re.sub(r'"inputs":\{[^}]*\}', '"inputs":{}', path.read_text("utf-8")), "utf-8")
     for path in (TAPE / "effects", *(TAPE / "effects").rglob("*")):  # a run's files are private, but these are shipped

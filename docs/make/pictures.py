@@ -78,7 +78,7 @@ def live(page: Any, address: str, runs: Path) -> None:
         page.get_by_label("grace window", exact=True).select_option("none")
         run.wait(rounds=run.status()["merges"] + MERGES)
         page.get_by_role("button", name="What if not?").click()
-        page.get_by_role("button", name="Look further").wait_for()
+        page.get_by_role("button", name="Lasting cost").wait_for()
         save(page, "live")
         run.stop()
 

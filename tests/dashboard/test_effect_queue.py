@@ -83,6 +83,28 @@ def test_a_failure_to_look_further_says_why_and_keeps_the_answer(queue, finding,
     assert [later["status"] for later in timeline.effects] == [track["status"]]
 
 
+@pytest.mark.parametrize(
+    ("known", "horizon", "while_it_lasted"),
+    [
+        (None, 0, True),
+        ({"while_it_lasted": True}, 0, False),
+        ({"while_it_lasted": True, "pairs": 2}, 20, True),
+        ({"is_outdated": True}, 20, False),
+    ],
+)
+def test_a_click_asks_the_next_question_or_completes_the_last(
+    queue, finding, monkeypatch, known, horizon, while_it_lasted
+):
+    monkeypatch.setattr(asking, "answer", Mock(return_value=finding))
+    feed, _ = feed_of(queue)
+    if known is not None:
+        feed.add_stored([effect_track(msgspec.structs.replace(finding, horizon=20, **known))])
+    feed.on_message({"ask": finding.incident})
+    until(lambda: not queue.open_questions(), "it is answered")
+    asked = asking.answer.call_args.kwargs
+    assert (asked["horizon"], asked["while_it_lasted"]) == (horizon, while_it_lasted)
+
+
 def test_a_proposed_change_has_one_row_with_its_failure_and_then_with_its_answer(queue, finding, monkeypatch):
     monkeypatch.setattr(asking, "answer", Mock(side_effect=[ConfigError("no corpus"), finding]))
     feed, timeline = feed_of(queue)

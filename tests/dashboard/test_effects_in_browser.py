@@ -104,7 +104,7 @@ def test_a_replay_draws_what_a_kill_and_a_merge_rule_cost(visit, runs, pictures,
     for without, (subject,) in (("kill", data["faults"]), ("merge", data["changes"])):
         row = choose(page, subject)
         ask(page, row, pictures, f"{size}-{without}")
-        effect = wb.effect(run, without=without, pairs=0)
+        effect = wb.effect(run, without=without, while_it_lasted=True, pairs=0)
         assert row.locator(".tl-cost").inner_text() == summary_of(effect)
         gap = assert_band_shows(page, run, effect)
         if size == "lab-4":
@@ -126,13 +126,13 @@ def test_a_live_page_draws_what_no_grace_window_costs_while_the_tape_grows(visit
         activate(page.get_by_role("button", name="cancel this question"))
         page.locator(".tl-progress", has_text="Cancelled").wait_for()
         ask(page, page.locator(".tl-interventions li"), pictures, f"{size}-grace")
-        page.get_by_role("button", name="Look further").wait_for()
+        page.get_by_role("button", name="Lasting cost").wait_for()
         run.stop()
     page.get_by_text("stopped by hand").wait_for()  # the axis stands still from now on
     (stored,) = timeline_data(wb.open_tape(run.path), explained=0)["effects"]
-    effect = wb.effect(run.path, without="grace", horizon=stored["horizon"], pairs=0)
+    effect = wb.effect(run.path, without="grace", horizon=stored["horizon"], while_it_lasted=True, pairs=0)
     assert not effect["to_the_end"] and effect["merge"][-1] < wb.open_tape(run.path)["merges"].sizes["merge"]
-    assert stored["band"]["mean"][-1] == pytest.approx(-effect.interval[0], rel=1e-4)
+    assert np.mean(stored["band"]["mean"][1:]) == pytest.approx(-effect.interval[0], rel=1e-4, abs=1e-5)
     assert page.locator(".tl-finding").inner_text() == stored["sentence"]
     if size == "lab-4":
         assert assert_band_shows(page, run.path, effect) > 2 and effect.verdict == "better"

@@ -33,7 +33,9 @@ def count_winners(source, group, folder):
     counts = Counter()
     for number, (first, second) in enumerate(itertools.combinations(SALTS, 2)):
         verdict = wb.verdict(wb.open_runs([*runs[first], *runs[second]]), key=source.salt_key.partition(".")[0])
-        effect = wb.effect(runs[first][number % PAIRS], {source.salt_key: second}, pairs=PAIRS)
+        effect = wb.effect(
+            runs[first][number % PAIRS], {source.salt_key: second}, pairs=PAIRS, progress=lambda *_: None
+        )
         # An answer without an interval could name no winner, and would flatter the rate.
         assert verdict.low < verdict.high, verdict
         assert effect.interval[1] < effect.interval[2], effect

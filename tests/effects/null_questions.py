@@ -65,7 +65,7 @@ class NoiseSource(NamedTuple):
     eval_every: tuple = (2, 2, 2, 2)  # by salt
 
 
-RANDOM_UPDATES = tuple({"kind": "random", "learner": m, "at_merge": 4, "count": 2} for m in range(LEARNERS))
+RANDOM_UPDATES = tuple({"kind": "random", "learner": m, "at_merge": 3, "count": 2} for m in range(LEARNERS))
 SOURCES = {
     "ctx.key": NoiseSource({"correct": random_mask}),
     "dropout": NoiseSource({"correct": favour_learner, "model.custom.dropout": 0.3}),
@@ -85,7 +85,7 @@ def base_config():
             "fragments": 2,
             "sync_interval": 4,
             "overlap": 1,
-            "rounds": 12,
+            "rounds": 8,
             "merge": "mean",
             "outer_momentum": 0.0,
             "checkpoint_every": 0,

@@ -83,16 +83,18 @@ def test_the_summary_is_about_the_run_with_the_subject(happened, verb):
     assert summary_of(effect) == f"{verb} 0.220 ± 0.050"
 
 
-@pytest.mark.parametrize("to_the_end", [True, False])
-def test_a_noisy_last_evaluation_in_the_middle_of_a_run_leaves_the_average(to_the_end):
+@pytest.mark.parametrize(
+    ("while_it_lasted", "verdict", "size"), [(False, "undecided", "0.000 ± 0.050"), (True, "better", "0.075 ± 0.012")]
+)
+def test_the_question_chooses_the_estimator_although_only_one_would_be_clear(while_it_lasted, verdict, size):
     curves = [arm(0.02) for _ in range(3)]
     for curve, last_loss in zip(curves, (2.78, 2.80, 2.82), strict=True):
         curve.points[-1] = ArmPoint(30, 20.0, 2000, 60, 80, 20, last_loss)
-    effect = effect_of(*curves, design=DESIGN._replace(to_the_end=to_the_end))
-    assert effect.verdict == "undecided" and effect.interval[0] == pytest.approx(0)
-    assert "0.000 ± 0.050" in effect.sentence
-    for text in (effect.sentence, summary_of(effect)):
-        assert ("cost 0.075 ± 0.012" in text) != to_the_end
+    effect = effect_of(*curves, design=DESIGN._replace(to_the_end=False, while_it_lasted=while_it_lasted))
+    assert effect.verdict == verdict
+    assert effect.interval[0] == pytest.approx(-0.075 * while_it_lasted)
+    assert size in effect.sentence and effect.sentence.count("±") == 1
+    assert ("±" in summary_of(effect)) == while_it_lasted
 
 
 def test_one_diverged_arm_is_not_averaged_away():

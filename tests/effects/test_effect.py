@@ -5,6 +5,7 @@ import os
 import shutil
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import psutil
@@ -13,13 +14,14 @@ import xarray as xr
 
 import workbench as wb
 from tests.replay.runs import SECOND, config_of, live, tape_of
-from workbench.algorithms.rng import sub_seed
 from workbench.cli.main import main
-from workbench.datasets.sampling import FreshData
 from workbench.effects import arms, workers
 from workbench.effects.calibration import shorter_settings
+from workbench.effects.draws import PairDraws
 from workbench.effects.findings import read_findings
+from workbench.effects.result import summary_of
 from workbench.faults.kinds import Fault
+from workbench.views.timeline import timeline_data
 
 KILL = Fault("kill", 16 * SECOND // 10, learner=1, for_ns=SECOND)
 TOGGLE = (2.03, {"outer_rate": 0.1})
@@ -54,10 +56,17 @@ def run(recorded, tmp_path):
     return shutil.copytree(recorded, tmp_path / "run")
 
 
+def recorded_draws_first(fork, design, pair):
+    """Give pair 0 the run's own batches and draws."""
+    if pair == 0:
+        return SimpleNamespace(fresh_data=None, reseed_at_fork=lambda world: None)
+    return PairDraws(fork, design, pair)
+
+
 def test_on_the_recorded_data_the_arms_are_the_run_and_a_fresh_run_without_the_toggle(
     run, config, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(arms, "FreshData", lambda *_: None)
+    monkeypatch.setattr(arms, "PairDraws", recorded_draws_first)
     effect = wb.effect(run, without="outer_learning_rate", pairs=1).isel(pair=0)
     fresh = tape_of(live(config, [KILL], snapshots=tmp_path / "files" / "snapshots"), tmp_path / "fresh")
     for arm, tape in (("unchanged", wb.open_tape(run)), ("changed", fresh)):
@@ -93,12 +102,39 @@ def test_each_gives_a_row_for_every_fault_and_live_change(run):
     assert (alone.level, kill.level) == (0.95, 0.975)
     assert np.ptp(kill.interval) / np.ptp(alone.interval) == pytest.approx(6.205 / 4.303, rel=1e-3)
     assert len(each.sentence.splitlines()) == 2 and "<img" in each._repr_html_()
+    assert_timeline_shows(run, [kill, toggle])
+    assert_timeline_shows(run, [wb.effect(run, without="kill", pairs=2), toggle])
+
+
+def assert_timeline_shows(run, effects):
+    tracks = timeline_data(wb.open_tape(run), explained=0)["effects"]
+    for track, effect in zip(tracks, effects, strict=True):
+        assert track["sentence"].endswith(effect.sentence.partition(") ")[2])
+        assert (track["summary"], track["level"]) == (summary_of(effect), effect.level)
+        band_end = [-track["band"][name][-1] for name in ("mean", "high", "low")]
+        assert band_end == pytest.approx(effect.interval, rel=1e-4)
+
+
+def test_the_cost_while_it_lasted_ends_with_the_fault_or_at_the_next_intervention(run):
+    merged_s = wb.open_tape(run)["merges"]["time_s"].values
+    kill_s = timeline_data(wb.open_tape(run), explained=0)["faults"][0]["start"]
+    for at_s, for_s, end_s in ((0.05, 5.0, kill_s), (1.6, 1.2, 2.8)):
+        slow = [{"kind": "slow", "learner": 0, "at_s": at_s, "for_s": for_s}]
+        planned = wb.effect(run, added=slow, while_it_lasted=True, pairs=0)
+        assert planned["merge"][-1] == (merged_s <= end_s).sum()
+    effect = wb.effect(run, without="kill", while_it_lasted=True, pairs=2)
+    lasting = wb.effect(run, without="kill", pairs=2)
+    assert effect["horizon"] == 8  # the toggle comes sooner than two sync intervals
+    assert effect.interval[0] == pytest.approx(effect["loss_difference"].mean())
+    np.testing.assert_array_equal(*xr.align(effect["loss_difference"], lasting["loss_difference"]))
+    (finding,) = read_findings(run, epoch=0)
+    assert finding.summary == summary_of(lasting)
+    assert finding.interim.endswith(effect.sentence.partition(") ")[2])
 
 
 def test_a_run_is_calibrated_once_by_the_runs_that_one_would_train(run, config, tmp_path, monkeypatch):
     # The calibration has pairs 0 and 1. The first of them gets the recorded data, to be held against fresh runs.
-    first_seed = sub_seed(config.seed, "pair", 0) % 2**31
-    monkeypatch.setattr(arms, "FreshData", lambda seed, steps: None if seed == first_seed else FreshData(seed, steps))
+    monkeypatch.setattr(arms, "PairDraws", recorded_draws_first)
     reports = []
     cheap = wb.effect(run, outer_learning_rate=0.6, pairs=3)
     assert np.isnan(cheap["equivalent_tokens"]) and "equivalent" not in cheap.sentence

@@ -63,7 +63,7 @@ def test_a_band_grows_as_far_as_the_second_pair_is(kill):
 
 def test_the_longest_whole_finding_of_this_run_and_epoch_is_read(kill, tmp_path):
     finding = kill.finding()
-    others = [{"pairs": 2}, {"epoch": 1}, {"run_id": "other"}, {"format": 3}, {"revision": 0}, {"horizon": 3}]
+    others = [{"pairs": 2}, {"epoch": 1}, {"run_id": "other"}, {"format": 4}, {"revision": 0}, {"horizon": 3}]
     for key, changes in enumerate([{"horizon": 50}, *({"horizon": 99} | other for other in others), {}]):
         (tmp_path / "effects" / str(key)).mkdir(parents=True)
         write_finding(tmp_path, str(key), msgspec.structs.replace(finding, **changes))

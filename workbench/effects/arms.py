@@ -24,7 +24,7 @@ from workbench.effects.store import CHANGED, FINISHED, ArmCurve, ArmPoint
 from workbench.errors import ConfigError, ReplayDiffers
 from workbench.protocol.divergence import DIVERGED, STALLED, DivergenceDetector
 from workbench.protocol.events import StopRequested
-from workbench.protocol.records import SYNCER, Kind, Record, failure_of
+from workbench.protocol.records import SYNCER, Kind, Record, failure_of, learner_of
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer.budget import REACHED
 from workbench.protocol.syncer.guards import expected_learners
@@ -191,6 +191,7 @@ class ArmTrainer:
             unrestored=self._unrestored or "",
             logged=observer.log.metrics(observer.points),
             exclusions=sorted(observer.exclusions),
+            fresh_losses=observer.fresh_losses,
         )
 
 
@@ -231,6 +232,7 @@ class _ArmObserver:
         self.log = ArmLog()
         self.part_failures = 0
         self.exclusions: set[str] = set()
+        self.fresh_losses: dict[int, float] = {}
         records = plan.parent.records
         self._first_loss = next((record.value for record in records if record.kind == Kind.EVALUATED), 0.0)
         self._downtimes_ns = [(resume.at_ns, resume.again_ns) for resume in plan.parent.losses]
@@ -275,6 +277,7 @@ class _ArmObserver:
             self.log.add(record.detail)
         if record.kind == Kind.STEP_ENDED:
             self._sums.tokens += record.tokens
+            self._note_fresh_loss(record)
         elif record.kind == Kind.MERGED:
             bases = record.detail["base_versions"]
             self._sums.contributions += len(bases)
@@ -286,6 +289,13 @@ class _ArmObserver:
             self.part_failures += 1
         elif self.points and (line := describe_exclusion(record.kind, record.peer, record.reason, record.detail)):
             self.exclusions.add(line)
+
+    def _note_fresh_loss(self, step: Record) -> None:
+        learner = learner_of(step.process)
+        # An untrained model may have the same loss on every batch, so its first step tells nothing.
+        first_step = max(self._design.fresh_steps.get(learner, 1), 2)
+        if step.step == first_step and step.value and math.isfinite(step.value):
+            self.fresh_losses.setdefault(learner, step.value)
 
     def _note(self, merges: int) -> None:
         while self.points and self.points[-1].merges >= merges:  # the run has returned to a checkpoint

@@ -76,12 +76,27 @@ def caveats_of(plan: WhatIfPlan, design: Design, measured: MeasuredRun, pairs: M
             "all pairs came out the same, so they are one sample: the batches ignore the seed, or the horizon ends "
             "before new ones are merged",
         )
+    elif _repeats_batches(controls):
+        yield Caveat("same_data", "the batches ignore the seed, so the interval leaves out their noise")
     if arms:
         yield from _other_devices(arms)
         downtime_ns = sum(r.again_ns - r.at_ns for r in parent.losses if r.again_ns > plan.fork_ns)
         yield from _course_of_the_run(plan, parent.began_ns + int(time_s * 1e9) + downtime_ns)
     if controls:
         yield from _against_the_recording(plan, controls)
+
+
+def _repeats_batches(controls: list[ArmCurve]) -> bool:
+    """Return whether half of the learners have the same loss in several pairs, at a step whose batch should differ.
+
+    Equal batches do not give equal losses in all pairs, since a fold may come before that step in some of them.
+    """
+    learners = {learner for arm in controls for learner in arm.fresh_losses}
+    repeating = 0
+    for learner in learners:
+        losses = [arm.fresh_losses[learner] for arm in controls if learner in arm.fresh_losses]
+        repeating += len(losses) > 1 and len(set(losses)) <= (len(losses) + 1) // 2
+    return repeating > 0 and 2 * repeating >= len(learners)
 
 
 def _unequal_tokens(pairs: Mapping[int, Pair]) -> Iterator[Caveat]:

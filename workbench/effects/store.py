@@ -64,6 +64,7 @@ class ArmCurve(msgspec.Struct, omit_defaults=True):
     unrestored: str = ""  # why a script's arm was trained from the start of the run, although its fork is late
     logged: dict[str, ArmMetric] = {}  # earlier releases stored none
     exclusions: list[str] = []  # of learners by guards, since the fork; earlier releases stored none
+    fresh_losses: dict[int, float] = {}  # by learner, the training loss of an early step with the pair's own batch
 
 
 Pair = dict[str, ArmCurve]

@@ -11,6 +11,7 @@ gradient at the rate of its own step. The syncer then divides by the present rat
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from copy import copy
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -85,6 +86,10 @@ class SyncerOptimizer:
         self.seed = config.seed  # of ``ctx.key``
         self._init = jax.jit(lambda params, position: self._optimizer.init(self._trainable(params), position))
         self._update = jax.jit(self._updated)
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> SyncerOptimizer:
+        """Share the compiled functions, which a deep copy would break; the opt_state is the caller's."""
+        return copy(self)
 
     @cached_property
     def takes_context(self) -> bool:
