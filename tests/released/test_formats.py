@@ -11,7 +11,7 @@ import workbench as wb
 from workbench.analysis.run_sets.sweep_files import INPUTS, read_inputs
 from workbench.config import from_toml
 from workbench.effects.findings import read_findings
-from workbench.effects.store import read_pairs
+from workbench.effects.store import SHARED_DRAWS, read_pairs
 from workbench.protocol.records import adopts_autosave
 from workbench.replay.machines import rerun_machines
 from workbench.tape.checkpoints.machine_states import states_after
@@ -102,6 +102,19 @@ def test_an_effect_in_format_2_keeps_its_values_and_its_inputs(tmp_path):
     assert (arm.points[-1].loss, round(finding.band.mean[-1], 3)) == (2.8420366048812866, 0.016)
     assert finding.is_outdated and finding.inputs == arm.inputs
     assert {ARITHMETIC, DEVICES, "/project/helper.py"} <= set(changed_inputs(arm.inputs, {DEVICES: "Tesla T4"}))
+
+
+@pytest.mark.parametrize("version", [1, 2, 3])
+def test_effects_before_format_3_are_outdated_by_their_shared_draws(tmp_path, version):
+    (tmp_path / "effects" / "key").mkdir(parents=True)
+    shutil.copy(SAMPLES / f"effect-pair-{version}.json", tmp_path / "effects" / "key" / "pair-0.json")
+    shutil.copy(SAMPLES / f"effect-finding-{version}.json", tmp_path / "effects" / "key" / "finding.json")
+    arm = read_pairs(tmp_path, "key")[0]["changed"]
+    (finding,) = read_findings(tmp_path, 0)
+    assert finding.is_outdated == (SHARED_DRAWS.keys() <= set(changed_inputs(arm.inputs))) == (version < 3)
+    assert (finding.level, finding.while_it_lasted) == (0.95, False)
+    if version == 3:
+        assert (arm.points[-1].loss, round(finding.band.mean[-1], 4)) == (2.465537190437317, 0.0079)
 
 
 def test_the_inputs_of_a_sweeps_run_open_with_and_without_a_format(tmp_path):

@@ -162,7 +162,7 @@ class TapeAnalyses(TapeAccessor):
         start_s, end_s : float, optional
             The part of the run [s from the start of training]; all of it by default.
         time_s : float, optional
-            Time of the cursor [s]; by default a merge during the most expensive fault.
+            Time of the cursor [s]; by default a merge during the fault with most missed merges.
 
         Raises
         ------
@@ -179,7 +179,7 @@ class TapeAnalyses(TapeAccessor):
         Parameters
         ----------
         cursor : int, optional
-            Event to start at; by default a merge during the most expensive fault.
+            Event to start at; by default a merge during the fault with most missed merges.
         out : path, optional
             Folder for the runs that the what-if form saves; ``runs`` by default.
 

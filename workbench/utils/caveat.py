@@ -87,8 +87,8 @@ OF_EFFECTS = {
     "start from the same simulation of the run up to the fork.",
     "from_the_start": "Copies of the script that were restored at the fork did not reproduce the recorded steps, or "
     "could not be checked. Each arm was trained from the start of the run, which only takes longer.",
-    "same_data": "All pairs gave the same result, for example because a custom loader ignores its seed. There is "
-    "then no interval.",
+    "same_data": "The pairs had the same batches, for example because a custom loader ignores its seed. The interval "
+    "then lacks their noise, and there is none if nothing else is random.",
     "unlike_recording": "Every unchanged arm differs from the recorded loss by more than 10 % plus the spread "
     "between these arms, for example because the seed also determines the task.",
     "other_merges": "The arms may take different numbers of steps per merge, because of another method or "

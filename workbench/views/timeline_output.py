@@ -144,7 +144,7 @@ def _stored_bytes(data: TimelineData) -> int:
 
 
 def _opening_time_s(data: TimelineData) -> float:
-    """Return the time of a merge during the costliest fault, else of the one in the middle of the window [s]."""
+    """Return the time of a merge during the longest absence, else of the one in the middle of the window [s]."""
     start_s, end_s = data["window"]
     amid_s = amid_worst_fault(data)
     if amid_s is not None and start_s <= amid_s <= end_s:

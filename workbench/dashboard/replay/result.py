@@ -35,7 +35,7 @@ CARDS = ("participation_of_possible", "staleness_versions", "staleness_dropped",
 
 
 def interesting_event(recording: Recording) -> int:
-    """Return an interesting merge: one during the most expensive fault, else the one in the middle."""
+    """Return an interesting merge: one during the fault with most missed merges, else the one in the middle."""
     merges = recording.series("merge")
     if not len(merges):
         return recording.count - 1

@@ -136,7 +136,7 @@ def _window(tape: xr.DataTree, merges: MergeRange | None) -> tuple[float | None,
 
 
 def amid_worst_fault(timeline: TimelineData) -> float | None:
-    """Return the time [s] of the middle merge that was missed through the costliest fault; None if none was."""
+    """Return the time [s] of the middle merge that was missed through the longest absence; None if none was."""
     track, worst = timeline["merges"], list[float]()
     for fault in timeline["faults"]:
         during = range(bisect_left(track["t"], fault["start"]), bisect_left(track["t"], fault["back"] or math.inf))
