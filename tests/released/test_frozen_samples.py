@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -11,7 +12,7 @@ import workbench as wb
 from tests.released import samples
 from tests.released.comparisons import unlike
 from tests.released.releases import FROZEN
-from workbench.analysis.run_sets import sweep_files
+from workbench.analysis.run_sets import curves, sweep_files
 from workbench.tape.checkpoints import history_file
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.slices import stored_extents
@@ -22,6 +23,12 @@ pytestmark = [
     pytest.mark.usefixtures("among_its_runs"),
     pytest.mark.parametrize("commit", [commit for commit in FROZEN if "samples" in FROZEN[commit]]),
 ]
+READ_ON_CHORDS = ("5bbe941", "b495f1af", "ed6acdd7", "b72f9224", "f8031eb6")
+"""Releases whose recorded values lie on straight lines between the stored evaluations."""
+
+
+def loss_on_chord(points, places, loss):
+    return np.exp(np.interp(points, places, np.log(loss), left=np.nan, right=np.nan))
 
 
 @pytest.mark.parametrize("sample", samples.READERS)
@@ -33,6 +40,9 @@ def test_a_sample_reads_as_recorded_without_its_corpus(commit, sample, tmp_path,
         shutil.rmtree(tape)
         tape.with_name("journal").unlink()
     monkeypatch.chdir(tmp_path)
+    if commit in READ_ON_CHORDS:
+        monkeypatch.setattr(curves, "first_reach", partial(curves.first_reach, on_chord=True))
+        monkeypatch.setattr(curves, "loss_at", loss_on_chord)
     values = json.loads(json.dumps(samples.READERS[sample]()))
     if commit in ("5bbe941", "b495f1af") and sample == "evaluations":  # their time_s was the end of an evaluation
         values["time_s"] = np.where(np.isnan(values["ended_s"]), values["time_s"], values["ended_s"]).tolist()

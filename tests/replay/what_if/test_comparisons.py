@@ -113,7 +113,7 @@ def test_a_verdict_at_a_place_or_a_loss_is_given_only_after_the_fork(runs):
         for variable in ("loss_by_tokens", "loss_by_time", "tokens_to_loss", "time_to_loss"):
             answer = wb.verdict(there, variable)
             # The what-if has no evaluation at its parent's time, and the kill changes the loss by less than that hides.
-            after_fork = "distant_evaluations" if variable == "loss_by_time" else ""
+            after_fork = "distant_evaluations" if "time" in variable else ""
             refusal = "before_fork" if is_shared else after_fork
             assert (answer.finding.not_comparable, answer.pairs) == (refusal, int(not refusal)), variable
 
