@@ -107,9 +107,21 @@ def run_control(arguments: argparse.Namespace) -> int:
         parts: list[Any] = [live.render_status(status, output.console().width, len(status["learners"]) + 16)]
     else:
         parts = [", ".join(f"{key} {value}" for key, value in answer.items() if key != "start")]
+        parts += _describe_default_duration(arguments)
         parts += [f"start it, on any machine, with its key: {line}" for line in answer.get("start", [])]
     output.print_result(arguments.json, answer, parts)
     return 0
+
+
+def _describe_default_duration(arguments: argparse.Namespace) -> list[str]:
+    """Return a line if the action is a fault that ends by itself, and no flag has said when."""
+    from workbench.engine.fault_actions import DOWN_S, STALL_S
+
+    if arguments.action == "stall" and arguments.for_s is None:
+        return [f"without --for it ends after {STALL_S:g} s"]
+    if arguments.action in ("kill", "exit") and arguments.down_s is None:
+        return [f"without --down it restarts after {DOWN_S:g} s"]
+    return []
 
 
 def act(run: Run, arguments: argparse.Namespace) -> Mapping[str, Any]:

@@ -98,6 +98,7 @@ def run_what_if(arguments: argparse.Namespace) -> int:
     values = parse_sets(arguments.sets)
     moved = all_moved(arguments.move)
 
+    from workbench.faults.scenario import faults_from
     from workbench.replay.environment import check_training
     from workbench.replay.what_if.api import what_if
     from workbench.tape import being_written
@@ -110,7 +111,8 @@ def run_what_if(arguments: argparse.Namespace) -> int:
         print(f"workbench: {path} is still running; the answer covers its first {merges:,} merges", file=sys.stderr)
     added: Sequence[Any] = ()
     if arguments.faults is not None:
-        added = options.faults_in(arguments.faults, from_toml(tape.attrs["config"])).faults
+        config = from_toml(tape.attrs["config"])
+        added = faults_from(options.faults_in(arguments.faults, config), config)
     if arguments.pairs is not None:
         return _run_effect(arguments, tape, values, moved, added)
     with reporting("merges") as report:

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from abc import ABC, abstractmethod
 from typing import Any
 
 from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.errors import ConfigError
+from workbench.faults.default_durations import describe_default_durations
 from workbench.faults.kinds import CONTRIBUTION, NUMBER_KINDS
+from workbench.utils.logs import log_notes
+
+logger = logging.getLogger(__name__)
 
 CUTS = {"both": "cut", "up": "cut_up", "down": "cut_down"}
 """Kind of a cut by its direction: both, to the syncer, to the learner."""
+DOWN_S = 0.5
+STALL_S = 3.0
+"""Default durations of the actions that do not last until healed [s]."""
 
 ProcessTarget = int | str
 """A learner, 2 or ``"L2"``; for some actions also ``"syncer"``."""
@@ -47,10 +55,12 @@ class FaultActions(ABC):
             Its target; -1 where that is the syncer.
         **values
             The kind's own keys, as in a scenario: for_s or down_s [s], factor, count, delay_s and jitter_s [s],
-            share, bytes_per_s, persistent, seed.
+            share, bytes_per_s, persistent, seed. A duration that is left out is 3 s, with a warning.
         """
         table = {"kind": kind, "learner": number_of(learner), **values}
-        return int(self._ask({"verb": "fault", "fault": table})["fault"])
+        number = int(self._ask({"verb": "fault", "fault": table})["fault"])
+        log_notes(logger, describe_default_durations([table]), logging.WARNING)
+        return number
 
     def kill(self, target: ProcessTarget, down_s: float | None = None) -> None:
         """Kill a learner or the syncer with SIGKILL.
@@ -62,9 +72,9 @@ class FaultActions(ABC):
         down_s : float, optional
             Time until another process starts [s]; 0.5 by default, 0: never.
         """
-        self._inject("kill", target, down_s=0.5 if down_s is None else down_s)
+        self._inject("kill", target, down_s=DOWN_S if down_s is None else down_s)
 
-    def stall(self, target: ProcessTarget, for_s: float = 3.0) -> None:
+    def stall(self, target: ProcessTarget, for_s: float = STALL_S) -> None:
         """Suspend a learner or the syncer with SIGSTOP.
 
         Parameters
@@ -82,7 +92,7 @@ class FaultActions(ABC):
         else:
             self.inject(kind, target, **values)
 
-    def exit(self, target: ProcessTarget, down_s: float = 0.5) -> None:
+    def exit(self, target: ProcessTarget, down_s: float = DOWN_S) -> None:
         """End a learner from inside with exit code 1.
 
         Parameters

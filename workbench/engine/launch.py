@@ -132,6 +132,7 @@ def launch(
     log_notes(logger, data_lines[:1])
     warnings = [*data_lines[1:], *continuation_warnings(config)]
     log_notes(logger, warnings, logging.WARNING)
+    log_notes(logger, plan.faults.warnings, logging.WARNING)
     log_notes(logger, [*plan.notes, *placement_notes])
 
     folder = plan._replace(config=config).create_folder(out)

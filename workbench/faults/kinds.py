@@ -106,20 +106,21 @@ FAULTS = {
     "lose_up": FaultKind("the next `count` messages to the syncer are lost", "link", (COUNT,), loses=(TO_SYNCER,)),
     "lose_down": FaultKind("the next `count` messages to the learner are lost", "link", (COUNT,), loses=(TO_LEARNER,)),
     "delay": FaultKind(
-        "messages of a learner take `delay_s` longer each way, give or take `jitter_s`, for `for_s`",
+        "messages of a learner take `delay_s` longer each way, give or take `jitter_s`, for `for_s` (until healed, if 0)",
         "link",
         (FOR, DELAY, JITTER, SEED),
         common=True,
     ),
     "loss": FaultKind(
-        "each message of a learner is lost with probability `share`, for `for_s`",
+        "each message of a learner is lost with probability `share`, for `for_s` (until healed, if 0)",
         "link",
         (FOR, SHARE, SEED),
         loses=BOTH,
         common=True,
     ),
     "bandwidth": FaultKind(
-        "fragments of a learner travel at `bytes_per_s` each way for `for_s`; control messages are not limited",
+        "fragments of a learner travel at `bytes_per_s` each way for `for_s` (until healed, if 0); "
+        "control messages are not limited",
         "link",
         (FOR, SPEED),
     ),
@@ -246,6 +247,7 @@ class FaultPlan:
     scenario: str = ""
     notes: tuple[str, ...] = field(default=())
     under: str = ""
+    warnings: tuple[str, ...] = field(default=(), compare=False, repr=False)  # for the user who has asked for it
 
     def __add__(self, other: FaultPlan) -> FaultPlan:
         return FaultPlan(
@@ -254,6 +256,7 @@ class FaultPlan:
             self.scenario or other.scenario,
             self.notes + other.notes,
             self.under or other.under,
+            self.warnings + other.warnings,
         )
 
 

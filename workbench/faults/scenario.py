@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -15,9 +16,13 @@ from workbench.config.aliases import seconds_of, word_of
 from workbench.config.capabilities import steps_in_process
 from workbench.config.keys import shown
 from workbench.errors import ConfigError
+from workbench.faults.default_durations import describe_default_durations
 from workbench.faults.kinds import CONTRIBUTION, DOWN, FACTOR, FAULTS, FOR, PARTS, Fault, FaultParameter, FaultPlan
 from workbench.protocol.settings import SECOND
 from workbench.utils.files import encoding_of, open_bytes, parse_toml, read_text, value_text
+from workbench.utils.logs import log_notes
+
+logger = logging.getLogger(__name__)
 
 AT = (
     FaultParameter("at_s", "at_ns", 0.0),
@@ -71,15 +76,19 @@ def plan_of(asked: FaultPlanLike, config: RunConfig) -> FaultPlan:
     if isinstance(asked, str | Path):
         return load_faults(asked, config)
     faults = faults_of_tables(list(asked), "faults", config)
-    return FaultPlan(faults, scenario=scenario_of(asked))
+    return FaultPlan(faults, scenario=scenario_of(asked), warnings=describe_default_durations(asked))
 
 
 def faults_from(asked: FaultPlanLike | Sequence[Fault], config: RunConfig) -> tuple[Fault, ...]:
-    """Return the faults of whatever `plan_of` takes; a list may also hold `Fault` objects."""
+    """Return the faults of whatever `plan_of` takes, and log its warnings; a list may also hold `Fault` objects."""
     if isinstance(asked, FaultPlan | str | Path):
-        return plan_of(asked, config).faults
+        plan = plan_of(asked, config)
+        log_notes(logger, plan.warnings, logging.WARNING)
+        return plan.faults
     tables = [entry for entry in asked if not isinstance(entry, Fault)]
-    return (*(entry for entry in asked if isinstance(entry, Fault)), *faults_of_tables(tables, "faults", config))
+    faults = faults_of_tables(tables, "faults", config)
+    log_notes(logger, describe_default_durations(tables), logging.WARNING)
+    return (*(entry for entry in asked if isinstance(entry, Fault)), *faults)
 
 
 def check_for_script(faults: Iterable[Fault], config: RunConfig) -> None:
@@ -118,7 +127,8 @@ def load_faults(path: str | Path, config: RunConfig) -> FaultPlan:
     lasting = [
         fault for i, table in enumerate(links, 1) for fault in _of_link(table, f"{path}, link {i}", config.learners)
     ]
-    return FaultPlan((*lasting, *faults_of_tables(faults, str(path), config)), scenario=text)
+    timed = faults_of_tables(faults, str(path), config)
+    return FaultPlan((*lasting, *timed), scenario=text, warnings=describe_default_durations(faults))
 
 
 def _of_link(table: Any, where: str, learners: int) -> list[Fault]:
@@ -347,16 +357,25 @@ def parse_chaos(spec: str, config: RunConfig, horizon_s: float | None, longest_s
     fleet = numbers["mtbi"] / config.learners
     drawn = f"{len(faults)} faults drawn for {horizon_s:.0f} s"
     note = f"chaos: MTBI {numbers['mtbi']:g} s per learner, fleet MTBF {fleet:g} s, {drawn}"
+    if duration_keys := dict.fromkeys(filter(None, map(_find_duration_key, kinds))):
+        note += "; they last " + ",".join(f"{key}={numbers[key]:g}s" for key in duration_keys)
     return FaultPlan(tuple(sorted(faults, key=lambda f: (f.at_ns, f.learner))), chaos=spec, notes=(note,))
+
+
+def _find_duration_key(kind: str) -> str | None:
+    """Return the key of a storm that says how long a kind of fault lasts; None if it has no duration."""
+    if DOWN.key in keys_of(kind):
+        return "down"
+    if FOR.key in keys_of(kind):
+        return "stall" if kind == "stall" else "cut"
+    return None
 
 
 def _typical(kind: str, learner: int, numbers: dict[str, float]) -> Fault:
     keys = keys_of(kind)
     table: dict[str, object] = {"kind": kind, "learner": learner}
-    if DOWN.key in keys:
-        table[DOWN.key] = numbers["down"]
-    elif FOR.key in keys:
-        table[FOR.key] = numbers["stall" if kind == "stall" else "cut"]
+    if duration_key := _find_duration_key(kind):
+        table[FOR.key] = numbers[duration_key]
     if FACTOR.key in keys:
         table[FACTOR.key] = numbers["factor"]
     return fault_of(table, "chaos", learner + 1, now=True)

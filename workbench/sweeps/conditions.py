@@ -54,6 +54,10 @@ class Conditions(NamedTuple):
     fitted: tuple[str, ...] = ()  # The keys of the learning rate schedule that follow the run's global steps.
 
     @property
+    def fault_tables(self) -> list[dict[str, Any]]:
+        return json.loads(self.faults) if self.faults else []
+
+    @property
     def identity(self) -> str:
         """Text of what decides a run's result beside its planned configuration; "" if nothing does."""
         if self.cluster:  # its repr leaves out measured repair times
@@ -185,7 +189,7 @@ def under_conditions(config: RunConfig, conditions: Conditions) -> tuple[RunConf
     elif conditions.scavenged:
         faults, steps = scavenging(config, steps, conditions.scavenged)
     if conditions.faults:
-        faults += plan_of(json.loads(conditions.faults), config)
+        faults += plan_of(conditions.fault_tables, config)
     check_for_script(faults.faults, config)
     if steps == conditions.total_steps or config.inner.schedule_by == TOKENS:  # faults do not change the total tokens
         return config, faults

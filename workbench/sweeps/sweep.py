@@ -39,6 +39,7 @@ from workbench.config.validate import idle_in_all
 from workbench.datasets.prepare import data_warnings
 from workbench.errors import ConfigError
 from workbench.protocol.divergence import DIVERGED
+from workbench.faults.default_durations import describe_default_durations
 from workbench.sweeps.arms import ArmsSpec, chosen_arms, split_conditions
 from workbench.sweeps.conditions import ignores_transfer_steps
 from workbench.sweeps.dispatch import train_runs
@@ -242,6 +243,7 @@ class SweepPlan(NamedTuple):
             )
         if any(ignores_transfer_steps(cell.config, cell.conditions) for cell in self.cells):
             notes.append("transfer_steps has no effect where virtual.bandwidth is given")
+        notes += describe_default_durations(table for cell in self.cells for table in cell.conditions.fault_tables)
         notes += dict.fromkeys(warning for config in configs for warning in continuation_warnings(config))
         return [*notes, *self.corpus_warnings()]
 

@@ -326,7 +326,7 @@ def train_config(
     log_notes(logger, continuation_warnings(program.config), logging.WARNING)
     faults = plan_of(faults, program.config)
     link_notes = narrow_link_notes(program.config, sum(program.fragmentation.sizes), faults.faults, "virtual")
-    log_notes(logger, [note.line for note in link_notes], logging.WARNING)
+    log_notes(logger, [*faults.warnings, *(note.line for note in link_notes)], logging.WARNING)
     return train_program(program, out, faults, progress, began)
 
 
