@@ -44,6 +44,7 @@ ASKED_FOR = (
     "capacity",
     "corpus",
     "life",
+    "syncer_link",
     "syncer_memory",
     "links",
     "log",

@@ -70,6 +70,7 @@ def configs(draw: st.DrawFn) -> RunConfig:
     flat["inner.mesh"] = draw(st.sampled_from(("", "data=1,model=1", f"data={math.gcd(flat['inner.batch'], 8)}")))
     flat["virtual.slow"] = tuple(draw(st.lists(st.floats(1e-3, 1e3), max_size=4)))
     flat["virtual.far_s"] = tuple(draw(st.lists(st.floats(0, 1e3), max_size=4)))
+    flat["virtual.syncer_bandwidth"] = draw(st.just(0.0) | st.floats(1, 1e15))
     flat["period"] = draw(st.integers(1, 10**6))
     flat["fragments"] = draw(st.integers(flat["period"] if flat["pace"] == "any_step" else 1, flat["period"]))
     flat["machine.syncers"] = draw(st.integers(1, min(256, flat["fragments"])))

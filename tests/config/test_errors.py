@@ -15,6 +15,8 @@ from workbench.config import ConfigError, RunConfig
         ({"model": 3}, "unknown_key", "model"),
         ({"learners": "many"}, "wrong_type", "learners"),
         ({"virtual.slow": 1.5}, "wrong_type", "virtual.slow"),
+        ({"virtual.syncer_bandwidth": -1.0}, "out_of_range", "virtual.syncer_bandwidth"),
+        ({"virtual.syncer_bandwidth": 0.5}, "out_of_range", "virtual.syncer_bandwidth"),
         ({"virtual.far_s": (0.0, -1.0)}, "out_of_range", "virtual.far_s"),
         ({"learners": 0}, "out_of_range", "learners"),
         ({"seed": 2**70}, "out_of_range", "seed"),

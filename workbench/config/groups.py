@@ -466,6 +466,15 @@ class VirtualConfig:
     far_s: tuple[float, ...] = setting(
         (), "added one-way delay of each learner's link [s], as in 0,0,0.3; the rest 0", in_baseline=False
     )
+    syncer_bandwidth: float = setting(
+        0.0,
+        "bytes per second of the syncer's link in each direction, which all learners share; 0: unlimited",
+        0,
+        1e15,
+        what_if="start",
+        acts_with=("topology", "star"),
+        written_if_set=True,
+    )
 
 
 @dataclass(frozen=True)

@@ -25,7 +25,15 @@ from workbench.host.cores import DATA, MODEL, parse_cores, parse_mesh
 
 SCHEDULE_KEYS = ("inner.rate", "inner.schedule", "inner.warmup", "inner.final_fraction", "inner.decay_fraction")
 OUTER_KEYS = ("outer", "outer_rate", "outer_momentum")
-SYNCER_COSTS = ("virtual.delay_s", "virtual.delay_jitter", "virtual.loss", "virtual.bandwidth", "virtual.merge_s")
+SYNCER_BANDWIDTH = "virtual.syncer_bandwidth"
+SYNCER_COSTS = (
+    "virtual.delay_s",
+    "virtual.delay_jitter",
+    "virtual.loss",
+    "virtual.bandwidth",
+    "virtual.merge_s",
+    SYNCER_BANDWIDTH,
+)
 """Settings that count as 0 for ``data_parallel``: one process has neither a link nor a merge."""
 
 
@@ -185,6 +193,9 @@ def _check_protocol(c: RunConfig) -> None:
     if any(not 0 <= delay_s <= 1e4 for delay_s in c.virtual.far_s):
         line = f"virtual.far_s = {c.virtual.far_s} must hold delays from 0 to 10000, one per learner"
         raise ConfigError(line, code="out_of_range", key="virtual.far_s")
+    if 0 < c.virtual.syncer_bandwidth < 1:
+        line = f"{SYNCER_BANDWIDTH} = {c.virtual.syncer_bandwidth:g} is in bytes per second; allowed: 0, or 1 to 1e+15"
+        raise ConfigError(line, code="out_of_range", key=SYNCER_BANDWIDTH)
     if trace and model != "trace":
         raise _conflict("virtual.trace", f"virtual.trace = {trace!r} needs virtual.step_model = 'trace'")
     if model == "trace" and not trace:
@@ -334,6 +345,11 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
     value = values[other]
     name = documented_key(other)
     return f"{name} = {value:g}" if isinstance(value, float) else f"{name} = {value}"
+
+
+def syncer_bandwidth_in_force(values: Mapping[str, Any], clock: str = "virtual") -> float:
+    """Return the limit that the settings put on the syncer's link [B/s]; 0 if there is none, or it has no effect."""
+    return 0.0 if idle_beside(SYNCER_BANDWIDTH, values, clock) else float(values[SYNCER_BANDWIDTH])
 
 
 def idle_notes(values: Mapping[str, Any], keys: Iterable[str], clock: str) -> list[str]:

@@ -11,15 +11,17 @@ from workbench.faults.kinds import DOWN, FAULTS, FOR, LASTING_KINDS, LATER, SYNC
 DURATIONS = (FOR, DOWN, LATER)
 
 
-def describe_default_durations(tables: Iterable[Mapping[str, Any]]) -> tuple[str, ...]:
-    """Return a line for each kind of fault that has a duration, and a valid table without one.
+def describe_default_durations(tables: Iterable[Any]) -> tuple[str, ...]:
+    """Return a line for each kind of fault that has a duration, and a table without one.
 
     >>> describe_default_durations([{"kind": "delay", "learner": 2}, {"kind": "kill", "learner": 1, "down_s": 3}])
     ('the fault delay without for_s ends after 3 s; with for_s = 0 it lasts until healed',)
     """
     lines = []
     for table in tables:
-        kind = word_of(table["kind"], tuple(FAULTS))
+        kind = word_of(str(table.get("kind")), tuple(FAULTS)) if isinstance(table, Mapping) else None
+        if kind not in FAULTS:  # whoever makes the faults refuses it
+            continue
         duration = next((parameter for parameter in FAULTS[kind].parameters if parameter in DURATIONS), None)
         if duration is None or any(parameter.key in table for parameter in DURATIONS):
             continue

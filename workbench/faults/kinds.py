@@ -106,7 +106,8 @@ FAULTS = {
     "lose_up": FaultKind("the next `count` messages to the syncer are lost", "link", (COUNT,), loses=(TO_SYNCER,)),
     "lose_down": FaultKind("the next `count` messages to the learner are lost", "link", (COUNT,), loses=(TO_LEARNER,)),
     "delay": FaultKind(
-        "messages of a learner take `delay_s` longer each way, give or take `jitter_s`, for `for_s` (until healed, if 0)",
+        "messages of a learner take `delay_s` longer each way, give or take `jitter_s`, for `for_s` "
+        "(until healed, if 0)",
         "link",
         (FOR, DELAY, JITTER, SEED),
         common=True,

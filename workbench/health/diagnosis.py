@@ -30,6 +30,7 @@ from workbench.protocol.syncer.guards import POISON
 from workbench.protocol.syncer_status import LongRounds, LostWork
 
 NARROW_LINK = "narrow_link"
+SYNCER_LINK = "syncer_link"
 FAR_LINK = "far_link"
 SLOW_STEPS = "slow_steps"
 MISSED_WINDOW = "missed_window"
@@ -63,7 +64,7 @@ def lost_work(window: MeasuredWindow, values: Mapping[str, Any], params: int) ->
     """
     rows = []
     for learner, work in window.learners.items():
-        is_narrow = _load(window, work, values, params).utilisation > 1
+        is_narrow = _load(window, learner, values, params).utilisation > 1
         if not work.is_steady or (work.merged_share > STARVED_SHARE and not is_narrow):
             continue
         row = diagnose(window, learner, values, params)
@@ -74,15 +75,20 @@ def lost_work(window: MeasuredWindow, values: Mapping[str, Any], params: int) ->
     return rows
 
 
-def _load(window: MeasuredWindow, work: LearnerWork, values: Mapping[str, Any], params: int) -> LinkLoad:
-    link = work.link if has_regular_traffic(values) else work.link._replace(bytes_per_s=math.inf)
+def _load(window: MeasuredWindow, learner: int, values: Mapping[str, Any], params: int) -> LinkLoad:
+    """Return a learner's traffic on its own link, or on an equal share of the syncer's."""
+    link = window.learners[learner].link
+    if not has_regular_traffic(values):
+        link = link._replace(bytes_per_s=math.inf)
+    elif shared := window.find_shared_link(learner):
+        link = link._replace(bytes_per_s=shared.bytes_per_s / len(window.learners), is_upper_bound=False)
     return LinkLoad(values, params, window.step_s, link)
 
 
 def diagnose(window: MeasuredWindow, learner: int, values: Mapping[str, Any], params: int) -> LostWork:
     """Return why a learner loses work, however little, and what would help; see `lost_work` for the arguments."""
     work = window.learners[learner]
-    load = _load(window, work, values, params)
+    load = _load(window, learner, values, params)
     round_trip_steps = work.link.round_trip_s / window.step_s
     slowdown = work.step_s / window.step_s
     cause = _cause(work, load, round_trip_steps, slowdown)
@@ -104,6 +110,11 @@ def diagnose(window: MeasuredWindow, learner: int, values: Mapping[str, Any], pa
         "slowdown": slowdown,
         "settings": changes,
     }
+    if cause == NARROW_LINK and (shared := window.find_shared_link(learner)):
+        row["cause"] = SYNCER_LINK
+        row["bytes_per_s"] = shared.bytes_per_s
+        row["needed_bytes_per_s"] *= len(window.learners)
+        row["is_inferred"] = shared.is_inferred
     return {**row, "has_custom_fold": True} if own_names(values["fold"]) else row
 
 
@@ -184,7 +195,7 @@ def long_rounds(window: MeasuredWindow, values: Mapping[str, Any], params: int, 
     rounds_in_flight = round_steps * fragments / period
     if rounds_in_flight <= min(max(values["overlap"], 1), fragments):  # it was something else, such as a lost quorum
         return None
-    loads = (_load(window, work, values, params) for work in window.learners.values())
+    loads = (_load(window, learner, values, params) for learner in window.learners)
     quorum_load = sorted(loads, key=lambda load: load.utilisation)[: values["quorum"]][-1]
     overlap = math.ceil(HEADROOM * rounds_in_flight)
     # A real syncer merges one fragment at a time, so further rounds in flight would only queue.

@@ -1,24 +1,26 @@
 """Warnings before a run starts, about links whose configured bandwidth is too low for it.
 
-If ``virtual.bandwidth`` or a planned ``bandwidth`` fault for half of the run is too low, the run says so before it
-trains. Real processes without ``machine.min_step_s`` do not know their step time yet, so they print the shortest step
-that the link allows.
+If ``virtual.bandwidth``, ``virtual.syncer_bandwidth`` or a planned ``bandwidth`` fault for half of the run is too low,
+the run says so before it trains. Real processes without ``machine.min_step_s`` do not know their step time yet, so they
+print the shortest step that the link allows.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from workbench.algorithms.codecs import bytes_per_param
 from workbench.config import RunConfig, flatten
 from workbench.config.budgets import horizon_of
+from workbench.config.validate import syncer_bandwidth_in_force
 from workbench.faults.kinds import Fault
 from workbench.health.bandwidth import ADVISED_CODECS, LinkLoad, changes_that_fit, has_regular_traffic, with_codec
 from workbench.health.changes import changes_text
 from workbench.health.diagnosis import STARVED_SHARE
 from workbench.health.links import MeasuredLink
-from workbench.health.text import NOTHING_FITS, HealthNote, bandwidth_text, learners_text, speed_text
+from workbench.health.text import NOTHING_FITS, SYNCERS_LINK, HealthNote, bandwidth_text, learners_text, speed_text
 from workbench.protocol.settings import SECOND
 from workbench.utils.formatting import seconds
 
@@ -26,8 +28,20 @@ STEP_MIN_S = 0.01
 """Duration below which real steps are not expected [s]."""
 
 
+class _LinkLimit(NamedTuple):
+    """A bandwidth that is set, the number of learners that split it, and its name in a sentence."""
+
+    bytes_per_s: float
+    sharers: int = 1
+    name: str = "the link"
+
+    @property
+    def share_bytes_per_s(self) -> float:
+        return self.bytes_per_s / self.sharers
+
+
 def narrow_link_notes(config: RunConfig, params: int, faults: Sequence[Fault], clock: str) -> list[HealthNote]:
-    """Return a note for each bandwidth of ``virtual.bandwidth`` and of the planned faults that is too low.
+    """Return a note for each bandwidth of the settings and of the planned faults that is too low.
 
     ``params`` is the number of the model's parameters, and ``clock`` is ``real`` or ``virtual``.
     """
@@ -39,13 +53,13 @@ def narrow_link_notes(config: RunConfig, params: int, faults: Sequence[Fault], c
     up = bytes_per_param(config.codec) or 0.0
     down = bytes_per_param(config.update_codec) or 0.0
     notes = []
-    for bytes_per_s, learners in _limited_links(config, faults, clock).items():
-        load = LinkLoad(values, params, step_s or 1.0, MeasuredLink(0.0, bytes_per_s, up, down))
+    for limit, learners in _limited_links(config, faults, clock).items():
+        load = LinkLoad(values, params, step_s or 1.0, MeasuredLink(0.0, limit.share_bytes_per_s, up, down))
         if not step_s:
             if load.utilisation * load.step_s >= STEP_MIN_S:
-                notes.append(HealthNote(f"{learners_text(learners)}: {_shortest_step_text(load)}", learners, {}))
+                notes.append(HealthNote(f"{learners_text(learners)}: {_shortest_step_text(load, limit)}", learners, {}))
         elif load.utilisation > 1 or load.exchange_share >= STARVED_SHARE:
-            shortage = bandwidth_text(bytes_per_s, load.needed_bytes_per_s)
+            shortage = bandwidth_text(limit.bytes_per_s, limit.sharers * load.needed_bytes_per_s, link=limit.name)
             problem = f"{learners_text(learners)}: at steps of {seconds(step_s)}, {shortage}"
             changes = changes_that_fit(load)
             notes.append(HealthNote(problem if changes else problem + NOTHING_FITS, learners, changes))
@@ -62,8 +76,8 @@ def _step_s(config: RunConfig, clock: str) -> float:
     return config.virtual.step_s * sorted(factors)[config.quorum - 1]
 
 
-def _limited_links(config: RunConfig, faults: Sequence[Fault], clock: str) -> dict[float, list[int]]:
-    """Return the learners by the lowest bandwidth that their link will have [B/s]."""
+def _limited_links(config: RunConfig, faults: Sequence[Fault], clock: str) -> dict[_LinkLimit, list[int]]:
+    """Return the learners by the limit that will leave them the lowest bandwidth."""
     has_common_limit = clock == "virtual" and config.virtual.bandwidth > 0
     lowest = dict.fromkeys(range(config.learners), config.virtual.bandwidth) if has_common_limit else {}
     half_run_ns = horizon_of(config) * (_step_s(config, clock) or STEP_MIN_S) / 2 * SECOND
@@ -71,16 +85,22 @@ def _limited_links(config: RunConfig, faults: Sequence[Fault], clock: str) -> di
         is_brief = 0 < fault.for_ns < half_run_ns  # then it is an outage, to which nobody would fit the whole run
         if fault.kind == "bandwidth" and not is_brief:
             lowest[fault.learner] = min(fault.bytes_per_s, lowest.get(fault.learner, math.inf))
-    learners: dict[float, list[int]] = {}
-    for learner, bytes_per_s in sorted(lowest.items()):
-        learners.setdefault(bytes_per_s, []).append(learner)
+    limits = {learner: _LinkLimit(bytes_per_s) for learner, bytes_per_s in lowest.items()}
+    if syncer_bytes_per_s := syncer_bandwidth_in_force(flatten(config), clock):
+        shared = _LinkLimit(syncer_bytes_per_s, sharers=config.learners, name=SYNCERS_LINK)
+        for learner in range(config.learners):
+            if shared.share_bytes_per_s < lowest.get(learner, math.inf):
+                limits[learner] = shared
+    learners: dict[_LinkLimit, list[int]] = {}
+    for learner, limit in sorted(limits.items()):
+        learners.setdefault(limit, []).append(learner)
     return learners
 
 
-def _shortest_step_text(load: LinkLoad) -> str:
+def _shortest_step_text(load: LinkLoad, limit: _LinkLimit) -> str:
     """Return the shortest steps with which a link keeps up, as it is and with the strongest codec that is advised."""
     shortest = seconds(load.utilisation * load.step_s)
-    text = f"the link carries {speed_text(load.link.bytes_per_s)}, which is too little for steps below {shortest}"
+    text = f"{limit.name} carries {speed_text(limit.bytes_per_s)}, which is too little for steps below {shortest}"
     if changes := with_codec(load, ADVISED_CODECS[-1]):
         text += f", or below {seconds(load.under(changes).utilisation * load.step_s)} with {changes_text(changes)}"
     return text

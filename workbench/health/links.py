@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import NamedTuple
@@ -18,6 +19,19 @@ STUCK_FACTOR = 4
 ARRIVALS = (Kind.FRAGMENT_ARRIVED, Kind.FRAGMENT_BUFFERED, Kind.FRAGMENT_DROPPED)
 
 
+class Passage(NamedTuple):
+    """The time in which a payload was on a link, on the syncer's clock [ns]."""
+
+    began_ns: float
+    ended_ns: float
+    nbytes: int
+    is_noticeable: bool  # whether that is too long for an error of measurement
+
+    @property
+    def bytes_per_s(self) -> float:
+        return self.nbytes * SECOND / (self.ended_ns - self.began_ns) if self.is_noticeable else math.inf
+
+
 class MeasuredLink(NamedTuple):
     """A link, and the size of what it has carried."""
 
@@ -26,6 +40,8 @@ class MeasuredLink(NamedTuple):
     up_bytes_per_param: float  # of the smallest payload, like the next; 4 without any
     down_bytes_per_param: float
     is_upper_bound: bool = False  # whether no payload got through in time, so that the bandwidth may be lower
+    uploads: Sequence[Passage] = ()
+    downloads: Sequence[Passage] = ()
 
 
 class _Transfer(NamedTuple):
@@ -33,6 +49,24 @@ class _Transfer(NamedTuple):
     arrived_ns: int
     nbytes: int
     params: int
+
+
+class _ExcessDelays(NamedTuple):
+    """Delays of small messages beyond the least of a window, as (time of sending, excess) [ns].
+
+    Latency may rise, fall or jitter within a window. Without this, the difference would count as time for bytes.
+    """
+
+    pulls: list[tuple[int, float]]
+    reports: list[tuple[int, float]]  # lower bounds
+
+    def around_ns(self, time_ns: int) -> float:
+        return max(_largest_around(samples, time_ns) for samples in self)
+
+    def usual_ns(self) -> float:
+        """Return the upper quartile: a learner that becomes far loses its work while it yields few samples."""
+        quartiles = (_upper_quartile([excess_ns for _, excess_ns in samples]) for samples in self if samples)
+        return max([0.0, *quartiles])
 
 
 class LinkMeter:
@@ -43,8 +77,9 @@ class LinkMeter:
         self._pulls: dict[tuple[int, int], Record] = {}  # by fragment and round
         self._captures: dict[tuple[int, int], Record] = {}  # by fragment and round
         self._updates: dict[tuple[int, int], Record] = {}  # by fragment and version
-        self._pull_delays_ns: list[int] = []
+        self._pull_delays_ns: list[tuple[int, int]] = []  # time of sending, and delay
         self._report_delays_ns: list[tuple[int, int]] = []  # lower and upper bound
+        self._report_times_ns: list[int] = []  # of sending these
         self._uploads: list[_Transfer] = []
         self._downloads: list[_Transfer] = []
 
@@ -57,7 +92,8 @@ class LinkMeter:
         elif record.kind == Kind.FRAGMENT_CAPTURED:
             self._captures[exchange] = record
             if pull := self._pulls.pop(exchange, None):
-                self._pull_delays_ns.append(record.time_ns - record.detail.get("deferred_ns", 0) - pull.time_ns)
+                arrived_ns = record.time_ns - record.detail.get("deferred_ns", 0)
+                self._pull_delays_ns.append((pull.time_ns, arrived_ns - pull.time_ns))
         elif record.kind in ARRIVALS and (capture := self._captures.pop(exchange, None)):
             self._uploads.append(self._transfer(capture, record, capture.detail.get("bytes", 0)))
         elif record.kind == Kind.UPDATE_SENT:
@@ -68,6 +104,7 @@ class LinkMeter:
     def note_report(self, step: Record, after_ns: int, before_ns: int) -> None:
         """Note that the record of a step reached the syncer between two times of the syncer's clock."""
         self._report_delays_ns.append((after_ns - step.time_ns, before_ns - step.time_ns))
+        self._report_times_ns.append(step.time_ns)
 
     def _transfer(self, sent: Record, arrived: Record, nbytes: int) -> _Transfer:
         return _Transfer(sent.time_ns, arrived.time_ns, nbytes, self._sizes[sent.fragment])
@@ -78,26 +115,41 @@ class LinkMeter:
         An update that has arrived waits at most ``fold_wait_ns`` for its fold.
         """
         down_ns, up_ns = self._delays_ns()
-        round_trip_s = max(down_ns + up_ns, 0) / SECOND
+        excess = self._measure_excess(down_ns, up_ns)
+        round_trip_ns = max(down_ns + up_ns, 0) + 2 * excess.usual_ns()
+        round_trip_s = round_trip_ns / SECOND
         if not (self._uploads or self._downloads):
             # The syncer sends an update as soon as the one before has left, so a long gap is a single transfer.
             sent_at = [span_ns[0], *(update.time_ns for update in self._updates.values()), span_ns[1]]
             gap_ns = max(later - earlier for earlier, later in pairwise(sent_at))
-            is_stuck = len(self._updates) <= 1 and gap_ns > STUCK_FACTOR * (down_ns + up_ns + fold_wait_ns)
+            is_stuck = len(self._updates) <= 1 and gap_ns > STUCK_FACTOR * (round_trip_ns + fold_wait_ns)
             if is_stuck:
                 return MeasuredLink(round_trip_s, 4 * max(self._sizes) * SECOND / gap_ns, 4.0, 4.0, is_upper_bound=True)
+        sent_up = [sent._replace(sent_ns=sent.sent_ns + int(up_ns)) for sent in self._uploads]
+        sent_down = [sent._replace(arrived_ns=sent.arrived_ns - int(down_ns)) for sent in self._downloads]
+        uploads = _time_passages(sent_up, excess, wait_ns=0)
+        downloads = _time_passages(sent_down, excess, fold_wait_ns)
         return MeasuredLink(
             round_trip_s=round_trip_s,
-            bytes_per_s=min(_bandwidth(self._uploads, up_ns, 0), _bandwidth(self._downloads, down_ns, fold_wait_ns)),
+            bytes_per_s=min(_find_bandwidth(uploads), _find_bandwidth(downloads)),
             up_bytes_per_param=min((sent.nbytes / sent.params for sent in self._uploads), default=4.0),
             down_bytes_per_param=min((sent.nbytes / sent.params for sent in self._downloads), default=4.0),
+            uploads=uploads,
+            downloads=downloads,
+        )
+
+    def _measure_excess(self, down_ns: float, up_ns: float) -> _ExcessDelays:
+        reports = zip(self._report_times_ns, self._report_delays_ns, strict=True)
+        return _ExcessDelays(
+            pulls=sorted((sent_ns, delay_ns - down_ns) for sent_ns, delay_ns in self._pull_delays_ns),
+            reports=sorted((sent_ns + int(up_ns), least_ns - up_ns) for sent_ns, (least_ns, _) in reports),
         )
 
     def _delays_ns(self) -> tuple[float, float]:
-        """Return the delay of a small message to the learner and from it; both include the offset of the clocks."""
+        """Return the least delay of a small message to the learner and from it; both include the clocks' offset."""
         lower_bounds, upper_bounds = zip(*self._report_delays_ns or [(0, 0)], strict=True)
         surely_ns = min(max(*lower_bounds, 0), *upper_bounds)  # for a learner that no round pulls
-        down_ns = min(self._pull_delays_ns, default=surely_ns)
+        down_ns = min((delay_ns for _, delay_ns in self._pull_delays_ns), default=surely_ns)
         # The directions count as equally long, as far as the order of the journal allows: clocks drift apart.
         return down_ns, min(max(down_ns, _upper_quartile(lower_bounds)), *upper_bounds)
 
@@ -106,17 +158,31 @@ def _upper_quartile(values: Sequence[float]) -> float:
     return sorted(values)[3 * len(values) // 4]
 
 
-def _bandwidth(transfers: Sequence[_Transfer], delay_ns: float, wait_ns: float) -> float:
-    """Return the bandwidth [B/s] that transfers show whose arrival was noted up to ``wait_ns`` late."""
-    rates = []
-    previous_ns = NEVER
+def _time_passages(transfers: Sequence[_Transfer], excess: _ExcessDelays, wait_ns: float) -> list[Passage]:
+    """Return the passages of transfers without their least delay; arrivals were noted up to ``wait_ns`` late."""
+    passages = []
+    previous_ns: float = NEVER
     for transfer in transfers:
         # A payload has the link once it is sent and the one before it has left.
-        began_ns = transfer.sent_ns + delay_ns
+        began_ns = transfer.sent_ns + excess.around_ns(transfer.sent_ns)
         shortest_ns = transfer.arrived_ns - max(began_ns + wait_ns, previous_ns)
-        expected_ns = transfer.arrived_ns - max(began_ns + wait_ns / 2, previous_ns)
+        passage = Passage(
+            began_ns=min(max(began_ns + wait_ns / 2, previous_ns), transfer.arrived_ns),
+            ended_ns=transfer.arrived_ns,
+            nbytes=transfer.nbytes,
+            is_noticeable=transfer.nbytes > 0 and shortest_ns >= max(TRANSFER_MIN_NS, wait_ns),
+        )
+        passages.append(passage)
         previous_ns = transfer.arrived_ns
-        is_noticeable = transfer.nbytes > 0 and shortest_ns >= max(TRANSFER_MIN_NS, wait_ns)
-        rates.append(transfer.nbytes * SECOND / expected_ns if is_noticeable else math.inf)
+    return passages
+
+
+def _find_bandwidth(passages: Sequence[Passage]) -> float:
     # Whatever else delays a payload makes the link look slower, so the faster samples are closer to the truth.
-    return _upper_quartile(rates or [math.inf])
+    return _upper_quartile([passage.bytes_per_s for passage in passages] or [math.inf])
+
+
+def _largest_around(samples: Sequence[tuple[int, float]], time_ns: float) -> float:
+    """Return the larger of the two values before and after a time, at least 0; ``samples`` are sorted (time, value)."""
+    after = bisect_left(samples, (time_ns,))
+    return max([0.0, *(value for _, value in samples[max(after - 1, 0) : after + 1])])

@@ -12,6 +12,7 @@ from workbench.config import RunConfig, flatten
 from workbench.config.budgets import merges_in_period
 from workbench.health import diagnosis
 from workbench.health.changes import changes_text
+from workbench.health.injected_limits import FAULT_RECORDS, InjectedLimits
 from workbench.health.window import TIMING_KEYS, WINDOW_INTERVALS, WINDOW_INTERVALS_MIN, WINDOW_KINDS, measure
 from workbench.protocol.records import Kind, Record, learner_of
 from workbench.protocol.settings import values_in_force
@@ -34,6 +35,7 @@ class HealthMonitor:
         self._merges_per_interval = math.ceil(merges_in_period(vars(config)))
         self._rejoins = Counter[int]()  # since each learner's last fold
         self._has_measured = False
+        self._limits = InjectedLimits()
         self._restart()
 
     def _restart(self) -> None:
@@ -50,6 +52,8 @@ class HealthMonitor:
         for record in records:
             if record.kind in WINDOW_KINDS:
                 self._append(record)
+            elif record.kind in FAULT_RECORDS:
+                self._limits.note(record)
             elif record.kind == Kind.ROUNDS_BEGAN or not TIMING_KEYS.isdisjoint(_changed_keys(record)):
                 self._restart()
 
@@ -90,7 +94,7 @@ class HealthMonitor:
 
     def _diagnose(self, state: SyncerState) -> None:
         values = values_in_force(self._config, state.book)
-        window = measure(list(chain(*self._intervals)), self._sizes, values)
+        window = measure(list(chain(*self._intervals)), self._sizes, values, self._limits)
         if window is None:
             return
         self._lost_work = diagnosis.lost_work(window, values, sum(self._sizes))

@@ -23,6 +23,7 @@ CAUSE_TEXTS = {
     diagnosis.INTERRUPTED: "the connection or the steps keep being interrupted",
     diagnosis.UNKNOWN: "contributions miss their merges; workbench inspect RUN participation has the reasons",
 }
+SYNCERS_LINK = "the syncer's link"
 NOTHING_FITS = "; no codec or sync interval that suits this run closes the gap"
 
 
@@ -53,18 +54,23 @@ def speed_text(bytes_per_s: float) -> str:
     return f"{plain(float(f'{bytes_per_s / scale:.3g}'))} {unit}"
 
 
-def bandwidth_text(bytes_per_s: float, needed_bytes_per_s: float, is_upper_bound: bool = False) -> str:
+def bandwidth_text(
+    bytes_per_s: float, needed_bytes_per_s: float, is_upper_bound: bool = False, link: str = "the link"
+) -> str:
     """Return what a link carries, and what the run needs."""
     has = f"at most {speed_text(bytes_per_s)}" if is_upper_bound else speed_text(bytes_per_s)
     needs = speed_text(needed_bytes_per_s)
     if needed_bytes_per_s > bytes_per_s:
-        return f"the link carries {has}, but the run needs {needs}"
-    return f"the link carries {has} and the run needs {needs}, so a fragment is on its way for too long"
+        return f"{link} carries {has}, but the run needs {needs}"
+    return f"{link} carries {has} and the run needs {needs}, so a fragment is on its way for too long"
 
 
 def _cause_text(row: LostWork) -> str:
-    if row["cause"] == diagnosis.NARROW_LINK:
-        shortage = bandwidth_text(row["bytes_per_s"] or 0.0, row["needed_bytes_per_s"], row["is_upper_bound"])
+    if row["cause"] in (diagnosis.NARROW_LINK, diagnosis.SYNCER_LINK):
+        link = SYNCERS_LINK if row["cause"] == diagnosis.SYNCER_LINK else "the link"
+        shortage = bandwidth_text(row["bytes_per_s"] or 0.0, row["needed_bytes_per_s"], row["is_upper_bound"], link)
+        if row.get("is_inferred"):
+            shortage += " (unless every learner's own link is narrow)"
         return shortage if row["settings"] else shortage + NOTHING_FITS
     return CAUSE_TEXTS[row["cause"]].format_map(row)
 

@@ -8,6 +8,8 @@ from itertools import pairwise
 from statistics import fmean, median
 from typing import Any, NamedTuple
 
+from workbench.health.bottleneck import SyncerBottleneck, find_syncer_bottleneck
+from workbench.health.injected_limits import InjectedLimits
 from workbench.health.links import ARRIVALS, LinkMeter, MeasuredLink
 from workbench.protocol.records import FIRST_LEARNER, NEVER, SYNCER, Kind, Record, keeps_steps, learner_of
 from workbench.protocol.settings import POLICY_KEYS, SECOND
@@ -60,6 +62,11 @@ class MeasuredWindow(NamedTuple):
     interval_steps: float  # of that learner between two merges of a fragment
     round_s: float  # from the quorum to the merged version, median
     merge_s: float  # for which a merge kept the syncer from the next one, mean
+    syncer_link: SyncerBottleneck | None = None
+
+    def find_shared_link(self, learner: int) -> SyncerBottleneck | None:
+        """Return the syncer's link if that, and not its own, set the speed of a learner's transfers."""
+        return self.syncer_link if self.syncer_link and learner in self.syncer_link.learners else None
 
 
 class _LearnerMeter:
@@ -123,7 +130,9 @@ class _LearnerMeter:
         )
 
 
-def measure(records: Sequence[Record], sizes: Sequence[int], values: Mapping[str, Any]) -> MeasuredWindow | None:
+def measure(
+    records: Sequence[Record], sizes: Sequence[int], values: Mapping[str, Any], limits: InjectedLimits
+) -> MeasuredWindow | None:
     """Measure a window; None if it has no step or fewer than two merges.
 
     Parameters
@@ -134,6 +143,8 @@ def measure(records: Sequence[Record], sizes: Sequence[int], values: Mapping[str
         Parameters of each fragment.
     values : mapping
         Settings in force, by dotted key.
+    limits : InjectedLimits
+        The run's ``bandwidth`` faults, at least up to the end of the window.
     """
     merges = [record for record in records if record.kind == Kind.MERGED]
     meters = {learner: meter for learner, meter in sorted(_meters(records, sizes).items()) if meter.steps}
@@ -154,12 +165,14 @@ def measure(records: Sequence[Record], sizes: Sequence[int], values: Mapping[str
         merge.time_ns - max(merge.detail["pull_ns"], previous_ns)
         for merge, previous_ns in zip(merges, previous_ends_ns, strict=True)
     ]
+    links = {learner: work.link for learner, work in learners.items()}
     return MeasuredWindow(
         learners=learners,
         step_s=learners[pacer].step_s,
         interval_steps=pacer_steps * len(sizes) / (len(merges) - 1),
         round_s=median(merge.time_ns - merge.detail["quorum_ns"] for merge in merges) / SECOND,
         merge_s=fmean(merge_times_ns) / SECOND,
+        syncer_link=find_syncer_bottleneck(links, values, limits.between(*span_ns)),
     )
 
 

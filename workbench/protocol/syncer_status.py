@@ -43,6 +43,9 @@ class LostWork(TypedDict):
     round_trip_steps: NotRequired[float]  # round-trip time of its link [steps]
     slowdown: NotRequired[float]  # duration of its own step [steps]
 
+    # with ``syncer_link``, whose two speeds are for all learners together: whether only times show that it is shared
+    is_inferred: NotRequired[bool]
+
     first_s: NotRequired[float]  # on a tape: start of the first window with this cause, from the start of training
     last_s: NotRequired[float]  # on a tape: end of the last such window
 

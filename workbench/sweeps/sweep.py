@@ -38,8 +38,8 @@ from workbench.config.script_trust import require_trusted, trust_command
 from workbench.config.validate import idle_in_all
 from workbench.datasets.prepare import data_warnings
 from workbench.errors import ConfigError
-from workbench.protocol.divergence import DIVERGED
 from workbench.faults.default_durations import describe_default_durations
+from workbench.protocol.divergence import DIVERGED
 from workbench.sweeps.arms import ArmsSpec, chosen_arms, split_conditions
 from workbench.sweeps.conditions import ignores_transfer_steps
 from workbench.sweeps.dispatch import train_runs

@@ -69,7 +69,7 @@ OF_WHAT_IFS = {
     "the final learning rate.",
     "assumed_learner": "A learner that is added, or was never measured, gets the speed and link of the median learner.",
     "assumed_bandwidth": "A transfer of a new size may be off by 5 % of a step at the estimated bandwidth. If no "
-    "fragment was measured, there is no limit.",
+    "fragment was measured, there is no limit. A real link of the syncer counts as the learners' own links.",
     "assumed_packet_loss": "The parent has `virtual.packet_loss`. Other messages are lost, at the same rate.",
     "assumed_no_later_faults": "The answer outlasts a parent whose plan had faults left. Those faults do not come.",
     "assumed_step_time": "A real process takes time in proportion to a step's sequences, except under `shrink`.",

@@ -12,7 +12,7 @@ from workbench.config.combinations import ALWAYS, FIXED, STAR
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
-from workbench.protocol.messages import Fragment, PeerState, StateCopy, Update
+from workbench.protocol.messages import BULK, Fragment, PeerState, StateCopy, Update
 from workbench.protocol.records import AUTOSAVE, Record
 from workbench.protocol.syncer.late_contributions import payload_handles
 from workbench.supervisor.events import ProcessEnded, ProcessHealthy, exit_code
@@ -213,9 +213,12 @@ CONTROL_BYTES = 256
 def send_up(world: World, action: act.Send) -> None:
     """Send a learner's message to the syncer."""
     message: Any = action.message
+    nbytes = _bytes_up(world, message)
+    if world.syncer_links and action.channel == BULK:
+        world.syncer_links[TO_SYNCER].send(action.connection, message, nbytes)
+        return
     if type(message) is StateCopy and send_in_background(world, action.connection, message, arrive_up):
         return
-    nbytes = _bytes_up(world, message)
     at = world.network.delivery_at(world.now, action.connection, TO_SYNCER, action.channel, nbytes, message)
     if at >= 0:
         world.at(at, arrive_up, (world, action.connection, message))
@@ -257,8 +260,11 @@ def send_down(world: World, process: VirtualSyncer, action: act.Send) -> None:
         nbytes, background_bytes = message.link_bytes or (nbytes, 0)
     elif type(message) is PeerState:
         message.handle, nbytes = world.arithmetic.share(message.handle), message.nbytes
-        if send_in_background(world, action.connection, message, arrive_down):
-            return
+    if world.syncer_links and action.channel == BULK:
+        world.syncer_links[TO_LEARNER].send(action.connection, message, nbytes)
+        return
+    if type(message) is PeerState and send_in_background(world, action.connection, message, arrive_down):
+        return
     at = world.network.delivery_at(world.now, action.connection, TO_LEARNER, action.channel, nbytes, message)
     if at >= 0:
         world.at(at, arrive_down, (world, action.connection, message))

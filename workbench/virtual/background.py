@@ -20,12 +20,18 @@ Arrival = Callable[["World", int, Any], None]
 """Function that delivers a message on a connection."""
 
 
+def goes_in_background(world: World, message: StateCopy | PeerState) -> bool:
+    """Return whether the run's rules let other messages pass a state."""
+    flags = world.syncer.machine.state.flags
+    is_checkpoint = isinstance(message, StateCopy) and message.snapshot
+    return flags.checkpoint_in_background if is_checkpoint else flags.states_in_background
+
+
 def send_in_background(world: World, number: int, message: StateCopy | PeerState, arrive: Arrival) -> bool:
     """Send a state on connection ``number``; return False if it travels like any other message."""
     network, connection = world.network, world.network.connections.get(number)
-    flags = world.syncer.machine.state.flags
     is_checkpoint = isinstance(message, StateCopy) and message.snapshot
-    if connection is None or not (flags.checkpoint_in_background if is_checkpoint else flags.states_in_background):
+    if connection is None or not goes_in_background(world, message):
         return False
     direction = TO_SYNCER if isinstance(message, StateCopy) else TO_LEARNER
     bandwidth = network.bytes_per_s(connection, BULK, direction)
@@ -48,6 +54,9 @@ def send_in_background(world: World, number: int, message: StateCopy | PeerState
 
 def cancel_state(world: World, order: CancelState, direction: int) -> None:
     """Take a peer's state off its link."""
+    if world.syncer_links:
+        world.syncer_links[direction].cancel_state(order)
+        return
     connection = world.network.connections.get(order.connection)
     if connection is None:
         return
@@ -121,7 +130,7 @@ def _report_while_busy(world: World, connection: VirtualConnection, direction: i
         connection.is_reporting[direction] = False
         return
     world.at(world.now + world.fixed.flow_report_ns, _report_while_busy, (world, connection, direction))
-    _report(world, connection, direction, lane.is_sending_state)
+    report_bytes(world, connection, direction, lane.is_sending_state)
 
 
 def report_until(world: World, number: int, direction: int, arrives_at: int, is_state: bool) -> None:
@@ -129,10 +138,10 @@ def report_until(world: World, number: int, direction: int, arrives_at: int, is_
     connection, interval_ns = world.network.connections.get(number), world.fixed.flow_report_ns
     if connection is not None and world.syncer.machine.state.flags.waits_while_bytes_flow:
         for at in range(world.now + interval_ns, arrives_at, interval_ns):
-            world.at(at, _report, (world, connection, direction, is_state))
+            world.at(at, report_bytes, (world, connection, direction, is_state))
 
 
-def _report(world: World, connection: VirtualConnection, direction: int, is_state: bool) -> None:
+def report_bytes(world: World, connection: VirtualConnection, direction: int, is_state: bool) -> None:
     if not connection.open or world.network.acting.is_cut(connection.learner, direction):
         return
     event = ev.BytesArrived(connection.number, connection.learner, is_state)

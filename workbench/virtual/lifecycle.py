@@ -168,6 +168,7 @@ def lose_everything(world: World) -> None:
         or (event[2] == world.dispatch and isinstance(event[3][0], PLANNED))
     ]
     heapify(world.heap)
+    world.syncer_links = world.make_syncer_links()
     world.inputs = []
 
 

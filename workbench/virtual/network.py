@@ -34,6 +34,11 @@ class VirtualConnection:
     lanes: list[BackgroundLane] = field(default_factory=lambda: [BackgroundLane(), BackgroundLane()])
     is_reporting: list[bool] = field(default_factory=lambda: [False, False])  # whether reports of bytes are scheduled
 
+    def keep_order(self, direction: int, channel: int, earliest_ns: int) -> int:
+        """Return when a channel's next message arrives [ns], which is not before the previous one."""
+        self.last_at[direction][channel] = max(earliest_ns, self.last_at[direction][channel])
+        return self.last_at[direction][channel]
+
 
 def sending_ns(nbytes: int, bytes_per_s: float) -> int:
     """Return the time for which a message occupies a channel; a bandwidth of 0 has no limit."""
@@ -67,23 +72,27 @@ class Network:
 
     def delivery_at(self, now: int, number: int, direction: int, channel: int, nbytes: int, message: Any = None) -> int:
         """Return when a message sent now arrives [ns]; -1 if it is lost."""
+        delay_ns = self.draw_delay_ns(number, direction, message)
+        if delay_ns is None:
+            return -1
+        connection = self.connections[number]
+        left_at = self.occupy(now, connection, direction, channel, nbytes)
+        return connection.keep_order(direction, channel, max(now, left_at + delay_ns))
+
+    def draw_delay_ns(self, number: int, direction: int, message: Any) -> int | None:
+        """Return the time from the last byte of the next message to its arrival [ns]; None if it is lost."""
         connection = self.connections.get(number)
         if connection is None or not connection.open:
-            return -1
+            return None
         learner = connection.learner
         if self.acting.is_cut(learner, direction):
-            return -1
+            return None
         self.count += 1
         if self.acting.takes(learner, direction):
-            return -1
+            return None
         if self.loss > 0.0 and rng.uniform(self.seed, _LOSSES, self.count) < self.loss:
-            return -1
-        start = self.occupy(now, connection, direction, channel, nbytes)
-        delay = self.times.message_ns(learner, direction, message, self.count)
-        delay += self.acting.added_ns(learner, direction)
-        at = max(now, start + delay, connection.last_at[direction][channel])
-        connection.last_at[direction][channel] = at
-        return at
+            return None
+        return self.times.message_ns(learner, direction, message, self.count) + self.acting.added_ns(learner, direction)
 
     def occupy(self, now: int, connection: VirtualConnection, direction: int, channel: int, nbytes: int) -> int:
         """Queue bytes on a channel; return when the last of them leaves [ns]."""

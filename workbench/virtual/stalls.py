@@ -54,7 +54,8 @@ class StallDetector:
         virtual = config.virtual
         step_ns = max((process.step_end - process.step_start for process in world.learners.values()), default=0)
         faults = [acting.fault for learner in world.learners for acting in world.supervisor.injector.acting.of(learner)]
-        bandwidths = [virtual.bandwidth, *(fault.bytes_per_s for fault in faults)]
+        syncer_share = virtual.syncer_bandwidth / max(len(world.learners), 1)
+        bandwidths = [virtual.bandwidth, syncer_share, *(fault.bytes_per_s for fault in faults)]
         transfer_s = max((self._model_bytes / bandwidth for bandwidth in bandwidths if bandwidth), default=0.0)
         delay_s = virtual.delay_s + max((fault.delay_ns for fault in faults), default=0) / SECOND
         delay_s += max(virtual.far_s, default=0.0)

@@ -13,9 +13,10 @@ from typing import Any, Protocol, Unpack
 import msgspec
 
 from workbench.algorithms.rng import sub_seed
-from workbench.config import RunConfig
+from workbench.config import RunConfig, flatten
+from workbench.config.validate import syncer_bandwidth_in_force
 from workbench.faults.active import ActiveFaults, Corruptions
-from workbench.faults.kinds import NO_FAULTS, FaultPlan
+from workbench.faults.kinds import NO_FAULTS, TO_LEARNER, TO_SYNCER, FaultPlan
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.details import Detail
@@ -29,12 +30,13 @@ from workbench.protocol.syncer.state import RoundState, SyncerState
 from workbench.supervisor import events as supervisor_events
 from workbench.supervisor.machine import Supervisor
 from workbench.tape.checkpoints.history import RunHistory
-from workbench.virtual.actions import do_for_learner, do_for_syncer
+from workbench.virtual.actions import arrive_down, arrive_up, do_for_learner, do_for_syncer
 from workbench.virtual.backend import Backend
 from workbench.virtual.lifecycle import carry_out, refuses, start_syncer
 from workbench.virtual.network import Durations, Network, modelled_times
 from workbench.virtual.opt_state_saver import OptStateSaver
 from workbench.virtual.processes import EvaluationHistory, VirtualLearner, VirtualProcess, VirtualSyncer
+from workbench.virtual.syncer_link import SyncerLink
 
 REPORT_NS = 1_000_000
 REMOVE_LIMIT_NS = 2_000_000_000
@@ -88,6 +90,7 @@ class World:
         self.times: Durations = durations or modelled
         link = modelled.config
         self.network = Network(self.times, link.loss, link.bandwidth, sub_seed(config.seed, "virtual", "network"))
+        self.syncer_links = self.make_syncer_links()
         self.now = max((record.time_ns for record in history), default=earlier.time_ns if earlier else 0)
         self.earlier_recovery = earlier.syncer if earlier else None  # of the journal before ``records``
         self.order = 0
@@ -123,6 +126,16 @@ class World:
         self._encode = msgspec.msgpack.Encoder().encode
         if not history and earlier is None:
             self._begin()
+
+    def make_syncer_links(self) -> dict[int, SyncerLink]:
+        """Return the syncer's link by direction, with nothing on it; empty if it has no limit."""
+        bytes_per_s = syncer_bandwidth_in_force(flatten(self.config))
+        if not bytes_per_s:
+            return {}
+        return {
+            TO_SYNCER: SyncerLink(self, TO_SYNCER, bytes_per_s, arrive_up),
+            TO_LEARNER: SyncerLink(self, TO_LEARNER, bytes_per_s, arrive_down),
+        }
 
     def _begin(self) -> None:
         """Start every process of a new run."""

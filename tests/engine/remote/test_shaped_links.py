@@ -31,7 +31,7 @@ def narrowed(namespaces, bytes_per_s):
     here, there = (["ip", "netns", "exec", name] for name in namespaces)
     shape = ("root", "tbf", "rate", f"{bytes_per_s}bps", "burst", "8kb", "latency", "200ms")
     for within in (here, there):
-        subprocess.run([*within, "tc", "qdisc", "add", "dev", "cable", *shape], check=True)
+        subprocess.run([*within, "tc", "qdisc", "replace", "dev", "cable", *shape], check=True)
     return here, there
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -29,7 +30,13 @@ def ip(*words: str) -> None:
 
 @pytest.fixture
 def hosts(real_processes: None) -> Iterator[tuple[str, str]]:
-    """Names of two network namespaces with a cable between them."""
+    with connected_hosts() as names:
+        yield names
+
+
+@contextmanager
+def connected_hosts() -> Iterator[tuple[str, str]]:
+    """Yield the names of two network namespaces with a cable between them."""
     near, far = (f"wb-{os.getpid()}-{side}" for side in ("near", "far"))
     try:
         for name in (near, far):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -11,6 +12,7 @@ import numpy as np
 from workbench.analysis.tables import Array, Tables, once
 from workbench.config import flatten
 from workbench.config.budgets import merges_in_period
+from workbench.health.injected_limits import BANDWIDTH, FAULT_RECORDS, InjectedLimits
 from workbench.health.window import (
     TIMING_KEYS,
     WINDOW_INTERVALS,
@@ -109,7 +111,17 @@ def sampled_spans(tables: Tables) -> list[MergeSpan]:
 @once
 def window_of(tables: Tables, span: MergeSpan) -> MeasuredWindow | None:
     """Return the measurements of a window; None if it is too short for any."""
-    return measure(_records(tables, span), tables.sizes, values_at(tables, span.start))
+    return measure(_records(tables, span), tables.sizes, values_at(tables, span.start), _read_limits(tables))
+
+
+@once
+def _read_limits(tables: Tables) -> InjectedLimits:
+    events = tables.events.of(*FAULT_RECORDS)
+    events = events[tables.events["reason"][events] == BANDWIDTH]
+    limits = InjectedLimits()
+    for record in _make_records(tables, events, tables.details.of(events)):
+        limits.note(record)
+    return limits
 
 
 def _records(tables: Tables, span: MergeSpan) -> list[Record]:
@@ -117,8 +129,7 @@ def _records(tables: Tables, span: MergeSpan) -> list[Record]:
     merges = tables["merges"]
     first, last = merges["event"][[span.start, span.stop - 1]].tolist()
     events = tables.events.of(*WINDOW_KINDS, start=first, stop=last + 1)
-    columns = {name: tables.events[name][events] for name in _COLUMNS}
-    has_details = np.isin(columns["kind"], (Kind.FRAGMENT_CAPTURED, Kind.UPDATE_SENT, Kind.GRACE_ENDED))
+    has_details = np.isin(tables.events["kind"][events], (Kind.FRAGMENT_CAPTURED, Kind.UPDATE_SENT, Kind.GRACE_ENDED))
     details: dict[int, Any] = dict(tables.details.of(events[has_details]))
     for name, key in (("steps", "start_ns"), ("folds", "reference")):
         table = tables[name]
@@ -131,7 +142,11 @@ def _records(tables: Tables, span: MergeSpan) -> list[Record]:
             "quorum_ns": int(merges["quorum_ns"][merge]),
             "pull_ns": int(merges["pull_ns"][merge]),
         }
-    fields = zip(events.tolist(), *(column.tolist() for column in columns.values()), strict=True)
+    return _make_records(tables, events, details)
+
+
+def _make_records(tables: Tables, events: Array, details: Mapping[int, Any]) -> list[Record]:
+    fields = zip(events.tolist(), *(tables.events[name][events].tolist() for name in _COLUMNS), strict=True)
     return [
         Record(incarnation=0, seq=0, detail=details.get(event, {}), **dict(zip(_COLUMNS, row, strict=True)))
         for event, *row in fields

@@ -213,6 +213,7 @@ class SyncerProcess:
         )
         self.telemetry = TelemetrySender(runtime, history.events)
         self.health = HealthMonitor(self.config, self.sizes, "real")
+        self.health.note(history.faults.lasting)
         self.driver.on_journalled = self._note_journalled
         for table in arguments["acting"]:
             self.driver.links.take(table)

@@ -10,6 +10,7 @@ from workbench.config.aliases import documented_key
 from workbench.config.budgets import horizon_of
 from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.combinations import FIXED
+from workbench.config.validate import SYNCER_BANDWIDTH
 from workbench.faults.kinds import ENDING_KINDS, Fault
 from workbench.protocol.settings import SECOND
 from workbench.replay.what_if.changes import Changes, ChildFaults
@@ -57,6 +58,7 @@ def assumptions(
         caveats += _chance(measured, parent_config, time_s)
         if measured.is_real:
             caveats += _real_processes(measured, changes, faults)
+            caveats += _syncer_link(measured, parent_config, changes)
     return tuple(caveats)
 
 
@@ -106,13 +108,32 @@ def _bandwidth(measured: MeasuredRun, parent: RunConfig, changes: Changes, fault
         for link in links.values()
     )
     doubt_ns = max(doubts_ns, default=0.0)
-    steps_ns = [duration for epoch in measured.by_epoch for duration in epoch.tables["step"].values()]
-    if doubt_ns > NOTICEABLE * median(steps_ns or [0]):
+    if _is_noticeable(doubt_ns, measured):
         yield Caveat(
             "assumed_bandwidth",
             "what a fragment took beyond a small message is assumed to follow its bytes; at the new size a transfer "
             f"may be off by {doubt_ns / SECOND:.2g} s",
         )
+
+
+def _syncer_link(measured: MeasuredRun, parent: RunConfig, changes: Changes) -> Iterator[Caveat]:
+    """Yield a caveat if the time of real transfers cannot be divided between the syncer's link and the learners'."""
+    if parent.virtual.syncer_bandwidth:
+        yield Caveat("assumed_bandwidth", f"{SYNCER_BANDWIDTH} hides the learners' real links; ask the original run")
+    elif SYNCER_BANDWIDTH in changes.values:
+        links = (link for epoch in measured.by_epoch for link in epoch.links.values())
+        transfer_ns = max((link.sending_ns(measured.model_bytes // parent.fragments) for link in links), default=0)
+        if _is_noticeable(transfer_ns, measured):
+            yield Caveat(
+                "assumed_bandwidth",
+                f"the recorded transfers count as limits of the learners' own links, which {SYNCER_BANDWIDTH} does "
+                "not lift; to study a wider link of the syncer, sweep it in virtual time",
+            )
+
+
+def _is_noticeable(duration_ns: float, measured: MeasuredRun) -> bool:
+    steps_ns = [duration for epoch in measured.by_epoch for duration in epoch.tables["step"].values()]
+    return duration_ns > NOTICEABLE * median(steps_ns or [0])
 
 
 def _changed_bytes(measured: MeasuredRun, parent: RunConfig, changes: Changes) -> int:

@@ -1,7 +1,8 @@
 """Measurement of a tape's durations and links.
 
-It reads times and sizes, never the settings of virtual time, so runs of both clocks take the same path. The records may
-be the tail of a tape, after the rare ones of its past: any cause, and any earlier step, may be missing.
+It reads times and sizes, so runs of both clocks take the same path. Only where ``virtual.syncer_bandwidth`` hides the
+learners' links does their bandwidth come from the settings. The records may be the tail of a tape, after the rare ones
+of its past: any cause, and any earlier step, may be missing.
 """
 
 from __future__ import annotations
@@ -138,8 +139,12 @@ class _EpochReader:
         return message._replace(is_in_lane=True) if is_in_lane else message
 
     def _links(self, messages: Sequence[TimedMessage]) -> None:
+        configured_bytes_per_s = None
+        if self._parent.has_shared_link:
+            messages = [message for message in messages if message.channel != BULK]
+            configured_bytes_per_s = self._parent.config.virtual.bandwidth
         by_link, links = _by_link(messages), self._measured.links
-        estimates = {name: estimate_link(own, self._faults) for name, own in by_link.items()}
+        estimates = {name: estimate_link(own, self._faults, configured_bytes_per_s) for name, own in by_link.items()}
         for (learner, direction), link in estimates.items():
             reverse = estimates.get((learner, 1 - direction))
             if link is not None and link.bytes_per_s is None and reverse is not None:
@@ -159,12 +164,13 @@ class _EpochReader:
                 if arrived_ns is None and direction == TO_LEARNER and not has_arrivals:
                     arrived_ns = left_ns + link.latency_ns
                 # On a steady link any further time was spent behind messages that no record times, such as heartbeats.
+                is_modelled = link.is_steady or (self._parent.has_shared_link and message.channel == BULK)
                 if message.kind and arrived_ns is not None:
                     self._arrivals_ns.setdefault((message.kind, learner, message.key), arrived_ns)
-                    took_ns = link.latency_ns if link.is_steady else arrived_ns - left_ns
+                    took_ns = link.latency_ns if is_modelled else arrived_ns - left_ns
                     self._keep_message(message.kind, message, arrived_ns, took_ns)
                 if message.kind == "update" and (handed_ns := self._handed_ns(message)) is not None:
-                    self._keep_message("handed", message, handed_ns, 0 if link.is_steady else handed_ns - left_ns)
+                    self._keep_message("handed", message, handed_ns, 0 if is_modelled else handed_ns - left_ns)
 
     def _keep_message(self, kind: str, message: TimedMessage, until_ns: int, took_ns: int) -> None:
         if not self._faults.acted(DISTURBING, message.learner, message.sent_ns, until_ns):

@@ -14,7 +14,8 @@ from typing import Any, NamedTuple
 import xarray as xr
 
 from workbench.algorithms.fragments import FragmentLayout
-from workbench.config import RunConfig, from_toml
+from workbench.config import RunConfig, flatten, from_toml
+from workbench.config.validate import SYNCER_BANDWIDTH, syncer_bandwidth_in_force
 from workbench.errors import ConfigError
 from workbench.faults.incident_name import END, IncidentName
 from workbench.protocol import events as ev
@@ -115,6 +116,11 @@ class ParentRun:
         """0 for a run that happened, 1 for an answer about one, 2 for an answer about that."""
         parent = self.header.get("parent")
         return int(parent.get("generation", 1)) if isinstance(parent, Mapping) else 0
+
+    @cached_property
+    def has_shared_link(self) -> bool:
+        """Whether payloads competed for ``virtual.syncer_bandwidth``, so that their times show no learner's link."""
+        return syncer_bandwidth_in_force(flatten(self.config)) > 0
 
     @cached_property
     def began_ns(self) -> int:
@@ -270,6 +276,8 @@ def read_parent(
     noted = [inputs[i + 1 : j] for i, j in pairwise([*numbers, len(inputs)])]
     inputs, positions = [inputs[i] for i in numbers], [positions[i] for i in numbers]
     is_closed = bool(tape.attrs["closed"]) and events is None
+    if config.virtual.syncer_bandwidth and tape.attrs.get("clock") == "real":
+        config = config.set({SYNCER_BANDWIDTH: 0.0})  # it had no effect, but would have one in a simulated answer
     return ParentRun(path, tape, config, records, inputs, positions, noted, origin, is_closed)
 
 

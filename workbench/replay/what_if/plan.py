@@ -61,11 +61,17 @@ BRANCH = "branch"
 acts differently. From there virtual time takes over, with the tape's durations."""
 SIMULATE = "simulate"
 """For other settings, a twin, a changed ``late`` fault, and any change to a parent with gossip, a trigger, a work
-policy or ``inner.schedule_by=tokens``. Virtual time runs from the start."""
+policy or ``inner.schedule_by=tokens``; in place of `BRANCH` for a parent with ``virtual.syncer_bandwidth``. Virtual
+time runs from the start."""
 
 AFTER_THE_END = "after_the_end"
 """Code of the error for a fork that nothing follows."""
 NO_INPUTS = "the tape does not say which messages the learners had received at the fork"
+SHARED_LINK = "the tape does not say how far the payloads on the syncer's link had got at the fork"
+
+
+class ForkOnSharedLink(Exception):
+    """A recomputation has left the schedule of a parent from which no world can branch, for `SHARED_LINK`."""
 
 
 @dataclass(frozen=True)
@@ -153,6 +159,13 @@ class WhatIfPlan:
 
 def route_of(plan: WhatIfPlan) -> tuple[str, str]:
     """Return the route and its reason, as far as they are known before anything is computed."""
+    route, reason = _choose_route(plan)
+    if route == BRANCH and plan.parent.has_shared_link:
+        return SIMULATE, SHARED_LINK
+    return route, reason
+
+
+def _choose_route(plan: WhatIfPlan) -> tuple[str, str]:
     question, changes, faults = plan.question, plan.changes, plan.faults
     if question.resimulate:
         return SIMULATE, "that was asked for"
@@ -230,6 +243,8 @@ class Planner:
                 result = attempt(self._plan(question, self._parent_for(None)))
         except MissingInputs:
             result = attempt(self._plan(question, self._parent_for(None)).by_route(SIMULATE, NO_INPUTS))
+        except ForkOnSharedLink:
+            result = attempt(self._plan(question, self._parent_for(None)).by_route(SIMULATE, SHARED_LINK))
         except LoopEndMoved:
             reason = "the script leaves its loop at another step"
             result = attempt(self._plan(question, self._parent_for(None)).by_route(SIMULATE, reason))

@@ -18,7 +18,7 @@ from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.measuring import measure
 from workbench.replay.what_if.parent import BranchPoint, ParentRun
 from workbench.replay.what_if.past import PastCheck
-from workbench.replay.what_if.plan import BRANCH, RECOMPUTE, SIMULATE, WhatIfPlan
+from workbench.replay.what_if.plan import BRANCH, RECOMPUTE, SIMULATE, ForkOnSharedLink, WhatIfPlan
 from workbench.replay.what_if.recompute import WHO, BranchState, LearnerAtBranch, ScheduleReplay, learners_at
 from workbench.replay.what_if.renumbering import InsertedRecords, Renumbering
 from workbench.replay.what_if.simulation import from_start, patience_of
@@ -131,6 +131,8 @@ def _follow_route(
     if branch is None:
         reason = plan.reason if plan.kind == ARITHMETIC else "no decision comes out otherwise"
         return Fork(plan.by_route(RECOMPUTE, reason), replay)
+    if plan.parent.has_shared_link:
+        raise ForkOnSharedLink
     if plan.route == RECOMPUTE:
         plan = plan.by_route(BRANCH, "a decision that depends on values comes out otherwise")
     fork = Fork(plan, replay, branch, measured or measure(plan.parent))

@@ -89,8 +89,8 @@ def _crash(world: World, learner: int) -> None:
 
 
 def claims_bound(schedule: Schedule) -> bool:
-    """Return whether the bound B holds for a schedule: no lost messages, no lead, no rule that leaves learners out."""
-    if schedule.config.get("pace", "steps") != "steps":
+    """Return whether the bound B holds for a schedule: no lost messages, shared link, lead or rule that excludes."""
+    if schedule.config.get("pace", "steps") != "steps" or schedule.run_config().virtual.syncer_bandwidth:
         return False
     return not any(f.kind in LOSING_KINDS for f in schedule.faults) and schedule.config["lead"] is None
 

@@ -131,5 +131,7 @@ def _present_connections(world: World) -> list[VirtualConnection]:
 
 
 def _is_busy(world: World, connection: VirtualConnection) -> bool:
+    if any(link.is_busy(connection.number) for link in world.syncer_links.values()):
+        return True
     has_state = any(lane.transfers for lane in connection.lanes)
     return has_state or any(free_at[BULK] > world.now for free_at in connection.free_at)

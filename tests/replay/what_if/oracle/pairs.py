@@ -112,6 +112,7 @@ SETTING_CHOICES = {
     "until.seconds": Choices((6.0,)),
     "until.loss": Choices((4.5,), parents=("calm",)),
     "until.epochs": Choices((0.3,)),
+    "virtual.syncer_bandwidth": Choices((6e4, 1.5e5)),
     "max_staleness": Choices((0, 3), parents=LINKED),
     "early_pull": Choices((False,), parents=LINKED),
     "correct": Choices(("heloco",)),
