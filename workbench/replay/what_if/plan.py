@@ -60,8 +60,8 @@ BRANCH = "branch"
 """For changes of schedule, such as quorum, grace and faults. The state machines run on their recorded inputs until one
 acts differently. From there virtual time takes over, with the tape's durations."""
 SIMULATE = "simulate"
-"""For other settings, a twin, a changed ``late`` fault, and any change to a parent with gossip, a trigger, a work
-policy or ``inner.schedule_by=tokens``; in place of `BRANCH` for a parent with ``virtual.syncer_bandwidth``. Virtual
+"""For other settings, a twin, a changed ``late`` fault, any change to a parent with gossip, a trigger, a work
+policy or ``inner.schedule_by=tokens``, and any change of schedule under ``virtual.syncer_bandwidth``. Virtual
 time runs from the start."""
 
 AFTER_THE_END = "after_the_end"
