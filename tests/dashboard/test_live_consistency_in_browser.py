@@ -117,8 +117,9 @@ def test_the_first_screen_has_lanes_cursor_and_why_with_few_controls(browser: An
         page.set_viewport_size({"width": 1366, "height": 650})
         bottom = "node => node.getBoundingClientRect().bottom"
         until(lambda: page.locator(".tl-tracks").evaluate(bottom) <= 650, "all lanes fit a low window")
-        shares = page.locator(".tl").evaluate("root => root.timeline.state.merged_shares")
-        assert len(shares) == LEARNERS and 0 < min(shares) <= max(shares) <= 1
+        has_share = "root => root.timeline.state.merged_shares.map(share => share > 0 && share <= 1)"
+        expected = [learner != 2 for learner in range(LEARNERS)]
+        until(lambda: page.locator(".tl").evaluate(has_share) == expected, "lately, all but L2 had work merged")
         page.set_viewport_size({"width": 1024, "height": 900})
         page.wait_for_function("document.documentElement.scrollWidth <= 1024")
         run.heal("L2")

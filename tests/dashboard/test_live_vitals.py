@@ -64,7 +64,7 @@ def test_a_silent_learner_is_named_beside_the_numbers_that_lack_it() -> None:
 
 def test_lanes_have_the_merged_shares_that_alerts_are_about() -> None:
     assert read_recent_shares(STATUS) is None
-    status = {**STATUS, "merged_shares": {"0": 0.9}, "lost_work": [{"learner": 2, "merged_share": 0.125}]}
+    status = {**STATUS, "merged_shares": {"0": 0.9, "2": 0.125}}
     assert read_recent_shares(status) == pytest.approx([0.9, None, 0.12])  # the alert says 88 %
 
 

@@ -84,8 +84,8 @@ class HealthMonitor:
         rows = [row for row in self._lost_work if row["learner"] not in rejoining]
         rows += [diagnosis.unreachable(learner, flatten(self._config)) for learner in rejoining]
         status["lost_work"] = [row for row in rows if state.members[row["learner"]].connected]
-        if self._has_measured:
-            status["merged_shares"] = self._merged_shares
+        if self._has_measured or rows:
+            status["merged_shares"] = self._merged_shares | {str(row["learner"]): row["merged_share"] for row in rows}
         status["long_rounds"] = self._long_rounds
         remedies = {str(row["learner"]): changes_text(row["settings"]) for row in rows}
         for learner, member in status["learners"].items():

@@ -91,6 +91,7 @@ QUANTITIES = {
         ".2f",
         "versions",
     ),
+    "staleness_all": Quantity("staleness, all", "Mean of merged and dropped contributions.", ".2f", "versions"),
     "stalest_learners": Quantity("stalest learners", "Mean staleness of each learner's work, merged or dropped."),
     "local_steps": Quantity("local steps", "Steps of a learner in a merged contribution, mean.", ".1f"),
     "merge_lag": Quantity("merge lag", "Time from the capture of a contribution to its merge."),

@@ -150,13 +150,11 @@ def _lost(status: RunStatus, now: RecentMetrics) -> str:
 
 def read_recent_shares(status: RunStatus) -> list[float | None] | None:
     """Return each learner's merged share in the last few sync intervals; None if the syncer has measured none yet."""
-    shares = {int(learner): share for learner, share in status.get("merged_shares", {}).items()}
-    shares |= {row["learner"]: row["merged_share"] for row in status.get("lost_work", ())}
-    if not shares and "merged_shares" not in status:
+    if "merged_shares" not in status:
         return None
     # An alert rounds the lost share, and the two must add up to 100 %.
-    rounded = {learner: 1 - round(100 * (1 - share)) / 100 for learner, share in shares.items()}
-    return [rounded.get(learner) for learner in range(len(status["learners"]))]
+    rounded = {learner: 1 - round(100 * (1 - share)) / 100 for learner, share in status["merged_shares"].items()}
+    return [rounded.get(str(learner)) for learner in range(len(status["learners"]))]
 
 
 def status_cards(status: RunStatus, now: RecentMetrics) -> str:

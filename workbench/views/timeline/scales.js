@@ -68,7 +68,7 @@ const squeezedLayout = (state, squeeze) => {
     top += height;
     return { top: top - height, height, bottom: top };
   };
-  Object.assign(layout, hasEffect ? { loss: next(108, 76), effect: next(116, 84) } : { loss: next(count > 8 ? 112 : 138, 76) });
+  Object.assign(layout, hasEffect ? { loss: next(108, 76), effect: next(116, 84) } : { loss: next(count > 8 ? 106 : 138, 76) });
   if (data.logged.length) layout.logged = next(96, 72);
   Object.assign(layout, { staleness: next(78, 58), count: next(48, 44) });
   layout.lanes.set(SYNCER, next(38, 30));
