@@ -7,6 +7,8 @@ import workbench as wb
 from tests.replay.runs import config_of
 from workbench.algorithms.kept_steps import find_kept_steps
 from workbench.algorithms.syncer_arithmetic import load_parts
+from workbench.analysis.metrics.lost_work import lost_work
+from workbench.analysis.tables import tables_of
 from workbench.config import RunConfig
 from workbench.datasets import open_text
 from workbench.protocol.learner.folding import counters_after, rule_of
@@ -78,6 +80,7 @@ def test_delay_correction_by_hand_is_the_built_in_one_with_a_far_learner(corpus_
     assert {r.detail["reference"] >= 0 for r in folds if r.value == KEPT_ALPHA} == {True, False}
     assert merges_of(custom.tape) == merges_of(built_in.tape)
     assert custom.tape.wb.ledger() == built_in.tape.wb.ledger()
+    assert lost_work(tables_of(custom.tape)) == lost_work(tables_of(built_in.tape))
     assert wb.replay(custom.path).report.bit_exact
     caveats = dict(wb.verdict(wb.open_runs([custom, built_in]), "merged_share").caveats)
     assert not caveats.keys() & {"fold_counts", "custom_fold"}

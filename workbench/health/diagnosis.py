@@ -70,7 +70,7 @@ def lost_work(window: MeasuredWindow, values: Mapping[str, Any], params: int) ->
         row = diagnose(window, learner, values, params)
         # Such a learner needs longer than a window to be merged, and the settings allow for that already.
         is_pending = row["cause"] in (FAR_LINK, SLOW_STEPS, UNKNOWN) and not row["settings"]
-        if not (is_pending and (work.is_starting or values["fold"] == "delay_corrected")):
+        if not (is_pending and (work.is_starting or _keeps_steps(work, values))):
             rows.append(row)
     return rows
 
@@ -115,7 +115,13 @@ def diagnose(window: MeasuredWindow, learner: int, values: Mapping[str, Any], pa
         row["bytes_per_s"] = shared.bytes_per_s
         row["needed_bytes_per_s"] *= len(window.learners)
         row["is_inferred"] = shared.is_inferred
-    return {**row, "has_custom_fold": True} if own_names(values["fold"]) else row
+    if own_names(values["fold"]) and not work.custom_fold_keeps_steps:
+        row["has_custom_fold"] = True
+    return row
+
+
+def _keeps_steps(work: LearnerWork, values: Mapping[str, Any]) -> bool:
+    return values["fold"] == "delay_corrected" or work.custom_fold_keeps_steps
 
 
 def unreachable(learner: int, values: Mapping[str, Any]) -> LostWork:
@@ -142,7 +148,7 @@ def _cause(work: LearnerWork, load: LinkLoad, round_trip_steps: float, slowdown:
     link_steps_min = FAR_STEPS if misses_merges else long_link_steps
     if round_trip_steps + transfer_steps > max(link_steps_min, slowdown - 1):
         return NARROW_LINK if transfer_steps > round_trip_steps else FAR_LINK
-    is_overwritten = work.missed_share <= STARVED_SHARE and load.values["fold"] != "delay_corrected"
+    is_overwritten = work.missed_share <= STARVED_SHARE and not _keeps_steps(work, load.values)
     remaining = OVERWRITTEN if is_overwritten else UNKNOWN
     is_slow = slowdown > SLOW_FACTOR or (misses_merges and slowdown - 1 > FAR_STEPS)
     return SLOW_STEPS if is_slow else remaining

@@ -11,7 +11,17 @@ from typing import Any, NamedTuple
 from workbench.health.bottleneck import SyncerBottleneck, find_syncer_bottleneck
 from workbench.health.injected_limits import InjectedLimits
 from workbench.health.links import ARRIVALS, LinkMeter, MeasuredLink
-from workbench.protocol.records import FIRST_LEARNER, NEVER, SYNCER, Kind, Record, keeps_steps, learner_of
+from workbench.protocol.records import (
+    FIRST_LEARNER,
+    KEPT_ALPHA,
+    NEVER,
+    SYNCER,
+    UNKNOWN_ALPHA,
+    Kind,
+    Record,
+    keeps_steps,
+    learner_of,
+)
 from workbench.protocol.settings import POLICY_KEYS, SECOND
 from workbench.protocol.syncer.admission import cause_of
 
@@ -52,6 +62,7 @@ class LearnerWork(NamedTuple):
     missed_share: float  # of the merges
     missed_because: str  # most frequent reason for which a round left it out, "" if none did
     link: MeasuredLink
+    custom_fold_keeps_steps: bool = False  # whether it called a custom fold, which kept its steps each time
 
 
 class MeasuredWindow(NamedTuple):
@@ -83,6 +94,7 @@ class _LearnerMeter:
         self._merged_work = 0  # steps times parameters, like the next
         self._discarded_work = 0
         self._exchange_steps: list[int] = []
+        self._fold_values: set[float] = set()
 
     def note(self, record: Record) -> None:
         self.link.note(record)
@@ -97,6 +109,7 @@ class _LearnerMeter:
 
     def _note_fold(self, fold: Record) -> None:
         self._is_starting |= fold.base_version < 0
+        self._fold_values.add(fold.value)
         unmerged_steps = fold.steps
         if (captured_step := fold.detail.get("reference", -1)) >= 0:
             unmerged_steps = min(fold.step - captured_step, fold.steps)
@@ -121,6 +134,7 @@ class _LearnerMeter:
             is_steady=not (self._was_restarted or has_paused),
             has_rejoined=self._has_rejoined,
             is_starting=self._is_starting,
+            custom_fold_keeps_steps=KEPT_ALPHA in self._fold_values and UNKNOWN_ALPHA not in self._fold_values,
             step_s=step_ns / SECOND,
             merged_share=merged_share,
             exchange_s=median(self._exchange_steps or [0]) * step_ns / SECOND,

@@ -38,6 +38,7 @@ _COLUMNS = (
     "base_version",
     "step",
     "steps",
+    "value",
     "reason",
 )
 
