@@ -97,6 +97,7 @@ def test_each_gives_a_row_for_every_fault_and_live_change(run):
     assert (toggle["difference_in_tokens"] < 0).all() and (toggle["difference_in_seconds"] < 0).all()
     tokens = kill["tokens_processed"].isel(merge=-1)
     assert (tokens.sel(arm="changed") > tokens.sel(arm="unchanged")).all()
+    assert not kill.tokens_saved and kill.assign_coords(only_faults=False).tokens_saved
     alone = wb.effect(run, without="kill", pairs=0)
     xr.testing.assert_equal(alone, kill)
     assert (alone.level, kill.level) == (0.95, 0.975)

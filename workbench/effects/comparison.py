@@ -118,6 +118,7 @@ class PairedComparison(NamedTuple):
         chosen = self._first(pairs).pairs
         dataset = differences(self.job.design, chosen, unit_of(self.plan.parent.tape))
         dataset.coords["side_effects"] = side_effects_of(self.plan).sentence
+        dataset.coords["only_faults"] = not (self.plan.changes.values or self.plan.faults.undone)
         dataset = with_equivalents(dataset, chosen, self.calibration)
         doubts = caveats_of(self.plan, self.job.design, self.job.measured, chosen)
         caveats = {CAVEAT + caveat.code: caveat.text for caveat in doubts}

@@ -12,6 +12,7 @@ import xarray as xr
 from workbench import display
 from workbench.analysis.compare.gaps import Contender, gap_between
 from workbench.analysis.compare.judge import LAST_LOSS, Criterion, Judge
+from workbench.analysis.compare.settings import WITHIN
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.metrics.logged_series import sorted_names
 from workbench.analysis.reach_costs import TokenCurve
@@ -109,13 +110,16 @@ class Effect(xr.Dataset):
 
     @property
     def tokens_saved(self) -> tuple[SavingCurve, ...]:
-        """For each change, the tokens that the changed arm saves in reaching each of several losses, with intervals."""
+        """For each change, the tokens that the changed arm saves in reaching each of several losses, with intervals.
+
+        As in a verdict, a fault that costs tokens has none: the outage of a learner would read as a saving.
+        """
         if "tokens_processed" not in self or "merge" not in self.dims:  # a selection without curves
             return ()
         gaps = {
             position: gap_between(*_contenders(row._trained), paired=True, level=self.level)
             for position, row in enumerate(self.rows)
-            if row.verdict in (WORSE, BETTER, UNDECIDED)
+            if row.verdict in (WORSE, BETTER, UNDECIDED) and not _faults_cost_tokens(row._trained)
         }
         return tuple(gap.tokens_saved._replace(position=position) for position, gap in gaps.items() if gap.tokens_saved)
 
@@ -215,6 +219,13 @@ def _sides(effect: Effect, differences: np.ndarray) -> Iterator[Side]:
     for arm, losses in ((CHANGED, unchanged + differences), (UNCHANGED, unchanged)):
         runs = [SideRun(pair, loss) for pair, loss in enumerate(losses)]
         yield Side(arm, arm, xr.Dataset({LAST_LOSS: ("seed", losses)}), runs)
+
+
+def _faults_cost_tokens(effect: Effect) -> bool:
+    if not effect.coords.get("only_faults", False):
+        return False
+    tokens = effect["tokens_processed"].max("merge").mean("pair")
+    return bool(tokens.min() < (1 - WITHIN) * tokens.max())
 
 
 def _contenders(effect: Effect) -> Iterator[Contender]:
