@@ -1,4 +1,4 @@
-"""How long the subject of a question lasted, by the tape alone."""
+"""The time for which the subject of a question lasted, by the tape alone."""
 
 from __future__ import annotations
 
