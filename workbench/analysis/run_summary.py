@@ -163,6 +163,7 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
         "uptime": uptime_of(tables),
         "merge_availability": gaps(tables).merge_availability,
         "participation": part.share,
+        **contribution_means(tables),
     }
     figures = {
         "rounds": len(np.unique(tables.events["round"][tables.events_of(Kind.ROUND_OPENED)])),
@@ -173,7 +174,6 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
         "val_loss_last": losses[-1] if losses else None,
         **({"accuracy": right[-1]} if losses and np.isfinite(right[-1]) else {}),
         **{name: or_none(value) for name, value in numbers.items()},
-        **contribution_means(tables),
         "time_s": (closed - began) * NS,
     }
     untold = source.wb.untold if isinstance(source, xr.DataTree) else {}

@@ -130,7 +130,7 @@ class _HoloViewsTable:
         table = self
         if isinstance(self, xr.DataArray):
             name = self.name or "value"
-            table = self.drop_vars(name, errors="ignore").to_dataset(name=name)
+            table = self.drop_vars([name], errors="ignore").to_dataset(name=name)
         columns = dict.fromkeys([*table.dims, *table.data_vars, *table.coords])
         return table.to_dataframe().reset_index()[list(columns)]
 

@@ -27,6 +27,7 @@ from workbench.analysis.tables import (
     dataset,
     last_before,
     once,
+    or_none,
     tables_of,
     variable,
 )
@@ -146,16 +147,17 @@ def summarize_learners(tables: Tables) -> list[LearnerStaleness]:
     return [summarize_learner(work, learner, merges_s, len(tables.sizes)) for learner in range(tables.learners)]
 
 
-def contribution_means(tables: Tables) -> dict[str, float | None]:
-    """Return the mean staleness of merged, of dropped and of all contributions, and the local steps of merged ones."""
+def contribution_means(tables: Tables) -> dict[str, float]:
+    """Return the mean staleness of merged, dropped and all work, and the local steps of merged work; NaN for none."""
     work = _read_all_work(tables)
     steps = tables["contributions"]["c_steps"][tables.merged_rows]
-    return {
+    means = {
         "staleness_versions": mean_staleness(work.staleness[work.is_merged]),
         "staleness_dropped": mean_staleness(work.staleness[~work.is_merged]),
         "staleness_all": mean_staleness(work.staleness),
         "local_steps": float(steps.mean()) if len(steps) else None,
     }
+    return {name: math.nan if mean is None else mean for name, mean in means.items()}
 
 
 def _folded_ns(tables: Tables, captured: Array) -> Array:
@@ -403,8 +405,8 @@ def report(source: TableSource) -> dict[str, Any]:
     return {
         "contributions": int(merged.sum()),
         "stale": stale,
-        "mean": means["staleness_versions"],
-        "dropped": {**spread(work.staleness[~work.is_merged]), "mean": means["staleness_dropped"]},
+        "mean": or_none(means["staleness_versions"]),
+        "dropped": {**spread(work.staleness[~work.is_merged]), "mean": or_none(means["staleness_dropped"])},
         "learners": [dict(row) for row in summarize_learners(tables)],
         "varies": tables.config.anchor != "current" or stale > 0,
         "all": spreads(merged),
