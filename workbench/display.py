@@ -78,3 +78,10 @@ def dashboard(run: Any) -> Any:
     from workbench.dashboard.notebook import Dashboard
 
     return Dashboard(run)
+
+
+def register_table_interface() -> None:
+    """Let HoloViews read tables of contributions by their rows."""
+    from workbench.views.table_interface import register_interface
+
+    register_interface()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import holoviews as hv
 import numpy as np
 import pytest
+import xarray as xr
 
 import workbench as wb
 from tests.analysis.runs import CONFIG, EVERY_FAULT, SECOND, rec
@@ -103,17 +104,32 @@ def test_every_library_orders_the_learners_by_their_delay(tape):
     staleness = tape.wb.staleness()
     means = tape.wb.staleness_by_learner()["staleness_all"].values
     assert 0 == means[0] < means[1] < means[2]
+    assert np.isnan(means[3])  # it is cut off
     for grouped in (
         staleness.groupby("learner").mean(),
         staleness.to_dataframe().groupby("learner").mean(),
         hv.Dataset(staleness, "learner", "staleness_all").aggregate(function=np.mean),
         hv.Dataset(staleness["staleness_all"], "learner").aggregate(function=np.mean),
+        hv.Dataset(staleness).aggregate("learner", np.mean),
         wb.open_runs([tape], table="staleness_by_learner").sel(learner=[0, 1, 2, 3]).squeeze(),
     ):
-        np.testing.assert_allclose(grouped["staleness_all"], means)
+        np.testing.assert_allclose(np.asarray(grouped["staleness_all"])[:3], means[:3])
     assert len(hv.Dataset(staleness).select(learner=2)) == (staleness["learner"] == 2).sum()
     dropped = staleness["staleness_all"].sel(merged=False).mean()
     assert tape.wb.summary()["staleness_dropped"] == wb.open_runs([tape])["staleness_dropped"].item() == dropped
+
+
+def test_holoviews_gives_a_table_the_dimensions_of_any_xarray_object(tape):
+    staleness = tape.wb.staleness()
+    plain = xr.Dataset(staleness.data_vars, staleness.coords)
+    for draw in (
+        lambda table: hv.Curve(table["lag"], "round"),
+        lambda table: hv.Dataset(table["lag"]).to(hv.Curve),
+        lambda table: hv.Dataset(table).to(hv.Curve, "contribution", "lag"),
+    ):
+        assert draw(staleness).dimensions() == draw(plain).dimensions()
+    assert hv.Dataset(plain).interface.datatype == "xarray"
+    assert len(hv.Dataset(staleness).to(hv.Scatter, "round", "staleness_all", groupby="learner")) == 4
 
 
 def test_work_that_stops_arriving_is_not_shown_as_fresh(tape, records):

@@ -19,7 +19,7 @@ from tests.one_worker import use_one_worker
 PAIRS = 3
 GROUPS = 15
 """Groups of `PAIRS` seeds. Each gives six verdicts and six effects."""
-COLUMNS = ("effect", "effect, tokens saved", "verdict", "verdict, tokens saved")
+COLUMNS = ("effect", "verdict")
 
 
 def claims_saving(curves):
@@ -41,9 +41,10 @@ def count_winners(source, group, folder):
         assert effect.interval[1] < effect.interval[2], effect
         counts["questions"] += 1
         counts["effect"] += effect.verdict in ("better", "worse")
-        counts["effect, tokens saved"] += claims_saving(effect.tokens_saved)
         counts["verdict"] += verdict.better is not None
-        counts["verdict, tokens saved"] += claims_saving(verdict.finding.tokens_saved)
+        for column, curves in (("effect", effect.tokens_saved), ("verdict", verdict.finding.tokens_saved)):
+            counts[column, "ratios"] += bool(curves)
+            counts[column, "savings"] += claims_saving(curves)
     return counts
 
 
@@ -61,7 +62,12 @@ def main():
             with tempfile.TemporaryDirectory() as folder:
                 counts.update(count_winners(SOURCES[name], group, Path(folder)))
         rates = [f"{100 * counts[column] / counts['questions']:.1f} %" for column in COLUMNS]
-        print(f"| {name} | {counts['questions']} |", " | ".join(rates), "|", flush=True)
+        print(f"| {name} | {counts['questions']} |", " | ".join(rates), "|")
+        for column in COLUMNS:
+            print(
+                f"  {column}: {counts[column, 'savings']} of {counts[column, 'ratios']} token ratios exclude 1",
+                flush=True,
+            )
 
 
 if __name__ == "__main__":

@@ -71,6 +71,11 @@ def test_twice_the_progress_saves_half_of_the_tokens():
     assert len(wb.views.tokens_saved(effect).traverse(specs=[hv.Area])) == 1
 
 
+def test_the_tokens_that_a_fault_costs_are_not_saved():
+    effect = effect_of(*(arm(slope, tokens=130) for slope in (0.0109, 0.011)), design=DESIGN._replace(eval_every=1))
+    assert effect.tokens_saved and not effect.assign_coords(only_faults=True).tokens_saved
+
+
 def test_a_difference_beyond_the_fall_since_the_fork_is_worth_more_than_its_tokens():
     effect = effect_of(arm(-0.001), arm(-0.002), arm(0.001))
     assert effect["difference_in_tokens"].values == pytest.approx([np.nan, np.nan, 1800], nan_ok=True)

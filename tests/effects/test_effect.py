@@ -86,6 +86,15 @@ def test_no_change_gives_exactly_zero_on_data_that_differs_between_pairs(run, qu
     assert len(set(effect["loss"].sel(arm="unchanged", merge=32).values)) == 2
 
 
+def test_the_staleness_of_an_arm_includes_dropped_work_as_on_a_tape(config, tmp_path, monkeypatch):
+    monkeypatch.setattr(arms, "PairDraws", recorded_draws_first)
+    far = config.set({"virtual.far_s": "0,0,0.45", "checkpoint_every": 0, "rounds": 64})
+    tape = wb.train_virtual(far, tmp_path / "run").tape
+    arm = wb.effect(tape, pairs=1).isel(pair=0, arm=0, merge=-1)
+    assert arm["staleness"] < arm["staleness_all"]
+    assert arm["staleness_all"].item() == pytest.approx(tape.wb.summary()["staleness_all"], rel=0.1)
+
+
 def test_a_change_in_the_last_digits_is_no_difference(run):
     assert wb.effect(run, outer_learning_rate=0.500001, pairs=2).verdict == "no_difference"
 
@@ -97,7 +106,7 @@ def test_each_gives_a_row_for_every_fault_and_live_change(run):
     assert (toggle["difference_in_tokens"] < 0).all() and (toggle["difference_in_seconds"] < 0).all()
     tokens = kill["tokens_processed"].isel(merge=-1)
     assert (tokens.sel(arm="changed") > tokens.sel(arm="unchanged")).all()
-    assert not kill.tokens_saved and kill.assign_coords(only_faults=False).tokens_saved
+    assert each["only_faults"].values.tolist() == [True, False]
     alone = wb.effect(run, without="kill", pairs=0)
     xr.testing.assert_equal(alone, kill)
     assert (alone.level, kill.level) == (0.95, 0.975)
@@ -119,13 +128,15 @@ def assert_timeline_shows(run, effects):
 def test_the_cost_while_it_lasted_ends_with_the_fault_or_at_the_next_intervention(run):
     merged_s = wb.open_tape(run)["merges"]["time_s"].values
     kill_s = timeline_data(wb.open_tape(run), explained=0)["faults"][0]["start"]
-    for at_s, for_s, end_s in ((0.05, 5.0, kill_s), (1.6, 1.2, 2.8)):
+    for at_s, for_s, end_s, ends_at in ((0.05, 5.0, kill_s, "next_intervention"), (1.6, 1.2, 2.8, "end_of_subject")):
         slow = [{"kind": "slow", "learner": 0, "at_s": at_s, "for_s": for_s}]
         planned = wb.effect(run, added=slow, while_it_lasted=True, pairs=0)
         assert planned["merge"][-1] == (merged_s <= end_s).sum()
+        assert planned["ends_at"] == ends_at and "later_intervention" not in dict(planned.caveats)
     effect = wb.effect(run, without="kill", while_it_lasted=True, pairs=2)
     lasting = wb.effect(run, without="kill", pairs=2)
     assert effect["horizon"] == 8  # the toggle comes sooner than two sync intervals
+    assert effect["ends_at"] == "horizon" and "later_intervention" in dict(effect.caveats)
     assert effect.interval[0] == pytest.approx(effect["loss_difference"].mean())
     np.testing.assert_array_equal(*xr.align(effect["loss_difference"], lasting["loss_difference"]))
     (finding,) = read_findings(run, epoch=0)
@@ -146,7 +157,7 @@ def test_a_run_is_calibrated_once_by_the_runs_that_one_would_train(run, config, 
     (stored,) = run.glob("effects/calibration-*/pair-0.json")
     for arm, length in (("unchanged", {}), ("changed", shorter_settings(config))):
         fresh = tape_of(live(config.set(length), snapshots=tmp_path / f"files-{arm}" / "snapshots"), tmp_path / arm)
-        loss = json.loads(stored.read_text())["arms"][arm]["points"][-1][-1]
+        loss = json.loads(stored.read_text())["arms"][arm]["points"][-1][6]
         # The durations of the steps that the kill prevented are drawn. The arms are 0.12 apart.
         assert loss == pytest.approx(fresh["evals"]["loss"].values[-1], abs=0.003)
 

@@ -124,15 +124,15 @@ def effect(
     >>> wb.effect("runs/first", without="kill").sentence  # doctest: +SKIP
     >>> wb.effect("runs/first", grace="none", from_round=180)["loss_difference"].mean("pair")  # doctest: +SKIP
     """
-    _check_arguments(pairs, horizon, on)
+    _check_arguments(pairs, horizon, while_it_lasted, on)
     planner = planner_of(run, trust)
     tape = planner.tape
     question = replace(question_of(tape, {**(changes or {}), **values}, from_round, without, moved, added), paired=True)
     is_each = EACH in question.without
     if is_each:
-        rows = _each_row(planner, question, horizon, bool(while_it_lasted))
+        rows = _each_row(planner, question, horizon, while_it_lasted)
     else:
-        rows = [comparison_of(planner, question, horizon, bool(while_it_lasted))]
+        rows = [comparison_of(planner, question, horizon, while_it_lasted)]
     with reporting("pairs", progress, QUIET_S) as report:
         _train_missing(rows, pairs, on, report)
         asked = pairs * len(rows)
@@ -147,7 +147,9 @@ def effect(
     return _result(rows, pairs, is_each)
 
 
-def _check_arguments(pairs: int, horizon: int | None, on: str) -> None:
+def _check_arguments(pairs: int, horizon: int | None, while_it_lasted: bool, on: str) -> None:
+    if not isinstance(while_it_lasted, bool):
+        raise ConfigError(f"while_it_lasted = {while_it_lasted!r:.60}; allowed: True or False", key="while_it_lasted")
     if not isinstance(pairs, int | np.integer) or not 0 <= pairs <= PAIRS_MAX:
         raise ConfigError(
             f"pairs = {pairs!r:.60}; allowed: 1 to {PAIRS_MAX}, or 0 to read the stored ones", key="pairs"

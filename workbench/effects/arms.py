@@ -226,7 +226,7 @@ class _ArmObserver:
         self._world, self._design, self._fork_ns = world, design, plan.fork_ns
         self._divergence = DivergenceDetector()
         self._has_diverged = False
-        self._sums = ArmPoint()
+        self._sums = ArmPoint(dropped=0)
         self._read = self._zero_ns = 0
         self.points: list[ArmPoint] = []
         self.log = ArmLog()
@@ -253,7 +253,7 @@ class _ArmObserver:
         if world.now < self._fork_ns or not state.began:
             return self._has_diverged
         if not self.points:
-            self._zero_ns, self._sums = world.now, ArmPoint()
+            self._zero_ns, self._sums = world.now, ArmPoint(dropped=0)
         merges = sum(state.versions) + state.declined
         if not self.points or merges != self.points[-1].merges:
             self._note(merges)
@@ -275,6 +275,8 @@ class _ArmObserver:
     def _count(self, record: Record) -> None:
         if self.points and record.kind != Kind.EVALUATED:
             self.log.add(record.detail)
+        if record.kind == Kind.FRAGMENT_DROPPED:
+            self._count_dropped(record)
         if record.kind == Kind.STEP_ENDED:
             self._sums.tokens += record.tokens
             self._note_fresh_loss(record)
@@ -289,6 +291,12 @@ class _ArmObserver:
             self.part_failures += 1
         elif self.points and (line := describe_exclusion(record.kind, record.peer, record.reason, record.detail)):
             self.exclusions.add(line)
+
+    def _count_dropped(self, drop: Record) -> None:
+        version = self._world.syncer.machine.state.versions[drop.fragment]
+        if 0 <= drop.base_version <= version:
+            self._sums.dropped = (self._sums.dropped or 0) + 1
+            self._sums.dropped_staleness += version - drop.base_version
 
     def _note_fresh_loss(self, step: Record) -> None:
         learner = learner_of(step.process)

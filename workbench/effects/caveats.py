@@ -9,15 +9,18 @@ import numpy as np
 from workbench.analysis.metrics.exclusions import make_guard_caveat
 from workbench.config.combinations import ALWAYS
 from workbench.effects.design import Design, has_other_merges
+from workbench.effects.spans import other_interventions_ns
 from workbench.effects.store import ARMS, FINISHED, UNCHANGED, ArmCurve, Pair
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.records import Kind
+from workbench.protocol.syncer.budget import REACHED
 from workbench.replay.what_if.assumptions import assumptions
 from workbench.replay.what_if.live_changes import live_changes_of
 from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.plan import SIMULATE, WhatIfPlan
 from workbench.replay.what_if.side_effects import side_effect_caveats
 from workbench.utils.caveat import Caveat
+from workbench.utils.formatting import plural
 
 TOKENS_GAP_MAX = 0.1
 """Share by which the arms' tokens may differ without a caveat; short arms differ by single steps."""
@@ -32,7 +35,11 @@ def caveats_of(plan: WhatIfPlan, design: Design, measured: MeasuredRun, pairs: M
     controls = [pair[UNCHANGED] for pair in pairs.values() if pair[UNCHANGED].outcome == FINISHED]
     fork_s = max(0, plan.fork_ns - parent.began_ns) / 1e9
     time_s = fork_s + max((arm.points[-1].time_s for arm in arms if arm.points), default=0.0)
-    if plan.is_changed and pairs and not design.to_the_end:
+    ending = next((r.reason for r in reversed(parent.records) if r.kind == Kind.RUN_ENDED), "")
+    is_mean_to_the_end = design.while_it_lasted and ending in REACHED and design.last_merge == max(design.times_s)
+    if design.while_it_lasted:
+        yield from _later_interventions(plan, design)
+    if plan.is_changed and pairs and not (design.to_the_end or is_mean_to_the_end):
         yield Caveat("short_horizon", "the pairs end early, and an effect can fade or change its sign later in a run")
     if plan.is_changed:
         yield from assumptions(measured, parent.config, plan.changes, plan.faults, time_s)
@@ -84,6 +91,13 @@ def caveats_of(plan: WhatIfPlan, design: Design, measured: MeasuredRun, pairs: M
         yield from _course_of_the_run(plan, parent.began_ns + int(time_s * 1e9) + downtime_ns)
     if controls:
         yield from _against_the_recording(plan, controls)
+
+
+def _later_interventions(plan: WhatIfPlan, design: Design) -> Iterator[Caveat]:
+    end_s = max(time_s for merge, time_s in design.times_s.items() if merge <= design.last_merge)
+    end_ns = plan.parent.began_ns + end_s * 1e9
+    if count := sum(plan.fork_ns < time_ns < end_ns for time_ns in other_interventions_ns(plan)):
+        yield Caveat("later_intervention", f"the mean reaches past {plural(count, 'later intervention')} in both arms")
 
 
 def _repeats_batches(controls: list[ArmCurve]) -> bool:

@@ -7,7 +7,8 @@ from dataclasses import fields
 from typing import NamedTuple
 
 from workbench.algorithms.digest import digest
-from workbench.effects.spans import lasted_until_ns
+from workbench.effects.spans import find_span_end
+from workbench.effects.store import AT_HORIZON
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import SYNCER, Kind
@@ -43,6 +44,7 @@ class Design(NamedTuple):
     fresh_steps: dict[int, int]  # by learner, the first local step with a pair's own data; 1 if it is missing
     times_s: Mapping[int, float] = {}  # of the fork and the tape's later merges, from the start of training
     while_it_lasted: bool = False  # the answer is the mean over `merges`; else it is the last evaluation
+    ends_at: str = AT_HORIZON  # the reason for ``last_merge``
 
     @property
     def merges(self) -> list[int]:
@@ -85,8 +87,9 @@ def design_of(plan: WhatIfPlan, horizon: int | None, while_it_lasted: bool = Fal
         # Runs of different lengths are compared where the shorter one ends, as everywhere else.
         last_merge = min(last_merge, max(plan.config.rounds, fork_merge + 1))
         to_the_end = False
+    ends_at = AT_HORIZON
     if while_it_lasted:
-        last_merge = min(last_merge, _last_merge_of_subject(plan, times_s, fork_merge))
+        last_merge, ends_at = _stop_with_subject(plan, times_s, fork_merge, last_merge)
         to_the_end = False
     span = last_merge - fork_merge
     eval_every = max(-(-span // EVALUATIONS_MAX), min(parent.config.eval_every or span, span // EVALUATIONS_MIN))
@@ -117,14 +120,21 @@ def design_of(plan: WhatIfPlan, horizon: int | None, while_it_lasted: bool = Fal
         fresh_steps=fresh_steps,
         times_s=times_s,
         while_it_lasted=while_it_lasted,
+        ends_at=ends_at,
     )
 
 
-def _last_merge_of_subject(plan: WhatIfPlan, times_s: Mapping[int, float], fork_merge: int) -> int:
-    """Return the run's merges when the subject ended, or when the next intervention came."""
-    end_s = (lasted_until_ns(plan) - plan.parent.began_ns) / 1e9
-    merges = [merge for merge, time_s in times_s.items() if time_s <= end_s]
-    return max([fork_merge + SYNC_INTERVALS_MIN * plan.parent.config.fragments, *merges])
+def _stop_with_subject(
+    plan: WhatIfPlan, times_s: Mapping[int, float], fork_merge: int, horizon_merge: int
+) -> tuple[int, str]:
+    """Return the last merge of a cost while it lasted, and the reason for it."""
+    end_ns, ends_at = find_span_end(plan)
+    end_s = (end_ns - plan.parent.began_ns) / 1e9
+    end_merge = max((merge for merge, time_s in times_s.items() if time_s <= end_s), default=fork_merge)
+    earliest_merge = fork_merge + SYNC_INTERVALS_MIN * plan.parent.config.fragments
+    last_merge = min(max(end_merge, earliest_merge), horizon_merge)
+    goes_on = not plan.parent.is_closed and end_s > max(times_s.values())
+    return last_merge, AT_HORIZON if goes_on or last_merge != end_merge else ends_at
 
 
 def has_other_merges(plan: WhatIfPlan) -> bool:

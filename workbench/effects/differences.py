@@ -32,6 +32,7 @@ VARIABLES: dict[str, tuple[tuple[str, ...], str]] = {
     "tokens_processed": (ARM_CURVES, "tokens processed since the fork [tokens]"),
     "time_s": (ARM_CURVES, "time since the fork [s]"),
     "staleness": (ARM_CURVES, "mean staleness of the contributions merged since the fork [versions]"),
+    "staleness_all": (ARM_CURVES, "the same of merged and dropped contributions [versions]"),
     "participation": (ARM_CURVES, "contributions over merges x learners, since the fork"),
     "last_merge": (OF_ARMS, "merges at the end of the arm"),
     "duration_s": (OF_ARMS, "time from the fork to the arm's last merge [s]"),
@@ -61,6 +62,10 @@ class _Arm:
 
     def at(self, name: str, merges: Any) -> Array:
         return np.asarray(np.interp(merges, self.merges, self.columns[name], left=np.nan, right=np.nan))
+
+    def staleness_all_at(self, merges: Array) -> Array:
+        versions = self.at("staleness", merges) + self.at("dropped_staleness", merges)
+        return np.asarray(versions / (self.at("contributions", merges) + self.at("dropped", merges)))
 
     def loss_at(self, merges: Array) -> Array:
         losses = loss_at(merges, self._evaluated_at, self._losses, logarithmic=False)
@@ -105,6 +110,7 @@ def differences(design: Design, pairs: Mapping[int, Pair], unit: str) -> xr.Data
         "horizon": design.last_merge - design.fork_merge,
         "to_the_end": design.to_the_end,
         "while_it_lasted": design.while_it_lasted,
+        "ends_at": design.ends_at,
     }
     return xr.Dataset(variables, coords).assign(logged_differences([pairs[number] for number in sorted(pairs)], merges))
 
@@ -116,6 +122,7 @@ def _of_pair(pair: Pair, merges: Array) -> dict[str, Any]:
         "tokens_processed": [arm.at("tokens", merges) for arm in arms],
         "time_s": [arm.at("time_s", merges) for arm in arms],
         "staleness": [arm.at("staleness", merges) / arm.at("contributions", merges) for arm in arms],
+        "staleness_all": [arm.staleness_all_at(merges) for arm in arms],
         "participation": [arm.at("contributions", merges) / arm.at("possible", merges) for arm in arms],
         "last_merge": [arm.merges[-1] for arm in arms],
         "duration_s": [arm.columns["time_s"][-1] for arm in arms],

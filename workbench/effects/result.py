@@ -18,7 +18,17 @@ from workbench.analysis.metrics.logged_series import sorted_names
 from workbench.analysis.reach_costs import TokenCurve
 from workbench.analysis.statistics import mean_interval
 from workbench.effects.metric_effect import NO_DIFFERENCE, UNDECIDED, MetricEffect, metric_effect
-from workbench.effects.store import ARMS, CHANGED, FINISHED, LEVEL, OUTDATED_MARK, UNCHANGED
+from workbench.effects.store import (
+    ARMS,
+    AT_END_OF_SUBJECT,
+    AT_HORIZON,
+    AT_NEXT_INTERVENTION,
+    CHANGED,
+    FINISHED,
+    LEVEL,
+    OUTDATED_MARK,
+    UNCHANGED,
+)
 from workbench.protocol.divergence import FAILED
 from workbench.utils.caveat import Caveat
 from workbench.utils.finding import SavingCurve
@@ -28,7 +38,12 @@ WORSE = "worse"
 BETTER = "better"
 PENDING = "pending"
 """Verdicts on the changed arm, beside the outcomes ``diverged`` and ``stalled`` of either arm."""
-WHILE_IT_LASTED = "while it lasted"
+SPANS = {
+    AT_END_OF_SUBJECT: "while it lasted",
+    AT_NEXT_INTERVENTION: "until the next intervention",
+    AT_HORIZON: "so far",
+}
+"""The words for the span of a mean, by the place at which its arms stop."""
 NOTICEABLE_TIME = 0.02
 """Share by which the arms' durations must differ for the sentence to say so."""
 METRICS_SHOWN = 4
@@ -248,7 +263,7 @@ def _sentence(effect: Effect) -> str:
     until = "by the end" if effect["to_the_end"] else "so far"
     when = f"in this run {until}, {merges} later"
     if effect._while_it_lasted:
-        when = f"in this run {WHILE_IT_LASTED}, as the mean over {merges}"
+        when = f"in this run {SPANS[effect['ends_at'].item()]}, as the mean over {merges}"
     if verdict == PENDING:
         return f"no pair has been trained for {subject}, over {merges}"
     if verdict in FAILED:
@@ -282,7 +297,7 @@ def summary_of(effect: Effect) -> str:
         return "one sample"
     if verdict in (WORSE, BETTER):
         cost = _cost_text(effect, *effect.interval)
-        return f"{cost} {WHILE_IT_LASTED}" if effect._while_it_lasted else cost
+        return f"{cost} {SPANS[effect['ends_at'].item()]}" if effect._while_it_lasted else cost
     return {UNDECIDED: "no clear effect", NO_DIFFERENCE: "no effect"}.get(verdict, f"arms {verdict}")
 
 

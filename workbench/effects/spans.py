@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from workbench.effects.store import AT_END_OF_SUBJECT, AT_HORIZON, AT_NEXT_INTERVENTION
 from workbench.faults.kinds import ENDING_KINDS, LASTING_KINDS, Fault
 from workbench.protocol.records import FOREVER
 from workbench.replay.what_if.changes import end_record_of
@@ -17,13 +18,17 @@ class _SubjectSpan(NamedTuple):
     end_ns: int
 
 
-def lasted_until_ns(plan: WhatIfPlan) -> int:
-    """Return when the subject ended, or when the next intervention came if that was earlier; else `FOREVER` [ns]."""
+def find_span_end(plan: WhatIfPlan) -> tuple[int, str]:
+    """Return when the subject ended or the next intervention came [ns], and which it was; `FOREVER` if neither did."""
     spans = list(_subject_spans(plan))
     last_start_ns = max((span.start_ns for span in spans), default=plan.fork_ns)
     end_ns = max((span.end_ns for span in spans), default=FOREVER)
-    later_ns = [time_ns for time_ns in _other_interventions_ns(plan) if time_ns > last_start_ns]
-    return min([end_ns, *later_ns])
+    next_ns = min((time_ns for time_ns in other_interventions_ns(plan) if time_ns > last_start_ns), default=FOREVER)
+    if next_ns < end_ns:
+        return next_ns, AT_NEXT_INTERVENTION
+    may_have_gap = any(span.end_ns < last_start_ns for span in spans)
+    has_unknown_end = bool(plan.faults.added) and end_ns == FOREVER
+    return end_ns, AT_HORIZON if may_have_gap or has_unknown_end else AT_END_OF_SUBJECT
 
 
 def _subject_spans(plan: WhatIfPlan) -> Iterator[_SubjectSpan]:
@@ -49,7 +54,8 @@ def _planned_end_ns(fault: Fault, start_ns: int) -> int:
     return start_ns + fault.for_ns if has_duration and not fault.every_ns else FOREVER
 
 
-def _other_interventions_ns(plan: WhatIfPlan) -> Iterator[int]:
+def other_interventions_ns(plan: WhatIfPlan) -> Iterator[int]:
+    """Yield the times of the faults and live changes that both arms have."""
     faults = plan.faults
     yield from (recorded.time_ns for recorded in faults.kept if recorded.effect)
     yield from (end.first_ns for end in faults.ends)

@@ -28,6 +28,10 @@ SHARED_DRAWS = {"the random draws": UNKNOWN}
 """Input of every result before format 3, which makes it outdated."""
 CHANGED, UNCHANGED = ARMS = ("changed", "unchanged")
 FINISHED = "finished"
+AT_END_OF_SUBJECT = "end_of_subject"
+AT_NEXT_INTERVENTION = "next_intervention"
+AT_HORIZON = "horizon"
+"""Places at which arms stop."""
 
 
 class ArmPoint(msgspec.Struct, array_like=True):
@@ -40,6 +44,8 @@ class ArmPoint(msgspec.Struct, array_like=True):
     possible: int = 0  # learners of the run, over all merges
     staleness: int = 0  # [versions], over all contributions
     loss: float | None = None  # validation loss [nat]; None where it was not evaluated, or is not finite
+    dropped: int | None = None  # contributions; earlier releases did not count them
+    dropped_staleness: int = 0  # [versions], over all of them
 
 
 class ArmMetric(msgspec.Struct):

@@ -282,7 +282,10 @@ class ReplayReport(NamedTuple):
         if self.bit_exact:
             return f"bit for bit the same{same}"
         function_names = " or ".join(self.functions)
-        causes = "draw random numbers without a seed, keep values outside of its state, or use a file that has changed"
+        causes = (
+            "draw random numbers without a seed, keep values outside of its state, "
+            "or use a file or an environment variable that has changed"
+        )
         hint = f"; {function_names} may {causes}" if function_names else ""
         return f"not the same, in the same environment{hint}"
 

@@ -19,6 +19,7 @@ from xarray.core.datatree import DatasetView
 from xarray.core.utils import either_dict_or_kwargs
 from xarray.plot.accessor import DataArrayPlotAccessor
 
+from workbench import display
 from workbench.tape import selection
 from workbench.tape.coordinates import ATTRIBUTES
 from workbench.tape.schema import FORMAT_NAME
@@ -106,33 +107,21 @@ def _numbering_steps(method: Callable[..., Any]) -> Any:
 
 
 class _HoloViewsTable:
-    """Makes HoloViews read contributions as it reads a DataFrame.
-
-    It takes any xarray object for a grid, so it would not find ``learner``, or cross it with other coordinates. But it
-    asks an object that has an ``interface`` for its ``dframe``, for which nothing has to be registered.
-    """
+    """Registers `workbench.views.table_interface` when HoloViews first gets a table of contributions."""
 
     __slots__ = ()
 
     @property
-    def interface(self: Any) -> type:
-        holoviews_data = sys.modules.get("holoviews.core.data")  # it is loaded if HoloViews asks
-        if holoviews_data is None or tuple(self.dims) != ("contribution",):
-            raise AttributeError("interface")
-        return holoviews_data.Interface
+    def interface(self) -> None:
+        """None. HoloViews reads this before it chooses an interface, whichever library was imported first."""
+        if "holoviews.core.data" in sys.modules and is_contribution_table(self):
+            display.register_table_interface()
 
-    @property
-    def datatype(self) -> list[str]:
-        return ["dataframe"]
 
-    def dframe(self: Any) -> pd.DataFrame:
-        """Return the row numbers, the values and then the coordinates; HoloViews draws the first two by default."""
-        table = self
-        if isinstance(self, xr.DataArray):
-            name = self.name or "value"
-            table = self.drop_vars([name], errors="ignore").to_dataset(name=name)
-        columns = dict.fromkeys([*table.dims, *table.data_vars, *table.coords])
-        return table.to_dataframe().reset_index()[list(columns)]
+def is_contribution_table(table: Any) -> bool:
+    """Return whether this is one of our Datasets or DataArrays, with a row for each contribution."""
+    is_ours = isinstance(table, RowArray | RowDataset | RowDatasetView)
+    return is_ours and tuple(table.dims) == ("contribution",)
 
 
 class RowArray(xr.DataArray, _HoloViewsTable):

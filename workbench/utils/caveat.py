@@ -87,6 +87,8 @@ OF_EFFECTS = {
     "start from the same simulation of the run up to the fork.",
     "from_the_start": "Copies of the script that were restored at the fork did not reproduce the recorded steps, or "
     "could not be checked. Each arm was trained from the start of the run, which only takes longer.",
+    "later_intervention": "The mean of `while_it_lasted` includes the time after another fault or change, which came "
+    "within two sync intervals, or between the faults that you asked about.",
     "same_data": "The pairs had the same batches, for example because a custom loader ignores its seed. The interval "
     "then lacks their noise, and there is none if nothing else is random.",
     "unlike_recording": "Every unchanged arm differs from the recorded loss by more than 10 % plus the spread "

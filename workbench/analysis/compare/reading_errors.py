@@ -58,8 +58,10 @@ def advise_evaluations(sides: Sequence[Side]) -> str:
     intervals = [every for run in runs if isinstance(every := run.settings.get("eval_every"), int)]
     if not intervals:
         return "evaluate more often"
-    merges = int(min(run.record.figures.get("merges") or 0 for run in runs))
-    if max(intervals) == 1:
+    counts = [int(run.record.figures.get("merges") or 0) for run in runs]
+    merges = min(counts)
+    # The runs with the fewest merges limit how finely all can be read.
+    if all(run.settings.get("eval_every") == 1 for run, count in zip(runs, counts, strict=True) if count == merges):
         return "train for more rounds, or set a shorter sync_interval"
     every = max(1, min(merges // EVALUATIONS_ADVISED, max(intervals) // 2))
     return f"set eval_every={every}, or add evaluations with workbench evaluate"

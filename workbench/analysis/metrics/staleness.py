@@ -283,13 +283,15 @@ def staleness_by_learner(source: TableSource) -> xr.Dataset:
     xarray.Dataset
         Along ``learner``: ``staleness_all``, ``staleness_merged`` and ``staleness_dropped`` [versions], NaN without
         such work; the numbers of contributions ``merged`` and ``dropped``; and ``absent_since_s``, the time since
-        which nothing has arrived from it [s]. The means of such a learner describe only the time before that.
+        which nothing has arrived from it [s]. Such a learner has no ``staleness_all``, since its later work is
+        missing, and its other means describe only the time before.
     """
     rows: Sequence[Mapping[str, Any]] = summarize_learners(tables_of(source))
     columns = {}
     for name in LEARNER_MEANINGS:
         dtype = int if name in ("merged", "dropped") else float
         columns[name] = np.array([row[name] for row in rows], dtype)
+    columns["staleness_all"][np.isfinite(columns["absent_since_s"])] = np.nan
     return dataset("learner", columns, LEARNER_MEANINGS).assign_coords(learner=np.arange(len(rows)))
 
 

@@ -87,7 +87,7 @@ class EffectFeed:
             return self._queue.ask(self._run, subject, while_it_lasted=True)
         if known["pairs"] < PAIRS or known["is_outdated"]:
             return self._queue.ask(self._run, subject, known["horizon"], while_it_lasted=known["while_it_lasted"])
-        if known["while_it_lasted"] and known["horizon"] < HORIZON:
+        if known["while_it_lasted"]:
             return self._queue.ask(self._run, subject)
         return self._queue.ask(self._run, subject, max(HORIZON, 2 * known["horizon"]))
 

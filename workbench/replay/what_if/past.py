@@ -140,8 +140,8 @@ class PastCheck:
         if self._parent.config.script.command:
             return "the script may load a checkpoint of its own, read data that has changed, or lack a seed"
         return (
-            "custom code may lack a seed, keep values outside of its state, or use a file that has changed; "
-            "workbench audit checks the hardware"
+            "custom code may lack a seed, keep values outside of its state, or use a file or an environment variable "
+            "that has changed; workbench audit checks the hardware"
         )
 
 
