@@ -32,7 +32,8 @@ def test_an_arithmetic_question_is_answered_exactly(
     assert report["child"]["merges"] == report["parent"]["merges"] == 60
     assert report["child"]["val_loss_last"] != report["parent"]["val_loss_last"]
     assert {"within_seed_noise", "untuned"} <= {caveat["code"] for caveat in report["caveats"]}
-    assert report["caveats"] == [caveat._asdict() for caveat in compare(small_run, report["tape"]).caveats]
+    compared = compare(small_run, report["tape"]).caveats  # it has other names for the two runs
+    assert [caveat["code"] for caveat in report["caveats"]] == [caveat.code for caveat in compared]
     assert main(["replay", report["tape"], "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["machines_agree"] is True
     assert main(["inspect", report["tape"]]) == 0

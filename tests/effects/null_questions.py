@@ -72,7 +72,7 @@ SOURCES = {
     "rounding": NoiseSource({"codec": stochastic_rounding}, salt_key="codec.salt"),
     "random faults": NoiseSource({"correct": favour_learner}, faults=RANDOM_UPDATES),
     "durations": NoiseSource({"correct": favour_learner, "virtual.step_model": "heavy", "virtual.jitter": 0.5}),
-    "evaluation cadence": NoiseSource({"correct": random_mask, "rounds": 24}, eval_every=(1, 2, 4, 6)),
+    "evaluation cadence": NoiseSource({"correct": random_mask, "rounds": 24}, eval_every=(1, 2, 3, 4)),
 }
 
 

@@ -92,7 +92,9 @@ def test_the_staleness_of_an_arm_includes_dropped_work_as_on_a_tape(config, tmp_
     tape = wb.train_virtual(far, tmp_path / "run").tape
     arm = wb.effect(tape, pairs=1).isel(pair=0, arm=0, merge=-1)
     assert arm["staleness"] < arm["staleness_all"]
-    assert arm["staleness_all"].item() == pytest.approx(tape.wb.summary()["staleness_all"], rel=0.1)
+    decided = tape["contributions"]["fate_event"].values
+    is_in_arm = (decided >= 0) & (decided <= tape["merges"]["event"].values[-1])  # the run's end drops some more
+    assert arm["staleness_all"].item() == pytest.approx(tape.wb.staleness()["staleness_all"].values[is_in_arm].mean())
 
 
 def test_a_change_in_the_last_digits_is_no_difference(run):

@@ -9,6 +9,7 @@ import shutil
 from pathlib import Path
 from unittest import mock
 
+import jax
 import numpy as np
 import pytest
 
@@ -23,7 +24,7 @@ from tests.released.comparisons import (
 )
 from tests.released.freeze import RESUMED, public_surface
 from tests.released.make_runs import ask
-from tests.released.releases import FROZEN, ORIGINALS, REPEATS
+from tests.released.releases import FROZEN, IN_ORDER, ORIGINALS, REPEATS
 from workbench.config import registry
 from workbench.config.script_trust import trust_command
 from workbench.engine.run_files import read_config
@@ -81,8 +82,21 @@ def test_revision_18_would_decide_otherwise_in_the_run_with_long_rounds(commit, 
     assert not rerun_machines("long_rounds").equal
 
 
+@pytest.fixture
+def muon_as_recorded(commit, run, among_its_runs, monkeypatch):
+    """Unroll the Newton-Schulz loop as optax did before 0.2.9, for the runs of that time; it decides the last bits."""
+    if IN_ORDER.index(commit) > IN_ORDER.index("c42e15c8") or "muon" not in wb.open_tape(run).attrs["config"]:
+        yield
+        return
+    fori_loop = jax.lax.fori_loop
+    monkeypatch.setattr(jax.lax, "fori_loop", lambda *arguments, unroll: fori_loop(*arguments, unroll=True))
+    jax.clear_caches()
+    yield
+    jax.clear_caches()
+
+
 @pytest.mark.parametrize(("commit", "run"), ORIGINALS)
-def test_a_run_replays_as_recorded(commit, run):
+def test_a_run_replays_as_recorded(commit, run, muon_as_recorded):
     recorded = FROZEN[commit]["replay"][run]
     assert recorded["code"] == 0
     with mock.patch.object(ReplayReport, "to_json", autospec=True, side_effect=ReplayReport.to_json) as to_json:
@@ -98,7 +112,7 @@ def test_a_run_replays_as_recorded(commit, run):
 
 
 @pytest.mark.parametrize(("commit", "run"), [(commit, run) for commit, run in ORIGINALS if run in RESUMED])
-def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path):
+def test_a_run_that_was_cut_off_resumes(commit, run, tmp_path, muon_as_recorded):
     copy = shutil.copytree(run, tmp_path / "run")
     shutil.rmtree(copy / "tape")
     os.truncate(copy / "journal", (copy / "journal").stat().st_size * 7 // 8)
