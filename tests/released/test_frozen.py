@@ -89,7 +89,12 @@ def muon_as_recorded(commit, run, among_its_runs, monkeypatch):
         yield
         return
     fori_loop = jax.lax.fori_loop
-    monkeypatch.setattr(jax.lax, "fori_loop", lambda *arguments, unroll: fori_loop(*arguments, unroll=True))
+
+    def unrolled_in_muon(lower, upper, body, value, *, unroll=None):
+        is_muon = getattr(body, "__module__", "") == "optax.contrib._muon"
+        return fori_loop(lower, upper, body, value, unroll=is_muon or unroll)
+
+    monkeypatch.setattr(jax.lax, "fori_loop", unrolled_in_muon)
     jax.clear_caches()
     yield
     jax.clear_caches()
