@@ -55,6 +55,7 @@ PARSED = {
     "panel serve": "serves until Ctrl-C",
     "python -m tests.benchmarks": "takes minutes",
     "python -m tests.replay.what_if.oracle": "takes minutes; tests/replay/what_if/test_model_of_time.py runs a part",
+    "python -m tests.effects.false_positives": "takes half an hour; tests/effects/test_draws.py trains its sources",
     "pip install": "is for a shell",
     "make": "its targets do what other tests do",
     ". .venv/bin/activate": "is for a shell",

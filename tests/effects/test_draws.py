@@ -14,7 +14,7 @@ pytestmark = pytest.mark.usefixtures("one_worker")
 FORK_ROUND = 6
 
 
-def noisy_fold(local, update, ctx):
+def noisy_fold(local, update, ctx, *, keeps_steps=False):
     return update + np.random.default_rng(ctx.key).normal(0, 0.01, update.size).astype(np.float32)
 
 
