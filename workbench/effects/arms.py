@@ -44,6 +44,8 @@ from workbench.training.trainer import Program
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
 
+STEPS_UNTIL_FRESH = 3
+"""Steps after the fork from which a batch is the pair's own: one step is under way, and a loader may read ahead."""
 EARLY_FORK_SHARE = 0.25
 """Merges before a fork over those after it, up to which restoring a script would save little more than its check."""
 
@@ -232,6 +234,7 @@ class _ArmObserver:
         self.log = ArmLog()
         self.part_failures = 0
         self.exclusions: set[str] = set()
+        self._steps_at_fork: dict[int, int] = {}
         self.fresh_losses: dict[int, float] = {}
         records = plan.parent.records
         self._first_loss = next((record.value for record in records if record.kind == Kind.EVALUATED), 0.0)
@@ -254,6 +257,8 @@ class _ArmObserver:
             return self._has_diverged
         if not self.points:
             self._zero_ns, self._sums = world.now, ArmPoint(dropped=0)
+            steps = {learner: process.machine.state.n for learner, process in world.learners.items()}
+            self._steps_at_fork = {learner: n for learner, n in steps.items() if n}
         merges = sum(state.versions) + state.declined
         if not self.points or merges != self.points[-1].merges:
             self._note(merges)
@@ -301,8 +306,8 @@ class _ArmObserver:
     def _note_fresh_loss(self, step: Record) -> None:
         learner = learner_of(step.process)
         # An untrained model may have the same loss on every batch, so its first step tells nothing.
-        first_step = max(self._design.fresh_steps.get(learner, 1), 2)
-        if step.step == first_step and step.value and math.isfinite(step.value):
+        fresh_step = self._steps_at_fork[learner] + STEPS_UNTIL_FRESH if learner in self._steps_at_fork else 2
+        if self.points and step.step == fresh_step and step.value and math.isfinite(step.value):
             self.fresh_losses.setdefault(learner, step.value)
 
     def _note(self, merges: int) -> None:

@@ -101,7 +101,7 @@ def _later_interventions(plan: WhatIfPlan, design: Design) -> Iterator[Caveat]:
 
 
 def _repeats_batches(controls: list[ArmCurve]) -> bool:
-    """Return whether half of the learners have the same loss in several pairs, at a step whose batch should differ.
+    """Return whether most learners have the same loss in several pairs, at a step whose batch should differ.
 
     Equal batches do not give equal losses in all pairs, since a fold may come before that step in some of them.
     """
@@ -110,7 +110,7 @@ def _repeats_batches(controls: list[ArmCurve]) -> bool:
     for learner in learners:
         losses = [arm.fresh_losses[learner] for arm in controls if learner in arm.fresh_losses]
         repeating += len(losses) > 1 and len(set(losses)) <= (len(losses) + 1) // 2
-    return repeating > 0 and 2 * repeating >= len(learners)
+    return 2 * repeating > len(learners)
 
 
 def _unequal_tokens(pairs: Mapping[int, Pair]) -> Iterator[Caveat]:
