@@ -27,6 +27,7 @@ BESIDE: dict[str, dict[str, Any]] = {
     "first_round": {"fragments": 1},
     "inner.payload": {"fragments": 1, "lead": 0},
     "data.source": {"data.own": "batches@0123456789abcdef", "model.context": 16},
+    "virtual.syncer_bandwidth": {"virtual.syncer_bandwidth": 1e6},
     "virtual.trace": {"virtual.step_model": "trace", "virtual.trace": "first.txt"},
 }
 """Settings without which a key has no second valid value."""
