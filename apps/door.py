@@ -4,4 +4,5 @@ import runpy
 from pathlib import Path
 
 _auth = runpy.run_path(str(Path(__file__).with_name("auth.py")))  # Panel loads this file by path, not as a package
-get_user, get_login_url = _auth["get_user"], _auth["get_login_url"]
+get_user = _auth["get_user"]
+get_login_url = _auth["get_login_url"]

@@ -37,7 +37,8 @@ class SceneMaker:
     """The scenes of a tape; what-ifs are run into ``scratch``."""
 
     def __init__(self, path: Path, scratch: Path) -> None:
-        self._path, self._scratch = path, scratch
+        self._path = path
+        self._scratch = scratch
         self.tape = wb.open_tape(path)
         self._config = tables_of(self.tape).config
         self._whole = timeline_data(self.tape, explained=0)
@@ -71,8 +72,10 @@ class SceneMaker:
         merges = merges_in(self._whole, during)
         child = self._child("straggler", quorum=self._config.learners)
         lane = self._whole["lanes"][fault["learner"]]
-        start, end = np.array(lane["start"]), np.array(lane["end"])
-        slowed, usual = (end - start)[(start > during[0]) & (end < during[1])], (end - start)[end < during[0]]
+        start = np.array(lane["start"])
+        end = np.array(lane["end"])
+        slowed = (end - start)[(start > during[0]) & (end < during[1])]
+        usual = (end - start)[end < during[0]]
         numbers = {
             "learner": fault["learner"],
             "factor": float(np.median(slowed) / np.median(usual)),
@@ -109,7 +112,8 @@ class SceneMaker:
         )
         verdict = "These merges hold {what_if_count:.2g} learners on average, instead of {count:.3g}.".format(**numbers)
         line = what_if_line(child, "no grace window", verdict)
-        cursor_s, effect = merges["t"][GRACE_MERGES // 2], self._effect_of_setting(grace="none")
+        cursor_s = merges["t"][GRACE_MERGES // 2]
+        effect = self._effect_of_setting(grace="none")
         return self._scene("Grace window", sentence, numbers, window, cursor_s, effect, line, speed=0.25)
 
     def stale_work(self) -> DemoScene:

@@ -49,7 +49,8 @@ def make_host(
     folder, kind, count, plugin=True, memory="81559", driver="580.65.06", chip="0x0063", compute_mode="Default"
 ):
     """Write the files of a host with ``count`` accelerators of a kind."""
-    rows, listing = [], []
+    rows = []
+    listing = []
     for n in range(count if kind == "cuda" else int(kind == "mig")):
         rows.append(f"{n}, GPU-{n}abc, NVIDIA H100 80GB HBM3, {memory}, {driver}")
         listing.append(f"GPU {n}: NVIDIA H100 80GB HBM3 (UUID: GPU-{n}abc)")
@@ -93,8 +94,10 @@ def install():
 
     from workbench.training import environment
 
-    folder, platforms = Path(os.environ[HOST]), {}
-    accelerators.SYSFS, accelerators.DEV = folder / "sys", folder / "dev"
+    folder = Path(os.environ[HOST])
+    platforms = {}
+    accelerators.SYSFS = folder / "sys"
+    accelerators.DEV = folder / "dev"
 
     starting = threading.RLock()
     real_backends = xla_bridge.backends
@@ -107,7 +110,8 @@ def install():
                 return real_backends()
 
     def log_backend():
-        devices, asked = accelerators.installed(), (jax.config.jax_platforms or "").partition(",")[0]
+        devices = accelerators.installed()
+        asked = (jax.config.jax_platforms or "").partition(",")[0]
         platform = asked or (devices[0].platform if devices else "cpu")
         if platform == "tpu":
             hold(folder, os.environ.get("TPU_VISIBLE_CHIPS") or ",".join(chip.id for chip in devices))

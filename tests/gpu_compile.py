@@ -19,7 +19,8 @@ from workbench.config import RunConfig
 from workbench.config.presets import PRESETS
 from workbench.training.process_setup import stay_on_cpu
 
-SELFTEST, SELFTEST_LEARNERS = "self-test", 2
+SELFTEST = "self-test"
+SELFTEST_LEARNERS = 2
 
 
 def cases() -> Iterator[tuple[str, RunConfig]]:

@@ -29,7 +29,8 @@ def watch() -> subprocess.Popen[bytes]:
 
 def marked(mark: str) -> list[int]:
     """Processes that have inherited a mark."""
-    wanted, pids = f"{MARK}={mark}".encode(), []
+    wanted = f"{MARK}={mark}".encode()
+    pids = []
     for folder in Path("/proc").glob("[0-9]*"):
         try:
             if wanted in (folder / "environ").read_bytes().split(b"\0"):

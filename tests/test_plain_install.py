@@ -103,7 +103,8 @@ class Installation:
     """A new virtual environment with the workbench, and an empty folder in which its commands run."""
 
     def __init__(self, root, variant):
-        self.prefix, self.folder = root / "venv", root / "empty"
+        self.prefix = root / "venv"
+        self.folder = root / "empty"
         self.folder.mkdir()
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith(OF_THE_TEST_RUN)}
         self.run(*UV, "venv", "--python", find_python(variant.pythons), self.prefix)
@@ -132,7 +133,8 @@ class Installation:
     @contextmanager
     def serve(self, line, last_words):
         """Run a server; yield the link with controls that it prints before its ``last_words``."""
-        command, log = shlex.split(line), self.folder / "server.log"
+        command = shlex.split(line)
+        log = self.folder / "server.log"
         options = {"cwd": self.folder, "env": self.environment, "stderr": subprocess.STDOUT}
         with log.open("w") as output, subprocess.Popen(command, stdout=output, **options) as server:
             try:
@@ -147,7 +149,8 @@ class Installation:
 
 def cache_tokenizer(hub):
     """Write a tokenizer of `WORDS` into a cache of the Hugging Face hub, as the repository own/words."""
-    commit, repository = "0" * 40, hub / "models--own--words"
+    commit = "0" * 40
+    repository = hub / "models--own--words"
     for folder in ("refs", f"snapshots/{commit}"):
         (repository / folder).mkdir(parents=True)
     (repository / "refs" / "main").write_text(commit)
@@ -165,7 +168,8 @@ def installation(request, tmp_path_factory, real_processes):
 @pytest.fixture(scope="module")
 def summary(installation):
     """Summary of runs/first: real processes on a tokenized Parquet file, with a kill, checkpoints and a mirror."""
-    folder, rng = installation.folder, np.random.default_rng(0)
+    folder = installation.folder
+    rng = np.random.default_rng(0)
     documents = [" ".join(rng.choice(WORDS[1:], 100, p=[0.6, 0.1, 0.1, 0.1, 0.1])) for _ in range(200)]
     pq.write_table(pa.table({"text": documents}), folder / "corpus.parquet")
     cache_tokenizer(folder / "hub")

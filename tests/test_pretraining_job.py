@@ -77,7 +77,8 @@ def job(request: pytest.FixtureRequest, corpus: Path, tmp_path_factory: pytest.T
 
 def test_the_loss_falls_despite_a_kill_and_the_run_replays(job: Path) -> None:
     tape = wb.open_tape(job)
-    steps, losses = tape["steps"], tape["evals"]["loss"].values
+    steps = tape["steps"]
+    losses = tape["evals"]["loss"].values
     print(f"validation loss {losses[0]:.3f} -> {losses[-1]:.3f} in {tape['merges'].sizes['merge']} merges")
     assert len(set(steps["incarnation"].values[steps["learner"].values == 1])) >= 2
     assert losses[-1] < losses[0] - 1
@@ -93,7 +94,8 @@ def test_transformers_gives_the_validation_loss_of_the_export(job: Path, tmp_pat
     batches = DataLoader(config, open_text(config.data, job)).validation_batches()
     (outputs,) = transformers_outputs([tmp_path / "hf"], "A dictionary", batches)
     assert tape["evals"]["merges"].values[-1] == wb.load_weights(job).merges
-    ours, theirs = tape["evals"]["loss"].values[-1], np.mean(outputs["losses"])
+    ours = tape["evals"]["loss"].values[-1]
+    theirs = np.mean(outputs["losses"])
     print(f"validation loss: ours {ours:.6f}, transformers {theirs:.6f}")
     assert ours == pytest.approx(theirs, abs=1e-3)
     (scalars,) = tensorboard_scalars(job / "tensorboard")
@@ -112,7 +114,8 @@ def memory_of(out: Path) -> int:
 
 @pytest.mark.slow
 def test_two_learners_fine_tune_smollm2_in_24_gb(corpus: Path, tmp_path: Path) -> None:
-    out, peak = tmp_path / "run", 0
+    out = tmp_path / "run"
+    peak = 0
     settings: dict[str, Any] = {**COMMON, "model": SMOLLM2, "data": str(corpus), "inner.schedule": "constant"}
     with wb.launch(out=out, rounds=8, period=8, fragments=8, quorum=2, **settings) as run:
         while run.running:

@@ -10,7 +10,8 @@ from typing import Any, Literal, NotRequired, Union, get_args, get_origin, get_t
 
 def mismatches(value: object, typed_dict: Any, path: str = "") -> list[str]:
     """Return a line for each undeclared key, missing required key and value of another type, at any depth."""
-    origin, arguments = get_origin(typed_dict), get_args(typed_dict)
+    origin = get_origin(typed_dict)
+    arguments = get_args(typed_dict)
     if origin is NotRequired:
         return mismatches(value, arguments[0], path)
     if origin in (Union, UnionType):

@@ -13,7 +13,8 @@ from workbench_loop.session import RunSession, learner_index, rank_and_ranks
 from workbench_loop.shares import BatchShare
 from workbench_loop.state import LoopRefusal
 
-STEPS, EPOCHS = "steps", "epochs"
+STEPS = "steps"
+EPOCHS = "epochs"
 BATCHES_WITHOUT_STEP_MAX = 1024
 """Batches beyond a whole pass that one step may accumulate."""
 
@@ -28,7 +29,8 @@ class DealtLoader:
     def __init__(
         self, loader: Any, length: int | None, session: Callable[[], RunSession], learners: int, block: int = 1
     ) -> None:
-        self.loader, self.length = loader, length or length_of(loader)
+        self.loader = loader
+        self.length = length or length_of(loader)
         self._session = session  # a trainer asks for its loader's length before it has joined
         self._share = BatchShare(learner_index(), learners, block)
         self._dealer: BatchDealer | None = None
@@ -70,7 +72,8 @@ class DealtLoader:
     def epoch(self, is_endless: bool = False) -> Iterator[Any]:
         """Yield batches until the global step has left the epoch, or if ``is_endless`` until the run is over."""
         session = self._session()
-        progress, is_spent_by_reading = session.progress, isinstance(self.loader, Iterator)
+        progress = session.progress
+        is_spent_by_reading = isinstance(self.loader, Iterator)
         with session.refusing():
             if is_spent_by_reading and self._has_had_epoch:
                 message = "an iterator goes on from the last epoch, which a joiner lacks; loop over learner.steps(n)"
@@ -80,7 +83,10 @@ class DealtLoader:
             if session.rehearsal is not None:
                 yield from self._rehearsed(session)
                 return
-            number, last_step, position, batch = -1, -1, 0, None
+            number = -1
+            last_step = -1
+            position = 0
+            batch = None
             while not session.is_over and (is_endless or progress.due_epoch == progress.epoch):
                 if number < 0 or not progress.batches_taken:
                     # Steps beyond the loop's length read on into a further pass.
@@ -89,7 +95,8 @@ class DealtLoader:
                         break
                     goes_on = due_pass == number and step > last_step
                     position = max(position if goes_on else 0, step * progress.shape.accumulation)
-                    number, last_step = due_pass, step
+                    number = due_pass
+                    last_step = step
                 elif progress.batches_taken > len(self) + BATCHES_WITHOUT_STEP_MAX:
                     raise LoopRefusal("step_missing", "the loop over learner.batches never calls learner.step")
                 # A step that wants more batches than the pass has left is filled up.
@@ -126,10 +133,14 @@ class ScriptBatches:
         on_break: Callable[[], None],
     ) -> None:
         self._on_break = on_break
-        self._loader, self._length, self._session, self._loop = loader, length, session, loop
+        self._loader = loader
+        self._length = length
+        self._session = session
+        self._loop = loop
         self._dealt = None
         if session is not None:
-            learners, batches = session.plan.learners, length or length_of(loader)
+            learners = session.plan.learners
+            batches = length or length_of(loader)
             # A recurrent state fits only the batch that follows, so each learner gets one stretch of the pass.
             block = -(-batches // learners) if batches and session.plan.is_recurrent else 1
             self._dealt = DealtLoader(loader, length, lambda: session, learners, block)
@@ -175,7 +186,8 @@ class ScriptBatches:
 
     def _in_run(self, session: RunSession, dealt: DealtLoader) -> Iterator[Any]:
         session.begin_loop()
-        in_epochs, progress = self._loop() == EPOCHS, session.progress
+        in_epochs = self._loop() == EPOCHS
+        progress = session.progress
         if dealt.length is None and not in_epochs:
             return dealt.stream()
         if not dealt.length or progress.shape.batches not in (0, dealt.length):

@@ -19,7 +19,8 @@ _NEVER_FALLS_THROUGH = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BA
 
 def noticing_break(items: Iterator[Item], caller: FrameType, on_break: Callable[[], None]) -> Iterator[Item]:
     """Return ``items`` for the loop that ``caller`` begins; a ``break`` or ``return`` in it calls ``on_break``."""
-    code, offset = caller.f_code, caller.f_lasti
+    code = caller.f_code
+    offset = caller.f_lasti
 
     def watched() -> Iterator[Item]:
         try:
@@ -44,7 +45,8 @@ def _is_in_loop(code: CodeType, offset: int) -> bool:
     instructions = list(dis.get_instructions(code))
     places = {instruction.offset: place for place, instruction in enumerate(instructions)}
     start = max(place for at, place in places.items() if at <= offset)
-    reached, pending = set(), [start + 1]
+    reached = set()
+    pending = [start + 1]
     while pending:
         place = pending.pop()
         if place in reached or place == len(instructions):

@@ -29,7 +29,9 @@ class CarriedState:
     ) -> None:
         for carried in objects:
             _check(carried)
-        self._state, self._progress, self._rates = state, progress, rates
+        self._state = state
+        self._progress = progress
+        self._rates = rates
         self._epoch_rates: dict[int, list[Any]] = {}  # variables and param groups at the first batch of recent epochs
         self._at_boundary: dict[str, str] = {}
         self._counters = progress.plan.counters
@@ -70,7 +72,8 @@ class CarriedState:
 
     def check_boundary(self) -> None:
         """Warn of a change between `learner.step` and the end of the loop's body, which no restored copy makes."""
-        before, self._at_boundary = self._at_boundary, {}
+        before = self._at_boundary
+        self._at_boundary = {}
         for name, value in self._fingerprints().items() if before else ():
             if before.get(name, value) != value:
                 warn(

@@ -34,7 +34,10 @@ class BatchDealer:
         plan: CopyPlan = DEFAULT_PLAN,
     ) -> None:
         self._plan = plan
-        self._loader, self._length, self._share, self._seeds = loader, length, share, seeds
+        self._loader = loader
+        self._length = length
+        self._share = share
+        self._seeds = seeds
         self._indexed = None
         if length and "torch" in sys.modules:
             from workbench_loop.torch_loaders import IndexedLoader, is_indexed
@@ -42,7 +45,8 @@ class BatchDealer:
             if is_indexed(loader):
                 self._indexed = IndexedLoader(loader, length, share, seeds, seeds.seed("workers", share.learner, rank))
         self._batches: Iterator[Any] = iter(())
-        self._pass, self._position = -1, 0
+        self._pass = -1
+        self._position = 0
         self._fresh_seed: int | None = None
         self._unread: Iterator[Any] = iter(())
 
@@ -57,8 +61,10 @@ class BatchDealer:
                 is_other_order = True
         if is_other_order or gap < 0 or (self._indexed is not None and gap > SKIPPED_BATCHES_MAX):
             read = self._skim if self._indexed is None else self._indexed.read
-            self._batches, gap = read(number, position), 0
-        self._pass, self._position = number, position + 1
+            self._batches = read(number, position)
+            gap = 0
+        self._pass = number
+        self._position = position + 1
         return next(itertools.islice(self._batches, gap, None))
 
     def stream(self, position: int) -> Iterator[Any]:

@@ -67,7 +67,8 @@ class PytreeState:
         elif name not in self._plan.statistics:
             self.listing.local[name] = (list(leaf.shape), leaf.dtype.name)
             return
-        self.listing.shapes[name], self.dtypes[name] = list(leaf.shape), leaf.dtype.name
+        self.listing.shapes[name] = list(leaf.shape)
+        self.dtypes[name] = leaf.dtype.name
         if STATISTICS_COLLECTION in name.split(".") or name in self._plan.statistics:
             self.listing.statistics.append(name)
 
@@ -87,7 +88,9 @@ class PytreeState:
                 require_dtype(name, leaf.dtype.name, [self.dtypes[name]])
             if list(leaf.shape) != shape:
                 raise LoopRefusal("params_changed", f"{name} has shape {leaf.shape}, another than at join")
-        self._params, self._opt_state, self._opt_tree = params, opt_state, opt_tree
+        self._params = params
+        self._opt_state = opt_state
+        self._opt_tree = opt_tree
 
     def current(self) -> tuple[Any, Any]:
         return self._params_tree.unflatten(self._params), self._opt_tree.unflatten(self._opt_state)
@@ -135,7 +138,8 @@ class PytreeState:
 
     def move_schedules(self, progress: LoopProgress) -> None:
         for place, cadence in self._cadences.items():
-            old, first = self._opt_state[place], self._fresh[place]
+            old = self._opt_state[place]
+            first = self._fresh[place]
             if cadence and (count := int(first) + cadence * progress.schedule_step) != int(old):
                 self._opt_state[place] = placed_like(old, np.array(count, first.dtype))
 

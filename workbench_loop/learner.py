@@ -54,10 +54,16 @@ class Learner:
 
     def __init__(self, state: tuple[Any, Any], session: RunSession | None) -> None:
         self.index = 0 if session is None else learner_index()
-        self.n, self.global_step, self.seed, self.rate_scale, self.over = 1, 0, 0, 1.0, False
+        self.n = 1
+        self.global_step = 0
+        self.seed = 0
+        self.rate_scale = 1.0
+        self.over = False
         self.folder = folder()
-        self._state, self._session = state, session
-        self._learners, self._run_seed = 1, 0
+        self._state = state
+        self._session = session
+        self._learners = 1
+        self._run_seed = 0
         self._steps_made = 0
         self._state_taken = False
         self._loop = ""
@@ -118,7 +124,8 @@ class Learner:
         return noticing_break(self._epochs(alone), sys._getframe(1), self._on_break)
 
     def _epochs(self, alone: int | range) -> Iterator[int]:
-        epochs, session = alone if isinstance(alone, range) else range(alone), self._session
+        epochs = alone if isinstance(alone, range) else range(alone)
+        session = self._session
         self._loop = EPOCHS
         if session is None:
             yield from takewhile(lambda _: not self.over, epochs)
@@ -233,7 +240,8 @@ class Learner:
         If a script exits with code 0 without stopping the run, its learner is removed. The run ends with an error
         instead if that would leave fewer learners than ``quorum``, and always in virtual time.
         """
-        session, caller = self._session, sys._getframe(1)
+        session = self._session
+        caller = sys._getframe(1)
         if session is not None and not self.over:
             with session.refusing():
                 if not session.state.in_place and _drops_result(caller.f_code, caller.f_lasti):
@@ -252,7 +260,8 @@ class Learner:
 
         Together the learners read each example once in an epoch, in a new order each time, also after a kill.
         """
-        size, batch = operator.index(size), operator.index(batch)
+        size = operator.index(size)
+        batch = operator.index(batch)
         if size < 1 or batch < 1:
             raise ValueError(f"indices needs a size and a batch of at least 1, and got {size} and {batch}")
         rank, ranks = rank_and_ranks()
@@ -277,8 +286,10 @@ class Learner:
         self.index = order["learner"]
         self.n = order["n"]
         self.global_step = self._step_numbers.number(session.progress.step)
-        self.seed, self.rate_scale = order["seed"], order["rate_scale"]
-        self._learners, self._run_seed = order["learners"], order["run_seed"]
+        self.seed = order["seed"]
+        self.rate_scale = order["rate_scale"]
+        self._learners = order["learners"]
+        self._run_seed = order["run_seed"]
 
 
 def join(

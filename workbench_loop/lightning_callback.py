@@ -40,7 +40,8 @@ class LightningBatches:
     """A learner's batches, which set Lightning's ``batch_idx`` to their place in the epoch."""
 
     def __init__(self, dealt: DealtLoader, trainer: Any) -> None:
-        self.dealt, self._trainer = dealt, trainer
+        self.dealt = dealt
+        self._trainer = trainer
 
     def __getattr__(self, name: str) -> Any:
         return getattr(vars(self).get("dealt"), name)
@@ -52,7 +53,8 @@ class LightningBatches:
         return self._trainer.max_steps * self._trainer.accumulate_grad_batches
 
     def __iter__(self) -> Iterator[Any]:
-        progress, fit_loop = open_session().progress, self._trainer.fit_loop
+        progress = open_session().progress
+        fit_loop = self._trainer.fit_loop
         for batch in self.dealt:
             first = progress.data_step % progress.epoch_steps * progress.shape.accumulation
             position = first + progress.batches_taken - 1
@@ -66,7 +68,8 @@ class LightningHooks:
     learner: Learner
 
     def __init__(self, trainer: Any, options: dict[str, Any]) -> None:
-        self._trainer, self._options = trainer, options
+        self._trainer = trainer
+        self._options = options
         self._process_dataloader = trainer.strategy.process_dataloader
         self._checkpoint_folders: list[tuple[Any, Any]] = []
         self._loss: Any = 0.0
@@ -128,12 +131,14 @@ class LightningHooks:
         if trainer.fit_loop._should_accumulate():
             return
         self.learner.step(self._loss, self._examples)
-        self._loss, self._examples = 0.0, 0
+        self._loss = 0.0
+        self._examples = 0
         self._set_step()
         self._stop_if_asked()
         if open_session().progress.due_epoch != trainer.current_epoch:  # also after a jump, it ends with a validation
             batches = trainer.fit_loop.epoch_loop.batch_progress
-            batches.current.ready, batches.is_last_batch = trainer.num_training_batches, True
+            batches.current.ready = trainer.num_training_batches
+            batches.is_last_batch = True
 
     def on_train_epoch_end(self, trainer: Any, module: Any) -> None:
         if not self.learner.over:
@@ -155,11 +160,13 @@ class LightningHooks:
 
     def _set_step(self) -> None:
         """Set ``trainer.global_step``. It stays below ``max_steps`` until the run is over."""
-        trainer, loop = self._trainer, self._trainer.fit_loop.epoch_loop
+        trainer = self._trainer
+        loop = self._trainer.fit_loop.epoch_loop
         progress = open_session().progress
         trainer.should_stop = trainer.should_stop or self.learner.over
         if self.learner.over:  # only this copy saves where the script says
-            trainer.fit_loop.min_epochs, loop.min_steps = 0, None
+            trainer.fit_loop.min_epochs = 0
+            loop.min_steps = None
             for callback, dirpath in self._checkpoint_folders:
                 callback.dirpath = dirpath
                 callback._last_global_step_saved = 0

@@ -36,7 +36,9 @@ class LostState:
     """Watches a script whose own files have these ``sources``; its ``rates`` and the ``carried`` objects travel."""
 
     def __init__(self, sources: Mapping[str, bytes], rates: RateVariables, carried: Sequence[Any]) -> None:
-        self._sources, self._rates, self._carried = sources, rates, carried
+        self._sources = sources
+        self._rates = rates
+        self._carried = carried
         self._loops: list[WatchedLoop] = []
         self._has_stepped = self._has_rate = False
         self._keeps_place_in_data = mentions(sources, FOLLOWS_LEARNER)
@@ -50,7 +52,8 @@ class LostState:
 
     def end_step(self, steps_made: int, has_rate: bool) -> None:
         """Note a step. If it ``has_rate`` for the tape, the run itself sees whether a restart changes that."""
-        self._has_stepped, self._has_rate = True, self._has_rate or has_rate
+        self._has_stepped = True
+        self._has_rate = self._has_rate or has_rate
         if is_check_due(steps_made):
             self.check()
 
@@ -156,7 +159,8 @@ class WatchedLoop:
 
     def _numbers(self, carried_ids: set[int], roots: set[str] | None) -> dict[tuple[str, str], str]:
         """Return the watched numbers by their variable and their name; of all variables if ``roots`` is None."""
-        variables, numbers = _variables_of(self._frame), {}
+        variables = _variables_of(self._frame)
+        numbers = {}
         for root in variables.keys() if roots is None else roots & variables.keys():
             for name, value in held_numbers(root, variables[root], carried_ids).items():
                 if self._is_watched(root, name, isinstance(variables[root], (list, deque))):

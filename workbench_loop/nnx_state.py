@@ -27,7 +27,8 @@ class NnxState:
             raise LoopRefusal("optimizer_type", "join needs the nnx.Optimizer of an NNX module, or a list of them")
         if plan.observes:
             require_separate_state(None, [each.opt_state for each in optimizers])
-        self._model, self._optimizer = model, optimizer
+        self._model = model
+        self._optimizer = optimizer
         filters = [nnx.filterlib.to_predicate(each.wrt) for each in optimizers]
         self._merged: dict[str, Any] = {}
         self._local: dict[str, Any] = {}

@@ -33,7 +33,8 @@ class NumpyState:
     in_place = True
 
     def __init__(self, params: dict[str, np.ndarray], opt_state: dict[str, Any] | None) -> None:
-        self._params, self._opt_state = params, opt_state
+        self._params = params
+        self._opt_state = opt_state
         self._fresh = copy.deepcopy(opt_state or {})
         self.listing = TensorListing({name: list(params[name].shape) for name in sorted(params)}, [], {}, {})
         self.dtypes = dict.fromkeys(params, "float32")

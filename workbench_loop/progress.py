@@ -23,9 +23,12 @@ class LoopProgress:
     """
 
     def __init__(self, plan: CopyPlan) -> None:
-        self.plan, self.shape = plan, plan.shape
+        self.plan = plan
+        self.shape = plan.shape
         self.loop = plan.loop or LoopStart()
-        self.global_step, self.own_step, self.rate_scale = 0, 1, 1.0
+        self.global_step = 0
+        self.own_step = 1
+        self.rate_scale = 1.0
         self.steps_made = self.epoch = self.epochs_entered = self.batches_taken = 0
         self.batch: Any = None
         self.has_read_epoch = self.steps_scheduler = False
@@ -107,7 +110,8 @@ class LoopProgress:
             message = "a step reads two loaders through learner.batches; give it one that yields both batches"
             raise LoopRefusal("two_loaders", message)
         self.batches_taken += 1
-        self.batch, self._loader = batch, loader
+        self.batch = batch
+        self._loader = loader
         return batch
 
     def end_step(self) -> None:
@@ -119,7 +123,8 @@ class LoopProgress:
         if self.shape.epochs:
             self._check_accumulation()
         self.steps_made += 1
-        self.batches_taken, self.batch = 0, None
+        self.batches_taken = 0
+        self.batch = None
 
     def _check_accumulation(self) -> None:
         self._uneven_steps = 0 if self.batches_taken == self.shape.accumulation else self._uneven_steps + 1

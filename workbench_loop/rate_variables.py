@@ -91,8 +91,10 @@ class RateVariables:
         pending = [each for each in assignments if each.is_rate and _begins_as_rate(frame, each.target)]
         self._rates += [ScriptVariable(frame, each.target) for each in pending if RATE_NAME.search(each.target[-1])]
         for assignment in pending:  # it grows
-            variable, place = ScriptVariable(frame, assignment.target), assignment.place
-            value, name = variable.get(), ".".join(assignment.target)
+            variable = ScriptVariable(frame, assignment.target)
+            place = assignment.place
+            value = variable.get()
+            name = ".".join(assignment.target)
             if value is None or isinstance(value, _NUMBERS):
                 self._variables[f"{frame.f_code.co_name}:{name}"] = variable
                 if assignment.is_lasting:
@@ -138,7 +140,8 @@ def _repeated_assignments(frame: FrameType, sources: Mapping[str, bytes], caller
     The ``callers`` lead to the loop, so they run once what is outside their loops.
     """
     for assignment in assignments_in(sources[os.path.abspath(frame.f_code.co_filename)]):
-        place, (name, *members) = assignment.place, assignment.target
+        place = assignment.place
+        name, *members = assignment.target
         is_visible = place.function == frame.f_code.co_name or members or name in place.shared
         if is_visible and name != "self" and (place.in_loop or place.function not in callers):
             yield assignment

@@ -15,7 +15,8 @@ class Rehearsal:
     """Host copies of params, opt_state and carried state, to which `undo` returns."""
 
     def __init__(self, state: ScriptState, carried: CarriedState) -> None:
-        self._state, self._carried = state, carried
+        self._state = state
+        self._carried = carried
         self._params = {name: np.array(state.read(name, ALL_ROWS)) for name in state.listing.shapes}
         self._opt_state = carried.copy()
 

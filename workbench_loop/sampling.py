@@ -48,7 +48,8 @@ def _permute(index: int, size: int, key: int) -> int:
     half_bits = ((size - 1).bit_length() + 1) // 2
     mask = (1 << half_bits) - 1
     while True:
-        left, right = index >> half_bits, index & mask
+        left = index >> half_bits
+        right = index & mask
         for number in range(FEISTEL_ROUNDS):
             left, right = right, left ^ (_xxh3(key, number, right) & mask)
         index = left << half_bits | right

@@ -101,7 +101,8 @@ class RunSession:
 
     def introduce(self, state: ScriptState, evaluate: Any, scales_rate: bool, carry: Sequence[Any] = ()) -> None:
         """Tell the run what the script trains."""
-        self.state, self._evaluate = state, evaluate
+        self.state = state
+        self._evaluate = evaluate
         listing = state.listing
         if not listing.shapes:
             raise LoopRefusal("no_params", "join got a model without a trainable tensor")
@@ -112,7 +113,8 @@ class RunSession:
         self._sources = sources = provenance.own_sources()
         self.progress.steps_scheduler = self.plan.is_trial and provenance.mentions(sources, provenance.STEPS_SCHEDULER)
         self._rates = RateVariables(sources if self.plan.is_trial or self.plan.sets_rates else {})
-        self._carried, self._carries = CarriedState(state, self.progress, self._rates, carry), bool(carry)
+        self._carried = CarriedState(state, self.progress, self._rates, carry)
+        self._carries = bool(carry)
         self.start = StartCheck(self.plan, state, self._carried, self._ranks)
         travelling = [*carry, *(state.current() if state.in_place else ())]
         self._lost = LostState(sources if self.plan.observes else {}, self._rates, travelling)
@@ -157,7 +159,8 @@ class RunSession:
         """Report a step, with the tensors that the run may pull during the next one."""
         if self._ranks is not None:
             loss_sum, token_sum = self._ranks.sum([loss, tokens])
-            loss, tokens = loss_sum / self._rank_count, round(token_sum)
+            loss = loss_sum / self._rank_count
+            tokens = round(token_sum)
         progress = self.progress
         if (learning_rate := self._observe_step()) is not None:
             measures = {"learning_rate": learning_rate, **measures}
@@ -226,14 +229,16 @@ class RunSession:
             self._write(order.params)
             if head["kind"] == "step":
                 self.start.before_step()
-                self._step_order, self.progress.own_step = head, head["n"]
+                self._step_order = head
+                self.progress.own_step = head["n"]
                 self._begin_copies(head)
                 order_seed = head.get("order_seed", head["run_seed"])
                 # No share is left for an added learner, so it reads in another order.
                 self.data_seeds.run_seed = order_seed + head["learner"] // head["learners"]
                 self.data_seeds.fresh_seed = None if order_seed == head["run_seed"] else head["run_seed"]
                 self.data_seeds.fresh_step = self.progress.loop.steps_read + head.get("fresh_step", 1)
-                self.progress.global_step, self.progress.rate_scale = head["global_step"], head["rate_scale"]
+                self.progress.global_step = head["global_step"]
+                self.progress.rate_scale = head["rate_scale"]
                 self.state.move_schedules(self.progress)
                 if self.progress.steps_made:
                     self._carried.note_boundary()
@@ -260,7 +265,8 @@ class RunSession:
     def epochs(self) -> Iterator[int]:
         """Begin and yield epochs until the run is over. A script with state of its own skips the end of none."""
         progress = self.progress
-        next_epoch, restored_epoch = progress.state_epoch, progress.state_epoch
+        next_epoch = progress.state_epoch
+        restored_epoch = progress.state_epoch
         if next_epoch is None:  # nobody had a state to give
             next_epoch = 0 if self.plan.sets_rates else progress.due_epoch
         while not self.is_over:
@@ -274,7 +280,8 @@ class RunSession:
             if not self.is_over:
                 progress.leave_epoch()
             self._lost.check()
-            next_epoch, restored_epoch = epoch + 1, None
+            next_epoch = epoch + 1
+            restored_epoch = None
 
     def end_body(self) -> None:
         """Note that the script has come to the end of its loop's body."""
@@ -288,7 +295,8 @@ class RunSession:
             self._carried.follow_epoch_rates()
         if self._is_epoch_missed:
             self.rehearsal = Rehearsal(self.state, self._carried)
-        self._restored_state, self._is_epoch_missed = None, False
+        self._restored_state = None
+        self._is_epoch_missed = False
         self.seed_step()
 
     def enter_epoch(self, epoch: int | None = None) -> int:
@@ -332,7 +340,8 @@ class RunSession:
             if self._ranks is not None:
                 warn_of_unequal_params(self._ranks, self.state)
             done["device"], done["deterministic"] = self.state.device()
-            done["shape"], done["cadences"] = asdict(self.progress.shape), self.state.cadences()
+            done["shape"] = asdict(self.progress.shape)
+            done["cadences"] = self.state.cadences()
             done["sets_rates"] = bool(self._rates) or provenance.mentions(self._sources, provenance.SETS_GROUP_RATE)
             done["is_recurrent"] = getattr(self.state, "is_recurrent", False)
             done["loop"] = asdict(self.progress.loop)

@@ -36,7 +36,8 @@ class BatchShare:
         return (batch for index, batch in enumerate(later) if index // self.block % self.learners == 0)
 
     def _filled_up(self, batches: Iterable[Any], length: int) -> Iterator[Any]:
-        first, count = [], 0
+        first = []
+        count = 0
         turns = -(-self.count(length) // self.block)
         missing = ((turns - 1) * self.learners + self.learner + 1) * self.block - length
         for count, batch in enumerate(itertools.islice(batches, length), 1):

@@ -25,7 +25,8 @@ class ObservedSchedule:
     """
 
     def __init__(self, scheduler: Any, cadence: int | None, epoch_cadence: int = 1) -> None:
-        self.cadence, self.withheld = cadence, 0
+        self.cadence = cadence
+        self.withheld = 0
         self._epoch_cadence = epoch_cadence
         self._name = type(scheduler).__name__
         self._rates = GlobalStepSchedule(scheduler)
@@ -41,7 +42,8 @@ class ObservedSchedule:
 
     def follow_epochs(self, interval: int) -> None:
         """Ignore the calls, and step once in ``interval`` epochs, as a trainer has declared."""
-        self.cadence, self._interval_epochs = 0, interval
+        self.cadence = 0
+        self._interval_epochs = interval
 
     def take_call(self, has_arguments: bool) -> bool:
         """Count a call of ``step``; return False if the scheduler itself must handle it."""
@@ -77,11 +79,13 @@ class ObservedSchedule:
             if self._calls or self._takes_arguments:
                 raise self._refusal("is not stepped at each update")
             return
-        calls, epochs = self._calls - self._calls_before_step, progress.epochs_entered - self._epochs_entered
+        calls = self._calls - self._calls_before_step
+        epochs = progress.epochs_entered - self._epochs_entered
         # The first step lacks the calls that follow `learner.step`.
         if progress.steps_made or (has_overflowed and self.cadence and not calls):
             self._compare(calls, epochs, has_overflowed)
-        self._calls_before_step, self._epochs_entered = self._calls, progress.epochs_entered
+        self._calls_before_step = self._calls
+        self._epochs_entered = progress.epochs_entered
         if self.cadence == 0 and not progress.epochs_entered:
             if progress.plan.is_trial and not (progress.steps_scheduler or self._calls or self._takes_arguments):
                 self.cadence = NEVER_STEPPED

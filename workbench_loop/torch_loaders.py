@@ -32,11 +32,15 @@ class IndexedLoader:
     """Reads through copies of a loader, so that the script can still use the whole one."""
 
     def __init__(self, loader: Any, length: int, share: BatchShare, seeds: DataSeeds, worker_seed: int) -> None:
-        self._loader, self._base, self._seeds, self._worker_seed = loader, _base_of(loader), seeds, worker_seed
+        self._loader = loader
+        self._base = _base_of(loader)
+        self._seeds = seeds
+        self._worker_seed = worker_seed
         self._sampler_name = "sampler" if self._base.batch_sampler is None else "batch_sampler"
         self._generators = seeds.as_at_join()
         self._passes = 0
-        self._length, self._share = length, share
+        self._length = length
+        self._share = share
         self._sampled: Iterator[Any] = iter(())
         self._own: Iterator[Any] = iter(())
         self._chunks: dict[int, list[Any]] = {}
@@ -71,7 +75,8 @@ class IndexedLoader:
         key = self._seeds.fresh_seed, self._passes, chunk
         if key != self._order_key:
             order = self._seeds.fresh_order(len(self._chunks[chunk]), self._share.learner, self._passes, chunk)
-            self._order_key, self._order = key, order
+            self._order_key = key
+            self._order = order
         return self._chunks[chunk][self._order[offset]]
 
     def _shuffle(self) -> None:
@@ -87,7 +92,8 @@ class IndexedLoader:
             sampler = getattr(self._base, self._sampler_name)
             # One batch more lets the sampler run to its end, as it does alone. Some samplers reuse their list.
             self._sampled = map(copy.copy, itertools.islice(sampler, self._length + 1))
-        self._own, self._chunks = self._share.of_pass(self._sampled, self._length), {}
+        self._own = self._share.of_pass(self._sampled, self._length)
+        self._chunks = {}
         self._passes += 1
 
 

@@ -23,7 +23,8 @@ class TorchOptimizers:
     """
 
     def __init__(self, optimizers: list[Any], scaler: Any, names: dict[int, str]) -> None:
-        self._optimizers, self._scaler = optimizers, scaler
+        self._optimizers = optimizers
+        self._scaler = scaler
         self._parameters: list[dict[str, Any]] = []
         for optimizer in optimizers:
             _check(optimizer, names)
@@ -60,7 +61,8 @@ class TorchOptimizers:
         if theirs != ours:
             raise refuse_opt_state(f"it is of {', '.join(theirs)}, and the script has {', '.join(ours)}")
         for index, entry in enumerate(description["optimizers"]):
-            optimizer, parameters = self._optimizers[index], self._parameters[index]
+            optimizer = self._optimizers[index]
+            parameters = self._parameters[index]
             present = dict(optimizer.state)
             counting_on_device = _counting_on_device(optimizer)
             optimizer.state.clear()

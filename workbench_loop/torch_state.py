@@ -45,7 +45,9 @@ class TorchState:
     in_place = True
 
     def __init__(self, model: Any, optimizer: Any, scheduler: Any, scaler: Any, plan: CopyPlan = DEFAULT_PLAN) -> None:
-        self._model, self._optimizer, self._plan = model, optimizer, plan
+        self._model = model
+        self._optimizer = optimizer
+        self._plan = plan
         self.dtypes: dict[str, str] = {}
         if any(is_instance_of(module, "FullyShardedDataParallel") for module in model.modules()):
             raise LoopRefusal("fsdp1", "FullyShardedDataParallel (FSDP1) flattens its tensors; use fully_shard (FSDP2)")
@@ -83,7 +85,9 @@ class TorchState:
         self._set_by_hand = unscheduled if plan.observes else []
         self._unsaved_buffers = UnsavedBuffers(model)
         self._recurrence = RecurrenceDetector(model) if plan.is_trial else None
-        self._joined_optimizers, self._steps_without_update, self._idle_limit = holders, 0, 2
+        self._joined_optimizers = holders
+        self._steps_without_update = 0
+        self._idle_limit = 2
         self._scaler = scaler
         self._loss_scales = deque([scaler.get_scale() if scaler else 1.0], 3)
         self._learning_rate: Any = None
@@ -103,7 +107,8 @@ class TorchState:
             raise LoopRefusal("not_initialized", f"{name} has no values yet; call join after the model is initialised")
         require_data_parallel(name, tensor, bool(self._fsdp_modules))
         if tensor.requires_grad or attribute in STATISTICS or name in self._plan.statistics:
-            self.listing.shapes[name], self.dtypes[name] = list(tensor.shape), dtype_name(tensor)
+            self.listing.shapes[name] = list(tensor.shape)
+            self.dtypes[name] = dtype_name(tensor)
             if tensor.requires_grad:
                 require_dtype(name, dtype_name(tensor))
             else:
@@ -184,7 +189,8 @@ class TorchState:
         has_overflowed = list(self._loss_scales) != sorted(self._loss_scales)
         for schedule in self.schedules:
             schedule.end_step(progress, has_overflowed)
-        learning_rate, self._learning_rate = self._learning_rate, None
+        learning_rate = self._learning_rate
+        self._learning_rate = None
         self._steps_without_update = self._steps_without_update + 1 if learning_rate is None else 0
         is_idle = self._steps_without_update >= self._idle_limit
         self._idle_limit *= 2 if is_idle else 1  # the search is slow, and an optimiser may rest regularly

@@ -9,7 +9,8 @@ import torch
 from workbench_loop.state import refuse_weight_copies
 from workbench_loop.torch_tensors import is_instance_of, whole
 
-SAMPLED_VALUES, SAMPLED_VALUES_MIN = 1024, 8
+SAMPLED_VALUES = 1024
+SAMPLED_VALUES_MIN = 8
 DISTANCE_MAX = 0.25
 """A copy is nearer to its parameter than this share of the spread of the initial values; moments are far from it."""
 HARMLESS_KEYS = ("ax", "p0", "old_p")

@@ -52,7 +52,8 @@ class PatienceState:
     """The counter of an ``EarlyStoppingCallback``, and the best metric, which is in the Trainer's ``state``."""
 
     def __init__(self, callback: Any, state: Any) -> None:
-        self._callback, self._state = callback, state
+        self._callback = callback
+        self._state = state
 
     def state_dict(self) -> dict[str, Any]:
         best_metric = None if self._state.best_metric is None else float(self._state.best_metric)
@@ -69,7 +70,8 @@ class LearnerCallback(TrainerCallback):
     learner: Learner
 
     def __init__(self, trainer: Any, options: dict[str, Any]) -> None:
-        self._trainer, self._options = trainer, options
+        self._trainer = trainer
+        self._options = options
         self._compute_loss = trainer.compute_loss
         self._training_step = trainer.training_step
         self._train_dataloader = trainer.get_train_dataloader
@@ -81,7 +83,9 @@ class LearnerCallback(TrainerCallback):
         self._batch: Any = None
 
     def train_dataloader(self) -> Any:
-        loader, args, plan = self._train_dataloader(), self._trainer.args, given_plan()
+        loader = self._train_dataloader()
+        args = self._trainer.args
+        plan = given_plan()
         if not plan.observes:
             return SampledBatches(loader, lambda: self.learner, args)
         # The online trainers of TRL repeat a batch for as long as they train on its completions.
@@ -164,7 +168,9 @@ class LearnerCallback(TrainerCallback):
         self.learner.step(self._loss, self._masked_tokens or self._tokens, batch=self._batch)
         if state.global_step < state.max_steps:  # else it is the Trainer's own limit, which the run may exceed
             self._stop_if_asked(state, control)
-        self._loss, self._tokens, self._masked_tokens = 0.0, 0, 0
+        self._loss = 0.0
+        self._tokens = 0
+        self._masked_tokens = 0
         self._follow_global_step(state)
         progress = open_session().progress
         control.should_epoch_stop |= progress.due_epoch != progress.epoch

@@ -12,8 +12,11 @@ class SampledBatches:
     """Micro-batches of the learner's present step, from the dataset and the collator of the Trainer's own loader."""
 
     def __init__(self, loader: Any, learner: Callable[[], Learner], args: Any) -> None:
-        self.dataset, self._loader, self._learner = loader.dataset, loader, learner
-        self._batch, self._accumulation = args.train_batch_size, args.gradient_accumulation_steps
+        self.dataset = loader.dataset
+        self._loader = loader
+        self._learner = learner
+        self._batch = args.train_batch_size
+        self._accumulation = args.gradient_accumulation_steps
 
     def __len__(self) -> int:
         """Return the loader's length in whole steps, so that the schedule is as long as it is alone."""

@@ -116,9 +116,11 @@ class ScriptChannel:
             slot = self._staging_slot
             head = {**head, "slot": slot}
             # The other side may read this one until it has answered.
-            self._staged, self._staging_slot = None, sum(STAGING_SLOTS) - slot
+            self._staged = None
+            self._staging_slot = sum(STAGING_SLOTS) - slot
         else:
-            (places, nbytes), slot = places_of(arrays), head.get("slot", 0)
+            places, nbytes = places_of(arrays)
+            slot = head.get("slot", 0)
             self._make_room(nbytes, slot)
             for values, view in zip(arrays, views_of(self._outgoing.get(slot), places)):
                 np.copyto(view, values)
@@ -150,14 +152,17 @@ class ScriptChannel:
 
     def close(self) -> None:
         self.connection.close()
-        self._outgoing, self._incoming = {}, {}  # unmapped with their last view
+        # unmapped with their last view
+        self._outgoing = {}
+        self._incoming = {}
         while self._unsent_memories:
             os.close(self._unsent_memories.popitem()[1])
 
     def _memory_of(self, slot: int) -> np.ndarray | None:
         """Return the bytes of a slot as an array that lives as long as any view of this message."""
         if self._new_memory is not None:
-            self._incoming[slot], self._new_memory = self._new_memory, None
+            self._incoming[slot] = self._new_memory
+            self._new_memory = None
         if slot not in self._incoming:
             return None
         self._viewed[slot] = memory = np.frombuffer(self._incoming[slot], np.uint8)
@@ -194,7 +199,8 @@ class ScriptChannel:
             os.close(self._unsent_memories[slot])
         self._unsent_memories[slot] = descriptor = _anonymous_file()
         os.ftruncate(descriptor, nbytes)
-        self._outgoing[slot], self._small_messages[slot] = mmap.mmap(descriptor, nbytes), 0
+        self._outgoing[slot] = mmap.mmap(descriptor, nbytes)
+        self._small_messages[slot] = 0
 
 
 def connect(address: str) -> ScriptChannel:
@@ -210,7 +216,8 @@ def connect(address: str) -> ScriptChannel:
 
 def places_of(arrays: Sequence[np.ndarray]) -> tuple[list[Any], int]:
     """Return type, shape and offset [bytes] of arrays that lie one after the other, and the bytes of all."""
-    places, offset = [], 0
+    places = []
+    offset = 0
     for values in arrays:
         places.append([values.dtype.str, values.shape, offset])
         offset += -(-values.nbytes // ALIGNMENT_BYTES) * ALIGNMENT_BYTES

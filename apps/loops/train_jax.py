@@ -14,7 +14,10 @@ import optax
 
 import workbench_loop as wl  # joins
 
-BATCH, CONTEXT, WIDTH, HIDDEN = 64, 8, 16, 64
+BATCH = 64
+CONTEXT = 8
+WIDTH = 16
+HIDDEN = 64
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--text", default=argparse.__file__, help="any text file")
@@ -23,7 +26,8 @@ args = parser.parse_args()
 
 text = np.frombuffer(Path(args.text).read_bytes(), np.uint8).astype(np.int32)
 windows = np.lib.stride_tricks.sliding_window_view(text, CONTEXT + 1)
-train, validation = windows[:-4096], windows[-4096::8]
+train = windows[:-4096]
+validation = windows[-4096::8]
 
 shapes = {"embed": (256, WIDTH), "hidden": (CONTEXT * WIDTH, HIDDEN), "bias": (HIDDEN,), "head": (HIDDEN, 256)}
 generator = np.random.default_rng(0)

@@ -13,7 +13,10 @@ from flax import nnx
 
 import workbench_loop as wl  # joins
 
-BATCH, CONTEXT, WIDTH, HIDDEN = 64, 8, 16, 64
+BATCH = 64
+CONTEXT = 8
+WIDTH = 16
+HIDDEN = 64
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--text", default=argparse.__file__, help="any text file")
@@ -22,7 +25,8 @@ args = parser.parse_args()
 
 text = np.frombuffer(Path(args.text).read_bytes(), np.uint8).astype(np.int32)
 windows = np.lib.stride_tricks.sliding_window_view(text, CONTEXT + 1)
-train, validation = windows[:-4096], windows[-4096::8]
+train = windows[:-4096]
+validation = windows[-4096::8]
 
 
 class Mlp(nnx.Module):

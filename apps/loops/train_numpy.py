@@ -11,7 +11,10 @@ import numpy as np
 
 import workbench_loop as wl  # joins
 
-BATCH, WIDTH, LEARNING_RATE, MOMENTUM = 64, 16, 0.3, 0.9
+BATCH = 64
+WIDTH = 16
+LEARNING_RATE = 0.3
+MOMENTUM = 0.9
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--text", default=argparse.__file__, help="any text file")
@@ -19,7 +22,8 @@ parser.add_argument("--steps", type=int, default=300, help="steps when it runs a
 args = parser.parse_args()
 
 pairs = np.lib.stride_tricks.sliding_window_view(np.frombuffer(Path(args.text).read_bytes(), np.uint8), 2)
-train, validation = pairs[:-4096], pairs[-4096::8]
+train = pairs[:-4096]
+validation = pairs[-4096::8]
 
 generator = np.random.default_rng(0)
 shapes = {"embed": (256, WIDTH), "head": (WIDTH, 256), "bias": (256,)}
@@ -28,7 +32,8 @@ opt_state = {name: np.zeros_like(values) for name, values in params.items()}
 
 
 def loss_and_grads(params, batch):
-    x, targets = params["embed"][batch[:, 0]], (np.arange(len(batch)), batch[:, 1])
+    x = params["embed"][batch[:, 0]]
+    targets = (np.arange(len(batch)), batch[:, 1])
     logits = x @ params["head"] + params["bias"]
     probabilities = np.exp(logits - logits.max(axis=1, keepdims=True))
     probabilities /= probabilities.sum(axis=1, keepdims=True)

@@ -22,8 +22,10 @@ class Block(nn.Module):
     def __init__(self, width, heads=2):
         super().__init__()
         self.heads = heads
-        self.attention_norm, self.mlp_norm = nn.LayerNorm(width), nn.LayerNorm(width)
-        self.qkv, self.out = nn.Linear(width, 3 * width, bias=False), nn.Linear(width, width)
+        self.attention_norm = nn.LayerNorm(width)
+        self.mlp_norm = nn.LayerNorm(width)
+        self.qkv = nn.Linear(width, 3 * width, bias=False)
+        self.out = nn.Linear(width, width)
         self.mlp = nn.Sequential(nn.Linear(width, 4 * width), nn.GELU(), nn.Linear(4 * width, width), nn.Dropout(0.1))
 
     def forward(self, x):
@@ -37,9 +39,11 @@ class GPT(nn.Module):
 
     def __init__(self, width, layers):
         super().__init__()
-        self.wte, self.wpe = nn.Embedding(256, width), nn.Embedding(CONTEXT, width)
+        self.wte = nn.Embedding(256, width)
+        self.wpe = nn.Embedding(CONTEXT, width)
         self.h = nn.Sequential(*(Block(width) for _ in range(layers)))
-        self.norm, self.lm_head = nn.LayerNorm(width), nn.Linear(width, 256, bias=False)
+        self.norm = nn.LayerNorm(width)
+        self.lm_head = nn.Linear(width, 256, bias=False)
         self.lm_head.weight = self.wte.weight
         for table in (self.wte, self.wpe):
             nn.init.normal_(table.weight, std=0.02)

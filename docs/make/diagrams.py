@@ -90,7 +90,8 @@ DIAGRAMS = {f"{draw.__name__}.png": draw for draw in (grace_window, merge_rules,
 
 def render(name: str) -> bytes:
     """Return a diagram as PNG."""
-    figure, buffer = Figure(figsize=(8, 2.7), layout="constrained"), io.BytesIO()
+    figure = Figure(figsize=(8, 2.7), layout="constrained")
+    buffer = io.BytesIO()
     DIAGRAMS[name](figure)
     figure.savefig(buffer, format="png", dpi=100, metadata={"Software": None})
     return buffer.getvalue()

@@ -22,8 +22,10 @@ from docs.make import diagrams
 from workbench.views.timeline_output import MARK
 
 ROOT = Path(__file__).parents[2]
-DPI, COLOURS = 110, 256
-HTML_MAX, TEXT_MAX = 12_000, 2_500
+DPI = 110
+COLOURS = 256
+HTML_MAX = 12_000
+TEXT_MAX = 2_500
 """Longest stored outputs [characters]; longer HTML gives way to its plain text, and longer text is cut."""
 WIDGET = "application/vnd.jupyter.widget-view+json"
 TIMEOUT_S = 1800
@@ -46,7 +48,8 @@ def display_statically(shell: Any) -> None:
     from workbench.views import static
 
     def show_figure(figure: Any) -> None:
-        image, buffer = Pillow.open(io.BytesIO(static.render(figure, "png", dpi=DPI))), io.BytesIO()
+        image = Pillow.open(io.BytesIO(static.render(figure, "png", dpi=DPI)))
+        buffer = io.BytesIO()
         image.convert("RGB").quantize(COLOURS, Pillow.Quantize.MAXCOVERAGE).save(buffer, "png", optimize=True)
         display(Image(buffer.getvalue()))
 
@@ -92,7 +95,8 @@ def static_output(output: Any) -> Any:
     """Return an output without paths of this machine, and without scripts but a timeline's; None if nothing remains."""
     if output.output_type == "stream":
         return nbformat.v4.new_output("stream", text=without_paths(output.text)) if output.name == "stdout" else None
-    data, html = output.data, output.data.get("text/html", "")
+    data = output.data
+    html = output.data.get("text/html", "")
     if MARK in html:
         texts = {kind: without_paths(data[kind]) for kind in ("text/html", "text/plain") if kind in data}
         return nbformat.v4.new_output("display_data", {**texts, "image/png": data["image/png"]})

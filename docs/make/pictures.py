@@ -29,10 +29,13 @@ from workbench.views.simulation_card import goodput_svg
 
 FOLDER = Path(__file__).parents[1] / "pictures"
 DEMO = Path(__file__).parents[2] / "data" / "demo-tape"
-WIDTH, HEIGHT = 1440, 900
+WIDTH = 1440
+HEIGHT = 900
 BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 WAIT_MS = 180_000
-ANIMATION_WIDTH, FRAMES_PER_SCENE, FRAME_S = 960, 14, 0.3
+ANIMATION_WIDTH = 960
+FRAMES_PER_SCENE = 14
+FRAME_S = 0.3
 """Width of the animation of the scenes [pixels], its frames, and how long each is shown [s]."""
 ANIMATION_CSS = """.tl :is(.tl-hint, .tl-bar, .tl-legend, .tl-shares, .tl-group) { display: none; }
 .scenes main { padding: 4px 12px 12px; }"""

@@ -24,7 +24,8 @@ NESTEROV = MergeSettings("rda", "nesterov", 0.5, 0.9)
 def combine(rule: str, v: ArrayLike, w: ArrayLike) -> tuple[np.ndarray, GeometrySums]:
     """Delta (n,) and sums for differences v (learner, n), weights w."""
     v = np.asarray(v, np.float32)
-    anchor, values = np.zeros(v.shape[1], np.float32), [np.ascontiguousarray(-row) for row in v]
+    anchor = np.zeros(v.shape[1], np.float32)
+    values = [np.ascontiguousarray(-row) for row in v]
     inputs = AggregatorInputs(
         anchors=addresses([anchor] * len(values)),
         values=addresses(values),
@@ -85,7 +86,8 @@ def advance(
     arithmetic: SyncerArithmetic, p: int, values: Any, weights: Any = None, settings: MergeSettings = NESTEROV
 ) -> MergeInfo:
     """Merge and commit the next version from learners 0, 1, … on the current base."""
-    base, count = arithmetic.version(p), len(values)
+    base = arithmetic.version(p)
+    count = len(values)
     rows = rows_of(range(count), values, weights or [1.0] * count, [base] * count)
     info = arithmetic.merge(p, base + 1, rows, settings)
     arithmetic.commit(p, base + 1)

@@ -12,13 +12,15 @@ SMALLEST = float(np.finfo(np.float32).tiny)
 
 def mean(v: ArrayLike, w: ArrayLike) -> np.ndarray:
     """Direct average of (learner, n)."""
-    v, w = np.asarray(v, np.float64), np.asarray(w, np.float64)
+    v = np.asarray(v, np.float64)
+    w = np.asarray(w, np.float64)
     return (w[:, None] * v).sum(0) / w.sum()
 
 
 def rda(v: ArrayLike, w: ArrayLike) -> np.ndarray:
     """Radial-directional average of (learner, n)."""
-    v, w = np.asarray(v, np.float64), np.asarray(w, np.float64)
+    v = np.asarray(v, np.float64)
+    w = np.asarray(w, np.float64)
     norms = np.sqrt((v * v).sum(1))
     phi = np.divide(v, norms[:, None], out=np.zeros_like(v), where=norms[:, None] > 0)
     direction = (w[:, None] * phi).sum(0)
@@ -65,7 +67,8 @@ AGGREGATORS = {
 
 def cosine_to_others(v: ArrayLike, w: ArrayLike, m: int) -> float:
     """Cosine of v_m to sum over k != m of w_k v_k."""
-    v, w = np.asarray(v, np.float64), np.asarray(w, np.float64)
+    v = np.asarray(v, np.float64)
+    w = np.asarray(w, np.float64)
     others = sum(w[k] * v[k] for k in range(len(w)) if k != m)
     lengths = np.linalg.norm(v[m]) * np.linalg.norm(others)
     return float(v[m] @ others / lengths) if lengths > 0 else 0.0

@@ -66,7 +66,8 @@ def test_every_merge_rule_of_the_config_has_declared_properties() -> None:
 
 @pytest.mark.parametrize("rule", SAME)
 def test_a_rule_for_other_tensors_is_the_same_on_a_row(rule: str) -> None:
-    v, w = random_differences(2, 4, 700), np.arange(1.0, 5.0)
+    v = random_differences(2, 4, 700)
+    w = np.arange(1.0, 5.0)
     assert np.array_equal(delta_of(rule, v, w), delta_of(SAME[rule], v, w))
 
 
@@ -141,9 +142,11 @@ def cancelled(v: np.ndarray, w: Any) -> bool:
 
 @pytest.mark.parametrize("rule", RULES)
 def test_order_of_learners_matters_in_rounding_only(rule: str) -> None:
-    v, w = random_differences(5, 7, 700), np.arange(1.0, 8.0)
+    v = random_differences(5, 7, 700)
+    w = np.arange(1.0, 8.0)
     order = np.random.default_rng(1).permutation(7)
-    delta, other = delta_of(rule, v, w), delta_of(rule, v[order], w[order])
+    delta = delta_of(rule, v, w)
+    other = delta_of(rule, v[order], w[order])
     assert oracle.ulps(delta, other, np.abs(delta).max()) <= 4
 
 
@@ -151,7 +154,8 @@ def test_order_of_learners_matters_in_rounding_only(rule: str) -> None:
 @given(power=st.integers(-30, 30), factor=st.floats(0.01, 100))
 @settings(max_examples=30)
 def test_merge_ignores_weight_scale_and_follows_input_scale(rule: str, power: int, factor: float) -> None:
-    v, w = random_differences(6, 4, 600), np.array([1.0, 2.0, 3.0, 4.5])
+    v = random_differences(6, 4, 600)
+    w = np.array([1.0, 2.0, 3.0, 4.5])
     plain = delta_of(rule, v, w)
     assert np.array_equal(delta_of(rule, v, w * 2.0**power), plain)
     assert oracle.ulps(delta_of(rule, v, w * factor), plain, np.abs(plain).max()) <= 4
@@ -163,18 +167,22 @@ def test_merge_ignores_weight_scale_and_follows_input_scale(rule: str, power: in
 
 @pytest.mark.parametrize("rule", RULES)
 def test_translation_equivariance_is_as_declared(rule: str) -> None:
-    v, w = random_differences(7, 5, 600), np.arange(1.0, 6.0)
+    v = random_differences(7, 5, 600)
+    w = np.arange(1.0, 6.0)
     shift = random_differences(8, 1, 600)[0]
-    moved, plain = delta_of(rule, v + shift, w), delta_of(rule, v, w)
+    moved = delta_of(rule, v + shift, w)
+    plain = delta_of(rule, v, w)
     follows = oracle.ulps(moved, plain + shift, np.abs(v).max()) <= 16
     assert follows == PROMISES[rule].translation
 
 
 @pytest.mark.parametrize("rule", RULES)
 def test_rotation_equivariance_is_as_declared(rule: str) -> None:
-    v, w = random_differences(9, 5, 40), np.arange(1.0, 6.0)
+    v = random_differences(9, 5, 40)
+    w = np.arange(1.0, 6.0)
     rotation = np.linalg.qr(np.random.default_rng(10).standard_normal((40, 40)))[0]
-    turned, plain = delta_of(rule, v @ rotation, w), delta_of(rule, v, w)
+    turned = delta_of(rule, v @ rotation, w)
+    plain = delta_of(rule, v, w)
     follows = oracle.ulps(turned, plain @ rotation, np.abs(v).max()) <= 16
     assert follows == PROMISES[rule].rotation
 
@@ -199,7 +207,8 @@ def test_norm_of_the_result(rule: str, v: np.ndarray, w: Any) -> None:
 def test_breakdown_point(rule: str, learners: int, size: int) -> None:
     """As many outliers as it bears leave the result bounded; one more moves it as far as the outliers like."""
     borne = PROMISES[rule].bears(learners)
-    v, w = random_differences(11, learners, 200), np.ones(learners)
+    v = random_differences(11, learners, 200)
+    w = np.ones(learners)
     honest = np.linalg.norm(v, axis=1).max()
     v[:borne] = np.float32(size / np.sqrt(200))
     assert np.linalg.norm(delta_of(rule, v, w)) <= 2 * honest
@@ -225,8 +234,10 @@ def test_one_zero_difference_counts(rule: str) -> None:
 @pytest.mark.parametrize("rule", RULES)
 @pytest.mark.parametrize("size", SIZES)
 def test_type_and_shape_are_kept_and_repetition_gives_the_same_bits(rule: str, size: int) -> None:
-    v, w = random_differences(12, 6, size), np.arange(1.0, 7.0)
-    first, again = delta_of(rule, v, w), delta_of(rule, v, w)
+    v = random_differences(12, 6, size)
+    w = np.arange(1.0, 7.0)
+    first = delta_of(rule, v, w)
+    again = delta_of(rule, v, w)
     assert first.dtype == np.float32 and first.shape == (size,)
     assert first.tobytes() == again.tobytes()
 
@@ -235,16 +246,20 @@ def test_type_and_shape_are_kept_and_repetition_gives_the_same_bits(rule: str, s
 @pytest.mark.parametrize("power", [-100, -75, 0, 60, 75, 100, 120, 124])
 def test_any_range_of_lengths(rule: str, power: int) -> None:
     """Squares of these leave float32 on both sides, and the directions' coefficients on the upper one."""
-    v, w = random_differences(13, 5, 700), np.arange(1.0, 6.0)
-    scaled, plain = delta_of(rule, v * np.float32(2.0**power), w), delta_of(rule, v, w)
+    v = random_differences(13, 5, 700)
+    w = np.arange(1.0, 6.0)
+    scaled = delta_of(rule, v * np.float32(2.0**power), w)
+    plain = delta_of(rule, v, w)
     assert oracle.ulps(scaled * 2.0**-power, plain, np.abs(plain).max()) <= 4
 
 
 @pytest.mark.parametrize("rule", COMPILED)
 @pytest.mark.parametrize("power", [-100, -75, 0, 60, 75, 100, 120, 124])
 def test_norms_and_cosines_of_any_range_of_lengths(rule: str, power: int) -> None:
-    v, w = random_differences(13, 5, 700), np.arange(1.0, 6.0)
-    scaled, plain = combine(rule, v * np.float32(2.0**power), w), combine(rule, v, w)
+    v = random_differences(13, 5, 700)
+    w = np.arange(1.0, 6.0)
+    scaled = combine(rule, v * np.float32(2.0**power), w)
+    plain = combine(rule, v, w)
     assert scaled[1].squares == pytest.approx(plain[1].squares * 4.0**power, rel=1e-6)
     assert scaled[1].dots == pytest.approx(plain[1].dots * 4.0**power, rel=1e-3)
 

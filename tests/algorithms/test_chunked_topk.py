@@ -40,7 +40,8 @@ def test_the_residual_is_orthogonal_and_contracts(codec):
 
 @pytest.mark.parametrize("codec", [*CODECS, chunk_topk, scaled_topk])
 def test_without_decay_the_sum_telescopes(codec):
-    total, residual = 0.0, None
+    total = 0.0
+    residual = None
     for v in INPUTS:
         decoded, residual, _ = sent(codec(k=5, decay=1.0), v, residual)
         total += decoded

@@ -68,7 +68,8 @@ def test_bf16_outer_gradients_are_right_to_a_fifth_of_a_percent(drift: float) ->
 
 @pytest.mark.parametrize("special", [np.nan, np.inf, -np.inf])
 def test_values_that_are_not_finite_stay_so(special: float) -> None:
-    values, base = np.zeros(20, np.float32), np.ones(20, np.float32)
+    values = np.zeros(20, np.float32)
+    base = np.ones(20, np.float32)
     values[3] = special
     for codec in CODECS:
         sent = decode(0, encode(0, values, base, codec), base, codec)
@@ -123,8 +124,11 @@ def test_plain_codecs_are_short_and_say_what_they_lose(codec: str, size: int) ->
 @pytest.mark.parametrize("codec", ["topk(share=0.1)", "int8", "int4(feedback=True)", "two_bit", "one_bit"])
 def test_error_feedback_loses_nothing_when_payloads_are_dropped(codec: str) -> None:
     """The sum of what has arrived and what the codec still holds is all that was trained and taken."""
-    drawn, base = np.random.default_rng(5), np.zeros(400, np.float32)
-    memory, arrived, trained = b"", np.zeros(400), np.zeros(400)
+    drawn = np.random.default_rng(5)
+    base = np.zeros(400, np.float32)
+    memory = b""
+    arrived = np.zeros(400)
+    trained = np.zeros(400)
     for turn in range(12):
         v = drawn.standard_normal(400).astype(np.float32)
         made = code(0, -v, base, codec, memory)
@@ -177,7 +181,8 @@ def from_half(data: Any, size: int) -> Any:
 
 
 def test_a_pair_of_functions_is_a_codec() -> None:
-    codec, values = str(custom_part((to_half, from_half))), np.linspace(-1, 1, 9, dtype=np.float32)
+    codec = str(custom_part((to_half, from_half)))
+    values = np.linspace(-1, 1, 9, dtype=np.float32)
     sent = encode(0, values, np.zeros(9, np.float32), codec)
     assert sent.nbytes == 2 * 9 + 1 and np.allclose(decode(0, sent, np.zeros(9, np.float32), codec), values, atol=1e-3)
 

@@ -55,10 +55,12 @@ def test_bytes_of_six_learners_with_600_each(topology, blocking, background):
 def test_the_disagreement_under_pure_noise(gradients_group, expected):
     """At the end of a phase it is (1 - 1/n) (1 + r2 / (1 - r1)) times the noise of one phase."""
     mixing = mixing_of(f"factored(gradients_group={gradients_group})", 4)[0]
-    rng, x = np.random.default_rng(0), np.zeros((4, 50_000))
+    rng = np.random.default_rng(0)
+    x = np.zeros((4, 50_000))
     for _ in range(3):
         noise = rng.normal(size=x.shape)
-        at_the_end, x = x - noise, mixing.params @ x - mixing.gradients @ noise
+        at_the_end = x - noise
+        x = mixing.params @ x - mixing.gradients @ noise
     assert at_the_end.var(axis=0).mean() == pytest.approx(0.75 * expected, rel=0.02)
 
 
@@ -66,8 +68,10 @@ def test_the_disagreement_under_pure_noise(gradients_group, expected):
 @pytest.mark.parametrize("of_limit", [0.99, 1.01])
 def test_noloco_reaches_consensus_just_within_its_limit(momentum, count, of_limit):
     """The second moments of params and steps follow a linear map, averaged over all matchings."""
-    gamma, identity = of_limit * pull_limit(momentum, count), np.eye(count)
-    apart, maps = identity - 1 / count, []
+    gamma = of_limit * pull_limit(momentum, count)
+    identity = np.eye(count)
+    apart = identity - 1 / count
+    maps = []
     for groups in set(itertools.permutations(np.arange(count) // 2)):
         pull = gamma * (group_average(groups) - identity)
         step = np.block([[apart + pull, momentum * apart], [pull, momentum * apart]])
@@ -85,7 +89,8 @@ def estimated(estimator, drifts, last_update):
 def test_variance_estimators(seed):
     rng = np.random.default_rng(seed)
     drifts = (rng.normal(size=(4, 3000)) + rng.normal(size=3000)).astype(np.float32)
-    exact, common = drifts.var(axis=0, dtype=float).mean(), drifts.mean(axis=0)
+    exact = drifts.var(axis=0, dtype=float).mean()
+    common = drifts.mean(axis=0)
     naive = estimated("naive", drifts, common)
     assert naive >= estimated("linear", drifts, common + rng.normal(size=3000)) >= exact
     assert estimated("linear", drifts, -3 * common) == pytest.approx(exact, rel=1e-6)
@@ -100,14 +105,16 @@ def test_the_mean_of_sketches_is_the_sketch_of_the_mean():
 
 
 def request(grads, batch=8, eta=0.1):
-    count, norm = len(grads), np.linalg.norm(grads.mean(axis=0))
+    count = len(grads)
+    norm = np.linalg.norm(grads.mean(axis=0))
     merge = LastMerge(np.arange(count), np.ones(count), np.linalg.norm(grads, axis=1), np.full(count, norm))
     return requested_batch(batch, merge, eta)
 
 
 def test_the_norm_test():
     grads = np.random.default_rng(0).normal(size=(4, 50)) + 1
-    spread, mean = np.square(grads - grads.mean(axis=0)).sum(), grads.mean(axis=0)
+    spread = np.square(grads - grads.mean(axis=0)).sum()
+    mean = grads.mean(axis=0)
     assert request(grads) == request(1000 * grads) == math.ceil(8 / 3 * spread / (4 * 0.01 * mean @ mean)) > 8
     assert request(np.ones((4, 50))) == request(grads[:1]) == request(0 * grads) == request(grads, eta=10) == 8
 
@@ -140,7 +147,8 @@ def test_a_batch_never_shrinks(size, batch_unit):
 
 def expectation(reach_by_depth, correction):
     """Return the mean merged value of each layer over all outcomes; learners 0, 1, 2 have the values 1, 2, 3."""
-    layers, total = reach_by_depth.shape[1] - 1, 0.0
+    layers = reach_by_depth.shape[1] - 1
+    total = 0.0
     reach = 1 - np.cumsum(reach_by_depth, axis=1)[:, :-1]
     for depths in itertools.product(range(layers + 1), repeat=3):
         reached = np.array(depths)[:, None] > np.arange(layers)
@@ -163,7 +171,10 @@ def test_unequal_learners_need_inverse_probabilities():
 
 def test_the_estimated_correction_is_adel_fl_s_under_poisson_depths():
     """The layer at depth d stays unreached with probability Q(d, lambda)^U, the regularised incomplete gamma."""
-    rng, state, layers, mean_depth = np.random.default_rng(0), None, 3, 1.5
+    rng = np.random.default_rng(0)
+    state = None
+    layers = 3
+    mean_depth = 1.5
     tensors = {"names": tuple("abc"), "shapes": ((1,),) * 3, "kinds": ("matrix",) * 3, "layers": (2, 1, 0)}
     unused = dict.fromkeys(("fragment", "seed", "weights", "ages", "steps", "bases", "params", "momentum"))
     for depths in [*rng.poisson(mean_depth, (4000, 2)), np.full(2, layers)]:

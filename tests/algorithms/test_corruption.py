@@ -17,7 +17,8 @@ VALUES = BASE + UPDATE
 
 @pytest.mark.parametrize("kind", [*BEFORE_CODEC, *AFTER_CODEC])
 def test_corruption_changes_the_output_and_not_the_input(kind: str) -> None:
-    given, base = VALUES.copy(), BASE.copy()
+    given = VALUES.copy()
+    base = BASE.copy()
     poison = Corruption(kind, 3.0, 5)
     values = corrupt_values(given, base, poison)
     payload = CODECS["f32"].encode(values, base)

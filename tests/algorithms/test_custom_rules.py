@@ -139,12 +139,16 @@ def test_states_come_back_as_they_were() -> None:
 
 def test_rule_state_outlives_its_process(tmp_path: Path) -> None:
     settings = MergeSettings(str(custom_part(averaged)), "sgd", 1.0, 0.0)
-    zero, folder = [np.zeros(40, np.float32)], tmp_path / "memory"
-    alone, here = syncer(zero), syncer(zero, memory=RuleMemory(folder))
+    zero = [np.zeros(40, np.float32)]
+    folder = tmp_path / "memory"
+    alone = syncer(zero)
+    here = syncer(zero, memory=RuleMemory(folder))
     for seed in range(6):
         advance(alone, 0, vectors(seed, 2, 40), settings=settings)
         info = advance(here, 0, vectors(seed, 2, 40), settings=settings)
-        theta, outer, version = here.theta(0).copy(), here.outer_state(0), here.version(0)
+        theta = here.theta(0).copy()
+        outer = here.outer_state(0)
+        version = here.version(0)
         assert RuleMemory(folder).get(0, version) == outer.memory == info.memory
         here = syncer(zero, memory=RuleMemory(folder))
         here.install(0, version, theta, outer)
@@ -172,7 +176,8 @@ def stops(theta: Any, delta: Any, state: Any) -> Any:
 @pytest.mark.parametrize("own", [momentum, by_optax])
 def test_a_custom_outer_optimizer_steps_as_the_engines(own: Any) -> None:
     zero = [np.zeros(40, np.float32)]
-    here, there = syncer(zero), syncer(zero)
+    here = syncer(zero)
+    there = syncer(zero)
     value = str(custom_part(own))
     for seed in range(4):
         sent = vectors(seed, 2, 40)
@@ -181,14 +186,17 @@ def test_a_custom_outer_optimizer_steps_as_the_engines(own: Any) -> None:
         assert info.norm == pytest.approx(other.norm) and info.cosines == other.cosines
         state = here.outer_state(0)
         assert state.rule == value.replace("(rate=0.5)", "") and state.steps == seed + 1
-        version, theta = here.version(0), here.theta(0).copy()
+        version = here.version(0)
+        theta = here.theta(0).copy()
         here = syncer(zero)
         here.install(0, version, theta, state)
     assert np.allclose(here.theta(0), there.theta(0), atol=1e-6)
 
 
 def test_an_optimizer_with_a_state_of_several_arrays_repeats() -> None:
-    part, theta, results = custom_part(adam), V[0], []
+    part = custom_part(adam)
+    theta = V[0]
+    results = []
     for _ in range(2):
         first, memory = apply_outer(part, theta, V[1], b"")
         results.append(apply_outer(part, first, V[2], memory))

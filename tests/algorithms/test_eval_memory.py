@@ -51,7 +51,8 @@ def merge(syncer, deltas, **settings):
 
 
 def plain_loop(deltas):
-    optimizer, params = schedule_free_sgd(0.5), THETA
+    optimizer = schedule_free_sgd(0.5)
+    params = THETA
     opt_state = optimizer.init(params)
     for delta in deltas:
         updates, opt_state = optimizer.update(delta, opt_state, params)
@@ -84,7 +85,8 @@ def test_under_gossip_they_are_the_mean_of_the_learners():
 def test_training_has_the_digests_and_updates_of_an_old_run(update_codec):
     new, old = (SyncerArithmetic(FRAGMENTATION, [THETA], update_codec=update_codec) for _ in range(2))
     for deltas in DELTAS:
-        kept, before = merge(new, deltas), merge(old, deltas, keeps_eval_params=False)
+        kept = merge(new, deltas)
+        before = merge(old, deltas, keeps_eval_params=False)
         assert (kept.digest, kept.outer_digest) == (before.digest, before.outer_digest)
         assert new.difference(0).tobytes() == old.difference(0).tobytes()
     assert kept.measures.keys() - before.measures.keys() == {"eval_digest"}
@@ -95,7 +97,9 @@ def test_another_optimiser_drops_them_and_a_checkpoint_restores_them():
     syncer = SyncerArithmetic(FRAGMENTATION, [THETA])
     for deltas in DELTAS[:2]:
         merge(syncer, deltas)
-    theta, outer, judged = syncer.theta(0).copy(), syncer.outer_state(0), syncer.judged(0)
+    theta = syncer.theta(0).copy()
+    outer = syncer.outer_state(0)
+    judged = syncer.judged(0)
     for deltas in DELTAS[2:]:
         assert not merge(syncer, deltas, outer="nesterov").measures
         assert syncer.eval_params(0) is None and not syncer.outer_state(0).memory
@@ -104,7 +108,8 @@ def test_another_optimiser_drops_them_and_a_checkpoint_restores_them():
 
 
 def test_a_reader_gets_nothing_in_place_of_lost_ones(tmp_path):
-    slots, memory = allocate_slots(8, 2, OUTER_VECTORS), RuleMemory(tmp_path)
+    slots = allocate_slots(8, 2, OUTER_VECTORS)
+    memory = RuleMemory(tmp_path)
     syncer = SyncerArithmetic(FRAGMENTATION, [THETA], [slots], memory=memory)
     merge(syncer, DELTAS[0])
     np.testing.assert_array_equal(read_judged(slots, memory, 0, 0), THETA)

@@ -24,7 +24,8 @@ def train(optimizer):
         updates, opt_state = optimizer.update(params, opt_state, params)  # the grads of |params|^2 / 2
         return optax.apply_updates(params, updates), opt_state
 
-    params, opt_state = PARAMS, optimizer.init(PARAMS)
+    params = PARAMS
+    opt_state = optimizer.init(PARAMS)
     for _ in range(3):
         params, opt_state = step(params, opt_state)
     return opt_state, params

@@ -36,10 +36,14 @@ def new_syncer():
 
 def merge_once(syncer, codec_names=SPARSE, weights=(1.0, 2.0, 0.7), ages=(0, 0, 0), gathers=True, **changes):
     """Merge and commit random contributions; return the merge's metrics, and the payloads by learner."""
-    version, arrived, payloads = syncer.version(0), [], []
-    rng, ctx = np.random.default_rng(version), EncodeContext(LAYOUT.names, LAYOUT.shapes, LAYOUT.kinds, 0, 0, 0, 0)
+    version = syncer.version(0)
+    arrived = []
+    payloads = []
+    rng = np.random.default_rng(version)
+    ctx = EncodeContext(LAYOUT.names, LAYOUT.shapes, LAYOUT.kinds, 0, 0, 0, 0)
     for name, age in zip(codec_names, ages, strict=True):
-        codec, base = complete("codecs", "codec", name), syncer.anchor(0, version - age)
+        codec = complete("codecs", "codec", name)
+        base = syncer.anchor(0, version - age)
         values = base + np.float32(0.01) * rng.standard_normal(LAYOUT.size, np.float32)
         payloads.append(codecs.code(0, values, base, codec, b"", ctx).payload)
         arrived.append(syncer.check_payload(0, payloads[-1], codec, version - age, digest(payloads[-1])).arrived)
@@ -70,7 +74,8 @@ def followed(payload, base=THETA, base_version=0, own_payloads=()):
     ids=str,
 )
 def test_a_learner_gets_the_syncers_bits_from_the_contributions_of_several_versions(changes):
-    syncer, differences = new_syncer(), []
+    syncer = new_syncer()
+    differences = []
     for _ in range(3):
         metrics, _ = merge_once(syncer, **changes)
         differences.append(syncer.difference(0))
@@ -80,7 +85,8 @@ def test_a_learner_gets_the_syncers_bits_from_the_contributions_of_several_versi
 
 
 def test_a_contributor_needs_only_the_payloads_of_the_others():
-    syncer, recent = new_syncer(), RecentDifferences()
+    syncer = new_syncer()
+    recent = RecentDifferences()
     metrics, payloads = merge_once(syncer)
     recent.add(0, 1, syncer.difference(0), THETA.nbytes)
     for learner, own_bytes in metrics["gathered_bytes"]:
@@ -113,7 +119,8 @@ def test_a_merge_that_a_learner_cannot_repeat_or_that_saves_nothing_has_no_diffe
 def test_no_damage_gives_other_bits():
     syncer = new_syncer()
     merge_once(syncer)
-    difference, refused = syncer.difference(0), 0
+    difference = syncer.difference(0)
+    refused = 0
     for place in range(0, difference.size, 7):
         damaged = difference.copy()
         damaged[place] ^= 0x10

@@ -101,6 +101,7 @@ def test_folds_flush_subnormals_to_zero() -> None:
 
 
 def test_lossless_codec_keeps_denormals_and_differences_flush() -> None:
-    values, base = np.full(9, TINY), np.zeros(9, np.float32)
+    values = np.full(9, TINY)
+    base = np.zeros(9, np.float32)
     assert CODECS["f32"].decode(CODECS["f32"].encode(values, None), None).tobytes() == values.tobytes()
     assert not CODECS["bf16"].encode(values, base).any()

@@ -32,7 +32,8 @@ def test_a_check_adds_squares_in_512_lanes_and_hashes_every_piece() -> None:
     theta, values = vectors(0, 2, size)
     squares = np.pad(np.square(theta.astype(np.float64) - values), (0, -size % 512))
     lanes = squares.reshape(-1, 512).cumsum(axis=0)[-1]
-    arithmetic, sent = syncer([theta]), digest(values)
+    arithmetic = syncer([theta])
+    sent = digest(values)
     check = arithmetic.check_payload(0, values, "f32", 0, sent)
     assert check.fits and check.norm == math.sqrt(lanes.cumsum()[-1])
     assert check.arrived is not None and check.arrived.digest == sent
@@ -47,7 +48,8 @@ def test_a_merge_into_a_file_is_that_in_memory_and_its_digests_cover_it(
     settings: MergeSettings, tmp_path: Path
 ) -> None:
     tensors = tuple(TensorSpec(f"t{i}", (size,), "float32", kind) for i, (kind, size) in enumerate(SIZES.items()))
-    fragmentation, initial = Fragmentation(tensors, (0,) * len(tensors), 1), vectors(9, 1, SIZE)
+    fragmentation = Fragmentation(tensors, (0,) * len(tensors), 1)
+    initial = vectors(9, 1, SIZE)
     in_file = SyncerArithmetic(fragmentation, initial, mapped_slots(tmp_path / "slots", [SIZE], 2, 1))
     in_memory = SyncerArithmetic(fragmentation, initial)
     statistic = slice(SIZES["matrix"], SIZES["matrix"] + SIZES["statistic"])

@@ -22,7 +22,8 @@ RULES = sorted(OUTER_OPTIMIZERS)
 def step(
     rule: str, theta: Any, delta: Any, state: Any, eta: float, mu: float, factor: float = 1.0
 ) -> tuple[np.ndarray, np.ndarray]:
-    member, theta = OUTER_OPTIMIZERS[rule], np.asarray(theta, np.float32)
+    member = OUTER_OPTIMIZERS[rule]
+    theta = np.asarray(theta, np.float32)
     before = np.zeros((member.vectors, theta.size), np.float32) if state is None else state
     gradient = OuterGradient(np.asarray(delta, np.float32), factor)
     made = OuterStep(eta, mu, gradient, theta, np.empty_like(theta), before, np.empty_like(before))
@@ -36,7 +37,10 @@ def test_outer_optimizer_table_matches_the_config_choices() -> None:
 
 def stepped(value: str, turns: int) -> list[np.ndarray]:
     """Return Theta after each of some merges by an outer optimiser that is a plain function."""
-    part, theta, memory, seen = read_part(complete("outer", "outer", value)), np.zeros(40, np.float32), b"", []
+    part = read_part(complete("outer", "outer", value))
+    theta = np.zeros(40, np.float32)
+    memory = b""
+    seen = []
     for turn in range(turns):
         delta = np.random.default_rng(turn).standard_normal(40).astype(np.float32)
         theta, memory = apply_outer(part, theta, delta, memory)
@@ -45,19 +49,27 @@ def stepped(value: str, turns: int) -> list[np.ndarray]:
 
 
 def test_delayed_nesterov_is_nesterov_at_every_merge_and_follows_the_published_recursion() -> None:
-    theta, state = np.zeros(40), None
+    theta = np.zeros(40)
+    state = None
     for turn, actual in enumerate(stepped("delayed_nesterov(every=1, rate=0.7, momentum=0.9)", 5)):
         delta = np.random.default_rng(turn).standard_normal(40)
         theta, state = step("nesterov", theta, delta, state, 0.7, 0.9)
         assert np.allclose(actual, theta, atol=1e-5)
-    b, total, theta, n, c, eta, mu = 0.0, 0.0, np.zeros(40), 3, 0.2, 0.7, 0.9
+    b = 0.0
+    total = 0.0
+    theta = np.zeros(40)
+    n = 3
+    c = 0.2
+    eta = 0.7
+    mu = 0.9
     for turn, actual in enumerate(stepped("delayed_nesterov(every=3, spread=0.2, rate=0.7, momentum=0.9)", 7)):
         g = np.random.default_rng(turn).standard_normal(40)
         total = total + g
         if (turn + 1) % n:
             theta = theta - eta * (c * mu * b + g / n)
         else:
-            b, total = mu * b + total / n, 0.0
+            b = mu * b + total / n
+            total = 0.0
             theta = theta - eta * ((1 - c * n + c) * mu * b + g / n)
         assert np.allclose(actual, theta, atol=1e-5)
 
@@ -99,7 +111,9 @@ def test_the_default_parts_are_not_tried_while_a_run_waits(monkeypatch: pytest.M
 
 
 def test_published_nesterov_vector() -> None:
-    theta, state, seen = np.array([1.0]), None, []
+    theta = np.array([1.0])
+    state = None
+    seen = []
     for _ in range(3):
         theta, state = step("nesterov", theta, [0.1], state, 0.7, 0.9)
         seen.append(float(theta[0]))
@@ -122,7 +136,8 @@ def test_nesterov_against_oracle(size: int, eta: float, mu: float, seed: int) ->
 def test_state_and_interface_are_those_of_optax(rule: str) -> None:
     reference = optax.sgd(0.7, momentum=0.9, nesterov=True) if rule == "nesterov" else optax.sgd(0.7)
     theta = np.random.default_rng(0).standard_normal(50).astype(np.float32)
-    expected, expected_state = theta, reference.init(theta)
+    expected = theta
+    expected_state = reference.init(theta)
     state: Any = None
     for turn in range(5):
         delta = np.random.default_rng(turn + 1).standard_normal(50).astype(np.float32)

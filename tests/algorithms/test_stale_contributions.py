@@ -30,7 +30,8 @@ def new_syncer() -> SyncerArithmetic:
 
 def merge(syncer: SyncerArithmetic, v: np.ndarray, learner: int = 0, **settings: Any) -> np.ndarray:
     """Merge one difference to version 0; return the outer step."""
-    before, version = syncer.theta(0).copy(), syncer.version(0) + 1
+    before = syncer.theta(0).copy()
+    version = syncer.version(0) + 1
     syncer.merge(0, version, [MergeRow(learner, -v, 3.0, 0, 7)], PLAIN._replace(**settings))
     syncer.commit(0, version)
     return before - syncer.theta(0)
@@ -47,7 +48,8 @@ def test_a_kept_base_outlives_its_slot_until_it_is_released() -> None:
 
 
 def test_fedasync_mixes_the_model_in_by_its_discounted_rate() -> None:
-    config, syncer = RunConfig().set(method="fedasync"), new_syncer()
+    config = RunConfig().set(method="fedasync")
+    syncer = new_syncer()
     for _ in range(3):
         merge(syncer, FIRST)
     before = syncer.theta(0).copy()
@@ -80,7 +82,9 @@ def test_heloco_keeps_its_promises_for_each_tensor() -> None:
         assert merge(syncer, momentum, **nesterov) == pytest.approx(momentum), "no momentum, no correction"
         corrected = merge(syncer, v, **nesterov)
         for tensor in (slice(0, 4), slice(4, 16)):
-            old, new, heading = v[tensor], corrected[tensor], momentum[tensor] / np.linalg.norm(momentum[tensor])
+            old = v[tensor]
+            new = corrected[tensor]
+            heading = momentum[tensor] / np.linalg.norm(momentum[tensor])
             cosine = old @ heading / np.linalg.norm(old)
             zones.add(int(np.digitize(cosine, [0.0, 0.2])))
             if cosine < 0:
@@ -114,7 +118,8 @@ def counting(v, state, *, ctx):
 
 
 def test_a_rule_sees_its_context() -> None:
-    rule, keys = RunConfig(merge=merge_rule(reporting)).merge, []
+    rule = RunConfig(merge=merge_rule(reporting)).merge
+    keys = []
     for seed in (0, 0, 1):
         syncer = new_syncer()
         for v in (FIRST, SECOND):
@@ -130,7 +135,8 @@ def test_a_rule_sees_its_context() -> None:
 
 def test_a_correction_keeps_a_state_for_each_learner_beside_those_of_other_parts() -> None:
     config = RunConfig(correct=counting, merge=reporting, outer="delayed_nesterov(rate=1.0, momentum=0.0, every=1)")
-    syncer, parts = new_syncer(), {key: getattr(config, key) for key in ("correct", "merge", "outer")}
+    syncer = new_syncer()
+    parts = {key: getattr(config, key) for key in ("correct", "merge", "outer")}
     assert [merge(syncer, FIRST, learner, **parts)[0] for learner in (1, 2, 1, 1)] == [11, 21, 12, 13]
 
 

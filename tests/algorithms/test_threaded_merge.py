@@ -31,7 +31,8 @@ def theta_and_contributions():
 
 
 def two_merges(theta, contributions, rule, threads):
-    arithmetic, infos = SyncerArithmetic(FRAGMENTATION, [theta], threads=threads), []
+    arithmetic = SyncerArithmetic(FRAGMENTATION, [theta], threads=threads)
+    infos = []
     for version in (1, 2):
         rows = [MergeRow(learner, values, learner + 1.0, version - 1) for learner, values in enumerate(contributions)]
         infos.append(arithmetic.merge(0, version, rows, MergeSettings(merge=rule)))
@@ -42,7 +43,8 @@ def two_merges(theta, contributions, rule, threads):
 @pytest.mark.parametrize("rule", AGGREGATORS)
 def test_threads_change_no_bit(rule, theta_and_contributions, monkeypatch):
     expected = two_merges(*theta_and_contributions, rule, threads=1)
-    merge_piece, merging_threads = merging._merge_piece, set()
+    merge_piece = merging._merge_piece
+    merging_threads = set()
 
     def noting_thread(*arguments):
         merging_threads.add(threading.current_thread())

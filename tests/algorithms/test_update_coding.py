@@ -41,7 +41,8 @@ def outer_gradient(version, size=SIZE):
 
 
 def merge_next(syncer, settings=AVERAGE, values=None):
-    version, theta = syncer.version(0) + 1, syncer.theta(0)
+    version = syncer.version(0) + 1
+    theta = syncer.theta(0)
     values = theta - outer_gradient(version, theta.size) if values is None else values
     info = syncer.merge(0, version, [MergeRow(0, values, 1.0, version - 1)], settings)
     syncer.commit(0, version)
@@ -51,7 +52,8 @@ def merge_next(syncer, settings=AVERAGE, values=None):
 @pytest.mark.parametrize("codec", CODECS)
 def test_a_learner_gets_the_syncers_bits_from_any_base_within_the_differences(codec):
     syncer, layout = syncer_of(codec)
-    versions, differences = [syncer.theta(0).copy()], []
+    versions = [syncer.theta(0).copy()]
+    differences = []
     for _ in range(3):
         info = merge_next(syncer, MergeSettings())
         versions.append(syncer.theta(0).copy())
@@ -65,11 +67,13 @@ def test_a_learner_gets_the_syncers_bits_from_any_base_within_the_differences(co
 @pytest.mark.parametrize("codec", ["int4", "one_bit", "topk"])
 def test_versions_follow_the_formula_with_one_error_feedback(codec):
     syncer, _ = syncer_of(codec)
-    theta, remainder = syncer.theta(0).copy(), np.zeros(SIZE, np.float32)
+    theta = syncer.theta(0).copy()
+    remainder = np.zeros(SIZE, np.float32)
     for version in range(1, 6):
         values = theta - outer_gradient(version)
         target = (theta - (theta - values)) + remainder
-        before, theta = theta, decode(0, encode(0, target, theta, syncer.update_codec), theta, syncer.update_codec)
+        before = theta
+        theta = decode(0, encode(0, target, theta, syncer.update_codec), theta, syncer.update_codec)
         remainder = target - theta
         info = merge_next(syncer)
         np.testing.assert_array_equal(syncer.theta(0), theta)
@@ -78,7 +82,8 @@ def test_versions_follow_the_formula_with_one_error_feedback(codec):
 
 
 def test_the_error_against_whole_updates_does_not_grow_with_the_merges():
-    (compressed, _), (whole, _) = syncer_of("int4"), syncer_of("f32")
+    compressed, _ = syncer_of("int4")
+    whole, _ = syncer_of("f32")
     for _ in range(100):
         merge_next(compressed)
         merge_next(whole)

@@ -115,7 +115,8 @@ def merged(round_: int, time_s: float, version: int, learners: tuple[int, ...] =
 
 def ledger_vector() -> list[Record]:
     """A worked example of the ledger: two equal fragments, six steps of 100 tokens; a merge of nobody at its end."""
-    learner, of = process_of(0), {"steps": 3, "tokens": 300, "step": 3, "base_version": 0}
+    learner = process_of(0)
+    of = {"steps": 3, "tokens": 300, "step": 3, "base_version": 0}
 
     def stepped(n: int) -> Record:
         return rec(Kind.STEP_ENDED, n, learner, step=n, steps=1, tokens=100)

@@ -25,7 +25,8 @@ def tape(tmp_path_factory: pytest.TempPathFactory) -> xr.DataTree:
 
 
 def test_tables_from_records_are_those_of_the_tape(tape: xr.DataTree) -> None:
-    made, stored = tables_of_records(records()), tables_of(tape)
+    made = tables_of_records(records())
+    stored = tables_of(tape)
     for group in GROUPS:
         if group == "details":
             continue
@@ -45,7 +46,8 @@ def test_every_accessor_gives_the_same_from_tape_and_tables(tape: xr.DataTree) -
     }
     assert tables_of(tape).sizes == [2, 4, 6]
     for name, function in ACCESSORS.items():
-        actual, wanted = getattr(tape.wb, name)(), function(made, **given.get(name, {}))
+        actual = getattr(tape.wb, name)()
+        wanted = function(made, **given.get(name, {}))
         if name in ("behind", "ledger", "merged_share", "token_fates", "token_fates_by_round", "tokens_by_reason"):
             assert isinstance(actual, type(wanted))  # tables alone do not know the sizes
         elif isinstance(wanted, xr.Dataset | xr.DataArray):

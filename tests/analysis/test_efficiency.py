@@ -19,7 +19,10 @@ from workbench.protocol.records import Kind, Record
 def test_efficiency_against_a_walk_over_the_records() -> None:
     records = with_evals(simulated())
     curve = efficiency(tables_of_records(records))
-    processed, merges, opened, spent = 0, 0, set[int](), {0: (0, 0)}
+    processed = 0
+    merges = 0
+    opened = set[int]()
+    spent = {0: (0, 0)}
     for record in records:
         processed += record.tokens if record.kind == Kind.STEP_ENDED else 0
         if record.kind == Kind.ROUND_OPENED:
@@ -66,7 +69,8 @@ def test_student_s_quantiles_and_intervals_are_the_textbook_s() -> None:
 
 
 def test_ratio_of_geometric_means_paired_and_not() -> None:
-    a, b = np.exp([0.1, 0.3, 0.2]), np.exp([1.0, 1.3, 1.4])
+    a = np.exp([0.1, 0.3, 0.2])
+    b = np.exp([1.0, 1.3, 1.4])
     paired = log_ratio(a, b, paired=True)
     d = np.array([-0.9, -1.0, -1.2])
     half = 4.3027 * d.std(ddof=1) / math.sqrt(3)

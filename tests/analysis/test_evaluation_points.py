@@ -44,7 +44,8 @@ def test_runs_that_differ_in_eval_every_alone_are_not_shown_apart(runs: list[Pat
 
 def test_another_method_shares_no_evaluation_behind_the_first_merge_that_differs(runs: list[Path]) -> None:
     comparison = wb.compare(runs[0], runs[2], axis="merges")
-    least, most = comparison.curves["least"][1].values, comparison.curves["most"][1].values
+    least = comparison.curves["least"][1].values
+    most = comparison.curves["most"][1].values
     measured = comparison.curves["merges"].values[least == most].tolist()
     assert {0, 20, 40} <= set(measured) and len(measured) < 10
 

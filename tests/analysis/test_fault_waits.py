@@ -46,10 +46,8 @@ def test_while_the_syncer_itself_stands_still_nobody_waits_for_it() -> None:
 
 
 def test_a_wait_for_room_on_the_disk_is_an_outage_and_no_suspension() -> None:
-    stopped, freed = (
-        rec(Kind.SELF_STOPPED, 12.5, SYNCER, value=3.0),
-        rec(Kind.STORAGE_FREED, 12.6, SUPERVISOR, value=3.0),
-    )
+    stopped = rec(Kind.SELF_STOPPED, 12.5, SYNCER, value=3.0)
+    freed = rec(Kind.STORAGE_FREED, 12.6, SUPERVISOR, value=3.0)
     tables = tables_of_records(run(stopped, freed), PLAIN)
     assert gaps(tables).stopped_ns.sum() == 0
     assert own_stops(tables) == []

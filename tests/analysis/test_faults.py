@@ -64,7 +64,8 @@ def test_the_phases_of_a_recovery_follow_each_other() -> None:
 
 
 def test_faults_of_a_run_are_all_there() -> None:
-    effects, start_s = fault_effects(tables_of_records(simulated())), tables_of_records(simulated()).span_ns[0] / SECOND
+    effects = fault_effects(tables_of_records(simulated()))
+    start_s = tables_of_records(simulated()).span_ns[0] / SECOND
     assert [(row["kind"], row["learner"], row["for_s"]) for row in effects] == [
         (f.kind, f.learner, f.for_ns / SECOND) for f in FAULTS
     ]
@@ -79,7 +80,8 @@ def test_syncer_incidents_match_worked_example() -> None:
     def starved(learner: int, time_s: float, causes: dict[str, int]) -> Record:
         cause = max(causes, key=lambda name: causes[name])
         detail = {"causes": causes, "remedy": f"against {cause}"}
-        steps, peer = sum(causes.values()), process_of(learner)
+        steps = sum(causes.values())
+        peer = process_of(learner)
         return rec(Kind.LEARNER_STARVED, time_s, peer=peer, reason=cause, steps=steps, detail=detail)
 
     tables = tables_of_records(

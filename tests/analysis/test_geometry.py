@@ -75,7 +75,8 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> tuple[Live, xr.DataTree]:
 
 def test_pairs_by_exact_replay_give_what_the_tape_recorded(run: tuple[Live, xr.DataTree]) -> None:
     tape = run[1]
-    replayed, recorded = wb.geometry(tape), geometry(tape)
+    replayed = wb.geometry(tape)
+    recorded = geometry(tape)
     assert replayed.attrs["source"] == RECOMPUTED and replayed.sizes["merge"] == 16
     assert replayed["norm"].values == pytest.approx(recorded["norm"].values, rel=1e-5, nan_ok=True)
     weights = tape.wb.merge_learner()["weight"].values
@@ -83,7 +84,8 @@ def test_pairs_by_exact_replay_give_what_the_tape_recorded(run: tuple[Live, xr.D
     for row in range(16):
         who = np.flatnonzero(~np.isnan(recorded["norm"].values[row]))
         several += len(who) > 1
-        lengths, w = replayed["norm"].values[row, who], weights[row, who]
+        lengths = replayed["norm"].values[row, who]
+        w = weights[row, who]
         inner = replayed["pair_cosine"].values[row][np.ix_(who, who)] * np.outer(lengths, lengths)
         share = w / w.sum()
         to_others = cosines(w.tolist(), np.diag(inner).tolist(), (inner @ share).tolist(), float(share @ inner @ share))

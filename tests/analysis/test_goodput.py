@@ -78,7 +78,8 @@ def test_rolled_back_steps_are_lost_and_removal_ends_the_allocation() -> None:
 
 
 def test_a_step_whose_loss_is_nan_is_not_useful() -> None:
-    sound, spoilt = step(0, 0, 1, 1), step(0, 1, 3, 2)
+    sound = step(0, 0, 1, 1)
+    spoilt = step(0, 1, 3, 2)
     spoilt = msgspec.structs.replace(spoilt, value=math.nan)
     foreign = [joined(0), began(), sound, spoilt, ended(4)]
     assert time_shares(tables_of_records(foreign)).goodput == pytest.approx(0.75), (
@@ -124,7 +125,8 @@ def test_shares_of_a_run_with_faults_add_up_and_match_a_walk_over_its_millisecon
 
 def _walk(tables: Tables) -> list[float]:
     """Milliseconds inside steps and outside the stall, less what was injected."""
-    events, steps = tables["events"], tables["steps"]
+    events = tables["events"]
+    steps = tables["steps"]
     closed = int(events["time_ns"][events["kind"] == Kind.RUN_ENDED][0])
     began_ns = int(events["time_ns"][events["kind"] == Kind.ROUNDS_BEGAN][0])
     result = []

@@ -14,7 +14,8 @@ from workbench.tape.ledger.incremental import Ledger
 
 @pytest.mark.parametrize("seed", range(8))
 def test_tables_hold_all_that_the_ledger_reads(seed: int) -> None:
-    records, sizes = Fleet(seed).run(400).records, [3, 5]
+    records = Fleet(seed).run(400).records
+    sizes = [3, 5]
     ledger = Ledger(1, sizes)
     for record in records:
         ledger.apply(record)
@@ -30,11 +31,13 @@ def _books(ledger: Ledger) -> list[dict[str, int]]:
 
 @pytest.mark.parametrize("fold", ["overwrite", "blend", "delay_corrected"])
 def test_ordinary_cycles_are_booked_together(fold: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    one_by_one, sizes = Ledger(CONFIG.learners, [1, 2, 3]), [1, 2, 3]
+    one_by_one = Ledger(CONFIG.learners, [1, 2, 3])
+    sizes = [1, 2, 3]
     records = simulated(EVERY_FAULT, CONFIG.set(fold=fold, anchor="base"))
     for record in records:
         one_by_one.apply(record)
-    applied, apply = [], Ledger.apply
+    applied = []
+    apply = Ledger.apply
     monkeypatch.setattr(Ledger, "apply", lambda ledger, record: (applied.append(record), apply(ledger, record))[1])
     vectorized = ledger_of(tables_of(tables_of_records(records), sizes=sizes))
     vectorized.check()
@@ -77,7 +80,8 @@ def test_steady_state_share_is_bounded_by_the_tail() -> None:
 
 def test_fates_after_every_merge_end_at_the_totals() -> None:
     tables = tables_of(tables_of_records(simulated()), sizes=[1, 2, 3])
-    fates, ledger = fates_at_merges(tables), ledger_of(tables)
+    fates = fates_at_merges(tables)
+    ledger = ledger_of(tables)
     names = [name for name in fates if name.startswith("tokens_")]
     parts = sum(fates[name] for name in names if name != "tokens_processed")
     assert len(fates["round"]) == CONFIG.rounds and np.allclose(parts, fates["tokens_processed"])
@@ -88,7 +92,8 @@ def test_fates_after_every_merge_end_at_the_totals() -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_fates_of_the_learners_add_up_to_the_totals(seed: int) -> None:
     ledger = ledger_of(tables_of(tables_of_records(Fleet(seed).run(400).records), sizes=[3, 5]))
-    rows, totals = by_learner(ledger), ledger.totals()
+    rows = by_learner(ledger)
+    totals = ledger.totals()
     assert [sum(row["fates"].values()) for row in rows] == pytest.approx([row["processed"] for row in rows])
     assert sum(row["processed"] for row in rows) == totals.pop("tokens_processed")
     assert {name: sum(row["fates"][name.removeprefix("tokens_")] for row in rows) for name in totals} == pytest.approx(

@@ -110,7 +110,8 @@ def tape_of(records: list[Record], folder: Path) -> xr.DataTree:
 def example_journal() -> list[Record]:
     """L0 and L1 are asked at 1.00 s; grace ended at 1.00, L1's fragment leaves at 1.21; L2 has no new step before 1.05;
     L3 dies at 0.9 s and is back at 1.5."""
-    script, records = Script(), list[Record]()
+    script = Script()
+    records = list[Record]()
 
     def at(ms: int, kind: Kind, process: int, cause: Record | None = None, **columns: Any) -> Record:
         script.now = ms * MS - 1000

@@ -42,7 +42,9 @@ def test_a_run_is_closed_when_its_learners_are_told_to_leave() -> None:
 
 def test_useful_time_over_the_run_adds_up_to_that_of_goodput() -> None:
     tables = tables_of_records(simulated())
-    shares, course, edges = time_shares(tables), useful_over_time(tables, 7), tables.edges_ns(7)
+    shares = time_shares(tables)
+    course = useful_over_time(tables, 7)
+    edges = tables.edges_ns(7)
     assert (course <= 1).all()
     useful_ns = course.sum(1) * (edges[1] - edges[0])
     assert useful_ns.tolist() == pytest.approx(shares.useful_ns.tolist(), rel=1e-3)
@@ -50,7 +52,8 @@ def test_useful_time_over_the_run_adds_up_to_that_of_goodput() -> None:
 
 def test_badput_over_the_run_adds_up_to_that_of_goodput() -> None:
     tables = tables_of_records(simulated())
-    shares, course = time_shares(tables), goodput_over_time(tables, 9)
+    shares = time_shares(tables)
+    course = goodput_over_time(tables, 9)
     useful_s, badput_s = ((course["allocated_s"] * course[name]).sum("bin") for name in ("goodput", "badput"))
     assert float(useful_s) * 1e9 == pytest.approx(shares.useful_ns.sum())
     assert (badput_s * 1e9).values.tolist() == pytest.approx(shares.badput_ns.sum(0).tolist(), abs=1e3)

@@ -71,7 +71,10 @@ def test_a_run_in_virtual_time_against_a_walk_over_its_records() -> None:
     records = simulated()
     participation = participation_of(tables_of_records(records))
     assert participation.share > 0.9
-    connected, ready, merges, since = set(), set(), [], {}
+    connected = set()
+    ready = set()
+    merges = []
+    since = {}
     faulty = [(r.peer, r.time_ns, r.detail["until_ns"]) for r in records if r.kind == Kind.FAULT_INJECTED]
     opened_ns: dict[int, int] = {}
     for record in records:

@@ -12,7 +12,8 @@ from workbench.analysis.patterns import find, parts_of
 from workbench.config import ConfigError
 from workbench.protocol.records import FIRST_LEARNER, Kind
 
-SENT, EXCLUDED = "sent", "excluded"
+SENT = "sent"
+EXCLUDED = "excluded"
 
 
 @pytest.fixture(scope="module", params=(2, 5, 8))

@@ -18,7 +18,8 @@ from workbench.analysis.tables import config_of
 from workbench.datasets import open_text
 from workbench.training.program import TrainingProgram
 
-BATCH, BATCHES = 4, 3
+BATCH = 4
+BATCHES = 3
 
 
 @pytest.fixture
@@ -34,7 +35,8 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_figures_that_were_right_are_the_same(run: Path) -> None:
     released: dict[str, Any] = json.loads((run / "told.json").read_text(encoding="utf-8"))
     tape = wb.open_tape(run)
-    summary, efficiency = tape.wb.summary(), tape.wb.efficiency()
+    summary = tape.wb.summary()
+    efficiency = tape.wb.efficiency()
     for name in ("merges", "rounds", "tokens_processed", "tokens_merged", "val_loss_first", "val_loss_last", "time_s"):
         assert summary[name] == pytest.approx(released["summary"][name]), name
     for name in ("loss", "tokens_processed", "tokens_merged", "merges", "rounds"):

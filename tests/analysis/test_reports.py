@@ -18,7 +18,8 @@ from workbench.protocol.records import Kind
 
 def test_the_reports_say_what_the_summary_says() -> None:
     tables = tables_of_records(with_evals(simulated()), CONFIG)
-    whole, short = REPORTS["overview"](tables), summary(tables)
+    whole = REPORTS["overview"](tables)
+    short = summary(tables)
     assert {f"tokens_{fate}": tokens for fate, tokens in whole["ledger"]["fates"].items()} == pytest.approx(
         {name: value for name, value in short.items() if name.startswith("tokens_") and name != "tokens_processed"}
     )

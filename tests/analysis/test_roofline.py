@@ -15,8 +15,10 @@ from workbench.models.flash_attention import causal_share, flash_attention
 
 SIDE = 256
 MATRIX = jax.ShapeDtypeStruct((SIDE, SIDE), jnp.float32)
-MATRIX_BYTES, PRODUCT_FLOPS = 4 * SIDE**2, 2 * SIDE**3
-SLOW_UNIT, SLOW_MEMORY = Chip("", 0, 1e30, 1, 128), Chip("", 0, 1, 1e30, 128)
+MATRIX_BYTES = 4 * SIDE**2
+PRODUCT_FLOPS = 2 * SIDE**3
+SLOW_UNIT = Chip("", 0, 1e30, 1, 128)
+SLOW_MEMORY = Chip("", 0, 1, 1e30, 128)
 """Chips whose seconds are FLOPs, and bytes."""
 
 
@@ -66,7 +68,10 @@ def test_the_attention_kernel_costs_seven_products_in_each_block_that_it_visits(
 
     heads = jax.ShapeDtypeStruct((3, 1024, 2, 64), jnp.bfloat16)
     counted = cost(SLOW_UNIT, jax.grad(loss, (0, 1, 2)), heads, heads, heads, kernel_share=causal_share(1024, 128))
-    sequences, head_count, blocks, padded_size = 3, 2, 3, 128
+    sequences = 3
+    head_count = 2
+    blocks = 3
+    padded_size = 128
     assert counted.seconds[KERNELS] == sequences * head_count * blocks * 7 * 2 * 512 * 512 * padded_size
 
 

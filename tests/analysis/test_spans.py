@@ -26,7 +26,8 @@ def of(array: np.ndarray) -> np.ndarray:
 def test_spans_are_the_sets_of_their_times(
     a: list[tuple[int, int]], b: list[tuple[int, int]], window: tuple[int, int], count: int
 ) -> None:
-    first, two = spans.union(a), spans.union(b)
+    first = spans.union(a)
+    two = spans.union(b)
     assert (first[:, 1] > first[:, 0]).all() and (first[1:, 0] > first[:-1, 1]).all()
     assert (of(first) == bits(a)).all() and spans.length(first) == bits(a).sum()
     assert (of(spans.intersect(first, two)) == (bits(a) & bits(b))).all()
@@ -36,7 +37,8 @@ def test_spans_are_the_sets_of_their_times(
     assert (of(spans.clip(first, min(window), max(window))) == (bits(a) & bits([(min(window), max(window))]))).all()
     several = [bits(a).astype(int), bits(b).astype(int), bits([window]).astype(int)]
     assert (of(spans.at_least([first, two, spans.union([window])], count)) == (sum(several) >= count)).all()
-    start, end = min(window), max(window)
+    start = min(window)
+    end = max(window)
     if start < end:
         assert bool(spans.contains(first, np.array([start]), np.array([end]))[0]) == bool(bits(a)[start:end].all())
     meets = any(low <= end and high >= start for low, high in first.tolist())

@@ -101,7 +101,8 @@ def test_a_run_in_virtual_time_against_a_walk_over_its_records() -> None:
 
 
 def test_behind_against_a_walk_over_the_records() -> None:
-    records, sizes = simulated(), [1, 2, 5]
+    records = simulated()
+    sizes = [1, 2, 5]
     at, behind = behind_of(Tables(tables_of_records(records), sizes))
     version = [0] * 3
     base = [[-1] * 3 for _ in range(3)]
@@ -136,7 +137,8 @@ def test_effective_period_and_its_warning() -> None:
 
 
 def test_many_contributions_take_no_loop_in_python() -> None:
-    count, rng = 200_000, np.random.default_rng(0)
+    count = 200_000
+    rng = np.random.default_rng(0)
     contributions = {v.name: np.full(count, v.fill, v.numpy) for v in CONTRIBUTIONS.variables if v.dtype != "string"}
     contributions |= {
         "event": np.arange(count) * 2 + 1,
@@ -157,7 +159,8 @@ def test_many_contributions_take_no_loop_in_python() -> None:
         "version": rng.integers(0, 5000, 2 * count),
         "time_ns": np.arange(2 * count) * 1000,
     }
-    traced, earlier_trace = 0, sys.gettrace()
+    traced = 0
+    earlier_trace = sys.gettrace()
 
     def trace(frame, event, argument):
         nonlocal traced

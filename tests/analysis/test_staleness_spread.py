@@ -14,7 +14,8 @@ from workbench.tape.schema import MERGED
 
 def test_spread_by_learner_and_fragment_against_one_pair_at_a_time() -> None:
     made = tables_of_records(simulated())
-    rows, stats = staleness_of(made), staleness_by_learner_and_fragment(made)
+    rows = staleness_of(made)
+    stats = staleness_by_learner_and_fragment(made)
     merged = rows["fate"] == MERGED
     assert dict(stats.sizes) == {"statistic": 3, "measure": 5, "learner": 3, "fragment": 3}
     for measure in stats["measure"].values:
@@ -37,7 +38,8 @@ def statistics_at(cell: xr.Dataset, measure: str) -> dict[str, float]:
 
 def test_spread_over_time_against_one_part_at_a_time() -> None:
     made = tables_of_records(simulated())
-    rows, stats = staleness_of(made), staleness_over_time(made, bins=7)
+    rows = staleness_of(made)
+    stats = staleness_over_time(made, bins=7)
     began, closed = made.span_ns
     merged_ns = made["events"]["time_ns"][made["merges"]["event"][rows["merge"]]]
     part = np.minimum((merged_ns - began) * 7 // (closed - began), 6)

@@ -67,7 +67,8 @@ def test_staleness_is_versions_on_every_surface(tape, inspect):
 
 
 def test_the_released_staleness_of_a_sweep_holds_local_steps_and_says_so(tape):
-    rows, result = tape["contributions"].dataset, result_from(record_of(tape))
+    rows = tape["contributions"].dataset
+    result = result_from(record_of(tape))
     assert result["staleness"] == result["local_steps"] == rows["c_steps"].values[rows["merge"].values >= 0].mean()
     assert VARIABLES["staleness"].about.startswith(quantity("local_steps").label)
 
@@ -81,7 +82,8 @@ def test_a_sweep_of_an_earlier_release_gets_its_staleness_from_the_tape(run, tap
 
 def test_participation_is_of_merges_times_learners_on_every_surface(tape, inspect):
     raw = (tape["merges"]["included"].values == 1).mean()
-    summary, result = tape.wb.summary(), result_from(record_of(tape))
+    summary = tape.wb.summary()
+    result = result_from(record_of(tape))
     assert summary["participation_of_possible"] == result["participation_of_possible"] == raw
     assert tape.wb.participation()["of_possible"] == raw
     attendance = summary["participation"]

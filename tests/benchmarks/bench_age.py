@@ -51,7 +51,8 @@ COMPILING = ("wb-L", "wb-evaluator")
 WHOLE_RUN = ("heading", "inspect")
 """Readers of the whole run: only their memory has a budget."""
 REPEATS = 3
-POLL_S, LIMIT_S = 0.25, 1800.0
+POLL_S = 0.25
+LIMIT_S = 1800.0
 
 
 class Cost(NamedTuple):
@@ -71,7 +72,8 @@ def run(kept: Path | None = None, merges: tuple[int, ...] = MERGES) -> list[Row]
 def cost_rows(short: dict[str, Cost], long: dict[str, Cost], merges: tuple[int, ...]) -> list[Row]:
     rows = []
     for what in short:
-        young, old = short[what].peak_mb, long[what].peak_mb
+        young = short[what].peak_mb
+        old = long[what].peak_mb
         names = [name for name in young if name in old and not name.startswith(COMPILING)]
         growth = {name: old[name] / young[name] for name in names}
         worst = max(growth, key=growth.__getitem__)
@@ -97,7 +99,8 @@ def reader_rows(paths: list[Path], merges: tuple[int, ...]) -> list[Row]:
     for name in READERS:
         turns = [[reader_cost(name, path) for path in paths] for _ in range(1 if name in WHOLE_RUN else REPEATS)]
         short, long = map(min, zip(*turns, strict=True))
-        time_ratio, growth = long.cpu_s / short.cpu_s, long.peak_mb / short.peak_mb
+        time_ratio = long.cpu_s / short.cpu_s
+        growth = long.peak_mb / short.peak_mb
         time_budget = None if name in WHOLE_RUN else BUDGET
         rows += [
             Row(f"{name} after {merges[1]:,} merges", long.cpu_s, "s", None, True),
@@ -185,7 +188,8 @@ def resume_and_restart(folder: RunFolder) -> dict[str, Cost]:
 
 def takeover(source: RunFolder, work: Path) -> Cost:
     """Return the cost from the release of the lease until a standby's syncer is on its tape and in the mirror."""
-    log, end = MirrorLog(Bucket(str(work / "mirror"), create=True)), source.journal.stat().st_size
+    log = MirrorLog(Bucket(str(work / "mirror"), create=True))
+    end = source.journal.stat().st_size
     number, entry = write_mirror(source, log)
     folder = standby(log.bucket.url, new_listening("tcp://127.0.0.1:0"), work / "standby", lease_s=30.0).folder
     with ProcessTree(address_of(folder.path).pid).killed_at_end() as tree:
@@ -243,7 +247,8 @@ class ProcessTree:
     def cost_until(self, is_done: Callable[[], bool], only: str = "") -> Cost:
         """Return the cost from now on, of the processes whose names begin with ``only``."""
         before = {pid: cpu_s for pid, (_, cpu_s, _) in self._usage(only).items()}
-        usage, until = {}, time.monotonic() + LIMIT_S
+        usage = {}
+        until = time.monotonic() + LIMIT_S
         while not is_done():
             assert time.monotonic() < until and self._root.status() != psutil.STATUS_ZOMBIE, "the run does not go on"
             usage |= self._usage(only)

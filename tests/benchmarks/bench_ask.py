@@ -22,12 +22,17 @@ from workbench.protocol.settings import SECOND
 from workbench.views.timeline import timeline_data
 
 KILL = Fault("kill", 18 * SECOND, learner=3, for_ns=15 * SECOND)
-FIRST_POINTS_S, FIVE_PAIRS_S, TOLD_FACTOR = 5.0, 45.0, 1.5
+FIRST_POINTS_S = 5.0
+FIVE_PAIRS_S = 45.0
+TOLD_FACTOR = 1.5
 
 
 def waits(run: Path, incident: str, *, is_warm: bool) -> list[Row]:
-    queue, began_s = EffectQueue(), time.monotonic()
-    question, drawn_s, estimates = queue.ask(run, incident), [], []
+    queue = EffectQueue()
+    began_s = time.monotonic()
+    question = queue.ask(run, incident)
+    drawn_s = []
+    estimates = []
     while question.is_open:
         time.sleep(POLL_MS / 1e3)
         now_s = time.monotonic() - began_s

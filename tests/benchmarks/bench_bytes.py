@@ -60,7 +60,8 @@ def run_gathered(method: str, learners: int = 4) -> list[Row]:
 
 def run(fragments: int = FRAGMENTS) -> list[Row]:
     """Train with each codec in both directions, and a merge after every step."""
-    rows, totals = [], {}
+    rows = []
+    totals = {}
     for codec in ("bf16", "int4"):
         counts = _in_namespace(codec, fragments)
         rows += [Row(f"{codec}: {name}", nbytes / 1e6, "MB", None, True) for name, nbytes in counts.items()]

@@ -17,9 +17,13 @@ from tests.benchmarks.merge_rounds import LEARNERS, RoundCost
 from tests.benchmarks.rows import Row
 from workbench.utils.environ import child_environment
 
-CORES, LINK_BYTES_PER_S, DISK_BYTES_PER_S = 32, 100e9 / 8, 2e9
+CORES = 32
+LINK_BYTES_PER_S = 100e9 / 8
+DISK_BYTES_PER_S = 2e9
 PERIOD_STEPS = 24
-UP_BYTES, DOWN_BYTES, DISK_BYTES = 2, 4, 8
+UP_BYTES = 2
+DOWN_BYTES = 4
+DISK_BYTES = 8
 """Bytes for a parameter: from a learner, to a learner, and to the disk (Theta and momentum)."""
 MODELS = {"150M": 150e6, "1B": 1e9, "5B": 5e9}
 LEARNER_COUNTS = (4, 8, 32)

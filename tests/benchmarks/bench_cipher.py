@@ -26,12 +26,14 @@ from workbench.protocol.messages import BULK, CONTROL, Fragment, Heartbeat, Pull
 
 LEARNERS = (2, 3, 8)
 PARAMETERS = 8 << 20
-WARMUP, ROUNDS = 2, 4
+WARMUP = 2
+ROUNDS = 4
 SLACK = 1.2
 RUN = "bench"
 HANG_S = 120
 FROM_SYNCER = {"incarnation": 1, "acked": 0, "closed_below": 0, "clock": (1,)}
-MAIN, IO_THREAD = "main", "ZMQbg/IO/"
+MAIN = "main"
+IO_THREAD = "ZMQbg/IO/"
 
 
 class Spent(NamedTuple):
@@ -93,7 +95,8 @@ def _connect(wire: SyncerWire, pipes: list[Connection]) -> list[int]:
 
 
 def _rounds(wire: SyncerWire, connections: list[int]) -> Spent:
-    learners, theta = len(connections), np.ones(PARAMETERS, np.float32)
+    learners = len(connections)
+    theta = np.ones(PARAMETERS, np.float32)
 
     def timed(send: Callable[[int, int], bool], version: int) -> Counter[str]:
         before = thread_seconds()
@@ -115,11 +118,13 @@ def _rounds(wire: SyncerWire, connections: list[int]) -> Spent:
 
 def measure(learners: int, at_once: bool = False) -> Spent:
     """Serve so many learners, which connect one after the other, or ``at_once``."""
-    own, clients = make_keys(), [make_keys() for _ in range(learners)]
+    own = make_keys()
+    clients = [make_keys() for _ in range(learners)]
     keys = ServerKeys(own, frozenset(client.public for client in clients))
     context = multiprocessing.get_context("spawn")
     with closing(SyncerWire(RUN, [PARAMETERS], listen="tcp://127.0.0.1:0", keys=keys, learners=learners)) as wire:
-        pipes, processes = [], []
+        pipes = []
+        processes = []
         for learner, client in enumerate(clients):
             pipe, end = context.Pipe()
             arguments = (end, learner, wire.address, ClientKeys(client, own.public))
@@ -151,14 +156,16 @@ def run() -> list[Row]:
     rows = []
     for learners in LEARNERS:
         spent = measure(learners)
-        share, budget = busiest_share(spent), SLACK / min(learners, usable_cores())
+        share = busiest_share(spent)
+        budget = SLACK / min(learners, usable_cores())
         rows.append(
             Row(f"{learners} learners: busiest cipher thread (at most)", share, "share", budget, share <= budget)
         )
         for direction, seconds in spent._asdict().items():
             rows.append(Row(f"  {direction}: all cipher threads", sum(of_ciphers(seconds)) * 1e9, "s/GB", None, True))
             rows.append(Row(f"  {direction}: main thread", seconds[MAIN] * 1e9, "s/GB", None, True))
-    share, budget = busiest_share(measure(LEARNERS[-1], at_once=True)), SLACK / min(LEARNERS[-1], usable_cores())
+    share = busiest_share(measure(LEARNERS[-1], at_once=True))
+    budget = SLACK / min(LEARNERS[-1], usable_cores())
     return [
         *rows,
         Row(f"{LEARNERS[-1]} learners that connect at the same moment", share, "share", budget, share <= budget),

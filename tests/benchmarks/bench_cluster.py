@@ -32,7 +32,8 @@ def plainly(cluster: Cluster, days: float, seed: int) -> float:
         back[0] += 1
 
     def learner(m: int):
-        away, back = 0, [0]
+        away = 0
+        back = [0]
         while True:
             share = 1 - away / cluster.slices
             yield world.timeout(cluster.step_s)
@@ -44,7 +45,8 @@ def plainly(cluster: Cluster, days: float, seed: int) -> float:
                 yield world.timeout(cluster.shrink_s)
             away += failed
             if back[0]:
-                away, back[0] = away - back[0], 0
+                away = away - back[0]
+                back[0] = 0
                 yield world.timeout(cluster.grow_s)
 
     for m in range(cluster.learners):
@@ -95,7 +97,8 @@ def run(days: float = 0.5, seeds: int = 4) -> list[Row]:
     theirs = [plainly(LARGE, days, seed) for seed in range(seeds)]
     slower = timed(plainly, LARGE, days, 0, repeats=1) / timed(simulate_run, LARGE, days=days)
     rows.append(Row("cluster: the same model in SimPy, time", slower, "x", 50.0, slower >= 50))
-    (our_mean, low, high), (other, least, most) = mean_interval(ours), mean_interval(theirs)
+    our_mean, low, high = mean_interval(ours)
+    other, least, most = mean_interval(theirs)
     apart = abs(our_mean - other)
     within = apart <= (high - low + most - least) / 2
     rows.append(Row("cluster: its goodput, apart from ours (intervals meet)", 100 * apart, "points", None, within))

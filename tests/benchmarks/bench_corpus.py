@@ -52,7 +52,8 @@ print(json.dumps([seconds, opening_cpu, leak_cpu, *megabytes]))
 def run(small_mb: int = SMALL_MB) -> list[Row]:
     rows = []
     for name in FILES:
-        small, large = measure(name, small_mb), measure(name, 10 * small_mb)
+        small = measure(name, small_mb)
+        large = measure(name, 10 * small_mb)
         for what in ("tokenizing", "drawing batches"):
             ratio = large[what] / small[what]
             rows.append(Row(f"{name}, {small_mb} MB of text: memory for {what}", small[what], "MB", None, True))
@@ -70,9 +71,11 @@ def run(small_mb: int = SMALL_MB) -> list[Row]:
 def measure(name: str, megabytes: int) -> dict[str, float]:
     """Return memory [MB], times [s] and the leak check's share of the CPU time of tokenizing for a corpus."""
     with tempfile.TemporaryDirectory() as folder:
-        corpus, tokenizer = Path(folder, name), write_tokenizer(Path(folder, "tokenizer.json"))
+        corpus = Path(folder, name)
+        tokenizer = write_tokenizer(Path(folder, "tokenizer.json"))
         write_corpus(corpus, megabytes)
-        command, env = [sys.executable, "-c", MEASURE, corpus, tokenizer], {**os.environ, "XDG_CACHE_HOME": folder}
+        command = [sys.executable, "-c", MEASURE, corpus, tokenizer]
+        env = {**os.environ, "XDG_CACHE_HOME": folder}
         first_s, tokenizing_cpu_s, leak_cpu_s, peak_mb, _ = json.loads(
             subprocess.check_output([*command, "0"], env=env)
         )

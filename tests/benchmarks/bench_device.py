@@ -25,7 +25,8 @@ from workbench.training.process_setup import process_variables
 
 ADDED_MAX = 1.0
 """Most that a learner may add to a step [%]."""
-TURNS, STEPS = 9, 10
+TURNS = 9
+STEPS = 10
 LARGE = {
     "model.layers": 12,
     "model.width": 768,
@@ -60,11 +61,14 @@ def _measure(results: Any) -> None:
 
     device = jax.devices()[0]
     config = config if device.platform == "cpu" else config.set(LARGE)
-    arithmetic, weights = compiled_arithmetic(config, 0), initial_weights(config)
+    arithmetic = compiled_arithmetic(config, 0)
+    weights = initial_weights(config)
     arithmetic.load(weights)
     program = TrainingProgram(config, open_text(config.data))
     parameters = all_tensors(weights, program.fragmentation)
-    state, drawn, rate = program.fresh_state(parameters), program.batch(0, 1), np.float32(config.inner.rate)
+    state = program.fresh_state(parameters)
+    drawn = program.batch(0, 1)
+    rate = np.float32(config.inner.rate)
     numbers = count(1)
 
     def alone() -> None:

@@ -28,7 +28,9 @@ from workbench.protocol.records import Kind
 from workbench.tape.journal.file import read_journal
 
 BUDGET = 0.97
-PAIRS, WINDOW_S, SETTLE_S = 20, 2.0, 0.5
+PAIRS = 20
+WINDOW_S = 2.0
+SETTLE_S = 0.5
 START_S = 120.0
 TINY_MODEL = {
     "model.layers": 1,
@@ -88,7 +90,8 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S) -> list[Row]:
         which a busy machine disturbs less; then the peak memory of a learner of this model and of a tiny one.
     """
     config = preset("tiny-4").set(learners=1, rounds=10**6, eval_every=0, checkpoint_every=0)
-    rows, peak = [], 0
+    rows = []
+    peak = 0
     with tempfile.TemporaryDirectory() as name:
         for place in PLACES:
             placed = config.set({"machine.threads": place.threads, "machine.cores": place.cores})
@@ -121,10 +124,14 @@ def _rows(measured: Measured, config: RunConfig, place: Place) -> list[Row]:
 
 
 def _by_turns(config: RunConfig, folder: Path, pairs: int, window_s: float) -> Measured:
-    windows, alone, engine_cpu_s, alone_cpu_s = [], [], 0.0, 0.0
+    windows = []
+    alone = []
+    engine_cpu_s = 0.0
+    alone_cpu_s = 0.0
     with ReferenceWorkers(config) as reference, launch(config, folder) as run:
         run.wait(rounds=2 * config.fragments, timeout_s=START_S)
-        pids, learner = run.status()["processes"], run.status()["learners"][0]["pid"]
+        pids = run.status()["processes"]
+        learner = run.status()["learners"][0]["pid"]
         other = reference.measure(SETTLE_S)[0].pid
         for _ in range(pairs):
             with stopped(pids):

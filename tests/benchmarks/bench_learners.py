@@ -23,7 +23,8 @@ from workbench.tape.journal.rerun import decoded_input
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
-FEW, MANY = 8, 128
+FEW = 8
+MANY = 128
 PERIOD = 24
 TURNS = 5
 BUDGET = 2.0
@@ -90,7 +91,8 @@ def _without_gc() -> Iterator[None]:
 def cpu_s_per_merge(recorded: RecordedInputs) -> float:
     with _without_gc():
         machine, events = warmed_up(recorded)
-        merges_before, began = machine.state.merges, time.thread_time()
+        merges_before = machine.state.merges
+        began = time.thread_time()
         for now, event in events:
             machine.handle(now, event)
         elapsed_s = time.thread_time() - began

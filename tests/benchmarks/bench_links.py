@@ -29,7 +29,9 @@ from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 from workbench.tape.journal.file import read_journal
 
 BUDGET = 0.9
-PAIRS, WINDOW_S, SETTLE_S = 3, 5.0, 2.0
+PAIRS = 3
+WINDOW_S = 5.0
+SETTLE_S = 2.0
 START_S = 240.0
 NS = 1e-9
 TESTS = Path(__file__).parents[1]

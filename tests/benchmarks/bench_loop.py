@@ -32,7 +32,8 @@ from workbench.training.script.environment import ALLOCATOR_SETTINGS
 SCRIPT = Path(__file__).with_name("loop_script.py")
 ON_LOOPBACK = Path(__file__).parents[2] / ".ci/on-loopback"
 """Torchft's servers listen on all interfaces, so they get a network namespace."""
-LEARNERS, PERIOD = 2, 12
+LEARNERS = 2
+PERIOD = 12
 PERIODS_MAX = 100
 FLAGS = ("--width", "528", "--layers", "6", "--period", str(PERIOD), "--steps", str(PERIODS_MAX * PERIOD))
 WARM_TURNS = 3
@@ -42,7 +43,8 @@ STRAGGLER_RUNS = 3
 STRAGGLER_PERIODS = 2
 POLL_S = 0.2
 LIMIT_S = 900.0
-CLIENT_SHARE_MAX, CALM_RATIO_MIN = 0.05, 0.97
+CLIENT_SHARE_MAX = 0.05
+CALM_RATIO_MIN = 0.97
 
 Launcher = Callable[[list[str], Path], AbstractContextManager[Callable[[], bool]]]
 """Starts a script's command in a folder, and gives a function that says whether it still runs."""

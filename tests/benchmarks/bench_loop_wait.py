@@ -18,7 +18,10 @@ import numpy as np
 import workbench as wb
 from tests.benchmarks.rows import Row, print_rows
 
-PARAMETERS, FRAGMENTS, OVERLAP, STEP_S = 124_000_000, 12, 2, 0.5
+PARAMETERS = 124_000_000
+FRAGMENTS = 12
+OVERLAP = 2
+STEP_S = 0.5
 RATIO_MAX = 1.5
 SCRIPT = """
 import time, numpy as np, workbench_loop as wl

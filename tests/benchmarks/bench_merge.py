@@ -23,7 +23,8 @@ LEARNERS = 8
 SIZE = 16 * 2**20
 SIDE = 512
 LARGE_SIDE = 2048
-RUNS, TURNS = 3, 6
+RUNS = 3
+TURNS = 6
 BUDGETS = {"mean": 0.9, "rda": 0.6}
 """Bytes per second over those of ``numpy.copyto``, with Nesterov."""
 
@@ -76,7 +77,8 @@ def _vectors() -> list[np.ndarray]:
 
 
 def _copy(vectors: list[np.ndarray]) -> Callable[[], object]:
-    source, target = aligned((SIZE,)), aligned((SIZE,))
+    source = aligned((SIZE,))
+    target = aligned((SIZE,))
     source[:] = target[:] = vectors[0]
     return lambda: np.copyto(target, source)
 

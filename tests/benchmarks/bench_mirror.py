@@ -26,7 +26,9 @@ from workbench.engine.launch import Run, launch
 from workbench.tape.journal.file import read_journal
 
 BUDGET = 0.97
-PAIRS, WINDOW_S, UPLOADS = 4, 10.0, 2
+PAIRS = 4
+WINDOW_S = 10.0
+UPLOADS = 2
 LIMIT_S = 900.0
 
 

@@ -31,14 +31,19 @@ from workbench.tape import Recorder
 from workbench.tape.journal.file import read_journal
 
 RUNS = 300
-START_LIMIT_S, SORT_LIMIT_S = 1.0, 0.2
-KILLS, KILL_SHOWN_LIMIT_S = 3, 1.0
+START_LIMIT_S = 1.0
+SORT_LIMIT_S = 0.2
+KILLS = 3
+KILL_SHOWN_LIMIT_S = 1.0
 LEAST_MERGES = 0.97
 """Least merges with an open page, over those without."""
-PAIRS, WINDOW_S, SETTLE_S = 16, 6.0, 3.0
+PAIRS = 16
+WINDOW_S = 6.0
+SETTLE_S = 3.0
 READY_MS = 25_000
 """Time in which a new server has loaded its libraries, and read the runs once."""
-OPENED, MOVES = 5, 15
+OPENED = 5
+MOVES = 15
 FIND = """
   const all = (root, found = []) => {
     for (const one of root.querySelectorAll("*")) { found.push(one); if (one.shadowRoot) all(one.shadowRoot, found); }

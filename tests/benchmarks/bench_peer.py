@@ -27,8 +27,12 @@ from workbench.engine.launch import launch
 from workbench.engine.microbenchmarks import ReferenceWorkers
 from workbench.tape.journal.file import read_journal
 
-LEARNERS, PERIOD = 2, 12
-PAIRS, WINDOW_S, SETTLE_S, START_S = 10, 2.0, 0.5, 120.0
+LEARNERS = 2
+PERIOD = 12
+PAIRS = 10
+WINDOW_S = 2.0
+SETTLE_S = 0.5
+START_S = 120.0
 
 
 def run(pairs: int = PAIRS, window_s: float = WINDOW_S, model=None, settle_s=SETTLE_S, budget=None) -> list[Row]:
@@ -36,7 +40,9 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S, model=None, settle_s=SET
     config = (model or preset("tiny-4")).set(
         learners=LEARNERS, quorum=LEARNERS, rounds=10**6, eval_every=0, checkpoint_every=0, period=PERIOD
     )
-    alone, windows, theirs = [], [], []
+    alone = []
+    windows = []
+    theirs = []
     with tempfile.TemporaryDirectory() as name, ReferenceWorkers(config) as reference, _torchft(model is None) as peer:
         folder = Path(name) / "run"
         with launch(config, folder) as engine:

@@ -35,7 +35,12 @@ def run(rounds: int = 60, repeats: int = 3) -> list[Row]:
         second.
     """
     config = preset("tiny-4").set(rounds=rounds, eval_every=0, checkpoint_every=0)
-    ratios, live, replayed, records, shared, started = [], [], [], [], [], []
+    ratios = []
+    live = []
+    replayed = []
+    records = []
+    shared = []
+    started = []
     with tempfile.TemporaryDirectory() as name:
         _turn(config.set(rounds=config.fragments), Path(name) / "warm")
         for repeat in range(repeats):
@@ -47,7 +52,8 @@ def run(rounds: int = 60, repeats: int = 3) -> list[Row]:
             start_s, rate = _with_workers(Path(name) / str(repeat))
             started.append(start_s)
             shared.append(rate * live_s / steps)
-    ratio, both = median(ratios), median(shared)
+    ratio = median(ratios)
+    both = median(shared)
     return [
         Row("run in virtual time, sum of its learners", median(live), "steps/s", None, True),
         Row("exact replay, one process", median(replayed), "steps/s", None, True),

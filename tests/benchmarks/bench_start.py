@@ -21,7 +21,9 @@ from tests.engine.real_runs import GUARD_S, of_kind, until
 from workbench.protocol.records import Kind
 from workbench.tape.journal.file import read_journal
 
-FILES, FILE_BYTES, TURNS = 20_000, 1000, 4
+FILES = 20_000
+FILE_BYTES = 1000
+TURNS = 4
 BUDGET = 0.9
 PAUSE_S = 0.5
 """Between looks at the journal: to read the names of 20,000 files takes time that the run would use [s]."""

@@ -32,7 +32,8 @@ MODELS = {
     "llama-20m": wb.preset("llama-20m"),
 }
 PEAKS = {"llama-20m": 0.9}
-PAIRS, WARMUP = 12, 2
+PAIRS = 12
+WARMUP = 2
 
 
 def at_most(name, value, unit, budget):
@@ -51,11 +52,13 @@ def speed():
         with subprocess.Popen(ours, **options) as learner, subprocess.Popen(theirs, **options) as torch:
             assert int(learner.stdout.readline()) == int(torch.stdout.readline()), "the numbers of parameters"
             ratio = spread_of([step_s(learner) / step_s(torch) for _ in range(WARMUP + PAIRS)][WARMUP:])
-            peak, torch_peak = peak_bytes(learner.pid), peak_bytes(torch.pid)
+            peak = peak_bytes(learner.pid)
+            torch_peak = peak_bytes(torch.pid)
         yield Row(f"{name}: CPU time of a step over PyTorch's", ratio.middle, "ratio", None, True)
         yield Row("  95 % interval of this median: from", ratio.low, "ratio", None, True)
         yield Row("  to", ratio.high, "ratio", None, True)
-        words, over = f"{name}: peak memory of its process over PyTorch's", peak / torch_peak
+        words = f"{name}: peak memory of its process over PyTorch's"
+        over = peak / torch_peak
         yield at_most(words, over, "ratio", PEAKS[name]) if name in PEAKS else Row(words, over, "ratio", None, True)
         yield Row("  PyTorch's", torch_peak / 1e6, "MB", None, True)
 

@@ -20,7 +20,8 @@ from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.train import checked_program
 from workbench.virtual.world import World
 
-RATIO_MAX, REPEATS = 1.15, 2
+RATIO_MAX = 1.15
+REPEATS = 2
 
 
 def _run_in(folder: str, **changes: int) -> RunSpec:

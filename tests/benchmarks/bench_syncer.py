@@ -42,10 +42,14 @@ from workbench.protocol.messages import Fragment
 
 PARAMETERS = 100_000_000
 PROCESSES = (1, 2, 4)
-LEARNERS, FRAGMENTS, SIDE = 4, 12, 1024
-WARM, TIMED = 2, 2
+LEARNERS = 4
+FRAGMENTS = 12
+SIDE = 1024
+WARM = 2
+TIMED = 2
 """Passes over the model: before it is timed, and those of which the fastest counts."""
-WHOLE_MAX, PART = 200_000_000, 4
+WHOLE_MAX = 200_000_000
+PART = 4
 SETTINGS = {"merge": "rda", "outer": "nesterov", "outer_rate": 0.5, "outer_momentum": 0.5, "anchor": "current"}
 MEMORY_MAX = 3 + LEARNERS / FRAGMENTS
 """Most memory of the syncer, over the bytes of the parameters: three times as many, and a fragment for each learner."""
@@ -89,7 +93,8 @@ class _Syncer:
         self.mergers: MergeThread | MergeProcesses = MergeThread(arithmetic)
         if count > 1:
             self.mergers = MergeProcesses(Merger(arithmetic), count, 4 * size, folder, runtime)
-        places, self.payloads = [], []
+        places = []
+        self.payloads = []
         for m in range(LEARNERS):
             noise = np.random.default_rng(m + 1).standard_normal(size, np.float32)
             places.append(BlockWriter(runtime / f"l-{m}", 1, 4 * size).write(arithmetic.theta(0) + noise / 100))
@@ -104,7 +109,9 @@ class _Syncer:
 
     def merge(self, fragments: int, look_at_memory: bool = False) -> int:
         """Merge the first fragments once each; return the most memory if it is looked at [bytes]."""
-        most, begun, done = 0, 0, 0
+        most = 0
+        begun = 0
+        done = 0
         while done < fragments:
             if begun < fragments and begun - done < self.in_flight:
                 self._begin(begun)
@@ -123,7 +130,8 @@ class _Syncer:
         return most
 
     def _begin(self, p: int) -> None:
-        self.missing[p], version = LEARNERS, self.versions[p] + 1
+        self.missing[p] = LEARNERS
+        version = self.versions[p] + 1
         for m, payload in enumerate(self.payloads):
             handle = p * LEARNERS + m
             sent = Fragment(
@@ -148,10 +156,12 @@ class _Syncer:
 
     def _looked(self, handle: int, look: PayloadCheck) -> None:
         assert look.fits and look.finite
-        p, learners = handle // LEARNERS, list(range(LEARNERS))
+        p = handle // LEARNERS
+        learners = list(range(LEARNERS))
         self.missing[p] -= 1
         if not self.missing[p]:
-            handles, version = [p * LEARNERS + m for m in learners], self.versions[p] + 1
+            handles = [p * LEARNERS + m for m in learners]
+            version = self.versions[p] + 1
             bases = [version - 1] * LEARNERS
             self.mergers.merge(Merge(version, p, version, learners, handles, [1.0] * LEARNERS, bases, SETTINGS, False))
 
@@ -184,7 +194,8 @@ def _measure(count: int, size: int, results: Any) -> None:
     try:
         with tempfile.TemporaryDirectory() as name:
             syncer = _Syncer(count, size, Path(name), runtime.path)
-            timed, spent = FRAGMENTS if size * FRAGMENTS <= WHOLE_MAX else PART, []
+            timed = FRAGMENTS if size * FRAGMENTS <= WHOLE_MAX else PART
+            spent = []
             for _ in range(WARM + TIMED):
                 with (Path(name) / "slots").open("rb") as file:
                     os.fsync(file)

@@ -37,7 +37,8 @@ def _row(name: str, value: float, unit: str, budget: float | None = None) -> Row
 
 def _write(path: Path, records: list[Record], events: int) -> float:
     """Journal ``events`` records in batches; return the seconds that appending took."""
-    spent, left = 0.0, events
+    spent = 0.0
+    left = events
     with JournalWriter(path, HEADER) as journal:
         for lap in laps(records):
             for start in range(0, min(left, len(lap)), BATCH):
@@ -57,7 +58,8 @@ def _commit_cost(folder: Path, records: list[Record]) -> tuple[float, float]:
     with JournalWriter(folder / "journal", {"run_id": "bench"}) as journal, Recorder(folder) as recorder:
         for i in range(12):
             journal.append(records[i * BATCH : (i + 1) * BATCH])
-            cpu, wall = time.process_time(), time.perf_counter()
+            cpu = time.process_time()
+            wall = time.perf_counter()
             recorder.drain()
             costs.append((time.process_time() - cpu, time.perf_counter() - wall))
     cpu_s, wall_s = np.median(np.array(costs[2:]), axis=0).tolist()
@@ -112,7 +114,8 @@ def run(events: int = 1_000_000) -> list[Row]:
     """Measure everything on ``events`` events; return the figures."""
     records = run_with_faults(events)
     with tempfile.TemporaryDirectory() as name:
-        folder, small = Path(name) / "run", Path(name) / "small"
+        folder = Path(name) / "run"
+        small = Path(name) / "small"
         folder.mkdir()
         small.mkdir()
         cpu_s, wall_s = _commit_cost(small, records)

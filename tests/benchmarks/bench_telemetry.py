@@ -26,7 +26,9 @@ from workbench.tape.journal.file import read_journal
 
 LEARNERS = 2
 BUDGET = 0.99
-PAIRS, WINDOW_S, SETTLE_S = 16, 3.0, 0.4
+PAIRS = 16
+WINDOW_S = 3.0
+SETTLE_S = 0.4
 START_S = 120.0
 
 

@@ -21,8 +21,11 @@ from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeInfo, MergeRow, MergeSettings
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
 
-LEARNERS, MATRICES, SIDE = 4, 16, 1024
-WARM_UP, PAIRS = 2, 12
+LEARNERS = 4
+MATRICES = 16
+SIDE = 1024
+WARM_UP = 2
+PAIRS = 12
 BUDGET = 1.5
 LIMIT_TOLERANCE = 0.95
 """Share of the copy's gain from which a merge counts as being at the memory's limit."""
@@ -53,7 +56,8 @@ def run() -> list[Row]:
     theta = np.random.default_rng(0).standard_normal(MATRICES * SIDE**2, np.float32)
     contributions = [theta + np.roll(theta, learner + 1) / 100 for learner in range(LEARNERS)]
     targets = [values.copy() for values in contributions]
-    merge_times, copy_gains = [], []
+    merge_times = []
+    copy_gains = []
     with tempfile.TemporaryDirectory() as folder:
         syncers = []
         for threads in (1, 2):

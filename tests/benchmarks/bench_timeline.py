@@ -26,7 +26,9 @@ from workbench.dashboard.replay.feed import TimelineFeed
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.urls import PageAddress
 
-LEARNERS, EVENTS, LONG_EVENTS = 32, 48_000, 1_000_000
+LEARNERS = 32
+EVENTS = 48_000
+LONG_EVENTS = 1_000_000
 STEP_LIMIT_S = 0.10
 STEPS = 21
 STEP = """async (root, key) => {
@@ -78,10 +80,12 @@ def _steps(scope: Any, name: str) -> list[Row]:
 def _server_time(path: Path) -> list[Row]:
     """Measure the CPU time of the server for a step, and for a jump that needs new data; load does not change it."""
     recording = Recording(path)
-    feed, merges = TimelineFeed(recording), recording.places("merge").tolist()
+    feed = TimelineFeed(recording)
+    merges = recording.places("merge").tolist()
 
     def used_s(event: int, view_s: float) -> float:
-        began_s, view = time.thread_time(), feed.view_around(view_s, feed.usual_width_s)
+        began_s = time.thread_time()
+        view = feed.view_around(view_s, feed.usual_width_s)
         feed.changes(PageAddress(event=event), float(recording.time_s[event]), view)
         return time.thread_time() - began_s
 

@@ -27,7 +27,9 @@ STEP_S = 0.143
 """Assumed step of ``llama-150m`` on a GPU."""
 MODEL = {"layers": 4, "width": 768, "heads": 12, "kv_heads": 12, "mlp": 2048, "context": 16}
 """Four fragments of 7.2M parameters."""
-FRAGMENTS, WARM_MERGES, MERGES = 4, 8, 12
+FRAGMENTS = 4
+WARM_MERGES = 8
+MERGES = 12
 
 
 class PendingLoss:
@@ -84,7 +86,8 @@ def run() -> list[Row]:
     """Return the wait if steps and the host's work take turns, if they overlap, and if learners wait for each merge."""
     settings = {"period": FRAGMENTS, "fragments": FRAGMENTS, "rounds": 100, "eval_every": 0, "guard_norm": 0.0}
     config = preset("tiny-4").set(model=MODEL, **settings)
-    in_turns, overlapped = wait_ns(config, 0), wait_ns(config, config.learners)
+    in_turns = wait_ns(config, 0)
+    overlapped = wait_ns(config, config.learners)
     lock_step = wait_ns(config.set(lead=0, overlap=0, quorum=config.learners), config.learners)
     return [
         Row(

@@ -33,9 +33,12 @@ SETTINGS = {
     "eval_batch": 64,
     "machine.threads": 1,
 }
-FORK, ARM_MERGES, PAIRS = 60, 100, 5
+FORK = 60
+ARM_MERGES = 100
+PAIRS = 5
 ROUNDS_PER_MERGE = 3
-BUDGET, BUSY_SHARE = 1.25, 0.8
+BUDGET = 1.25
+BUSY_SHARE = 0.8
 
 
 def cpu_s() -> float:
@@ -62,9 +65,11 @@ def run() -> list[Row]:
         parent = wb.train_virtual(config, folder / "parent").path
         question = {"merge": "mean", "from_round": ROUNDS_PER_MERGE * (FORK + 1), "pairs": PAIRS}
         wb.effect(parent, horizon=4, **question)
-        cpu_before, began = cpu_s(), time.monotonic()
+        cpu_before = cpu_s()
+        began = time.monotonic()
         effect = wb.effect(parent, **question)
-        effect_s, wall_s = cpu_s() - cpu_before, time.monotonic() - began
+        effect_s = cpu_s() - cpu_before
+        wall_s = time.monotonic() - began
     ratio = effect_s / (2 * PAIRS * arm_s * effect["horizon"].item() / ARM_MERGES)
     busy = effect_s / wall_s / cores
     return [

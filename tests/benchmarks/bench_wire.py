@@ -68,7 +68,8 @@ def _bare_sender(pipe: Connection, address: str, keys: ClientKeys | None) -> Non
     socket = context.socket(zmq.DEALER)
     socket.sndhwm = 8
     if keys is not None:
-        socket.curve_secretkey, socket.curve_publickey = keys.own.secret, keys.own.public
+        socket.curve_secretkey = keys.own.secret
+        socket.curve_publickey = keys.own.public
         socket.curve_serverkey = keys.server
     socket.connect(address)
     while True:
@@ -109,7 +110,9 @@ def _bare(keys: tuple[KeyPair, KeyPair] | None) -> tuple[Callable[[], None], _Se
     socket = context.socket(zmq.ROUTER)
     socket.rcvhwm = 8
     if keys is not None:
-        socket.curve_secretkey, socket.curve_publickey, socket.curve_server = keys[0].secret, keys[0].public, True
+        socket.curve_secretkey = keys[0].secret
+        socket.curve_publickey = keys[0].public
+        socket.curve_server = True
     port = socket.bind_to_random_port("tcp://127.0.0.1")
     client = None if keys is None else ClientKeys(keys[1], keys[0].public)
     sender = _Sender(_bare_sender, f"tcp://127.0.0.1:{port}", client)
@@ -131,7 +134,8 @@ def _wired(wire: SyncerWire, client: ClientKeys | None) -> tuple[Callable[[], No
     sender.pipe.recv()
 
     def receive() -> None:
-        came, end = 0, time.monotonic() + HANG_S
+        came = 0
+        end = time.monotonic() + HANG_S
         while came < FRAGMENTS:
             assert time.monotonic() < end, "no fragment came"
             for _, message in wire.poll(1000):
@@ -154,7 +158,8 @@ def _interleaved(ways: dict[str, tuple[Callable[[], None], _Sender]]) -> dict[st
 def _one_machine() -> tuple[float, float]:
     """Bytes per second of the wire and of a memory copy."""
     folder = RuntimeFolder.create()
-    values, out = _array(), np.empty(PARAMETERS, np.float32)
+    values = _array()
+    out = np.empty(PARAMETERS, np.float32)
     copies = []
     try:
         with closing(SyncerWire(RUN, [PARAMETERS], folder=folder.path)) as wire:

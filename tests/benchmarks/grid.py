@@ -43,7 +43,8 @@ def train_alone(program: TrainingProgram, learner: int, steps: int, every: int) 
     config = program.config
     arithmetic = LearnerArithmetic(config, learner, program, program.fragmentation)
     arithmetic.load(initial_weights(config))
-    curve, spent = [(0, program.scores(arithmetic.weights()).loss)], 0.0
+    curve = [(0, program.scores(arithmetic.weights()).loss)]
+    spent = 0.0
     for n in range(1, steps + 1):
         begin = time.perf_counter()
         arithmetic.step(n, n)

@@ -21,7 +21,8 @@ from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.train import TapeWriter, checked_program
 from workbench.virtual.world import World
 
-CHECKPOINT_EVERY, TAIL_MERGES = 3000, 300
+CHECKPOINT_EVERY = 3000
+TAIL_MERGES = 300
 SETTINGS = {
     "model.layers": 1,
     "model.width": 8,

@@ -25,7 +25,8 @@ from train_torch import CONTEXT, GPT, read_rows  # noqa: E402
 import workbench_loop as wl  # noqa: E402
 from workbench_loop.sampling import sub_seed  # noqa: E402
 
-BATCH, LEARNERS = 4, 2
+BATCH = 4
+LEARNERS = 2
 TURN_POLL_S = 0.005
 LIMIT = timedelta(seconds=120)
 
@@ -116,7 +117,8 @@ def bare():
 
 def written_out_diloco():
     shared, _ = build()
-    outer, learners = outer_optimizer(shared), [build() for _ in range(LEARNERS)]
+    outer = outer_optimizer(shared)
+    learners = [build() for _ in range(LEARNERS)]
     for first in range(0, args.steps, args.period):
         for learner, (model, optimizer) in enumerate(learners):
             model.load_state_dict(shared.state_dict())

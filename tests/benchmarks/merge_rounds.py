@@ -25,9 +25,12 @@ from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
 
-LEARNERS, MATRICES, SIDE = 4, 16, 1024
+LEARNERS = 4
+MATRICES = 16
+SIDE = 1024
 CODEC = "bf16"
-SLOTS, TURNS = 2, 5
+SLOTS = 2
+TURNS = 5
 
 
 class RoundCost(NamedTuple):
@@ -38,7 +41,8 @@ class RoundCost(NamedTuple):
 
 
 def one_round(arithmetic: SyncerArithmetic, payloads: list[np.ndarray], path: Path) -> RoundCost:
-    version, digests = arithmetic.version(0), [digest(payload) for payload in payloads]
+    version = arithmetic.version(0)
+    digests = [digest(payload) for payload in payloads]
     began = time.process_time()
     checks = [
         arithmetic.check_payload(0, payload, CODEC, version, sent)

@@ -12,7 +12,8 @@ from typing import NamedTuple
 import workbench as wb
 from workbench.config import RunConfig
 
-CHIPS, PEAK = 8, 918e12
+CHIPS = 8
+PEAK = 918e12
 SHAPE = {"layers": 32, "width": 4096, "heads": 32, "kv_heads": 8, "mlp": 14336, "context": 8192}
 
 

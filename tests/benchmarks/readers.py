@@ -79,9 +79,11 @@ def _memory_mb(field: str) -> float:
 def measure(reader: Callable[[Path], object], path: Path) -> ReaderCost:
     reader(WARM_UP)
     gc.collect()
-    before_mb, began_s = _memory_mb("VmRSS"), time.process_time()
+    before_mb = _memory_mb("VmRSS")
+    began_s = time.process_time()
     reader(path)
-    cpu_s, peak_mb = time.process_time() - began_s, _memory_mb("VmHWM")
+    cpu_s = time.process_time() - began_s
+    peak_mb = _memory_mb("VmHWM")
     return ReaderCost(cpu_s, peak_mb, peak_mb - before_mb)
 
 

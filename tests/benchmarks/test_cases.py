@@ -32,7 +32,8 @@ def test_a_run_takes_as_many_steps_as_asked_for_to_the_nearest_round(case: Case)
 
 
 def test_joint_batch_is_that_of_all_learners_together() -> None:
-    joint, apart = config_of(case_of("joint", "batch 32"), STEPS, 0), config_of(case_of("decoupled", "H 12"), STEPS, 0)
+    joint = config_of(case_of("joint", "batch 32"), STEPS, 0)
+    apart = config_of(case_of("decoupled", "H 12"), STEPS, 0)
     assert joint.inner.batch == apart.learners * apart.inner.batch
 
 

@@ -15,7 +15,13 @@ from torch import nn
 from torchft import Manager, ProcessGroupGloo
 from torchft.local_sgd import DiLoCo
 
-LAYERS, WIDTH, HEADS, MLP, CONTEXT, BYTES, BATCH = 2, 128, 4, 528, 64, 256, 8
+LAYERS = 2
+WIDTH = 128
+HEADS = 4
+MLP = 528
+CONTEXT = 64
+BYTES = 256
+BATCH = 8
 LIMIT = timedelta(seconds=60)
 
 

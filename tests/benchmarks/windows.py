@@ -86,5 +86,6 @@ def spread_of(ratios: Sequence[float]) -> Spread:
     ordered = sorted(ratios)
     count = len(ordered)
     reach = 0.98 * count**0.5
-    low, high = max(0, round(count / 2 - reach) - 1), min(count - 1, round(count / 2 + reach))
+    low = max(0, round(count / 2 - reach) - 1)
+    high = min(count - 1, round(count / 2 + reach))
     return Spread(median(ordered), ordered[low], ordered[high])

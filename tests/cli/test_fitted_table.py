@@ -19,7 +19,8 @@ def printed(parts, width=80):
 def test_every_number_stands_whole_on_the_line_of_its_label():
     rng = random.Random(0)
     for _ in range(60):
-        count, width = rng.randint(1, 12), rng.randint(40, 120)
+        count = rng.randint(1, 12)
+        width = rng.randint(40, 120)
         heads = ["arm", *(f">tuned participation{column}" for column in range(count)), "note"]
         rows = [
             [f"row{row}", *(f"{rng.randrange(10 ** rng.randint(1, 9)):,} ± 3" for _ in range(count)), "wrapped " * 9]

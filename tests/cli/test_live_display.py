@@ -113,7 +113,8 @@ def test_digits_change_in_their_places() -> None:
     small["learners"] = [learner(m, step=1, loss=0.5, behind=0.0, tokens_per_s=1.0) for m in range(3)]
     large = status(elapsed_s=99999.9, merges=899)
     large["learners"] = [learner(m, step=99_999, loss=15.55, behind=99.99, tokens_per_s=999_999.0) for m in range(3)]
-    lines, other = drawn(small), drawn(large)
+    lines = drawn(small)
+    other = drawn(large)
     for word in ("merges", " of 900"):
         assert lines[0].index(word) == other[0].index(word)
     assert len({len(text) for text in (*lines[6:10], *other[6:10])}) == 1

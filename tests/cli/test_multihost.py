@@ -165,7 +165,8 @@ def test_a_wildcard_address_is_printed_as_the_host_name(host: str) -> None:
 
 @pytest.mark.parametrize("method", ["sparseloco", "muloco", "demo", "noloco"])
 def test_a_method_keeps_its_own_codec_across_machines(method: str) -> None:
-    across, config = parsed("--method", method), load("tiny-4").set(method=method)
+    across = parsed("--method", method)
+    config = load("tiny-4").set(method=method)
     across.listen = "tcp://10.0.0.1:5000"
     assert multihost.with_codec(config, across)[0] == config
 
@@ -180,7 +181,8 @@ def test_an_added_learner_connects_as_the_others_do(mirror: Any, monkeypatch: py
 
 
 def test_the_codec_follows_the_network_unless_somebody_chose_one(tmp_path: Path) -> None:
-    here, across = parsed(), parsed()
+    here = parsed()
+    across = parsed()
     across.listen = "tcp://10.0.0.1:5000"
     config, note = multihost.with_codec(load("tiny-4"), here)
     assert config.codec == "f32" and "this machine only" in note
@@ -188,7 +190,8 @@ def test_the_codec_follows_the_network_unless_somebody_chose_one(tmp_path: Path)
     assert config.codec == "bf16" and "--set codec=f32" in note
     across.sets = ["codec=f32"]
     assert multihost.with_codec(load("tiny-4", sets=across.sets), across)[0].codec == "f32"
-    across.sets, across.config = [], tmp_path / "config.toml"
+    across.sets = []
+    across.config = tmp_path / "config.toml"
     across.config.write_text('codec = "f32"\n')
     config, note = multihost.with_codec(load(toml=across.config), across)
     assert config.codec == "f32" and "as asked for" in note

@@ -34,9 +34,11 @@ def terminate_when_training(run, words, everyone):
 
 @pytest.mark.usefixtures("real_processes")
 def test_sigterm_to_the_command_or_to_every_process_saves_and_ends_the_run(tmp_path):
-    run, config = tmp_path / "run", tmp_path / "config.toml"
+    run = tmp_path / "run"
+    config = tmp_path / "config.toml"
     config.write_text(to_toml(tiny(2, period=12)))
     for words, everyone in ((["train", "--config", config, "--out", run], False), (["resume", run], True)):
         records = terminate_when_training(run, words, everyone)
-        (checkpoint,), (end,) = of_kind(records, Kind.SNAPSHOT_COMPLETED), of_kind(records, Kind.RUN_ENDED)
+        (checkpoint,) = of_kind(records, Kind.SNAPSHOT_COMPLETED)
+        (end,) = of_kind(records, Kind.RUN_ENDED)
         assert (list(checkpoint.detail["parts"]), end.reason) == (["0", "1"], "SIGTERM")

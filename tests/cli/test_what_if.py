@@ -163,7 +163,8 @@ def test_a_full_disk_leaves_whole_answers_alone(
 
 def interrupted_in(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let Ctrl-C come at the 100th write of the answer in a folder of that name."""
-    append, counted = RunWriter.append, [0]
+    append = RunWriter.append
+    counted = [0]
 
     def appending(self: RunWriter, *words: Any) -> None:
         append(self, *words)

@@ -124,7 +124,8 @@ def write_log(path, law, nodes=200, days=300, rate=0.005):
 
 def test_a_law_is_found_again_and_the_wrong_one_refused(tmp_path) -> None:
     log = write_log(tmp_path / "heavy.csv", WeibullRepair(2.7, 0.35, 4 * HOUR))
-    weibull, exponential = log.fit("weibull"), log.fit("exponential")
+    weibull = log.fit("weibull")
+    exponential = log.fit("exponential")
     assert weibull.fits and not exponential.fits and exponential.misfit > 4 * exponential.bound
     shares = np.array([0.25, 0.5, 0.75])
     assert weibull.law.quantile(shares) == pytest.approx(WeibullRepair(2.7, 0.35, 4 * HOUR).quantile(shares), rel=0.3)

@@ -68,7 +68,8 @@ def test_each_form_of_a_log_gives_the_same_kills(name: str, tmp_path: Path) -> N
 
 def test_the_plan_is_read_again_from_a_tape_and_a_seed_draws_the_nodes(tmp_path: Path) -> None:
     (tmp_path / "log.csv").write_text(as_csv(ROWS))
-    log, config = wb.read_failures(tmp_path / "log.csv", unit="d"), RunConfig(learners=2)
+    log = wb.read_failures(tmp_path / "log.csv", unit="d")
+    config = RunConfig(learners=2)
     plans = [log.faults(config.set(seed=seed), in_s=10) for seed in range(8)]
     assert len({plan.scenario for plan in plans}) > 1
     facts = facts_of(plans[0], config, "real")

@@ -12,7 +12,8 @@ import pytest
 import workbench as wb
 
 Outages = list[tuple[str, int, int]]
-NODES, HOURS = ("n1", "n2", "n3"), 100
+NODES = ("n1", "n2", "n3")
+HOURS = 100
 
 
 def date(hour: int) -> str:

@@ -78,7 +78,8 @@ def test_ft_hsdp_gains_what_it_gained() -> None:
 
 
 def test_scavenged_chips_shorten_the_same_work() -> None:
-    levels, rest = [0.25, 0.5, 1.0, 3.0], {"chips": 1_200_000, "days": 10, "seeds": 1}
+    levels = [0.25, 0.5, 1.0, 3.0]
+    rest = {"chips": 1_200_000, "days": 10, "seeds": 1}
     decoupled = wb.simulate(learners=4, scavenged=levels, **rest).relative_time.values
     shared = wb.simulate(method="elastic_data_parallel", scavenged=levels, **rest).relative_time.values
     assert decoupled == pytest.approx([0.90, 0.83, 0.75, 0.62], abs=0.01)

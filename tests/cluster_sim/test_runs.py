@@ -38,7 +38,8 @@ def test_shares_of_the_time_add_up(method) -> None:
 
 def test_the_same_seed_gives_the_same_run_whether_events_are_kept_or_not(monkeypatch) -> None:
     monkeypatch.setattr(runs, "WINDOW_FAILURES", 500)
-    whole, parts = simulate_run(Cluster(), days=2, events=True), simulate_run(Cluster(), days=2)
+    whole = simulate_run(Cluster(), days=2, events=True)
+    parts = simulate_run(Cluster(), days=2)
     assert whole.events().tobytes() == simulate_run(Cluster(), days=2, events=True).events().tobytes()
     assert whole.events().tobytes() != simulate_run(Cluster(), days=2, seed=1, events=True).events().tobytes()
     assert parts.goodput == pytest.approx(whole.goodput, abs=0.01) and parts.failures != 0
@@ -51,7 +52,8 @@ def test_failures_come_as_often_as_the_chips_say() -> None:
 
 
 def test_goodput_can_be_had_from_the_events_alone() -> None:
-    cluster, days = Cluster(learners=2), 3.0
+    cluster = Cluster(learners=2)
+    days = 3.0
     run = simulate_run(cluster, days=days, events=True)
     events = run.events()
     assert (np.diff(events["time_s"]) >= 0).all()
@@ -84,7 +86,8 @@ def test_spares_spare_a_learner_that_cannot_resize_the_wait() -> None:
 
 @pytest.mark.parametrize(("method", "learners", "within"), [("decoupled", 3, 0.01), ("synchronous_diloco", 4, 0.03)])
 def test_arrays_agree_with_the_machines_of_the_protocol(method, learners, within) -> None:
-    cluster, steps = Cluster(chips=1_200_000, learners=learners), 300
+    cluster = Cluster(chips=1_200_000, learners=learners)
+    steps = 300
     machines = [simulate_rounds(cluster, method, steps, seed=seed).goodput for seed in (1, 2)]
     days = steps * cluster.step_s / DAY_S
     arrays = [simulate_run(cluster, method, days=days, seed=seed).goodput for seed in (1, 2)]

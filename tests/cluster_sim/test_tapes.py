@@ -63,7 +63,8 @@ def test_the_machines_make_the_same_records_again(simulated: Path) -> None:
 
 
 def test_a_batch_is_the_slices_that_a_learner_has(simulated: Path) -> None:
-    steps, whole = wb.open_tape(simulated)["steps"].dataset, HARD.slices
+    steps = wb.open_tape(simulated)["steps"].dataset
+    whole = HARD.slices
     assert set(steps["batch"].values.tolist()) <= set(range(1, whole + 1)) and steps["batch"].values.min() < whole
     slice_tokens = HARD.tokens_per_chip_s * HARD.step_s * HARD.slice_chips
     assert steps["tokens"].values == pytest.approx(steps["batch"].values * slice_tokens)
@@ -72,9 +73,11 @@ def test_a_batch_is_the_slices_that_a_learner_has(simulated: Path) -> None:
 def test_training_has_the_same_outages_and_the_same_learners_in_each_merge(
     simulated: Path, trained: xr.DataTree
 ) -> None:
-    tape, other = wb.open_tape(simulated), trained
+    tape = wb.open_tape(simulated)
+    other = trained
     assert (tape["merges"]["included"].values == other["merges"]["included"].values).all()
-    ours, theirs = faults(tables_of(tape)), faults(tables_of(other))
+    ours = faults(tables_of(tape))
+    theirs = faults(tables_of(other))
     assert len(ours.kind) > 20 and (ours.kind == theirs.kind).all()
     assert (ours.start_ns == theirs.start_ns).all() and (ours.end_ns == theirs.end_ns).all()
 
@@ -192,7 +195,8 @@ def test_outages_of_a_run_as_faults() -> None:
     injected = outages_of(run)
     first = next(row for row in run.stop_table[0] if row[2] < 2)
     after = next((stop for stop, _, _ in run.stop_table[0] if stop > first[1]), 0.05 * 86_400)
-    at, over = round(first[1] * 1e9), round(after * 1e9)
+    at = round(first[1] * 1e9)
+    over = round(after * 1e9)
     assert Fault("shrink", at, 0, over - at, share=first[2] / 2) in injected
 
 

@@ -43,7 +43,8 @@ def _draw_model(draw, flat):
     flat["model.chosen"] = draw(st.integers(1, flat["model.experts"]))
     flat["model.pretrained"] = draw(TEXT.filter(bool)) if flat["model.kind"] == "gpt2" else ""
     if flat["model.kind"] == "vit":
-        patch, across = draw(st.integers(1, 4)), draw(st.integers(2, 9))
+        patch = draw(st.integers(1, 4))
+        across = draw(st.integers(2, 9))
         flat |= {"data.source": "path", "data.files": "pictures", "data.pixels": patch * across}
         flat |= {"model.patch": patch, "model.context": across**2}
     else:

@@ -10,13 +10,13 @@ from workbench.config.attention import DeviceFacts, choose_kernel
 from workbench.config.load import starting_point
 from workbench.engine.remote.handshake import claims_of
 
-CPU, V3, V6E = DeviceFacts("cpu"), DeviceFacts("TPU v3"), DeviceFacts("TPU v6 lite")
-V100, A100, H100, AMD = (
-    DeviceFacts("V100", 7.0),
-    DeviceFacts("A100", 8.0),
-    DeviceFacts("H100", 9.0),
-    DeviceFacts("MI300"),
-)
+CPU = DeviceFacts("cpu")
+V3 = DeviceFacts("TPU v3")
+V6E = DeviceFacts("TPU v6 lite")
+V100 = DeviceFacts("V100", 7.0)
+A100 = DeviceFacts("A100", 8.0)
+H100 = DeviceFacts("H100", 9.0)
+AMD = DeviceFacts("MI300")
 B200 = DeviceFacts("B200", 10.0, cudnn_version=91002, deterministic=True)
 FITTING = {"width": 256, "context": 256, "dtype": "bf16"}
 

@@ -72,7 +72,8 @@ def test_between_takes_the_documented_key():
 
 @pytest.mark.parametrize("values", [{"pull_limit_min_s": 3.0}, {"quorum": 5}])
 def test_a_live_conflict_has_the_code_and_key_of_a_start(values):
-    live, at_start = refusal_of(change_live, values), refusal_of(RunConfig, **values)
+    live = refusal_of(change_live, values)
+    at_start = refusal_of(RunConfig, **values)
     assert (live.code, live.key) == (at_start.code, at_start.key) == ("conflict", *values)
 
 

@@ -68,7 +68,8 @@ def test_control_takes_several_settings_in_one_word():
     ],
 )
 def test_files_name_the_misspelt_key(text, key, tmp_path):
-    sweep_file, config_file = tmp_path / "sweep.toml", tmp_path / "config.toml"
+    sweep_file = tmp_path / "sweep.toml"
+    config_file = tmp_path / "config.toml"
     sweep_file.write_text(text)
     config_file.write_text(text.replace("[sweep]\nperiod = [12]", ""))
     for read in (lambda: planned(sweep_file), lambda: load(toml=config_file)):

@@ -25,7 +25,8 @@ def test_stored_optimizer_makes_the_steps_of_the_object(name: str) -> None:
     outer = RunConfig(outer=optimizer).outer
     assert outer == RunConfig(outer=MADE[name]()).outer  # its text alone counts
     theta = direct = np.ones(4, np.float32)
-    memory, state = b"", optimizer.init(theta)
+    memory = b""
+    state = optimizer.init(theta)
     for step in range(4):
         delta = np.arange(4, dtype=np.float32) - step
         theta, memory = apply_outer(read_part(outer), theta, delta, memory)

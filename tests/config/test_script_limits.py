@@ -101,10 +101,8 @@ def test_a_learning_rate_in_place_of_the_factor_is_refused():
 
 
 def test_the_rate_and_a_loss_budget_need_a_script_that_has_them():
-    config, able = (
-        load(script=SCRIPT, **{"inner.rate": 0.5, "until.loss": 1.0}),
-        dict.fromkeys(["evaluates", "reads_rate_scale"], True),
-    )
+    config = load(script=SCRIPT, **{"inner.rate": 0.5, "until.loss": 1.0})
+    able = dict.fromkeys(["evaluates", "reads_rate_scale"], True)
     check_abilities(config, **able)
     check_changes({"script": able}, ["inner.rate"])
     assert refused_key(check_abilities, config, **able | {"evaluates": False}) == "until.loss"
@@ -113,7 +111,8 @@ def test_the_rate_and_a_loss_budget_need_a_script_that_has_them():
 
 
 def test_faults_inside_the_step_are_refused():
-    config, at = load(script=SCRIPT), {"learner": 0, "at_s": 1}
+    config = load(script=SCRIPT)
+    at = {"learner": 0, "at_s": 1}
     assert len(plan_run(config, "real", [{"kind": "nan", "part": "weights", **at}]).faults.faults) == 1
     for part in ("gradient", "moments"):
         assert refused_key(plan_run, config, "real", [{"kind": "nan", "part": part, **at}]) == "part"

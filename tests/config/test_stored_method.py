@@ -33,7 +33,8 @@ OTHER_METHODS = [method for method in METHODS if method != "decoupled"]
 def test_a_preset_is_unchanged_by_a_switch_to_each_method_and_back(name):
     base = travelled = preset(name)
     for method in METHODS:
-        switched, travelled = base.set(method=method), travelled.set(method=method)
+        switched = base.set(method=method)
+        travelled = travelled.set(method=method)
         assert switched.method == method
         assert switched.set(method="decoupled") == base
         assert travelled == switched
@@ -103,7 +104,8 @@ def test_the_method_of_a_file_without_one_is_inferred(method):
 @pytest.mark.parametrize("write", [to_toml, settings_toml])
 @pytest.mark.parametrize("name", [name for name, method in METHODS.items() if method.earlier])
 def test_a_method_with_the_settings_of_an_earlier_release_keeps_them_and_its_name(name, write, monkeypatch):
-    base, today = RunConfig(rounds=240, eval_every=0), METHODS[name]
+    base = RunConfig(rounds=240, eval_every=0)
+    today = METHODS[name]
     with monkeypatch.context() as then:
         then.setitem(METHODS, name, today._replace(values={**today.values, **today.earlier}))
         stored = base.set(method=name)

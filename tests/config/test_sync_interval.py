@@ -42,7 +42,8 @@ def test_steps_schedule_and_method_stay_the_same(config, period):
     rare, note = with_rare_hand_overs(config, ())
     assert note
     assert (rare.period, horizon_of(rare)) == (period, horizon_of(config))
-    (made, merged), (made_before, merged_before) = last_steps(rare), last_steps(config)
+    made, merged = last_steps(rare)
+    made_before, merged_before = last_steps(config)
     assert merged == merged_before
     assert made - made_before in (0, 1), "it does not wait, so a step is under way when the budget is spent"
     assert method_of(flatten(rare)) == "data_parallel"

@@ -43,7 +43,8 @@ class Notebook:
     """A notebook in a Playwright page."""
 
     def __init__(self, page: Any, port: int) -> None:
-        self.page, self.port = page, port
+        self.page = page
+        self.port = port
 
     def wait_for_kernel(self) -> None:
         self.page.wait_for_function(f"{KERNEL}?.connectionStatus === 'connected' && {KERNEL}.status === 'idle'")
@@ -69,7 +70,8 @@ def opened_notebook(
     notebook = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(source) for source in cells])
     notebook.metadata.kernelspec = {"name": "python3", "display_name": "Python 3"}
     nbformat.write(notebook, folder / "test.ipynb")
-    home, token = folder / ".jupyter", secrets.token_hex(16)
+    home = folder / ".jupyter"
+    token = secrets.token_hex(16)
     for name, values in (OFFLINE | settings).items():
         path = home / "lab" / "user-settings" / "@jupyterlab" / f"{name}.jupyterlab-settings"
         path.parent.mkdir(parents=True)

@@ -33,7 +33,9 @@ from workbench.protocol.records import SYNCER, Kind, Record, process_of
 from workbench.tape.journal.file import JournalWriter
 from workbench.tape.run_folder import RunFolder
 
-LEARNERS, STEPS_HZ, MERGES_HZ = 32, 10, 5
+LEARNERS = 32
+STEPS_HZ = 10
+MERGES_HZ = 5
 BATCH_S = 0.05
 NAME = "seeming"
 
@@ -44,7 +46,8 @@ class Seeming(Run):
     def __init__(self, folder: Path) -> None:
         super().__init__(RunFolder(folder), None)
         self.began_s = time.monotonic()
-        self.sent_until_s, self.made = 0.0, 0
+        self.sent_until_s = 0.0
+        self.made = 0
         self._journal = JournalWriter(self.folder.journal, {"run_id": NAME})
         self._journal.append([Record(Kind.ROUNDS_BEGAN, SYNCER, 0, 0, 0)])
 
@@ -102,7 +105,8 @@ class Seeming(Run):
     def take(self, timeout_s: float) -> list[TelemetryBatch]:
         """Return the records since the last call, after a short wait as on a socket."""
         time.sleep(min(timeout_s, BATCH_S))
-        since, self.sent_until_s = self.sent_until_s, self.now_s()
+        since = self.sent_until_s
+        self.sent_until_s = self.now_s()
         records = sorted(
             (*_steps(since, self.sent_until_s), *_merges(since, self.sent_until_s)), key=lambda record: record.time_ns
         )
@@ -214,7 +218,8 @@ def main(root: str) -> None:
     pages = Pages(site)
     site.get_ready()
     ticks = _timed(live_page.LiveView, "_tick")
-    looks, shows = _timed(replay_page.ReplayView, "_read"), _timed(replay_page.ReplayView, "_show")
+    looks = _timed(replay_page.ReplayView, "_read")
+    shows = _timed(replay_page.ReplayView, "_show")
     print(pages.port, site.access.control, site.access.view, flush=True)
     threading.Thread(target=_answer, args=(site, pages, ticks, looks, shows), daemon=True).start()
     pages.run()
@@ -222,7 +227,8 @@ def main(root: str) -> None:
 
 def _timed(owner: type, name: str) -> list[float]:
     """Measure the calls of a method: how many, thread time of all, and of the longest since the last answer [s]."""
-    times, method = [0.0, 0.0, 0.0], getattr(owner, name)
+    times = [0.0, 0.0, 0.0]
+    method = getattr(owner, name)
 
     def measured(*arguments: Any, **named: Any) -> Any:
         began = time.thread_time()
@@ -240,7 +246,8 @@ def _answer(site: _Site, pages: Any, ticks: list[float], looks: list[float], sho
     me = psutil.Process()
     for _ in sys.stdin:
         gc.collect()
-        used, names = me.cpu_times(), [type(obj).__name__ for obj in gc.get_objects()]
+        used = me.cpu_times()
+        names = [type(obj).__name__ for obj in gc.get_objects()]
         metrics = {
             "cpu_s": used.user + used.system - time.thread_time(),
             "rss": me.memory_info().rss,

@@ -27,7 +27,8 @@ from workbench.dashboard.folders import RunDirectories
 from workbench.dashboard.server import without_leavers
 from workbench.dashboard.urls import PageAddress, address_in, address_of, token_of, unread
 
-VIEW, CONTROL = "v" * 20, "c" * 20
+VIEW = "v" * 20
+CONTROL = "c" * 20
 ROOT = Path(__file__).parents[2]
 ACCESS = Access(VIEW, CONTROL)
 
@@ -83,7 +84,8 @@ def test_the_user_to_whom_panel_binds_a_session_is_the_role_of_its_page(token, c
 
 
 def test_drawn_tokens_differ_and_given_ones_are_checked() -> None:
-    access, other = new_access(), new_access()
+    access = new_access()
+    other = new_access()
     assert len({access.view, access.control, other.view, other.control}) == 4
     with pytest.raises(ConfigError, match=r"view token.*3 characters"):
         new_access(view="abc")
@@ -140,7 +142,8 @@ def run_in(folder: Path) -> Path:
 
 
 def test_only_runs_below_the_given_folders_are_found_and_opened(tmp_path: Path) -> None:
-    inside, outside = run_in(tmp_path / "runs" / "sub" / "a"), run_in(tmp_path / "secret")
+    inside = run_in(tmp_path / "runs" / "sub" / "a")
+    outside = run_in(tmp_path / "secret")
     (tmp_path / "runs" / "link").symlink_to(outside)
     folders = RunDirectories([tmp_path / "runs"])
     assert folders.names() == ["runs/sub/a"]
@@ -225,7 +228,8 @@ def test_the_dashboard_behind_its_door_answers_as_the_server_does(processes: int
 
 
 def test_requests_without_a_token_or_with_another_host_are_refused(site: Served) -> None:
-    good, base = site.url(site.view), f"http://localhost:{site.port}"
+    good = site.url(site.view)
+    base = f"http://localhost:{site.port}"
     assert code(good) == 200
     for url in (base + "/", base + "/autoload.js", site.url("x" * 32), f"{base}/ws"):
         assert code(url) == 403, url

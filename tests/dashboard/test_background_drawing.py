@@ -7,7 +7,9 @@ from workbench.dashboard.components.drawing import BackgroundDrawing
 
 
 def test_an_older_figure_does_not_replace_a_newer_one():
-    session, callbacks, placed = MagicMock(), [], []
+    session = MagicMock()
+    callbacks = []
+    placed = []
     session.host.soon = callbacks.append
     drawing = BackgroundDrawing(session, placed.append, status=None)
     for figure in ("older", "newer"):

@@ -75,7 +75,8 @@ def test_arrows_are_direct_at_first_go_deeper_and_are_hidden_with_the_cone(tab: 
 def test_a_pattern_is_found_stepped_through_and_stands_in_the_link(
     tab: Tab, tape: xr.DataTree, pages: Served, browser: Any
 ) -> None:
-    page, matches = tab.page, tape.wb.find(PATTERN)
+    page = tab.page
+    matches = tape.wb.find(PATTERN)
     firsts = np.unique(matches["event"].values[:, 0])
     after = firsts[firsts >= tab.event]
     assert len(after) > 1

@@ -171,7 +171,8 @@ def test_a_fault_without_effect_and_a_heal_of_nothing_say_so_and_are_done() -> N
 def test_the_same_lasting_fault_twice_is_refused_while_the_first_acts() -> None:
     kept, _ = clicked_fault("slow", factor=3.0, for_s=0.0)
     kept.note(injected("slow"))
-    again, other = commands.fault("slow", 1, factor=3.0, for_s=0.0), commands.fault("slow", 1, factor=2.0, for_s=0.0)
+    again = commands.fault("slow", 1, factor=3.0, for_s=0.0)
+    other = commands.fault("slow", 1, factor=2.0, for_s=0.0)
     assert_mentions(kept.why_not(again), "L1", "already", "heal")
     assert kept.why_not(other) == kept.why_not(commands.fault("slow", 0, factor=3.0, for_s=0.0)) == ""
     detail = {"fault": 7, "why": "healed"}

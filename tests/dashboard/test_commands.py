@@ -53,14 +53,16 @@ def test_a_click_that_goes_wrong_on_its_way_is_refused_and_waits_for_nothing(
         raise OverflowError("can't serialize")
 
     monkeypatch.setattr(watcher.control, "ask", broken)
-    click, here = commands.stop(), SimpleNamespace(run=SimpleNamespace(path="run"), lock=threading.Lock())
+    click = commands.stop()
+    here = SimpleNamespace(run=SimpleNamespace(path="run"), lock=threading.Lock())
     watcher.RunWatcher.send(here, click)  # type: ignore[arg-type]
     assert "the request failed (OverflowError)" in click.refused and "OverflowError" in caplog.text
     assert "✕ refused: the request failed" in clicks_html([click])
 
 
 def test_command_history_is_newest_first_and_escaped() -> None:
-    first, second = commands.stop(), commands.change({"merge": EVIL})
+    first = commands.stop()
+    second = commands.change({"merge": EVIL})
     second.refused = EVIL
     html = clicks_html([first, second])
     assert html.index("set merge") < html.index("stop the run")
@@ -107,7 +109,8 @@ def test_buttons_and_form_have_one_target_and_only_what_applies_to_it_is_offered
     session: Any = SimpleNamespace(may_control=True, site=None)
     controls = Controls(session, watched)
     heard: list[int] = []
-    form, offered = controls._fault_form, {}
+    form = controls._fault_form
+    offered = {}
     controls.on_aim = heard.append
     for learner in (1, 2, 0):
         controls.choose(learner)

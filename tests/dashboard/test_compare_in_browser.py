@@ -32,7 +32,8 @@ FORK_GUARD_MS = 240_000
 def test_a_fork_from_the_cursor_is_laid_beside_its_parent(
     pages: Served, browser: Any, root: Path, pictures: Path | None
 ) -> None:
-    parent, fork = root / "parent", root / "parent-fork-1"
+    parent = root / "parent"
+    fork = root / "parent-fork-1"
     train_virtual(tiny(4, 30, quorum=2, grace="none", eval_every=10), parent)
     tab = Tab(browser)
     page = tab.page
@@ -79,7 +80,8 @@ def _assert_linked(tab: Tab, parent: Path, fork: Path) -> None:
         page.get_by_label("curves over").select_option(words)
         page.wait_for_url(f"**axis={axis}**")
         lines = [Recording(path).timeline(axis) for path in (parent, fork)]
-        low, high = min(line.low for line in lines), max(line.high for line in lines)
+        low = min(line.low for line in lines)
+        high = max(line.high for line in lines)
         for path, line in zip((parent, fork), lines, strict=True):
             event = int(np.searchsorted(line.until, low + 0.3 * (high - low), "right")) - 1
             page.locator(f'.where a[href$="{path.name}&event={event}"]').wait_for()

@@ -58,7 +58,8 @@ def verdict_of(linked: Any) -> str:
 
 def test_settings_of_every_run_are_reported_in_words(tmp_path: Path) -> None:
     lineage = {"run_id": "a", "event": 6, "class": "schedule", "changes": {"quorum": 2}, "seed": 0}
-    a, b = run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, CONFIG.set(quorum=2), digest=5)
+    a = run(tmp_path / "a", 2.0)
+    b = run(tmp_path / "b", 2.5, CONFIG.set(quorum=2), digest=5)
     c = run(tmp_path / "c", 2.5, digest=6, parent={**lineage, "without": ["kill:1"], "from_round": 3})
     html = settings_html(linked(a, b, c))
     cells = [re.findall(r"<td[^>]*>(.*?)</td>", row) for row in html.split("<tr>")]
@@ -69,7 +70,8 @@ def test_settings_of_every_run_are_reported_in_words(tmp_path: Path) -> None:
 
 
 def test_over_seeds_leaves_out_a_run_of_the_same_seed(tmp_path: Path) -> None:
-    a, b = run(tmp_path / "a", 2.0), run(tmp_path / "b", 2.5, digest=5)
+    a = run(tmp_path / "a", 2.0)
+    b = run(tmp_path / "b", 2.5, digest=5)
     assert set(figures_of(linked(a, b))) == {"curves"}
     c = run(tmp_path / "c", 2.2, CONFIG.set(seed=9), digest=6)
     assert [row.value for row in linked(a, b, c).finding.table.rows] == ["2.100", "2.500"]

@@ -44,7 +44,8 @@ RECORD_CANVAS = """{
     context.canvas.drawn.texts.push([text, x, x + context.measureText(text).width]);
   });
 }"""
-GRACE_FRAME, FAULT_FRAME = [5, 1], [4, 1.5]
+GRACE_FRAME = [5, 1]
+FAULT_FRAME = [4, 1.5]
 """Points and line width of the two kinds of frame."""
 
 
@@ -62,7 +63,8 @@ class LongRounds:
             self.history.note(record)
         merges = self.tape["merges"]
         self.windows = self.seconds(np.stack([merges["quorum_ns"], merges["grace_ns"]], 1))
-        starts, ends = self.times(Kind.FAULT_INJECTED), self.times(Kind.FAULT_ENDED)[::-1]
+        starts = self.times(Kind.FAULT_INJECTED)
+        ends = self.times(Kind.FAULT_ENDED)[::-1]
         self.faults = np.stack([starts, ends], 1)
         self.labels = {"slow L0": starts[0], "stall L2": starts[1], "grace = none": self.times(Kind.SETTING_CHANGED)[0]}
 
@@ -109,7 +111,8 @@ def test_swimlanes_cover_a_stall_but_not_the_steps_after_it(run):
 
 
 def test_the_canvas_has_each_frame_and_label_at_its_time(run, browser, tmp_path):
-    tab, path = Tab(browser, offline=True), tmp_path / "timeline.html"
+    tab = Tab(browser, offline=True)
+    path = tmp_path / "timeline.html"
     tab.page.add_init_script(RECORD_CANVAS)
     for data in run.timelines():
         path.write_text(timeline_page(data, "run"), encoding="utf-8")

@@ -38,7 +38,8 @@ def feed_of(queue, may_control=True):
 
 
 def test_clicks_queue_up_to_the_limit_and_a_cancelled_question_is_skipped(queue, finding, monkeypatch):
-    may_end, answered = threading.Event(), []
+    may_end = threading.Event()
+    answered = []
 
     def answer(run, incident, report, **options):
         may_end.wait(60)

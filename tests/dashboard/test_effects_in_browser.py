@@ -92,15 +92,23 @@ def assert_band_shows(page, run, effect):
 
 @pytest.mark.parametrize("size", SIZES)
 def test_a_replay_draws_what_a_kill_and_a_merge_rule_cost(visit, runs, pictures, size):
-    config, kill_s, down_s, change_s = tiny(4, 24, eval_every=4), 2, 2, 3.03
+    config = tiny(4, 24, eval_every=4)
+    kill_s = 2
+    down_s = 2
+    change_s = 3.03
     if size == "lab-4":
-        config, kill_s, down_s, change_s = wb.preset(size), 14, 32, 24.03  # five pairs do not resolve a short outage
-    run, snapshots = runs / f"recorded-{size}", runs / ".files" / size / "snapshots"
+        config = wb.preset(size)
+        kill_s = 14
+        down_s = 32  # five pairs do not resolve a short outage
+        change_s = 24.03
+    run = runs / f"recorded-{size}"
+    snapshots = runs / ".files" / size / "snapshots"
     kill = Fault("kill", kill_s * SECOND, learner=3, for_ns=down_s * SECOND)
     tape_of(live(config, [kill], [(change_s, {"merge": "mean"})], snapshots), run)
     if snapshots.exists():
         snapshots.rename(run / "snapshots")
-    page, data = visit("replay", run), timeline_data(wb.open_tape(run), explained=0)
+    page = visit("replay", run)
+    data = timeline_data(wb.open_tape(run), explained=0)
     page.locator(".run-heading", has_text="merge = mean").wait_for()
     for without, (subject,) in (("kill", data["faults"]), ("merge", data["changes"])):
         row = choose(page, subject)

@@ -36,7 +36,8 @@ def kinds(watch, path):
 
 @pytest.mark.parametrize(("code", "expected"), [(0, []), (1, ["failed"]), (2, ["failed"]), (3, ["failed"])])
 def test_an_exit_code_is_reported_once_also_after_a_rename(tmp_path, code, expected):
-    watch, run = EndWatch(), tmp_path / "run"
+    watch = EndWatch()
+    run = tmp_path / "run"
     run.mkdir()
     (run / "outcome.json").write_text(json.dumps({"code": code, "line": ""}))
     written_now(run / "outcome.json")
@@ -46,7 +47,8 @@ def test_an_exit_code_is_reported_once_also_after_a_rename(tmp_path, code, expec
 
 
 def test_a_run_in_virtual_time_that_was_cut_off(finished, tmp_path):
-    watch, run = EndWatch(), shutil.copytree(finished, tmp_path / "run")
+    watch = EndWatch()
+    run = shutil.copytree(finished, tmp_path / "run")
     written_now(run / "journal")
     assert kinds(watch, run) == []
     shutil.rmtree(run / "tape")
@@ -56,7 +58,8 @@ def test_a_run_in_virtual_time_that_was_cut_off(finished, tmp_path):
 
 
 def test_a_run_in_virtual_time_that_stalled(tmp_path):
-    watch, run = EndWatch(), tmp_path / "run"
+    watch = EndWatch()
+    run = tmp_path / "run"
     for_good = [{"kind": "kill", "learner": 1, "at_merge": 2, "down_s": 0}]
     with pytest.raises(RunLost) as ended:
         wb.train_virtual(tiny(2, rounds=50).set(quorum=2, lead=0, heartbeat_limit_s=2), run, faults=for_good)

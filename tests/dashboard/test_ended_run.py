@@ -40,7 +40,8 @@ from workbench.tape.run_folder import OUTCOME_FILE
 from workbench.views.status import ended_cell
 
 pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # names that only Panel 2 knows
-TAPE, RUNS = "?page=replay", "?page=start"
+TAPE = "?page=replay"
+RUNS = "?page=start"
 
 
 def test_the_numbers_are_of_the_whole_run_and_what_is_gone_is_reported(tmp_path: Path) -> None:

@@ -161,7 +161,8 @@ def test_fields_that_a_chosen_method_overrides_have_a_note() -> None:
     base = preset("tiny-4")
     texts = form_of(base)[1]
     chosen = texts | {"method": "fda", "outer_rate": "0.3"}
-    plain, fda = read(texts, base)[0], read(chosen, base)[0]
+    plain = read(texts, base)[0]
+    fda = read(chosen, base)[0]
     assert plain is not None and fda is not None
     assert plain.overridden(texts) == {}
     notes = fda.overridden(chosen)

@@ -25,7 +25,8 @@ async def fail_later():
 
 
 def test_the_latest_error_is_shown_as_text_and_a_repeated_one_is_logged_once(caplog):
-    layout, notice = pn.Column("content"), FailureNotice()
+    layout = pn.Column("content")
+    notice = FailureNotice()
     notice.attach(layout)
     for _ in range(3):
         notice.guarded(fail)()
@@ -36,7 +37,8 @@ def test_the_latest_error_is_shown_as_text_and_a_repeated_one_is_logged_once(cap
 
 
 def test_a_callback_that_fails_in_a_kernel_is_shown_in_its_cell():
-    layout, host = pn.Column("content"), KernelHost()
+    layout = pn.Column("content")
+    host = KernelHost()
     host.failures.attach(layout)
 
     async def run_cell():

@@ -95,7 +95,9 @@ def test_pages_do_not_speak_of_the_command_line() -> None:
     assert page_words(message).endswith("(try quorum = 4)")
     assert page_words("--set a.b=1; or --set c=2, d") == "a.b = 1; or c = 2, d"
     command = ControlCommand.__new__(ControlCommand)
-    command.what, command.requested, command.refused = "set quorum", "now", message
+    command.what = "set quorum"
+    command.requested = "now"
+    command.refused = message
     assert "--set" not in clicks_html([command])
 
 

@@ -54,7 +54,8 @@ def test_a_fault_says_the_numbers_that_it_acts_with_also_those_that_nobody_gave(
 def test_a_change_is_undone_once_by_what_held_before() -> None:
     clicks = CommandHistory()
     change = commands.change({"merge": "mean", "lead": 3}, {"merge": "rda", "lead": None})
-    slow, kill = commands.fault("slow", 1, factor=2.0), commands.fault("kill", 0)
+    slow = commands.fault("slow", 1, factor=2.0)
+    kill = commands.fault("kill", 0)
     for click in (change, slow, kill):
         clicks.add(click)
     assert [click.number for click in clicks.kept] == [0, 1, 2]

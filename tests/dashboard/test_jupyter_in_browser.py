@@ -54,7 +54,8 @@ def notebook(browser: Any, folder: Path) -> Iterator[Notebook]:
 def test_the_timeline_fills_the_first_screen_and_follows_its_parameters(
     notebook: Notebook, pictures: Path | None
 ) -> None:
-    page, recording = notebook.page, Recording(DEMO)
+    page = notebook.page
+    recording = Recording(DEMO)
     notebook.run(FIGURE).locator("canvas").first.wait_for()
     output = notebook.run(EXPLORE)
     output.locator('.tl[data-event="700"]').wait_for()
@@ -131,7 +132,8 @@ def test_a_run_is_steered_from_a_cell(notebook: Notebook, folder: Path, pictures
 
 
 def test_the_explorer_works_as_a_widget_as_in_vs_code(notebook: Notebook) -> None:
-    output, first = notebook.run(VS_CODE), Recording(DEMO).at_time(0.0)
+    output = notebook.run(VS_CODE)
+    first = Recording(DEMO).at_time(0.0)
     output.locator('.tl[data-event="700"]').wait_for()
     output.locator(".run-heading .state").wait_for()
     drag(notebook.page, output.locator(".tl-overview"), 0.3, -0.01)

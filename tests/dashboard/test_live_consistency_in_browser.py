@@ -45,7 +45,8 @@ def server(root: Path) -> Iterator[tuple[Served, ExitStack]]:
 
 @pytest.fixture(scope="module")
 def tab(server: tuple[Served, ExitStack], browser: Any, run: Run) -> Tab:
-    new_tab, pages = Tab(browser), server[0]
+    new_tab = Tab(browser)
+    pages = server[0]
     new_tab.page.goto(pages.url(pages.control, "live", f"{run.path.parent.name}/{run.path.name}"))
     all_train(new_tab)
     return new_tab

@@ -45,7 +45,8 @@ def at_once(work, *arguments):
 
 def test_a_late_watcher_reads_every_record_once_and_waits_for_a_torn_frame(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(watching, "CHUNK_BYTES", 4096)
-    records, watcher = simulated(), watcher_of(tmp_path)
+    records = simulated()
+    watcher = watcher_of(tmp_path)
     watcher._read_journal()
     assert (watcher.history.records, watcher.journal_problem) == (0, "")
     path = watcher.run.folder.journal
@@ -65,14 +66,13 @@ def test_a_late_watcher_reads_every_record_once_and_waits_for_a_torn_frame(tmp_p
 def test_a_part_older_than_the_history_comes_from_the_tape(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(merge_log, "MERGES_KEPT", 10)
     taped(tmp_path / "run", simulated())
-    watcher, later = watcher_of(tmp_path / "run"), []
+    watcher = watcher_of(tmp_path / "run")
+    later = []
     for record in simulated():
         watcher.history.note(record)
     watcher.read_share = 1.0
-    site, host = (
-        SimpleNamespace(effects=EffectQueue(), tape_pool=SimpleNamespace(submit=at_once)),
-        SimpleNamespace(soon=later.append),
-    )
+    site = SimpleNamespace(effects=EffectQueue(), tape_pool=SimpleNamespace(submit=at_once))
+    host = SimpleNamespace(soon=later.append)
     feed = LiveTimelineFeed(
         SimpleNamespace(address=PageAddress(lanes="h2"), embedded=False, may_control=False, site=site, host=host),
         watcher,

@@ -63,7 +63,8 @@ def changed(time_s, **values):
 def test_live_tracks_equal_those_of_the_tape(faults, tmp_path: Path) -> None:
     records = simulated(faults)
     taped(tmp_path / "run", records)
-    live, replayed = drawn(folded(records)), timeline_data(open_tape(tmp_path / "run"))
+    live = drawn(folded(records))
+    replayed = timeline_data(open_tape(tmp_path / "run"))
     shares = folded(records).merged_shares(tables_of(open_tape(tmp_path / "run")).sizes)
     assert shares == pytest.approx(replayed["merged_shares"], abs=1e-4)
     for key in ("number", "count", "missing", "staleness"):
@@ -86,7 +87,9 @@ def test_live_tracks_equal_those_of_the_tape(faults, tmp_path: Path) -> None:
 def test_why_names_the_same_learners_and_causes_as_the_tape(tmp_path: Path) -> None:
     records = simulated((KILL,))
     taped(tmp_path / "run", records)
-    tape, merges, caused = open_tape(tmp_path / "run"), drawn(folded(records))["merges"], 0
+    tape = open_tape(tmp_path / "run")
+    merges = drawn(folded(records))["merges"]
+    caused = 0
     for number, why in zip(merges["number"], merges["why"], strict=True):
         texts = {learner: line["text"] for line in why["lines"] for learner in line["learners"]}
         missed = tape.wb.why(number).missed
@@ -163,7 +166,8 @@ def test_only_incidents_in_the_compared_windows_are_named() -> None:
 def test_memory_and_message_do_not_grow_with_the_age_of_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(merge_log, "MERGES_KEPT", 700)
     monkeypatch.setattr(loss_curve, "STEPS_KEPT", 700)
-    history, sizes = RunHistory(3), []
+    history = RunHistory(3)
+    sizes = []
     for start_s, end_s in ((0, 210), (210, 1050)):
         for record in steady(start_s, end_s, 10, [0, 1], 2.0):
             history.note(record)
@@ -222,7 +226,8 @@ def test_the_training_loss_is_the_mean_of_the_steps() -> None:
 
 def test_live_goodput_follows_the_tape_and_leaves_out_a_silent_learner() -> None:
     records: list[Record] = simulated(CUT, CONFIG.set({"rounds": 150}))
-    tables, history = tables_of_records(records), RunHistory(3)
+    tables = tables_of_records(records)
+    history = RunHistory(3)
     tokens = next(record.tokens for record in records if record.kind == Kind.STEP_ENDED)
     learners = [{"learner": m, "state": "running", "healed": True, "stepped": 1} for m in range(3)]
     looks = {"all": 0, "without": 0}

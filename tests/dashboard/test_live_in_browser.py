@@ -138,7 +138,8 @@ def test_settings_are_acknowledged_with_a_round_obeyed_by_later_merges_and_undon
     assert matches("merge=mean", "run", summary(run.path))
     tape = run.tape
     merges = tape["merges"].dataset
-    rounds, revisions = merges["round"].values, merges["setting"].values
+    rounds = merges["round"].values
+    revisions = merges["setting"].values
     assert (rounds[revisions >= revision] >= round_).all() and (revisions[rounds < round_] < revision).all()
 
 
@@ -174,7 +175,8 @@ def test_the_grace_window_is_changed_beside_the_timeline_and_gets_its_row(watche
 
 def test_the_cursor_leaves_now_for_an_earlier_merge_and_comes_back(watched: tuple[Tab, Run]) -> None:
     tab, run = watched
-    page, now = tab.page, tab.page.get_by_role("button", name="now:")
+    page = tab.page
+    now = tab.page.get_by_role("button", name="now:")
     for _ in range(7):  # a minute has too many merges to send them all, and which ones are sent changes
         page.get_by_role("button", name="zoom in").click()
     page.wait_for_function(f"(data => data.window[1] - data.window[0] < 1.5 && data.merges.t.length > 0)(({DATA})())")
@@ -195,7 +197,8 @@ def test_times_count_from_the_start_of_rounds(watched: tuple[Tab, Run]) -> None:
     tab, run = watched
     before = run.status()
     until(lambda: cursor_s(tab.page) >= before["elapsed_s"] - before["began_s"], "the cursor reaches that moment")
-    reached_s, status = cursor_s(tab.page), run.status()
+    reached_s = cursor_s(tab.page)
+    status = run.status()
     assert reached_s <= status["elapsed_s"] - status["began_s"]
     began = next(record for record in records_of(run.path) if record.kind == Kind.ROUNDS_BEGAN)
     assert status["began_s"] == pytest.approx(began.time_ns / 1e9)

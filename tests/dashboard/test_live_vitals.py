@@ -41,7 +41,8 @@ def test_the_first_budget_decides_the_time_left(settings: dict[str, float], left
 
 def test_a_healthy_run_blames_no_learner_and_a_failed_one_is_named() -> None:
     config = CONFIG.set(rounds=900)
-    sentence, figures = progress_sentence(STATUS, NOW, config), key_figures(STATUS, NOW)
+    sentence = progress_sentence(STATUS, NOW, config)
+    figures = key_figures(STATUS, NOW)
     assert_mentions(sentence, "100 of 900", "7 min")
     assert [figure.value for figure in figures] == ["2.000", "80.0 %", "80.0 %"] and "5,500" in figures[2].detail
     assert "L1" not in f"{sentence} {figures}"

@@ -84,7 +84,8 @@ class Passing(WebSocketHandler):
 @pytest.fixture
 def proxied(pages: Served) -> Iterator[str]:
     """Address of the server's pages behind a path."""
-    ready, port_and_loop = threading.Event(), list[Any]()
+    ready = threading.Event()
+    port_and_loop = list[Any]()
 
     def serve() -> None:
         asyncio.set_event_loop(asyncio.new_event_loop())
@@ -109,7 +110,8 @@ def test_two_merge_rules_are_compared_on_a_custom_corpus(
 ) -> None:
     (root / "begin").mkdir()
     (root / "begin" / "config.toml").write_text(to_toml(tiny(2, 6, eval_every=2)), encoding="utf-8")
-    tab, port = Tab(browser), int(proxied.split(":")[2].split("/")[0])
+    tab = Tab(browser)
+    port = int(proxied.split(":")[2].split("/")[0])
     page = tab.page
     page.goto(f"{proxied}?token={pages.control}")
     tab.tick(f"{root.name}/begin")

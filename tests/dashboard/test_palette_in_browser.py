@@ -109,7 +109,8 @@ def test_lanes_are_sorted_pinned_and_hidden(tab: Tab) -> None:
 def test_a_part_of_the_run_is_chosen_by_keys_and_by_dragging_and_reported_with_units(
     tab: Tab, pages: Served, browser: Any
 ) -> None:
-    page, recording = tab.page, Recording(DEMO)
+    page = tab.page
+    recording = Recording(DEMO)
     tab.command(f"event {START}")
     tab.at(START)
     page.keyboard.press("r")

@@ -39,7 +39,9 @@ def test_a_visitor_starts_the_imports_once_the_page_has_loaded(site):
 
 
 def test_a_page_is_not_imported_during_a_preload(site, monkeypatch):
-    is_preloading, has_page, overlaps = Event(), Event(), []
+    is_preloading = Event()
+    has_page = Event()
+    overlaps = []
 
     def slow_import(module):
         if module == "page":

@@ -28,7 +28,8 @@ def recording(tmp_path_factory: pytest.TempPathFactory) -> Recording:
 def test_stepping_goes_there_and_back_and_stays_at_the_ends(recording: Recording) -> None:
     kinds = recording.tape["events"].dataset["kind"].values
     for by, kind in (("merge", Kind.MERGED), ("round", Kind.ROUND_OPENED), ("fault", Kind.FAULT_INJECTED)):
-        places, at = [], -1
+        places = []
+        at = -1
         while (following := recording.step(at, by, forward=True)) != at:
             places.append(following)
             at = following
@@ -91,8 +92,10 @@ def test_tokens_are_reported_when_they_have_been_counted(recording: Recording) -
 @pytest.mark.parametrize("part", [0.0, 0.1, 0.5, 0.8, 1.0])
 def test_past_and_future_of_a_look_are_those_of_the_tape(recording: Recording, part: float) -> None:
     event = round(part * (recording.count - 1))
-    look, wb = recording.event_details(event, show="everything"), recording.tape.wb
-    past, future = wb.past(event).mask(), wb.future(event).mask()
+    look = recording.event_details(event, show="everything")
+    wb = recording.tape.wb
+    past = wb.past(event).mask()
+    future = wb.future(event).mask()
     assert look.counts == (past.sum(), future.sum(), recording.count - 1 - past.sum() - future.sum())
     relations = np.select([past, future], ["past", "future"], "beside")
     expected = {row_event: str(relations[row_event]) for row_event, _ in look.rows}

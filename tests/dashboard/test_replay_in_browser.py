@@ -116,10 +116,8 @@ def assert_state(tab: Tab, tape: xr.DataTree, event: int) -> None:
         assert (f"loss {then.loss:.3f}" in text) == (then.loss == then.loss), (event, text)
         assert all(fault.replace("_", " ") in text for fault in then.faults), (event, text)
     vitals = tab.page.locator(".vitals").inner_text()
-    alive, reachable = (
-        sum(learner.alive for learner in moment.learners),
-        sum(learner.connected for learner in moment.learners),
-    )
+    alive = sum(learner.alive for learner in moment.learners)
+    reachable = sum(learner.connected for learner in moment.learners)
     assert f"merges\n{moment.merges}\n" in vitals and f"{alive} / {reachable}" in vitals, (event, vitals)
     assert moment.validation is None or f"validation {moment.validation[1]:.3f}" in vitals
 
@@ -142,7 +140,9 @@ def test_playing_and_dragging_move_the_cursor_and_the_address_follows(tab: Tab, 
 
 def test_the_past_of_a_merge_is_what_comparing_all_clocks_says(tab: Tab, tape: xr.DataTree) -> None:
     events = tape["events"].dataset
-    clock, process, seq = events["clock"].values, events["process"].values, events["seq"].values
+    clock = events["clock"].values
+    process = events["process"].values
+    seq = events["seq"].values
     tab.command("list: everything")
     for merge in (places(tape, Kind.MERGED)[20], places(tape, Kind.MERGED)[55]):
         tab.command(f"event {merge}")
@@ -220,7 +220,8 @@ def test_a_long_tape_is_loaded_in_the_parts_that_are_shown(
     config = CONFIG.set(rounds=400)
     long = taped(root / "long", simulated((Fault("kill", 70 * SECOND, learner=1, for_ns=SECOND),), config), config)
     request.addfinalizer(lambda: shutil.rmtree(root / "long"))
-    page, merges = tab.page, long["merges"]["event"].values.tolist()
+    page = tab.page
+    merges = long["merges"]["event"].values.tolist()
 
     def loaded() -> list[int]:
         return page.locator(".tl").evaluate("root => root.timeline.state.data.merges.number")
@@ -247,7 +248,8 @@ def test_a_long_tape_is_loaded_in_the_parts_that_are_shown(
 def test_the_form_asks_for_an_effect_whose_answer_stays(
     tab: Tab, pages: Served, root: Path, pictures: Path | None, request: pytest.FixtureRequest
 ) -> None:
-    run, page = root / "asked", tab.page
+    run = root / "asked"
+    page = tab.page
     train_virtual(tiny(2, 8, eval_every=4), run)
     request.addfinalizer(lambda: shutil.rmtree(run, ignore_errors=True))
     write_note(run, "my note")

@@ -21,7 +21,8 @@ def recording() -> Recording:
 
 def test_places_are_found_as_people_type_them(recording: Recording) -> None:
     events = recording.tape["events"].dataset
-    kinds, rounds = events["kind"].values, events["round"].values
+    kinds = events["kind"].values
+    rounds = events["round"].values
     opened = np.flatnonzero(kinds == int(Kind.ROUND_OPENED))
     assert event_of(recording, "120") == event_of(recording, " Event #120 ") == 120
     assert event_of(recording, "12.5 s") == event_of(recording, "12500ms") == recording.at_time(12.5)
@@ -46,7 +47,8 @@ def test_the_table_of_a_part_says_what_the_tape_holds(recording: Recording) -> N
             *(stats[name].values.tolist() for name in ("quantity", "count", "mean", "total")), strict=True
         )
     }
-    events, steps = recording.tape["events"].dataset, recording.tape["steps"].dataset
+    events = recording.tape["events"].dataset
+    steps = recording.tape["steps"].dataset
     inside = (recording.time_s >= 5.0) & (recording.time_s < 12.0)
     kinds = events["kind"].values
     assert rows["merges"][0] == (inside & (kinds == int(Kind.MERGED))).sum()
@@ -77,7 +79,8 @@ def test_a_click_in_a_figure_picks_one_of_its_events(recording: Recording) -> No
 
 
 def test_the_feed_loads_anew_only_when_the_view_leaves_its_window(recording: Recording) -> None:
-    feed, at = TimelineFeed(recording), PageAddress(event=700)
+    feed = TimelineFeed(recording)
+    at = PageAddress(event=700)
     assert feed.changes(at, 7.0, (6.0, 8.0))["data"]["window"] == (4.0, 10.0)
     assert "data" not in feed.changes(at, 7.0, (7.5, 9.5))
     assert feed.changes(at, 7.0, (9.0, 11.0))["data"]["window"] == (7.0, 13.0)

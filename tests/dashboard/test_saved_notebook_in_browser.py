@@ -35,7 +35,8 @@ def assert_scrubs(page, scope):
     scope.locator(".tl[data-view]").wait_for()
     assert not scope.locator("img").is_visible()
     assert list(DrawnTimeline(scope).lanes()) == [0, 1, 2, 3]
-    tape, overview = wb.open_tape(DEMO), scope.locator(".tl-overview")
+    tape = wb.open_tape(DEMO)
+    overview = scope.locator(".tl-overview")
     between_s = float(tape["merges"]["time_s"][16:18].mean())
     drag(page, overview, 0.6, between_s / float(overview.get_attribute("aria-valuemax")))
     scope.locator('.tl[data-merge="16"]').wait_for()

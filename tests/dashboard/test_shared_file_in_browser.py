@@ -41,10 +41,13 @@ def close(tab, path):
 
 
 def test_dragging_and_the_arrow_keys_move_the_cursor_and_why(browser, shared, pictures):
-    tape, tab = wb.open_tape(DEMO), opened(browser, shared)
-    page, timeline = tab.page, tab.page.locator(".tl")
+    tape = wb.open_tape(DEMO)
+    tab = opened(browser, shared)
+    page = tab.page
+    timeline = tab.page.locator(".tl")
     (kill,) = (band for band in wb.views.sources.bands(tape) if band.kind == "kill")
-    middle_s, (_, end_s) = (kill.start_s + kill.end_s) / 2, wb.views.sources.span_s(tape)
+    middle_s = (kill.start_s + kill.end_s) / 2
+    _, end_s = wb.views.sources.span_s(tape)
     box = page.locator(".tl-overview").bounding_box()
     page.mouse.move(box["x"] + 2, box["y"] + 10)
     page.mouse.down()
@@ -96,7 +99,8 @@ def test_each_scene_has_its_sentence_its_part_of_the_run_and_its_what_if(browser
 
 def test_an_empty_start_page_plays_the_scenes_in_its_theme_and_leads_to_the_demo(browser, tmp_path, pictures):
     tab = Tab(browser)
-    page, first = tab.page, read_scenes()[0]
+    page = tab.page
+    first = read_scenes()[0]
     with panel_served(tmp_path) as (port, log):
         page.goto(f"http://localhost:{port}/dashboard")
         page.get_by_label("token").wait_for()
@@ -104,7 +108,8 @@ def test_an_empty_start_page_plays_the_scenes_in_its_theme_and_leads_to_the_demo
         page.get_by_role("button", name="Start a live run").wait_for()
         scenes = page.frame_locator("iframe.scenes")
         scenes.get_by_text(first["sentence"]).wait_for()
-        slider, end_s = scenes.get_by_role("slider", name="cursor"), first["data"]["window"][1]
+        slider = scenes.get_by_role("slider", name="cursor")
+        end_s = first["data"]["window"][1]
         until(lambda: float(slider.get_attribute("aria-valuenow") or 0) == pytest.approx(end_s), "it has played")
         page.get_by_role("button", name="dark or light").click()
         scenes.locator('html[data-theme="dark"]').wait_for()

@@ -60,7 +60,8 @@ def test_python_and_command_ask_for_the_same_cluster(choice: SimulatorInputs) ->
 def test_a_training_is_under_the_same_cluster_with_its_learners(choice: SimulatorInputs) -> None:
     case, _ = case_of(choice)
     assert case is not None
-    made, asked = codes(choice, case, 4), []
+    made = codes(choice, case, 4)
+    asked = []
     calls = SimpleNamespace(
         Cluster=Cluster, simulate_tape=lambda *given, **more: asked.append((given, more)), launch=lambda **_: None
     )

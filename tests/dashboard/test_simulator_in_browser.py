@@ -36,7 +36,8 @@ def test_the_answer_is_that_of_a_plan(tab: Tab) -> None:
 
 
 def test_the_curve_follows_the_slider_and_the_address_keeps_it(tab: Tab) -> None:
-    page, table = tab.page, tab.page.locator(".sizes")
+    page = tab.page
+    table = tab.page.locator(".sizes")
     before = table.inner_text()
     page.get_by_role("slider", name="chip MTBF").press("ArrowRight")
     tab.field("chip MTBF", "0.11")

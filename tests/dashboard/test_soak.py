@@ -20,16 +20,20 @@ from workbench.dashboard.replay.recording import Recording
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
-WATCHED_S, ALONE_S = 60.0, 15.0
+WATCHED_S = 60.0
+ALONE_S = 15.0
 TICK_LIMIT_S = 0.020
 VISITORS = 50
 FORGOTTEN_S = 120.0
 """The server forgets sessions that nobody uses after half a minute."""
-BLOCKS_LIMIT, GROWTH_LIMIT_BYTES = 1.01, 40e6
+BLOCKS_LIMIT = 1.01
+GROWTH_LIMIT_BYTES = 40e6
 """Largest growth after fifty visitors have left; a present one takes 37,000 blocks and 3.5 MB."""
 EVENTS = 1_000_000
-CURSOR_LIMIT_S, PAINT_LIMIT_S = 0.100, 3.0
-LOOKS, MOVES = 200, 24
+CURSOR_LIMIT_S = 0.100
+PAINT_LIMIT_S = 3.0
+LOOKS = 200
+MOVES = 24
 STEPS = (("merge", "ArrowRight"), ("exclusion", "e"), ("event", "."))
 FRAMES = """slider => {
   window.frames_ = 0;
@@ -46,7 +50,8 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Measured]:
 
 def over(server: Measured, seconds: float) -> dict[str, float]:
     """Return the growth of the server's measurements within some seconds."""
-    before, began = server.figures(), time.monotonic()
+    before = server.figures()
+    began = time.monotonic()
     time.sleep(seconds)
     after = server.figures()
     return {**{name: after[name] - before[name] for name in after}, "wall_s": time.monotonic() - began}
@@ -58,7 +63,8 @@ def test_a_run_of_many_learners_costs_little(server: Measured, browser: Any) -> 
     tab.page.goto(server.served.url(server.served.control, "live", name))
     tab.cell(LEARNERS - 1, "training")
     tab.page.get_by_role("slider", name="cursor").evaluate(FRAMES)
-    watched, frames = over(server, WATCHED_S), tab.page.evaluate("window.frames_")
+    watched = over(server, WATCHED_S)
+    frames = tab.page.evaluate("window.frames_")
     tab.close(server.served.port)
     until(lambda: server.figures()["pages"] == 0, "the page is forgotten", FORGOTTEN_S)
     alone = over(server, ALONE_S)
@@ -146,12 +152,15 @@ def _in_a_browser(root: Path, browser: Any, recording: Recording) -> None:
     with measured(root) as server:
         visit(server, browser, 1)  # whatever is loaded once is loaded now
         tab = Tab(browser)
-        before, began = server.figures()["cpu_s"], time.monotonic()
+        before = server.figures()["cpu_s"]
+        began = time.monotonic()
         tab.page.goto(server.served.url(server.served.view, "replay", "runs/long", count // 2))
         tab.page.locator(f'.tl[data-event="{count // 2}"]').wait_for()
-        shown_s, used_s = time.monotonic() - began, server.figures()["cpu_s"] - before
+        shown_s = time.monotonic() - began
+        used_s = server.figures()["cpu_s"] - before
         tab.at(count // 2)
-        drawn_s, most = time.monotonic() - began, []
+        drawn_s = time.monotonic() - began
+        most = []
         event = count // 2
         server.figures()
         for number in range(MOVES):

@@ -49,7 +49,8 @@ def test_a_run_is_ticked_even_if_the_table_changes_during_the_click(pages: Serve
 
 
 def test_a_run_that_trains_in_virtual_time_links_to_its_tape(pages: Served, browser: Any, root: Path) -> None:
-    folder, name = RunFolder(root / "training"), f"{root.name}/training"
+    folder = RunFolder(root / "training")
+    name = f"{root.name}/training"
     taped(folder.path, simulated()[:-40])
     tab = Tab(browser)
     with FileLock(folder.journal_lock, "the journal"):  # such a run holds this lock, and has no supervisor

@@ -40,11 +40,13 @@ def test_a_leak_is_shown_once_training_has_begun(tmp_path):
 
 @pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 def test_pages_execute_the_code_of_a_sweeps_file_only_with_trust(tmp_path):
-    rule, executed = tmp_path / "rule.py", tmp_path / "executed"
+    rule = tmp_path / "rule.py"
+    executed = tmp_path / "executed"
     rule.write_text(f"open({str(executed)!r}, 'w').close()\ndef mine(v, w, state):\n    return w @ v\n")
     folder = write(tmp_path / "sweep", {SWEEP: f'[sweep]\nmerge = ["rda", "{rule}:mine"]\n'.encode()})
     session = _session("new", folder, tmp_path)
-    site, name = session.site, session.site.folders.name(folder)
+    site = session.site
+    name = session.site.folders.name(folder)
     try:
         with pytest.raises(ConfigError) as of_study:
             read_study(study_named(site, name))

@@ -18,7 +18,8 @@ from workbench.views.timeline import timeline_data, timeline_page, what_if_line
 from workbench.views.timeline.embedding import FAULT, WHAT_IF
 
 MARKUP = "<img src=x class=injected>"
-DURING_KILL, DURING_CUT = 16, 58
+DURING_KILL = 16
+DURING_CUT = 58
 
 
 @pytest.fixture(scope="module")
@@ -63,7 +64,8 @@ def view_width_s(page):
 
 
 def test_the_line_of_the_loss_passes_through_the_evaluations_and_is_dotted_in_a_gap(show, data):
-    drawn, validation = DrawnTimeline(show(DURING_KILL)), data["validation"]
+    drawn = DrawnTimeline(show(DURING_KILL))
+    validation = data["validation"]
     clear = [(t, y) for t, y in zip(validation["t"], validation["y"], strict=True) if 3 < t < 38 and abs(t - 7.7) > 0.2]
     rows = [np.flatnonzero(drawn.mask(LIGHT.text)[LOSS_ROWS, drawn.x(time_s)]).mean() for time_s, _ in clear]
     losses = [loss for _, loss in clear]
@@ -93,7 +95,8 @@ def test_lanes_show_steps_faults_and_the_past_and_future_of_the_cursor(show):
 
 
 def test_keys_and_dragging_move_the_cursor_and_change_why(show, data):
-    page, merges = show(DURING_KILL), data["merges"]
+    page = show(DURING_KILL)
+    merges = data["merges"]
     next_miss = next(number for number in range(23, 86) if merges["missing"][number])
     for keys, merge in (
         (["ArrowRight"], DURING_KILL + 1),
@@ -116,7 +119,8 @@ def test_keys_and_dragging_move_the_cursor_and_change_why(show, data):
 
 
 def test_it_zooms_plays_to_the_end_and_chooses_a_learner(show, data):
-    page, whole_s = show(DURING_KILL), data["span"][1]
+    page = show(DURING_KILL)
+    whole_s = data["span"][1]
     page.get_by_role("button", name="zoom in").click()
     until(lambda: view_width_s(page) == pytest.approx(whole_s / 2, abs=0.01), "half is shown")
     page.locator(".tl-tracks").hover()
@@ -147,7 +151,8 @@ def test_a_what_if_draws_a_second_line_with_its_caveats_as_text(show, tape):
 
 
 def test_each_intervention_has_a_row_with_its_cost_and_a_click_draws_its_band(show, data):
-    faults, band = data["faults"], {"mean": [0, 1], "low": [0, None], "high": [0, None]}
+    faults = data["faults"]
+    band = {"mean": [0, 1], "low": [0, None], "high": [0, None]}
     effects = [
         {"incident": fault["incident"], "summary": f"cost {number}", "sentence": fault["name"], "pairs": 5}
         | {"interim": "a long answer " * 40, "caveats": [], "band": band | {"t": [fault["start"], 38]}}

@@ -31,7 +31,8 @@ def failing_rule(v, w, state):
 @pytest.fixture(scope="module")
 def runs(root: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     inputs = tmp_path_factory.mktemp("inputs")
-    text, log = inputs / f"{MARKUP}.txt", inputs / "log.jsonl"
+    text = inputs / f"{MARKUP}.txt"
+    log = inputs / "log.jsonl"
     text.write_text(" ".join(map(str, range(9999))))
     config = tiny(2, 8, eval_every=4).set({"data.source": "path", "data.path": str(text)})
     train_virtual(config, root / FIRST)
@@ -83,7 +84,8 @@ def test_markup_stays_text(pages: Served, browser: Any, runs: Path, pictures: Pa
 
 
 def test_a_run_is_annotated_renamed_and_deleted(pages: Served, browser: Any, runs: Path, pictures: Path | None) -> None:
-    tab, note = Tab(browser), f"={MARKUP} #<u>"
+    tab = Tab(browser)
+    note = f"={MARKUP} #<u>"
     page = tab.page
     page.goto(pages.url(pages.control))
     page.get_by_label("filter the runs").fill("injected")

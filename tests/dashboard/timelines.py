@@ -10,9 +10,12 @@ from PIL import Image, ImageColor
 
 from workbench.views.palette import LIGHT
 
-GUTTER, RIGHT = 112, 12
+GUTTER = 112
+RIGHT = 12
 """Margins of the time axis in the canvas [pixels]."""
-LOSS_ROWS, COUNT_ROWS, LANES_TOP = slice(46, 164), slice(243, 290), 328
+LOSS_ROWS = slice(46, 164)
+COUNT_ROWS = slice(243, 290)
+LANES_TOP = 328
 """Rows of the loss below its key, of the track "in merges", and the first row of learners, with up to 8 of them."""
 LANES = "root => root.timeline.state.data.lanes.map(lane => lane.learner)"
 CONTROLS_MAX = 26

@@ -53,7 +53,8 @@ def test_a_long_document_has_one_bos(tmp_path):
 
 
 def test_bos_follows_a_change_of_the_model_but_not_a_tokenizer_alone(tmp_path):
-    llama, qwen = write(tmp_path / "llama", published_model()), write(tmp_path / "qwen", published_model("$A"))
+    llama = write(tmp_path / "llama", published_model())
+    qwen = write(tmp_path / "qwen", published_model("$A"))
     assert load(data={"tokenizer": llama}).data.bos_token == ""
     assert load().set(model=llama).data.bos_token == "<s>"
     assert load(model=llama).set(model=qwen).data.bos_token == ""
@@ -72,7 +73,8 @@ def test_prompts_begin_as_the_training_documents(template, setting, begin, corpu
     files = published_model(template)
     settings = json.loads(files["tokenizer_config.json"]) | {"add_bos_token": template.startswith("<s>")}
     model = write(tmp_path / "model", files | {"tokenizer_config.json": json.dumps(settings).encode()})
-    run, out = tmp_path / "run", tmp_path / "out"
+    run = tmp_path / "run"
+    out = tmp_path / "out"
     config = load(sets=[TINY], model=model, data={"path": corpus, "bos_token": setting})
     wb.train_virtual(config, run)
     assert wb.replay(run).report.bit_exact

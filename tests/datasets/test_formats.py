@@ -31,7 +31,8 @@ def zstd(content: bytes) -> bytes:
 
 
 def arrow(writer: Any) -> bytes:
-    table, sink = pa.Table.from_pylist(RECORDS), io.BytesIO()
+    table = pa.Table.from_pylist(RECORDS)
+    sink = io.BytesIO()
     with writer(sink, table.schema) as stream:
         stream.write_table(table, max_chunksize=64)
     return sink.getvalue()
@@ -196,7 +197,8 @@ def test_bad_corpora_are_refused_before_training(
     case: str, tmp_path: Path, tokenizer: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     files, parts = BAD[case]
-    corpus, run = write(tmp_path / "corpus", files), tmp_path / "run"
+    corpus = write(tmp_path / "corpus", files)
+    run = tmp_path / "run"
     assert main(["train", "--data", str(corpus), "--tokenizer", str(tokenizer), "--out", str(run)]) == 2
     (line,) = capsys.readouterr().err.replace(str(tmp_path), "").splitlines()
     assert all(part in line for part in parts), line

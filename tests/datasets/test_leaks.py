@@ -34,7 +34,8 @@ def leak_in(folder, files, **data):
 @pytest.mark.parametrize("tokenized", [True, False])
 def test_share_of_copied_documents_in_any_order(share, length, tokenized, tmp_path, words):
     count = 40_000 // length // 4 * 4
-    train, validation = texts(word_ids(2 * count, length)), texts(word_ids(count, length, seed=1))
+    train = texts(word_ids(2 * count, length))
+    validation = texts(word_ids(count, length, seed=1))
     copied = int(share * count)
     validation[:copied] = train[::-2][:copied]
     files = {"train-0.jsonl": jsonl(texts(word_ids(9, seed=2))), "train-1.jsonl": jsonl(train)}

@@ -5,7 +5,8 @@ import pytest
 from workbench.config import RunConfig
 from workbench.datasets.sampling import EpochSampler
 
-SIZE, FIRST_STEP = 1003, 20
+SIZE = 1003
+FIRST_STEP = 20
 
 
 @pytest.mark.parametrize("settings", [{}, {"global_batch": 8}, {"data.shards": "file"}])

@@ -29,10 +29,12 @@ def test_a_run_outlives_its_cache_its_tokenizer_and_the_place_of_its_corpus(
     tmp_path: Path, tokenizer: Path, cache: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     corpus = write(tmp_path / "corpus", {"train.jsonl.gz": gzip.compress(JSONL), "val.jsonl": JSONL})
-    run, copy = tmp_path / "run", shutil.copy(tokenizer, tmp_path)
+    run = tmp_path / "run"
+    copy = shutil.copy(tokenizer, tmp_path)
     flags = ["--data", f"{corpus}/*", "--tokenizer", copy, "--until", "epochs=1", "--set", SMALL]
     assert main(["train", "--clock", "virtual", *flags, "--out", str(run), "--json"]) == 0
-    summary, tokens = json.loads(capsys.readouterr().out), len(encode(tokenizer, DOCUMENTS))
+    summary = json.loads(capsys.readouterr().out)
+    tokens = len(encode(tokenizer, DOCUMENTS))
     assert tokens <= summary["tokens_processed"] <= tokens + 2 * 128
     assert summary["epochs"] == summary["tokens_processed"] / tokens
     assert summary["val_loss_last"] < summary["val_loss_first"]

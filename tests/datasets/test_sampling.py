@@ -15,7 +15,8 @@ from workbench.datasets import DataLoader, batch, open_text
 from workbench.datasets.sampling import permute
 from workbench.engine.remote.handshake import claims_of
 
-CONTEXT, SEQUENCES = 4, 960
+CONTEXT = 4
+SEQUENCES = 960
 TOKENS = CONTEXT * SEQUENCES
 
 
@@ -58,10 +59,12 @@ def test_the_start_of_an_epoch_is_spread_over_the_corpus() -> None:
 def test_each_epoch_predicts_every_token_once(
     config: RunConfig, settings: dict[str, Any], accumulations: list[list[int]]
 ) -> None:
-    loader, steps = loader_of(config.set(settings)), SEQUENCES // (4 * sum(accumulations[0]))
+    loader = loader_of(config.set(settings))
+    steps = SEQUENCES // (4 * sum(accumulations[0]))
     by_step = accumulations * 2 * steps
     read = targets(loader.batch(m, n + 1, 4, by_step[n][m]) for n in range(2 * steps) for m in range(3))
-    first, second = read[:TOKENS], read[TOKENS:]
+    first = read[:TOKENS]
+    second = read[TOKENS:]
     assert sorted(first) == sorted(second) == list(range(1, TOKENS + 1)) and first != second
 
 

@@ -50,7 +50,8 @@ def test_rows_equal_those_of_load_from_disk(tmp_path):
         text = opened(tmp_path / name, holdout="files" if name == "twice" else "tails")
         assert sorted(documents_in(text.train, text.heldout)) == sorted(loaded[name][""])
     for name in ("dict", "imdb", "suffixed"):
-        text, splits = opened(tmp_path / name), loaded[name]
+        text = opened(tmp_path / name)
+        splits = loaded[name]
         assert documents_in(text.heldout) == splits.pop("test_sft" if name == "suffixed" else "test")
         assert documents_in(text.train) == [row for rows in splits.values() for row in rows]
 

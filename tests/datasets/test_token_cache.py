@@ -35,7 +35,8 @@ def test_a_tokenizer_sets_vocabulary_unit_and_dtype(tmp_path: Path, tokenizer: P
 def test_the_end_of_document_token_can_be_declared_or_set(tmp_path: Path, tokenizer: Path) -> None:
     declared = json.dumps({"eos_token": {"content": "!"}}).encode()
     folder = write(tmp_path / "model", {"tokenizer.json": tokenizer.read_bytes(), "tokenizer_config.json": declared})
-    corpus, expected = write(tmp_path / "corpus", {"a.jsonl": JSONL}), encode(tokenizer, DOCUMENTS)
+    corpus = write(tmp_path / "corpus", {"a.jsonl": JSONL})
+    expected = encode(tokenizer, DOCUMENTS)
     assert tokens_in(opened(corpus, tokenizer=folder).heldout)[-1] == encode(tokenizer, ["!"])[0]
     text = opened(corpus, tokenizer=folder, eos_token="none")
     assert tokens_in(text.train, text.heldout) == [token for token in expected if token != VOCAB - 1]
@@ -52,7 +53,9 @@ def test_a_special_token_ends_a_document_rather_than_an_ordinary_entry(tmp_path:
 
 
 def test_pieces_padding_and_templates_add_and_drop_nothing(tmp_path: Path, tokenizer: Path) -> None:
-    llama, path, book = Tokenizer.from_file(str(tokenizer)), tmp_path / "tokenizer.json", " ".join(DOCUMENTS * 20)
+    llama = Tokenizer.from_file(str(tokenizer))
+    path = tmp_path / "tokenizer.json"
+    book = " ".join(DOCUMENTS * 20)
     llama.normalizer = normalizers.Prepend("▁")
     expected = [*llama.encode(book).ids, VOCAB - 1]
     llama.post_processor = processors.TemplateProcessing(single=f"{EOS} $A", special_tokens=[(EOS, VOCAB - 1)])

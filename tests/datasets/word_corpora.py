@@ -9,7 +9,10 @@ import pyarrow as pa
 from safetensors.numpy import save
 from tokenizers import Tokenizer, models, pre_tokenizers, processors
 
-BOS, EOS, FIRST_WORD, VOCAB = 1, 2, 3, 303
+BOS = 1
+EOS = 2
+FIRST_WORD = 3
+VOCAB = 303
 TINY = (
     "learners=2 period=4 fragments=2 overlap=1 rounds=8 snapshot_every=4 eval_batches=1 inner.batch=4 model.context=16"
 )
@@ -76,7 +79,8 @@ def saved_dataset(documents, shards, folder=""):
     """Return the files that ``Dataset.save_to_disk`` writes."""
     files = {}
     for index, rows in enumerate(np.array_split(documents, shards)):
-        table, sink = pa.table({"text": rows.tolist()}), pa.BufferOutputStream()
+        table = pa.table({"text": rows.tolist()})
+        sink = pa.BufferOutputStream()
         with pa.ipc.new_stream(sink, table.schema) as writer:
             writer.write_table(table)
         files[f"data-{index:05d}-of-{shards:05d}.arrow"] = sink.getvalue().to_pybytes()

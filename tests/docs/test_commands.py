@@ -111,7 +111,8 @@ class Workspace:
     """A folder in which the pages' commands run; each distinct command runs once."""
 
     def __init__(self, folder: Path, text: str) -> None:
-        self.folder, self.text = folder, text
+        self.folder = folder
+        self.text = text
         self.done: set[str] = set()
         self.live: dict[str, subprocess.Popen[bytes]] = {}
         lines = [line for page in TESTED for block in blocks(page) if block.kind == "shell" for line in commands(block)]

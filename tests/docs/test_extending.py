@@ -105,7 +105,9 @@ def test_the_optimizer_remembers(names: dict[str, Any]) -> None:
 
 def test_primal_averaging_is_judged_at_its_average(names: dict[str, Any]) -> None:
     part = read_part(build(asked({"outer": names["primal_averaging"]})).outer)
-    theta, memory, delta = np.zeros(3, np.float32), b"", np.ones(3, np.float32)
+    theta = np.zeros(3, np.float32)
+    memory = b""
+    delta = np.ones(3, np.float32)
     for _ in range(2):
         theta, memory, eval_params = outer_step(part, theta, delta, memory)
     assert np.allclose(eval_params, 0.7 * -0.6 + 0.3 * -4) and np.allclose(theta, (eval_params - 4) / 2)

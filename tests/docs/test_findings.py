@@ -56,7 +56,8 @@ def test_the_page_and_its_figures_are_those_of_the_results(tmp_path):
 
 
 def test_a_page_has_only_the_sections_of_studies_that_are_complete(tmp_path):
-    published, results = Results(), Results(tmp_path / "findings.json")
+    published = Results()
+    results = Results(tmp_path / "findings.json")
     for side in [*design.STUDIES["staleness"], *design.STUDIES["papers-pace"][1:]]:
         results.keep(side, published.runs(side))
     page.write_page(Results(results.path), tmp_path / "findings.md", tmp_path)

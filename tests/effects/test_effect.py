@@ -243,7 +243,8 @@ def test_ctrl_c_keeps_finished_pairs_and_more_pairs_add_to_them(run):
     assert wb.effect(run, without="kill", pairs=0).verdict == "pending"
     with pytest.raises(KeyboardInterrupt):
         wb.effect(run, without="kill", progress=interrupt)
-    first, reports = wb.effect(run, without="kill", pairs=0), []
+    first = wb.effect(run, without="kill", pairs=0)
+    reports = []
     assert (first.sizes["pair"], first.verdict) == (1, "undecided")
     more = wb.effect(run, without=[1], pairs=3, progress=lambda *counts: reports.append(counts))
     assert reports == [(2, 3), (3, 3)]
@@ -254,7 +255,8 @@ def test_ctrl_c_keeps_finished_pairs_and_more_pairs_add_to_them(run):
 
 def test_a_horizon_and_an_unfinished_tape_are_the_beginning_of_the_whole_effect(run):
     question = {"merge": "mean", "from_round": 20, "pairs": 1}
-    whole, short = wb.effect(run, **question), wb.effect(run, horizon=4, **question)
+    whole = wb.effect(run, **question)
+    short = wb.effect(run, horizon=4, **question)
     shutil.rmtree(run / "tape")
     os.truncate(run / "journal", (run / "journal").stat().st_size * 7 // 8)
     unfinished = wb.effect(run, **question)
@@ -272,7 +274,8 @@ def test_a_later_toggle_and_a_fault_beyond_the_horizon_are_named(run):
 
 
 def test_a_change_acts_after_a_rollback_and_downtime_is_no_training(config, tmp_path):
-    snapshots, run = tmp_path / "files" / "snapshots", tmp_path / "run"
+    snapshots = tmp_path / "files" / "snapshots"
+    run = tmp_path / "run"
     tape_of(live(config, snapshots=snapshots, losses=[(2.2, 100, True)]), run)
     snapshots.rename(run / "snapshots")
     after = wb.effect(run, outer_learning_rate=0.1, from_round=13, pairs=1)

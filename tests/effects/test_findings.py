@@ -40,12 +40,14 @@ def test_a_page_trains_nothing_for_a_value_that_the_run_has(kill):
 
 
 def test_every_fault_of_the_demo_tape_has_the_finding_of_its_pairs(kill):
-    data, effect = timeline_data(wb.open_tape(DEMO), explained=0), kill.effect()
+    data = timeline_data(wb.open_tape(DEMO), explained=0)
+    effect = kill.effect()
     shipped = {track["incident"]: track for track in data["effects"]}
     tracks = [shipped[fault["incident"]] for fault in data["faults"]]
     assert [track["pairs"] for track in tracks] == [5] * 5
     assert tracks[-1]["sentence"] == kill.finding().sentence, "run data/make_scenes.py"
-    band, merged_s = tracks[-1]["band"], np.array(data["merges"]["t"])[effect["merge"].values - 1]
+    band = tracks[-1]["band"]
+    merged_s = np.array(data["merges"]["t"])[effect["merge"].values - 1]
     assert [-band[name][-1] for name in ("mean", "high", "low")] == pytest.approx(effect.interval, rel=1e-4)
     assert band["t"] == pytest.approx([data["faults"][-1]["start"], *merged_s]) and band["low"][-1] > 0
 
@@ -107,7 +109,8 @@ def test_workers_beside_a_live_run_get_half_of_the_cores_and_no_gpu_for_a_cpu_ru
     set_free_memory(monkeypatch, 10**12)
     monkeypatch.setattr("workbench.training.scheduler.usable_cores", lambda: 8)
     monkeypatch.setattr(WorkerPool, "run", lambda pool, *call: mock.Mock(inputs={}, variables=pool.variables))
-    environments, at_once = {}, set()
+    environments = {}
+    at_once = set()
     background = workers.Background(at_once.add, is_beside_run=True)
     tasks = [(kill.job, pair) for pair in range(5)]
     workers.train_here(

@@ -10,7 +10,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
 MODEL = {"layers": 1, "width": 32, "heads": 2, "kv_heads": 1, "mlp": 64, "seq_len": 16, "vocab": 32}
 TRAINING = {"learners": 4, "fragments": 4, "sync_interval": 12, "rounds": 200, "checkpoint_every": 50}
-FORK, HORIZONS = 60, (4, 16, 32, 64, 140)
+FORK = 60
+HORIZONS = (4, 16, 32, 64, 140)
 
 
 @pytest.fixture(scope="module")

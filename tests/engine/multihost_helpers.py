@@ -23,7 +23,8 @@ class Command:
     """A `workbench` command that runs, after the words that lead to its host; what it prints lies in files."""
 
     def __init__(self, place: Path, name: str, *words: str, within: Sequence[str] = ()) -> None:
-        self.out, self.err = place / f"{name}.out", place / f"{name}.err"
+        self.out = place / f"{name}.out"
+        self.err = place / f"{name}.err"
         with open(self.out, "wb") as out, open(self.err, "wb") as err:
             self.process = subprocess.Popen(
                 [*within, sys.executable, "-m", "workbench", *words],

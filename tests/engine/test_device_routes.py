@@ -42,7 +42,8 @@ class Host:
     has_remote_learners = False
 
     def __init__(self, folder, kind):
-        self.folder, self.kind = folder, kind
+        self.folder = folder
+        self.kind = kind
         fake_accelerators.make_host(folder, kind, 2)
         (folder / "text.txt").write_text("one two three four five six seven " * 900)
         config = tiny(2, rounds=6, eval_every=3, quorum=2, **{"data.source": "path", "data.path": "text.txt"})

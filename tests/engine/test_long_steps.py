@@ -87,7 +87,9 @@ def test_an_update_goes_to_the_device_only_with_the_next_step():
 
 
 def test_the_machine_is_woken_for_heartbeats_while_a_pull_waits_for_an_accelerator():
-    transferred, answered, handled = threading.Event(), threading.Event(), []
+    transferred = threading.Event()
+    answered = threading.Event()
+    handled = []
 
     def handle(now, event):
         handled.append(type(event))
@@ -111,7 +113,9 @@ def test_the_machine_is_woken_for_heartbeats_while_a_pull_waits_for_an_accelerat
 
 
 def test_a_donor_gets_its_next_step_while_its_state_is_being_copied():
-    copying, released, copied = threading.Event(), threading.Event(), threading.Event()
+    copying = threading.Event()
+    released = threading.Event()
+    copied = threading.Event()
 
     def arrays(fragmentation):
         copying.set()

@@ -66,7 +66,9 @@ def test_a_locked_run_folder_is_refused_with_the_holders_pid(folder: RunFolder) 
 
 def test_a_run_is_stopped_however_often_ctrl_c_is_pressed(folder: RunFolder) -> None:
     class Busy(Run):
-        pressed, given_up, stopped = 2, 0, False
+        pressed = 2
+        given_up = 0
+        stopped = False
 
         def stop(self, timeout_s: float = 0.0) -> None:
             if self.pressed:

@@ -23,7 +23,8 @@ pytestmark = pytest.mark.usefixtures("real_processes")
 
 CUT_S = 5.0
 """The heartbeat limit, and time for a syncer that is held up meanwhile."""
-SLOW_FACTOR, SLOW_STEPS = 3.0, 10
+SLOW_FACTOR = 3.0
+SLOW_STEPS = 10
 PLAN = FaultPlan((Fault("lose_up", 0, 1, at_merge=10, count=3), Fault("delay", 0, 0, at_round=1, delay_ns=10**6)))
 
 
@@ -108,7 +109,8 @@ def test_a_learner_that_is_cut_off_trains_on_and_comes_back_as_the_same_process(
 def test_slow_steps_are_longer_by_what_is_recorded_as_injected(records: list[Record]) -> None:
     """A sleep may last longer than was asked, never shorter; `test_step_timing.py` has the exact times."""
     for step in slowed_steps(records)[:SLOW_STEPS]:  # later ones may have been cut short by the heal
-        injected_ns, whole_ns = step.detail["injected_ns"], step.detail["end_ns"] - step.detail["start_ns"]
+        injected_ns = step.detail["injected_ns"]
+        whole_ns = step.detail["end_ns"] - step.detail["start_ns"]
         assert (SLOW_FACTOR - 1) * STEP_S * 1e9 <= injected_ns < whole_ns
 
 
@@ -150,7 +152,8 @@ def test_exit_code_1_from_inside_and_a_fault_on_what_is_gone(records: list[Recor
 
 def test_a_learner_under_a_fault_is_not_expected(injected: Path, records: list[Record]) -> None:
     tables = tables_of(open_tape(injected))
-    participation, (opened, closed) = participation_of(tables), windows(tables)
+    participation = participation_of(tables)
+    opened, closed = windows(tables)
     for kind, learner in (("cut", 1), ("slow", 2), ("cut_up", 2)):
         began, over = (only_record(records, k, kind).time_ns for k in (Kind.FAULT_INJECTED, Kind.FAULT_ENDED))
         inside = (np.asarray(closed) > began) & (np.asarray(opened) < over)

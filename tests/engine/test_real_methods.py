@@ -107,7 +107,8 @@ def test_a_kill_and_a_resume_replay_bit_for_bit(settings, tmp_path):
 
 def optax_loop(config):
     """Return the params after plain AdamW on the global batch."""
-    program, inner = TrainingProgram(config, open_text(config.data)), config.inner
+    program = TrainingProgram(config, open_text(config.data))
+    inner = config.inner
     params = all_tensors(initial_weights(config), program.fragmentation)
     matrices = {name: value.ndim >= 2 for name, value in params.items()}
     adamw = optax.adamw(inner.rate, b2=inner.beta2, weight_decay=inner.decay, mask=matrices)

@@ -114,7 +114,8 @@ def test_checkpoints_hold_every_learner_and_what_was_in_flight(
 def test_a_resume_after_everything_was_killed_loses_no_merge(
     recovered_run: dict[str, Any], records: list[Record]
 ) -> None:
-    before, after = records[: recovered_run["lost_at"]], records[recovered_run["lost_at"] : recovered_run["stopped_at"]]
+    before = records[: recovered_run["lost_at"]]
+    after = records[recovered_run["lost_at"] : recovered_run["stopped_at"]]
     (started,) = of_kind(after, Kind.SYNCER_STARTED)
     assert started.reason == "resume" and not started.detail.get("cut") and started.epoch == 0
     versions = {p: [r.version for r in of_kind(before + after, Kind.MERGED) if r.fragment == p] for p in range(3)}

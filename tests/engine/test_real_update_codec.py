@@ -110,7 +110,9 @@ def test_a_learner_that_decodes_other_bits_folds_only_whole_fragments(tmp_path):
 
 @pytest.mark.slow
 def test_lost_updates_a_kill_and_a_failover_in_one_run_replay(tmp_path):
-    url, first, keys = (tmp_path / "mirror").as_uri(), tmp_path / "first", tmp_path / "keys"
+    url = (tmp_path / "mirror").as_uri()
+    first = tmp_path / "first"
+    keys = tmp_path / "keys"
     journal = Journal(first)
     with wb.launch(tiny(2, **SETTINGS), first, mirror=url, lease_s=8.0) as run:
         run.wait(rounds=6, timeout_s=GUARD_S)

@@ -19,7 +19,8 @@ from workbench.tape.checkpoints.resume_point import rest_for, resumable
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 
-MS, SECOND = 10**6, 10**9
+MS = 10**6
+SECOND = 10**9
 FAR_NS = 3_000 * SECOND
 PLAN = (
     Fault("slow", 0, 1, 0, 1.5),

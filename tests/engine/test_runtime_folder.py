@@ -81,7 +81,9 @@ def test_a_process_in_another_container_sweeps_only_what_is_dead() -> None:
     apart = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"]
     if not shutil.which("unshare") or subprocess.run([*apart, "true"], capture_output=True).returncode:
         pytest.skip("no process numbers of one's own here")
-    (root,), folder, dead = runtime_folder.roots(), RuntimeFolder.create(), RuntimeFolder.create()
+    (root,) = runtime_folder.roots()
+    folder = RuntimeFolder.create()
+    dead = RuntimeFolder.create()
     dead._lock.release()
     script = OWNER.replace("RuntimeFolder.create().path", "RuntimeFolder.sweep()")
     words = [*apart, sys.executable, "-c", script, str(root)]

@@ -143,7 +143,8 @@ def test_batches_are_at_least_so_far_apart_and_status_comes_four_times_a_second(
 ) -> None:
     with Telemetry(folder) as telemetry:
         joined(sender, clock, telemetry)
-        start, count = clock.now, 400
+        start = clock.now
+        count = 400
         for seq in range(count):
             sender.note(some_records(1, seq))
             clock.now += 2**-8

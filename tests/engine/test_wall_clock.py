@@ -75,7 +75,8 @@ def clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, real_processes: None)
     compiler = shutil.which("cc") or shutil.which("gcc")
     if compiler is None:
         pytest.skip("needs a C compiler: on Debian apt install gcc")
-    library, file = tmp_path / "wall_clock.so", tmp_path / "seconds"
+    library = tmp_path / "wall_clock.so"
+    file = tmp_path / "seconds"
     source = Path(__file__).with_name("wall_clock.c")
     subprocess.run([compiler, "-shared", "-fPIC", "-O1", "-o", library, source, "-ldl"], check=True, timeout=GUARD_S)
     file.write_bytes(struct.pack("<q", 0))
@@ -118,7 +119,8 @@ def test_a_tape_is_laid_anew_if_no_commit_can_follow_the_last(clock: Path, tmp_p
 
 
 def test_a_run_goes_on_through_a_clock_that_is_set_back_and_forward(clock: Path, tmp_path: Path) -> None:
-    path, began = tmp_path / "run", time.monotonic()
+    path = tmp_path / "run"
+    began = time.monotonic()
     # a busy machine is no silent learner
     with launch(tiny(2, snapshot_every=10, heartbeat_limit_s=60.0), path) as run:
         for seconds in (0, -HOUR_S, 24 * HOUR_S):

@@ -62,7 +62,8 @@ def test_csv_has_every_row_of_every_table(tape: xr.DataTree, tmp_path: Path, mon
     assert {path.stem for path in folder.iterdir()} == tables
     for name in tables:
         assert len(rows_of(folder, name)) == tape[name].dataset.sizes.get(GROUPS[name].dim, 0), name
-    events, words = rows_of(folder, "events"), [*tape.attrs["words"], ""]
+    events = rows_of(folder, "events")
+    words = [*tape.attrs["words"], ""]
     data = tape["events"].dataset
     for at in (0, 1, 250, 1400):
         row = events[at]
@@ -106,7 +107,8 @@ def test_a_reason_outside_the_vocabulary_is_exported_whole(tmp_path: Path) -> No
 
 
 def test_existing_output_is_replaced_only_with_force(tape: xr.DataTree, tmp_path: Path) -> None:
-    taken, folder = tmp_path / "trace.json", tmp_path / "csv"
+    taken = tmp_path / "trace.json"
+    folder = tmp_path / "csv"
     taken.write_text("mine")
     folder.mkdir()
     with pytest.raises(ConfigError, match=r"trace\.json exists; type --force"):

@@ -59,7 +59,8 @@ def copy(run: TrainedRun, tmp_path: Path) -> Path:
 
 
 def test_stored_weights_are_those_of_a_replay(run: TrainedRun) -> None:
-    weights, session = wb.load_weights(run.tape), wb.replay(run.path)
+    weights = wb.load_weights(run.tape)
+    session = wb.replay(run.path)
     assert (weights.digest, weights.merges) == (f"{run.digest:016x}", 12)
     checkpoint = wb.load_weights(run.path, snapshot=1)
     assert checkpoint.merges == 5
@@ -92,7 +93,8 @@ def test_safetensors_and_orbax_hold_the_params(run: TrainedRun, tmp_path: Path) 
 
 @pytest.mark.parametrize("damage", ["flipped", "truncated", "deleted"])
 def test_damaged_weights_are_refused_and_can_be_recomputed(damage: str, run: TrainedRun, copy: Path) -> None:
-    params, content = wb.load_weights(copy).params, bytearray((copy / "slots").read_bytes())
+    params = wb.load_weights(copy).params
+    content = bytearray((copy / "slots").read_bytes())
     content[content.index(params["norm.scale"].tobytes())] ^= 1
     (copy / "slots").unlink()
     if damage != "deleted":
@@ -153,7 +155,8 @@ def test_sampling_follows_its_seed_beyond_the_context(run: TrainedRun, capsys: A
 @pytest.mark.usefixtures("real_processes")
 @needs_reference
 def test_transformers_agrees_on_logits_and_greedy_text(run: TrainedRun, tmp_path: Path) -> None:
-    llama, gpt2 = tiny_llama.make(tmp_path / "llama"), tiny_gpt2.make(tmp_path / "gpt2")
+    llama = tiny_llama.make(tmp_path / "llama")
+    gpt2 = tiny_gpt2.make(tmp_path / "gpt2")
     (llama / "chat_template.jinja").write_text("{{ messages }}")
     runs = [run, train(tmp_path / "a", model=str(llama)), train(tmp_path / "b", model=str(gpt2))]
     exports = [wb.export(trained.path, "hf", tmp_path / f"hf-{index}") for index, trained in enumerate(runs)]
@@ -176,7 +179,8 @@ def test_transformers_agrees_on_logits_and_greedy_text(run: TrainedRun, tmp_path
 def test_tensorboard_reads_the_numbers_of_the_tape(run: TrainedRun, tmp_path: Path) -> None:
     live, exported = tensorboard_scalars(run.path / "tensorboard", wb.export(run.path, "tensorboard", tmp_path / "tb"))
     assert live == exported
-    steps, evals = run.tape["steps"].to_dataset().load(), run.tape["evals"]
+    steps = run.tape["steps"].to_dataset().load()
+    evals = run.tape["evals"]
     steps = steps.isel(step=steps["learner"].values == 1)
     for name in ("loss", "learning_rate", "grad_norm"):
         np.testing.assert_allclose(live[f"train/{name}/L1"], np.c_[steps["g"], steps[name]], rtol=1e-6)

@@ -29,7 +29,8 @@ def test_the_event_says_all_that_a_replay_needs() -> None:
     poisons.add(ActiveFault(1, Fault("random", 0, 1, count=2, seed=7)))
     first, second = (poisons.on_capture(3, t) for t in (20, 21))
     assert first is not None and second is not None
-    (poison, event), (other, _) = first, second
+    poison, event = first
+    other, _ = second
     assert (event.reason, event.fragment) == ("random", 3)
     assert event.detail == {"round": 20, "factor": 1.0, "seed": poison.seed}
     assert poison.seed != other.seed and 0 <= poison.seed < 2**63

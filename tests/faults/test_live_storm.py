@@ -9,7 +9,8 @@ STEP_S = 0.05
 
 def test_a_storm_injects_faults_as_often_as_its_rate_says_whoever_and_whatever_is_allowed() -> None:
     storm = Storm(learners=3, seed=1)
-    storm.rate, storm.kinds = 30.0, ("nan", "stall")
+    storm.rate = 30.0
+    storm.kinds = ("nan", "stall")
     injected = [injection for _ in range(40_000) for injection in storm.advance(STEP_S)]
     expected = 40_000 * STEP_S / 60 * 30
     assert abs(len(injected) - expected) < 4 * expected**0.5 and storm.count == len(injected)
@@ -17,7 +18,8 @@ def test_a_storm_injects_faults_as_often_as_its_rate_says_whoever_and_whatever_i
 
 
 def test_a_rate_acts_at_once_and_none_is_calm() -> None:
-    calm, storm = Storm(2), Storm(2)
+    calm = Storm(2)
+    storm = Storm(2)
     assert [calm.advance(STEP_S) for _ in range(1000)] == [[]] * 1000
     for rate in (0.0, RATE_MAX):
         storm.rate = rate
@@ -28,7 +30,8 @@ def test_a_rate_acts_at_once_and_none_is_calm() -> None:
 def test_the_same_seed_is_the_same_storm() -> None:
     storms = [Storm(4, seed) for seed in (5, 5, 6)]
     for storm in storms:
-        storm.rate, storm.kinds = 60.0, STORM_KINDS
+        storm.rate = 60.0
+        storm.kinds = STORM_KINDS
     first, again, other = ([injection for _ in range(500) for injection in storm.advance(1.0)] for storm in storms)
     assert first == again != other
 
@@ -50,5 +53,6 @@ def test_a_storm_targets_whoever_is_there_now() -> None:
     storm.rate = RATE_MAX
     storm.learners = (1, 4)
     assert {fault.learner for _ in range(100) for fault in storm.advance(1.0)} == {1, 4}
-    injected, storm.learners = storm.count, ()
+    injected = storm.count
+    storm.learners = ()
     assert [storm.advance(10.0) for _ in range(10)] == [[]] * 10 and storm.count == injected

@@ -65,8 +65,10 @@ def test_texts_tell_a_plan_and_give_it_back(tmp_path: Path) -> None:
 
 
 def test_random_faults_go_on_when_a_virtual_run_takes_longer_than_expected() -> None:
-    spec, expected_s = "mtbi=40s,kinds=kill", horizon_s(CONFIG)
-    plan, within_expected = virtual_chaos(spec, CONFIG), parse_chaos(spec, CONFIG, expected_s).faults
+    spec = "mtbi=40s,kinds=kill"
+    expected_s = horizon_s(CONFIG)
+    plan = virtual_chaos(spec, CONFIG)
+    within_expected = parse_chaos(spec, CONFIG, expected_s).faults
     assert within_expected and plan.faults[: len(within_expected)] == within_expected
     assert plan.faults[-1].at_ns > 9 * expected_s * SECOND
     assert plan_of(facts_of(plan, CONFIG, "virtual"), CONFIG, "virtual").faults == numbered(plan).faults
@@ -87,7 +89,8 @@ def test_a_generous_cap_on_the_time_to_a_loss_gives_a_bounded_number_of_faults()
 
 
 def test_a_header_that_lists_no_faults_keeps_those_of_the_planned_steps() -> None:
-    config, spec = CONFIG.ending_at(seconds=5000), "mtbi=4s,kinds=kill"
+    config = CONFIG.ending_at(seconds=5000)
+    spec = "mtbi=4s,kinds=kill"
     planned_s = config.inner.horizon * config.virtual.step_s
     stored = plan_of({"chaos": spec, "scenario": ""}, config, "virtual")
     assert planned_s < 500 and stored.faults == numbered(parse_chaos(spec, config, planned_s)).faults

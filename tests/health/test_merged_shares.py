@@ -61,7 +61,8 @@ def points_below_bound(world):
     A learner that makes n steps between two merges of a fragment, and d during the exchange, merges at most
     1 - max(1, ceil(d)) / n of them.
     """
-    config, virtual = world.config, world.config.virtual
+    config = world.config
+    virtual = world.config.virtual
     from_s = max(56, config.period + 10)
     length_s = max(48, config.period)
     shares = merged_shares(world, from_s, from_s + length_s)

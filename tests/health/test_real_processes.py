@@ -85,7 +85,8 @@ def test_a_learner_stays_connected_while_it_encodes(tmp_path):
     with wb.launch(tiny(1, 1, codec=slow_codec, **NOTICES_SILENCE), tmp_path / "run") as run:
         run.wait(timeout_s=GUARD_S)
     records = records_of(run.path)
-    (pull,), (merge,) = of_kind(records, Kind.PULL_SENT), of_kind(records, Kind.MERGED)
+    (pull,) = of_kind(records, Kind.PULL_SENT)
+    (merge,) = of_kind(records, Kind.MERGED)
     assert merge.time_ns - pull.time_ns > 5 * SECOND
     assert {record.reason for record in of_kind(records, Kind.LEARNER_LOST)} <= {"left", "ended"}
     assert rerun_machines(run.tape).equal

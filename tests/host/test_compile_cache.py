@@ -55,7 +55,8 @@ def test_a_second_python_process_compiles_nothing(tmp_path):
             subprocess.run(command, cwd=tmp_path, env=environment, check=True, stdout=subprocess.PIPE).stdout
         )
 
-    first, second = events_of("first"), events_of("second")
+    first = events_of("first")
+    second = events_of("second")
     assert first["cache_misses"] == first["compile_requests_use_cache"] >= 3  # step, opt_state and validation loss
     assert second["cache_hits"] == second["compile_requests_use_cache"] == first["cache_misses"]
 

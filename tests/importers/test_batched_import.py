@@ -22,7 +22,9 @@ from workbench.tape.store.batches import ColumnarRecords, StringTable, columns_o
 
 def log(path: Path, seed: int) -> Path:
     """Three replicas with syncs, evaluations, repeated and restarted steps; some values are missing or unusual."""
-    chance, rows, ahead = random.Random(seed), list[dict[str, Any]](), [0, 0, 0]
+    chance = random.Random(seed)
+    rows = list[dict[str, Any]]()
+    ahead = [0, 0, 0]
     for n in range(1, 120):
         for replica in range(3):
             ahead[replica] -= chance.choice([1, 5]) if n > 9 and chance.random() < 0.02 else 0
@@ -40,7 +42,8 @@ def log(path: Path, seed: int) -> Path:
 
 
 def records(path: Path) -> tuple[validate.LineCounts, ColumnarRecords]:
-    opened, lines = open_log(path), LogLines()
+    opened = open_log(path)
+    lines = LogLines()
     counts = validate.read_log(opened, 0, recognise(opened).log_map, "a", lines)
     lines.close()
     return counts, ColumnarRecords(list(telling.records_of(history_of(lines, [path]))))
@@ -59,14 +62,17 @@ def test_many_lines_at_once_give_the_same_records(tmp_path: Path, seed: int, mon
 
 def test_columns_say_the_same_as_records(tmp_path: Path) -> None:
     bulk = records(log(tmp_path / "log.jsonl", 1))[1]
-    listed, words = list(bulk), StringTable()
+    listed = list(bulk)
+    words = StringTable()
     assert [str(bulk[at]) for at in range(len(bulk))] == list(map(str, listed))
-    actual, wanted = bulk.columns(3, words), columns_of(listed, 3, words)
+    actual = bulk.columns(3, words)
+    wanted = columns_of(listed, 3, words)
     for name, column in wanted.columns.items():
         np.testing.assert_array_equal(actual.columns[name], column, name)
         assert actual.columns[name].dtype == column.dtype
     np.testing.assert_array_equal(actual.caused, wanted.caused)
     np.testing.assert_array_equal(actual.causes, wanted.causes)
-    encode, decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(list[Record]).decode
+    encode = msgspec.msgpack.Encoder().encode
+    decode = msgspec.msgpack.Decoder(list[Record]).decode
     read = [record for payload in bulk.payloads(encode) for record in decode(payload)]
     assert str(read) == str(decode(encode(listed)))

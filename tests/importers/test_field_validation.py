@@ -31,7 +31,8 @@ def write(rows: Iterable[Any], name: str = "log") -> Path:
 
 
 def program_of(rows: Iterable[Any], tokens_are: str = "") -> ReplicaSteps:
-    log, lines = open_log(write(rows)), LogLines()
+    log = open_log(write(rows))
+    lines = LogLines()
     read_log(log, 0, recognise(log).log_map, "a", lines)
     lines.close()
     return history_of(lines, [log.path], tokens_are).programs[0]

@@ -154,7 +154,8 @@ def test_pasts_are_those_of_a_walk_over_orders_and_memberships(tape: xr.DataTree
 def test_clocks_an_hour_apart_order_nothing(of_ranks: xr.DataTree) -> None:
     assert of_ranks.attrs["imported"]["replicas"] == ["rank0", "rank1", "rank2"]
     assert of_ranks.attrs["imported"]["placed_by_time"] == 0 and of_ranks.attrs["imported"]["syncs"] == 3
-    own, merges = [steps_of(of_ranks, m) for m in range(3)], merges_of(of_ranks)
+    own = [steps_of(of_ranks, m) for m in range(3)]
+    merges = merges_of(of_ranks)
     for at, merge in enumerate(merges):
         for steps in own:
             assert all(of_ranks.wb.before(e, merge) for e in steps[: 2 * at + 2])
@@ -243,7 +244,8 @@ def test_a_late_stamp_of_another_machine_does_not_break_the_order(tmp_path: Path
     ]
     _, tape = imported(tmp_path, lines)
     (merge,) = merges_of(tape)
-    a, b = steps_of(tape, 0), steps_of(tape, 1)
+    a = steps_of(tape, 0)
+    b = steps_of(tape, 1)
     assert tape.wb.before(b[0], merge) and tape.wb.before(merge, b[1]) and tape.wb.before(merge, a[1])
     assert tape.attrs["imported"]["placed_by_time"] == 0
 
@@ -297,7 +299,8 @@ def test_lines_that_contradict_each_other_are_both_named(tmp_path: Path) -> None
 
 
 def test_sizes_are_limited_before_anything_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    path, log_map = write(tmp_path / "log", events()), map_of(EVENTS_MAP)
+    path = write(tmp_path / "log", events())
+    log_map = map_of(EVENTS_MAP)
     for module, name, value, message in (
         (validate, "FILE_BYTES_MAX", 100, "bytes; allowed: up to 100"),
         (parsers, "LINE_BYTES_MAX", 50, r"line 2: .*50 bytes"),

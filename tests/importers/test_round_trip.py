@@ -16,7 +16,9 @@ import pytest
 import workbench as wb
 from workbench.analysis.reports import imported
 
-PERIOD, STEPS, STEP_S = 40, 160, 2.0
+PERIOD = 40
+STEPS = 160
+STEP_S = 2.0
 
 
 @dataclass(frozen=True)
@@ -81,9 +83,14 @@ def text_of(rows: list[dict[str, Any]], form: str) -> str:
 @pytest.mark.parametrize("seed", [*range(12), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(12, 120))])
 def test_a_history_is_imported_back(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
-    style, files, expected, tokens = Style.draw(rng), [], [], Counter[str]()
+    style = Style.draw(rng)
+    files = []
+    expected = []
+    tokens = Counter[str]()
     for replica in range(rng.randint(1, 3)):
-        batch, checkpoint, lost = rng.choice([512, 4096]), rng.choice([40, 80, 120]), rng.choice([0, 20, 30])
+        batch = rng.choice([512, 4096])
+        checkpoint = rng.choice([40, 80, 120])
+        lost = rng.choice([0, 20, 30])
         incarnations = (
             [range(1, checkpoint + lost + 1), range(checkpoint + 1, STEPS + 1)] if lost else [range(1, STEPS + 1)]
         )

@@ -50,7 +50,10 @@ def test_settings_pass_through_runs_and_exports(source, tmp_path):
 
 def test_a_sample_stops_where_the_source_stops(source, tmp_path, monkeypatch, caplog):
     run = train(tmp_path / "run", model=str(source))
-    a, b, c = 64, 65, 66  # the ids of these letters
+    # the ids of these letters
+    a = 64
+    b = 65
+    c = 66
     monkeypatch.setattr("workbench.inference.sampling.generate", lambda *_: iter([a, b, 3, c, 256, a]))
     assert wb.sample(run.path, "x") == "xab"
     write(source / "generation_config.json", {"stop_strings": ["xa", "b$"], "eos_token_id": 256})

@@ -26,7 +26,8 @@ class ScriptCopy:
     """A running script. ``joined`` is the head of its first message."""
 
     def __init__(self, process, channel):
-        self.process, self.channel = process, channel
+        self.process = process
+        self.channel = channel
         self.joined = channel.receive().head
 
     def ask(self, kind, params=None, opt_state=(), **keys):
@@ -95,7 +96,8 @@ def _accept(listener, process):
 def assert_same_arrays(actual, expected):
     if isinstance(expected, dict):
         assert actual.keys() == expected.keys()
-        actual, expected = [actual[name] for name in expected], list(expected.values())
+        actual = [actual[name] for name in expected]
+        expected = list(expected.values())
     for left, right in zip(actual, expected, strict=True):
         np.testing.assert_array_equal(left, right, strict=True)
 

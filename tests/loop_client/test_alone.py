@@ -19,7 +19,8 @@ FRAMEWORKS = {"torch": {"torch"}, "jax": {"jax"}, "nnx": {"jax", "flax"}, "train
 
 
 def test_calls_do_nothing_without_a_run():
-    model, optimizer = object(), object()
+    model = object()
+    optimizer = object()
     generators = random.getstate(), np.random.get_state()[1].tolist()
     wl.join_trainer(None)
     learner = wl.join(model, optimizer, evaluate=pytest.fail)
@@ -42,7 +43,8 @@ def test_epochs_and_batches_are_the_scripts_own_without_a_run():
 
 
 def test_indices_go_through_epochs_without_a_run():
-    learner, indices = wl.join({}), []
+    learner = wl.join({})
+    indices = []
     for _ in learner.steps(6):
         indices += learner.indices(12, 4).tolist()
         learner.step(0, 4)
@@ -55,7 +57,8 @@ def test_indices_go_through_epochs_without_a_run():
 @pytest.mark.parametrize("size", [1, 50, 10**12])
 def test_indices_have_the_order_of_the_built_in_sampler(size):
     config = preset("tiny-4").set(seed=7, learners=3)
-    sampler, batch = EpochSampler(config), config.inner.batch
+    sampler = EpochSampler(config)
+    batch = config.inner.batch
     for learner in (0, 2, 3, 7):  # the last two were added later
         for n in (1, 2, 1000):
             expected = sampler.indices(learner, n, batch, size)

@@ -55,7 +55,8 @@ def test_a_joiner_goes_on_as_its_peer(tmp_path, forked_python):
 
 
 def test_a_run_of_the_first_revision_chooses_examples_rate_and_end(tmp_path, forked_python):
-    folder, out = tmp_path / "own", tmp_path / "out"
+    folder = tmp_path / "own"
+    out = tmp_path / "out"
     script = write_script(tmp_path, REGRESSION)
     with started(
         script, out, "{}", python=forked_python, plan=CopyPlan(FIRST_REVISION), **{wire.FOLDER_VARIABLE: str(folder)}

@@ -112,7 +112,8 @@ def test_a_train_state_is_split_and_its_schedule_follows_the_global_step():
     train_state = WithStatistics.create(
         apply_fn=None, params={"w": ones(2)}, tx=optimizer, batch_stats={"mean": ones(2)}
     )
-    state, rates = SplitTrainState(train_state, None), []
+    state = SplitTrainState(train_state, None)
+    rates = []
     assert state.listing == ({"batch_stats.mean": [2], "params.w": [2]}, ["batch_stats.mean"], {}, {})
     for progress in map(at_global_step, (0, 7)):
         state.move_schedules(progress)

@@ -88,12 +88,16 @@ def tidy_syncer(state: SyncerState) -> None:
     for member in state.members.values():
         member.step_ema = member.pull_ema = -1.0
         member.send_ema = float(SECOND)
-        member.recent, member.recent_pulls, member.offered = [], [], {}
+        member.recent = []
+        member.recent_pulls = []
+        member.offered = {}
         member.asked = dict.fromkeys(sorted(member.asked), NOW)
         member.unanswered = 0
         member.median_ns = member.joined_seq = member.rounds_missed = 0
-        member.missed_why, member.accounted = {}, {}
-        member.norms, member.norm_steps = {}, {}
+        member.missed_why = {}
+        member.accounted = {}
+        member.norms = {}
+        member.norm_steps = {}
         member.blocked = ["blocked" if why else "" for why in member.blocked]
         member.sent = dict(sorted(member.sent.items()))
         if NOW - member.asked_again_at >= ASKED_AGAIN_FOR_NS:

@@ -69,7 +69,8 @@ class Draft:
 
     def move_deliver(self, code: int) -> None:
         """Deliver the head of a queue."""
-        message, connection = self._pop(code), code // 4
+        message = self._pop(code)
+        connection = code // 4
         if code // 2 % 2 == TO_SYNCER:
             self.syncer_takes(("got", connection, message))
         else:

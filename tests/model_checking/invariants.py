@@ -118,7 +118,8 @@ def _pulls(after: SyncerState, action: act.Send) -> None:
     member = next((m for m in after.members.values() if m.connection == action.connection), None)
     need(member is not None and member.connected and member.healed, "3: pulled without taking part", action)
     assert member is not None
-    p, round_ = message.fragment, after.rounds[message.round]
+    p = message.fragment
+    round_ = after.rounds[message.round]
     fits = message.base_version == member.base[p] == after.versions[p] and member.c_steps[p] >= 1
     need(fits, "3: pulled without being clean", member.learner, p, member.base, member.c_steps, after.versions)
     heard = member.g >= round_.t or member.metadata_at >= round_.first_ready_at
@@ -163,7 +164,8 @@ def journal_takes(state: SyncerState, records: list[Record]) -> None:
     seqs = {process_of(m.learner): m.known_seq for m in state.members.values()}
     seqs[SUPERVISOR] = state.known_seq.get(SUPERVISOR, 0)
     steps = {process_of(m.learner): m.last_step for m in state.members.values()}
-    versions, incarnations = list(state.versions), {m.learner: m.incarnation for m in state.members.values()}
+    versions = list(state.versions)
+    incarnations = {m.learner: m.incarnation for m in state.members.values()}
     last_t = state.opened_t
     for record in records:
         process = record.process

@@ -147,7 +147,9 @@ class LearnerRun:
             self._do_one(action)
 
     def _do_one(self, action: Any) -> None:
-        kind, ledger, learner = type(action), self.ledger, self.learner
+        kind = type(action)
+        ledger = self.ledger
+        learner = self.learner
         if kind is act.Send:
             number = self.tables.up.put(canonical_forms.tidy_message(action.message))
             self.effects.append(("send", action.connection, action.channel, number))
@@ -177,8 +179,10 @@ class LearnerRun:
 
     def _close(self) -> None:
         """Store the books in the process, and bring its state into canonical form."""
-        incarnation, learner = self.incarnation, self.learner
-        incarnation.work, incarnation.base = self.ledger.work[learner], self.ledger.base[learner]
+        incarnation = self.incarnation
+        learner = self.learner
+        incarnation.work = self.ledger.work[learner]
+        incarnation.base = self.ledger.base[learner]
         incarnation.host = [list(steps) for steps in self.ledger.host[learner]]
         incarnation.kept = sorted((p, step, steps) for (_, p, step), steps in self.ledger.kept.items())
         canonical_forms.tidy_learner(incarnation.state)
@@ -197,7 +201,8 @@ def take(tables: Tables, number: int, event: Event) -> Outcome:
         canonical_forms.age_syncer(state, event[1])
         canonical_forms.tidy_syncer(state)
         return Outcome(tables.syncers.put(state), ())
-    machine, given = SyncerMachine(state), _input(tables, event)
+    machine = SyncerMachine(state)
+    given = _input(tables, event)
     return _act(tables, machine, tables.syncers.get(number), given, machine.handle(NOW, given))
 
 

@@ -168,7 +168,9 @@ def move_text(move: Move) -> str:
     """A move as a word; queues are named learner.connection.direction.channel."""
     kind, number = move
     if kind in _OF_QUEUES:
-        connection, direction, channel = number // 4, number // 2 % 2, number % 2
+        connection = number // 4
+        direction = number // 2 % 2
+        channel = number % 2
         nth, learner = divmod(connection, LEARNERS)
         return f"{kind}:{learner}.{nth}.{'down' if direction == TO_LEARNER else 'up'}.{_CHANNELS[channel]}"
     return f"{kind}:syncer" if kind in _OF_PROCESSES and number == SYNCER_INDEX else f"{kind}:{number}"

@@ -140,7 +140,8 @@ class Report:
     machine_states: tuple[int, int, int] = (0, 0, 0)
 
     def __add__(self, other: Report) -> Report:
-        mine, its = self.machine_states, other.machine_states
+        mine = self.machine_states
+        its = other.machine_states
         return Report(
             self.states + other.states,
             self.transitions + other.transitions,

@@ -20,7 +20,9 @@ from workbench.virtual.network import SECOND
 from workbench.virtual.world import World
 
 SMALL = Small(quorum=2)
-KILLED_AT, BACK_AT, END = 0.37, 0.45, 0.98
+KILLED_AT = 0.37
+BACK_AT = 0.45
+END = 0.98
 """In seconds; before 1 s no deadline of a machine comes, so that order alone decides."""
 
 

@@ -83,7 +83,8 @@ class SmallWorld:
 
     def story(self, node: Node) -> str:
         """Return a node's state in words."""
-        rounds, members = "the syncer is down", ""
+        rounds = "the syncer is down"
+        members = ""
         if node.syncer != DEAD:
             state = self.machines.tables.syncers.get(node.syncer)
             rounds = f"rounds {[(r.t, r.p, RoundState(r.state).name, sorted(r.here)) for r in state.rounds.values()]}"
@@ -99,7 +100,8 @@ class SmallWorld:
 
     def first(self) -> Node:
         """Return the start of the run: the syncer is up, the learners' processes are not yet."""
-        small, zero = self.small, (0,) * LEARNERS
+        small = self.small
+        zero = (0,) * LEARNERS
         node = Node(
             DEAD,
             (DEAD,) * LEARNERS,

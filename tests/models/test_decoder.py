@@ -37,7 +37,8 @@ def test_later_tokens_never_change_earlier_logits(model: Decoder) -> None:
     tokens = random_tokens(1, 16)
     changed = tokens.copy()
     changed[0, 9] = (changed[0, 9] + 1) % 256
-    before, after = np.asarray(model(jnp.asarray(tokens))), np.asarray(model(jnp.asarray(changed)))
+    before = np.asarray(model(jnp.asarray(tokens)))
+    after = np.asarray(model(jnp.asarray(changed)))
     assert np.array_equal(before[0, :9], after[0, :9])
     assert (np.abs(before[0, 9:] - after[0, 9:]).max(axis=-1) > 0).all()
 
@@ -97,7 +98,9 @@ def test_norm_divides_by_the_root_mean_square_and_scales() -> None:
 
 
 def test_initial_values_follow_seed_and_name() -> None:
-    first, again, other = initial_values(SMALL, 1), initial_values(SMALL, 1), initial_values(SMALL, 2)
+    first = initial_values(SMALL, 1)
+    again = initial_values(SMALL, 1)
+    other = initial_values(SMALL, 2)
     assert all(np.array_equal(first[name], again[name]) for name in first)
     assert not np.array_equal(first["head"], other["head"])
     deeper = initial_values(replace(SMALL, layers=2), 1)
@@ -114,7 +117,8 @@ def test_initial_values_have_the_declared_spread() -> None:
 
 
 def test_built_model_holds_the_initial_values() -> None:
-    model, values = build(SMALL, 5), initial_values(SMALL, 5)
+    model = build(SMALL, 5)
+    values = initial_values(SMALL, 5)
     assert np.array_equal(model.layers[0].mlp.up[...], values["layers.0.mlp.up"])
     assert np.array_equal(model.head[...], values["head"])
     assert isinstance(model.head[...], jax.Array)

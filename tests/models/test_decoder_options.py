@@ -154,7 +154,8 @@ def test_options_that_no_family_has_together_are_not_exported():
 
 def test_new_tensors_start_neutral_and_leave_the_others_as_they_were():
     plain = ModelConfig(layers=1, width=16, mlp=24)
-    before, after = initial_values(plain, 0), initial_values(replace(plain, qkv_bias=True, qk_norm=True), 0)
+    before = initial_values(plain, 0)
+    after = initial_values(replace(plain, qkv_bias=True, qk_norm=True), 0)
     np.testing.assert_equal({name: after.pop(name) for name in before}, before)
     added = {name.removeprefix("layers.0.attention."): set(param) for name, param in after.items()}
     assert added == {

@@ -23,9 +23,12 @@ def test_each_token_gets_the_experts_that_have_room() -> None:
     experts = build_model(SMALL, 3).layers[0].mlp
     x = np.random.default_rng(0).standard_normal((2, 8, 16)).astype(np.float32)
     output, measured = experts(jnp.asarray(x))
-    tokens, room = x.reshape(16, 16), 6  # 0.75 x 16 tokens x 2 choices / 4 experts
+    tokens = x.reshape(16, 16)
+    room = 6  # 0.75 x 16 tokens x 2 choices / 4 experts
     probabilities = np.asarray(jax.nn.softmax(tokens @ experts.router[...]))
-    expected, taken, dropped = np.zeros_like(tokens), np.zeros(4, int), 0
+    expected = np.zeros_like(tokens)
+    taken = np.zeros(4, int)
+    dropped = 0
     for token, chances in enumerate(probabilities):
         for e in np.argsort(-chances)[:2]:
             taken[e] += 1
@@ -42,16 +45,19 @@ def test_each_token_gets_the_experts_that_have_room() -> None:
 
 
 def test_later_tokens_never_change_earlier_logits() -> None:
-    model, tokens = build_model(SMALL, 3), np.random.default_rng(0).integers(0, 256, (1, 16))
+    model = build_model(SMALL, 3)
+    tokens = np.random.default_rng(0).integers(0, 256, (1, 16))
     changed = tokens.copy()
     changed[0, 9] = (changed[0, 9] + 1) % 256
-    before, after = np.asarray(model(jnp.asarray(tokens))), np.asarray(model(jnp.asarray(changed)))
+    before = np.asarray(model(jnp.asarray(tokens)))
+    after = np.asarray(model(jnp.asarray(changed)))
     assert np.array_equal(before[0, :9], after[0, :9])
 
 
 def test_the_balance_loss_is_in_the_gradient_alone() -> None:
     batch = jnp.asarray(np.random.default_rng(0).integers(0, 256, (2, 17)))
-    losses, gradients = [], []
+    losses = []
+    gradients = []
     for balance in (0.0, 10.0):
         config = replace(SMALL, balance=balance)
         parameters = {name: jnp.asarray(value) for name, value in initial_values(config, 3).items()}

@@ -91,7 +91,8 @@ def tuned(tmp_path_factory):
     folders = [folder for case in cases.values() for folder in (case.source, case.export)]
     outputs = iter(transformers_outputs(folders, PROMPT, batches))
     for case in cases.values():
-        case.of_source, case.of_export = next(outputs), next(outputs)
+        case.of_source = next(outputs)
+        case.of_export = next(outputs)
     return cases
 
 
@@ -115,7 +116,8 @@ def test_the_llama_checkpoint_shows_its_rope_scaling(tuned):
 @each_family
 def test_the_export_has_its_own_architecture_and_our_validation_loss(family, tuned):
     case = tuned[family]
-    ours, theirs = case.run.tape["evals"]["loss"].values[-1], np.mean(case.of_export["losses"])
+    ours = case.run.tape["evals"]["loss"].values[-1]
+    theirs = np.mean(case.of_export["losses"])
     print(f"{family}: validation loss ours {ours:.6f}, transformers {theirs:.6f}")
     assert case.of_export["class"] == case.of_source["class"] == f"{family.capitalize()}ForCausalLM"
     assert ours == pytest.approx(theirs, abs=1e-5)

@@ -45,7 +45,8 @@ def test_from_scratch_needs_no_weights_and_allows_other_sizes(tmp_path: Path) ->
 
 
 def test_set_completes_a_configuration_as_the_command_does(tmp_path: Path) -> None:
-    llama, gpt2 = str(tiny_llama.make(tmp_path / "llama")), str(tiny_gpt2.make(tmp_path / "gpt2"))
+    llama = str(tiny_llama.make(tmp_path / "llama"))
+    gpt2 = str(tiny_gpt2.make(tmp_path / "gpt2"))
     base = wb.preset("tiny-4")
     assert base.set({"model.kind": "gpt2", "model.pretrained": gpt2}) == load("tiny-4", sets=[f"model={gpt2}"])
     for key, value in (("model", llama), ("model", "vit"), ("data", llama), ("data.tokenizer", llama)):
@@ -122,7 +123,8 @@ def test_other_heads_are_refused_although_all_shapes_fit(tmp_path: Path) -> None
 
 
 def test_another_tokenizer_or_none_is_refused(tmp_path: Path) -> None:
-    llama, gpt2 = tiny_llama.make(tmp_path / "llama"), tiny_gpt2.make(tmp_path / "gpt2")
+    llama = tiny_llama.make(tmp_path / "llama")
+    gpt2 = tiny_gpt2.make(tmp_path / "gpt2")
     with pytest.raises(ConfigError) as caught:
         checked_params(llama, **{"data.tokenizer": str(gpt2)})
     assert caught.value.key == "data.tokenizer"
@@ -170,10 +172,8 @@ def test_smollm2_has_the_logits_of_transformers() -> None:
 
 
 def test_a_large_checkpoint_gets_the_heartbeat_limit_of_the_large_presets(tmp_path: Path) -> None:
-    small, large = (
-        tiny_llama.make(tmp_path / "small"),
-        tiny_llama.make(tmp_path / "large", hidden_size=8192, intermediate_size=2048),
-    )
+    small = tiny_llama.make(tmp_path / "small")
+    large = tiny_llama.make(tmp_path / "large", hidden_size=8192, intermediate_size=2048)
     config = load(model=str(large))
     assert config.heartbeat_limit_s == load(preset="llama-150m").heartbeat_limit_s > load().heartbeat_limit_s
     assert config.set(model=str(small)).heartbeat_limit_s == load().heartbeat_limit_s

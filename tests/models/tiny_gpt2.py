@@ -7,7 +7,10 @@ from pathlib import Path
 
 import numpy as np
 
-WIDTH, LAYERS, POSITIONS, VOCABULARY = 16, 2, 32, 256
+WIDTH = 16
+LAYERS = 2
+POSITIONS = 32
+VOCABULARY = 256
 
 
 def make(folder: Path) -> Path:

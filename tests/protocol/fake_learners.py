@@ -64,7 +64,8 @@ class Puppet:
 
     def attach(self) -> list[Record]:
         """Return the records that were not sent yet, and count them as sent."""
-        taken, self.unsent = self.unsent, []
+        taken = self.unsent
+        self.unsent = []
         return taken
 
     @property

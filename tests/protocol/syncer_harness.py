@@ -112,7 +112,8 @@ class Talk:
 
     def pass_time(self, seconds: float, alive: tuple[int, ...] = ()) -> None:
         """Let time pass: wake the machine when it wants, and let the puppets that are alive send heartbeats."""
-        end, next_beat = self.now + int(seconds * SECOND), self.now
+        end = self.now + int(seconds * SECOND)
+        next_beat = self.now
         while True:
             due = min(self.machine.wake_at, next_beat + self.state.fixed.heartbeat_ns if alive else 2**63)
             if due > end or self.state.finished:
@@ -147,7 +148,8 @@ class Talk:
         puppet.incarnation = message.incarnation
         if not puppet.has_state:
             puppet.has_state = True
-            puppet.n, puppet.seq = message.first_step - 1, message.first_seq - 1
+            puppet.n = message.first_step - 1
+            puppet.seq = message.first_seq - 1
             puppet.record(Kind.STATE_ADOPTED, reason="initial", step=puppet.n)
 
     def step(self, learner: int, after: int = 0, g: int | None = None, count: int = 1) -> None:
@@ -207,8 +209,11 @@ class Talk:
         """Another syncer process, from the journal of this one; the puppets' connections are gone."""
         restored = restart.restore(fixed_of(self.config), settings_book_of(self.config), self.records)
         after = Talk(SyncerMachine(restored.state))
-        after.config, after.now, after.records = self.config, self.now, list(self.records)
-        after.puppets, after.connections = self.puppets, self.connections
+        after.config = self.config
+        after.now = self.now
+        after.records = list(self.records)
+        after.puppets = self.puppets
+        after.connections = self.connections
         after._keep(after.machine.start(after.now, "restart", restored.uncommitted))
         return after
 

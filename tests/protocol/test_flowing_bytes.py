@@ -41,8 +41,11 @@ def test_a_learner_keeps_a_connection_on_which_bytes_arrive_and_reports_them():
 @pytest.mark.parametrize("send_ema", [-1.0, SECOND / 100], ids=["first weights", "a link that was fast"])
 def test_an_update_is_not_sent_again_while_its_learner_is_receiving(send_ema):
     talk = begun(learners=1)
-    member, puppet = talk.member(0), talk.puppets[0]
-    member.base, member.sent, member.send_ema = [-1], {0: SentUpdate(0, talk.now)}, send_ema
+    member = talk.member(0)
+    puppet = talk.puppets[0]
+    member.base = [-1]
+    member.sent = {0: SentUpdate(0, talk.now)}
+    member.send_ema = send_ema
 
     def is_sent_again():
         talk.machine.core.out = []

@@ -29,7 +29,8 @@ def test_a_join_of_another_number_of_fragments_is_refused_and_changes_nothing(
     base: int, steps: int, tokens: int
 ) -> None:
     talk = begun(period=4, fragments=3)
-    before, was = untouched(talk), len(talk.records)
+    before = untouched(talk)
+    was = len(talk.records)
     stranger = msg.Join(2, 7, 7, [1] * steps, [1] * tokens, [-1] * base, True, True, learner=1)
     done = talk.give(ev.Received(99, stranger))
     welcomed = [a.message for a in done if isinstance(a, Send) and isinstance(a.message, msg.Welcome)]

@@ -18,14 +18,18 @@ def at(g: int, lead: int | None, closed_below: int = 1, closed: tuple[int, ...] 
     """A learner that has made a step on every fragment and stands at g."""
     alone = Alone(**{"period": 2, "fragments": 2, "lead": lead, **keys})
     state = alone.state
-    state.base, state.c_steps, state.g = [0, 0], [1, 1], g
-    state.closed_below, state.closed = closed_below, list(closed)
+    state.base = [0, 0]
+    state.c_steps = [1, 1]
+    state.g = g
+    state.closed_below = closed_below
+    state.closed = list(closed)
     return alone
 
 
 def test_without_a_lead_nobody_waits() -> None:
     alone = at(1000, None)
-    alone.state.base, alone.state.c_steps = [-1, -1], [0, 0]
+    alone.state.base = [-1, -1]
+    alone.state.c_steps = [0, 0]
     assert not must_wait(alone.state)
 
 
@@ -51,7 +55,8 @@ def test_rounds_that_no_fragment_is_due_at_are_none() -> None:
     alone = at(3, 0, period=4, fragments=1)
     assert not must_wait(alone.state)
     alone.state.g = 4
-    alone.state.base, alone.state.c_steps = [0], [1]
+    alone.state.base = [0]
+    alone.state.c_steps = [1]
     assert must_wait(alone.state)
 
 

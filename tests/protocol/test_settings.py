@@ -57,7 +57,8 @@ CLASSES: dict[str, dict[str, Any]] = {
 def test_every_live_setting_is_of_a_class_and_every_other_is_fixed() -> None:
     live = {*POLICY_KEYS, *MERGE_KEYS, *LEARNER_KEYS}
     assert live == {key for settings in CLASSES.values() for key in settings}
-    book, fixed = settings_book_of(config_of()), fixed_of(config_of())
+    book = settings_book_of(config_of())
+    fixed = fixed_of(config_of())
     for key in SETTINGS:
         if key not in live:
             with pytest.raises(ConfigError, match=rf"{documented_key(key)} cannot change.*live settings: quorum"):
@@ -67,7 +68,8 @@ def test_every_live_setting_is_of_a_class_and_every_other_is_fixed() -> None:
 
 @pytest.mark.parametrize("name", CLASSES)
 def test_each_setting_lands_in_its_class(name: str) -> None:
-    book, fixed = settings_book_of(config_of()), fixed_of(config_of())
+    book = settings_book_of(config_of())
+    fixed = fixed_of(config_of())
     part: Any = {"policy": book.policy, "arithmetic": book.merge, "learner": book.learner}[name]
     for revision, (key, value) in enumerate(CLASSES[name].items(), 1):
         book.apply({key: value}, fixed)
@@ -101,7 +103,8 @@ def test_each_setting_lands_in_its_class(name: str) -> None:
 )
 def test_an_invalid_change_is_refused_whole(values: dict[str, Any]) -> None:
     config = config_of()
-    book, before = settings_book_of(config), settings_book_of(config)
+    book = settings_book_of(config)
+    before = settings_book_of(config)
     with pytest.raises(ConfigError):
         book.apply(values, fixed_of(config))
     assert book == before
@@ -109,7 +112,8 @@ def test_an_invalid_change_is_refused_whole(values: dict[str, Any]) -> None:
 
 def test_a_robust_rule_needs_a_quorum_that_it_can_hold_with() -> None:
     config = config_of(learners=4, quorum=2)
-    book, fixed = settings_book_of(config), fixed_of(config)
+    book = settings_book_of(config)
+    fixed = fixed_of(config)
     for change in ({"merge": "median"}, {"merge": "trimmed_mean", "quorum": 1}):
         with pytest.raises(ConfigError, match=r"quorum of 3.*merge=\w+ quorum=3"):
             book.apply(change, fixed)

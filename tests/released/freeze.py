@@ -156,7 +156,8 @@ fault = [
 
 def custom_parts(source=CUSTOM, cell=1):
     """Define the custom functions as a notebook cell does, so that the runs name no file of this machine."""
-    name, namespace = f"<ipython-input-{cell}>", {"__name__": "__main__"}
+    name = f"<ipython-input-{cell}>"
+    namespace = {"__name__": "__main__"}
     linecache.cache[name] = (len(source), None, source.splitlines(keepends=True), name)
     exec(compile(source, name, "exec"), namespace)
     return namespace
@@ -236,7 +237,8 @@ def train_runs(small, names):
     Path("counting.bin").write_bytes(bytes(n % 256 for n in range(4096)))
     Path("faults.toml").write_text(FAULTS, encoding="utf-8")
     corpora.write_inputs()
-    parts, small = custom_parts(), {**small, "rounds": 12, "data.files": "all"}
+    parts = custom_parts()
+    small = {**small, "rounds": 12, "data.files": "all"}
     images = {key: value for key, value in small.items() if not key.startswith(("data.", "model.context"))}
     custom = {**small, "model": parts["bigram"], "snapshot_every": 4}
     sizes = ("model.layers", "model.width", "model.heads", "model.kv_heads", "model.mlp")

@@ -73,7 +73,8 @@ def test_machines_decide_again_as_recorded(run: str, among_runs: Path) -> None:
 def test_a_journal_gives_the_tape_that_was_stored(among_runs: Path, tmp_path: Path) -> None:
     run = shutil.copytree("kills", tmp_path / "run")
     shutil.rmtree(run / "tape")
-    made, stored = wb.open_tape(run), wb.open_tape("kills")
+    made = wb.open_tape(run)
+    stored = wb.open_tape("kills")
     assert made.wb.records() == stored.wb.records() and made.wb.inputs() == stored.wb.inputs()
 
 

@@ -104,7 +104,8 @@ def live(
     time [s] the run is resumed, back at its newest checkpoint or as it was.  Who is quarantined is released so often.
     """
     program = TrainingProgram(config, open_text(config.data))
-    numbers, plan = JaxBackend(config, program, snapshots), FaultPlan(tuple(faults))
+    numbers = JaxBackend(config, program, snapshots)
+    plan = FaultPlan(tuple(faults))
     log: list[tuple[list[Input], list[Record]]] = []
 
     def journal(inputs: list[tuple[int, int, int, bytes]], records: list[Record]) -> None:

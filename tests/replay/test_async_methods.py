@@ -35,11 +35,14 @@ def async_local_sgd(x, state, arrivals, tensors):
 
 
 def heloco_block(delta, m):
-    size, m_size = np.linalg.norm(delta), np.linalg.norm(m)
+    size = np.linalg.norm(delta)
+    m_size = np.linalg.norm(m)
     if min(size, m_size) < 1e-8:
         return delta
-    u, v = delta / size, m / m_size
-    c, confidence = u @ v, size / (size + 3 * m_size)
+    u = delta / size
+    v = m / m_size
+    c = u @ v
+    confidence = size / (size + 3 * m_size)
     if c < 0:
         return delta - min(0.5 * -c * confidence, 0.5) * c * size * v
     mixed = u + min((1 - c) * confidence, 1) * (v - u)
@@ -48,8 +51,11 @@ def heloco_block(delta, m):
 
 def heloco(lookahead, state, arrivals, tensors):
     ((start, end, _),) = arrivals
-    eta, mu, rho = 0.3, 0.9, 0.5
-    x, m = state.get("x", lookahead), state.get("m", np.zeros_like(lookahead))
+    eta = 0.3
+    mu = 0.9
+    rho = 0.5
+    x = state.get("x", lookahead)
+    m = state.get("m", np.zeros_like(lookahead))
     g = rho * np.concatenate([heloco_block((start - end)[tensor], m[tensor]) for tensor in tensors])
     state["m"] = mu * m + (1 - mu) * g
     state["x"] = x - eta * (g + mu * state["m"])
@@ -58,7 +64,9 @@ def heloco(lookahead, state, arrivals, tensors):
 
 @pytest.mark.parametrize("rule", [fedasync, fedbuff, async_local_sgd, heloco])
 def test_every_version_of_a_run_follows_the_paper(rule, corpus_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    versions, orders, carry_out = [], [], SyncerArithmetic.carry_out
+    versions = []
+    orders = []
+    carry_out = SyncerArithmetic.carry_out
 
     def recording(self, order, arrived):
         versions.append(self.theta(0).astype(np.float64))
@@ -71,7 +79,9 @@ def test_every_version_of_a_run_follows_the_paper(rule, corpus_path: Path, monke
     run = live(config_of(corpus_path).set({"virtual.slow": (1.0, 1.3, 3.0)}, method=rule.__name__, rounds=20))
     offsets = run.program.fragmentation.layout(0).offsets
     tensors = [slice(low, high) for low, high in pairwise(offsets)]
-    expected, state, ages = [versions[0]], {}, set()
+    expected = [versions[0]]
+    state = {}
+    ages = set()
     for version, order in enumerate(orders[:-1]):
         arrivals = [(versions[base], end, version - base) for base, end in order]
         expected.append(rule(expected[-1], state, arrivals, tensors))

@@ -20,7 +20,9 @@ def random_row():
         return np.concatenate([[draw], *(rows[draw % len(rows)] for rows in tensors)], dtype=np.float32).tobytes()
 
     def decode(data, n, ctx):
-        v, sent, at = np.zeros(n, np.float32), data.view(np.float32), 1
+        v = np.zeros(n, np.float32)
+        sent = data.view(np.float32)
+        at = 1
         for rows in map(np.atleast_2d, ctx.unflatten(v).values()):
             rows[int(sent[0]) % len(rows)] = sent[at : at + rows.shape[1]]
             at += rows.shape[1]

@@ -19,7 +19,8 @@ from workbench.protocol.records import FIRST_LEARNER, LEARNER_PROGRAM, SYNCER, S
 from workbench.replay.exact import replay
 from workbench.replay.program import ALWAYS_READ, COLUMNS_READ
 
-ITSELF, LATER = "itself", "later"
+ITSELF = "itself"
+LATER = "later"
 SOON = 80
 """Events within which a difference must show; what comes after them is not replayed."""
 

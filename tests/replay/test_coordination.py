@@ -61,11 +61,14 @@ def test_custom_functions_in_all_three_slots(corpus_path, tmp_path):
     config = config_of(corpus_path, rounds=48, eval_every=4).set(method="factored_gossip")
     parts = {"topology": lazy_ring, "trigger": largest_change, "work": more_for_the_first}
     run = wb.train_virtual(config, tmp_path / "run", KILL, **parts)
-    tape, report = run.tape, overview(run.tape)["exchanges"]
-    merges, model_bytes = tape["merges"].dataset, 4 * sum(run_sizes(tape))
+    tape = run.tape
+    report = overview(run.tape)["exchanges"]
+    merges = tape["merges"].dataset
+    model_bytes = 4 * sum(run_sizes(tape))
     assert run.merges + report["declined_rounds"] == config.rounds > run.merges > 1
     assert report["sequences"] == [2, 4]
-    records, exchanged = tape.wb.records(), int(merges["included"].sum()) * model_bytes
+    records = tape.wb.records()
+    exchanged = int(merges["included"].sum()) * model_bytes
     assert report["bytes_sent"] == exchanged + 4 * summaries_in(records) == wb.open_runs([tape])["bytes"].item()
     assert tape.wb.efficiency()["bytes_sent"][-1] == exchanged + 4 * summaries_in(records[: int(merges["event"][-1])])
     assert report["consensus_distance"] == tape.wb.consensus()["distance"][-1] > 0

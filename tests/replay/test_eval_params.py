@@ -62,12 +62,14 @@ def assert_equal(params, expected):
 
 
 def test_the_stored_weights_are_the_average_of_a_plain_loop_and_have_the_last_loss(run, loss_of):
-    tape, session = wb.open_tape(run), wb.replay(run)
+    tape = wb.open_tape(run)
+    session = wb.replay(run)
     assert session.verify().bit_exact
     averages = TrainingProgram(config := wb.load_weights(run).config, open_text(config.data)).initial_weights(config)
     for merge, p in enumerate(tape["merges"]["fragment"].values):
         averages[p] = 0.5 * averages[p] + 0.5 * session.flat_weights(merge)[p]
-    weights, trained = wb.load_weights(run), wb.load_weights(run, averaged=False)
+    weights = wb.load_weights(run)
+    trained = wb.load_weights(run, averaged=False)
     assert_equal(weights.params, run_weights(tape.attrs, averages, ROUNDS).params)
     assert loss_of(weights.params) == last_loss(tape) != loss_of(trained.params)
     assert weights.digest == trained.digest == f"{session.final_digest:016x}"
@@ -86,7 +88,8 @@ def test_recomputed_and_exported_weights_and_a_warm_start_are_the_stored_ones(ru
 def test_a_checkpoint_a_later_evaluation_and_the_loss_gain_agree(run, loss_of, tmp_path):
     run = shutil.copytree(run, tmp_path / "run")
     weights = wb.load_weights(run, snapshot=2)
-    merges, tape = weights.merges, wb.open_tape(run)
+    merges = weights.merges
+    tape = wb.open_tape(run)
     assert_equal(wb.replay(run).weights(merges - 1), weights.params)
     curve = wb.evaluate(run, merges)
     assert curve["loss"].values[curve["merges"].values == merges].tolist() == [loss_of(weights.params)]
@@ -138,6 +141,7 @@ def test_the_offsets_of_an_inner_optimiser_are_added_or_left_out(run):
     tensor = {"shape": [1], "dtype": "float32", "kind": "vector", "fragment": 0}
     manifest = {"bias": tensor, "eval_offset:bias": tensor | {"kind": "statistic"}}
     header = {**wb.open_tape(run).attrs, "manifest": manifest}
-    theta, judged = np.float32([1.0, 0.5]), np.float32([2.0, 0.5])
+    theta = np.float32([1.0, 0.5])
+    judged = np.float32([2.0, 0.5])
     assert run_weights(header, [theta], 1, judged=[judged]).params == {"bias": 2.5}
     assert run_weights(header, [theta], 1).params == {"bias": 1.0}

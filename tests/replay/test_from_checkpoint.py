@@ -120,7 +120,8 @@ def test_no_read_outlives_the_error_of_a_damaged_part_in_format_1(tmp_path, monk
     with ocp.PyTreeCheckpointer() as checkpointer:
         checkpointer.save(tmp_path / "3" / "syncer", {f"theta.{p}": np.zeros(2, np.float32) for p in range(3)})
     (tmp_path / "3" / "manifest.json").write_text('{"snapshot": 3, "digests": {"syncer": ""}}')
-    names, ended = [], []
+    names = []
+    ended = []
 
     async def failing(handler, infos, args=None):
         names.extend(info.name for info in infos)
@@ -157,7 +158,8 @@ def test_stored_weights_read_no_journal_before_their_checkpoint(late_run, tmp_pa
         journal.seek(20_000)
         journal.write(bytes(64))
     for checkpoint in (None, 3):
-        weights, expected = stored_weights(run, checkpoint), stored_weights(late_run, checkpoint)
+        weights = stored_weights(run, checkpoint)
+        expected = stored_weights(late_run, checkpoint)
         assert (weights.digest, weights.merges) == (expected.digest, 21 if checkpoint else 32)
 
 
@@ -165,7 +167,9 @@ def test_a_range_of_events_has_the_records_and_inputs_of_the_whole_tape(late_run
     monkeypatch.setattr(ranges, "SEARCH_ROWS", 16)
     monkeypatch.setattr(ranges, "SCAN_ROWS", 16)
     tape = wb.open_tape(late_run)
-    records, inputs, places = tape.wb.records(), tape.wb.inputs(), tape["inputs"].dataset["event"].values
+    records = tape.wb.records()
+    inputs = tape.wb.inputs()
+    places = tape["inputs"].dataset["event"].values
     for first in range(0, len(records), 97):
         assert to_records.records(tape, first, first + 130) == records[first : first + 130]
         assert to_records.inputs(tape, first) == inputs[(places < first).sum() :]

@@ -43,7 +43,8 @@ def later_updates(records):
 @pytest.fixture
 def decoded(monkeypatch):
     """Fragment, version and digest of the merges that learners repeat, as real ones do; none may fail."""
-    versions, updated = [], LearnerArithmetic.updated
+    versions = []
+    updated = LearnerArithmetic.updated
 
     def noted(executor, p, base, payload, version):
         try:
@@ -107,7 +108,8 @@ def test_a_run_of_older_rules_gets_whole_fragments_and_the_same_weights(corpus_p
 
 @pytest.fixture(scope="module")
 def healthy(corpus_path, tmp_path_factory):
-    run, folder = live(config_with("sparseloco", corpus_path, rounds=6)), tmp_path_factory.mktemp("healthy") / "run"
+    run = live(config_with("sparseloco", corpus_path, rounds=6))
+    folder = tmp_path_factory.mktemp("healthy") / "run"
     return run, tape_of(run, folder), folder
 
 
@@ -131,7 +133,8 @@ def test_inspect_shows_the_bytes_up_and_down(healthy, capsys):
 )
 def test_a_what_if_has_the_weights_and_the_bytes_of_such_a_run(change, keeps_schedule, healthy, tmp_path):
     parent, tape, _ = healthy
-    answer, trained = wb.what_if(tape, out=tmp_path / "child", **change), live(parent.config.set(change))
+    answer = wb.what_if(tape, out=tmp_path / "child", **change)
+    trained = live(parent.config.set(change))
     assert (answer.kind == "arithmetic") == keeps_schedule
     assert answer.tape.wb.payload_bytes() == traffic_of(trained.records, parent.program.fragmentation.sizes)
     assert wb.replay(answer.tape).verify().final_digest == trained.digest

@@ -50,13 +50,16 @@ def test_without_faults_it_equals_data_parallel_with_adamw(elastic):
 def test_the_syncers_step_is_that_of_optax(elastic):
     config = elastic.set({"inner.schedule": "constant", "inner.clip": 0.5})
     fragmentation = TrainingProgram(config, open_text(config.data)).fragmentation
-    layout, rng = fragmentation.layout(0), np.random.default_rng(0)
+    layout = fragmentation.layout(0)
+    rng = np.random.default_rng(0)
     theta = rng.normal(size=layout.size).astype(np.float32)
     params = unflatten(theta, layout)
     matrices = {name: value.ndim >= 2 for name, value in params.items()}
     adamw = optax.adamw(0.5 * config.inner.rate, b2=0.95, weight_decay=0.1, mask=matrices)
     reference = optax.chain(optax.clip_by_global_norm(0.5), adamw)
-    step, state, opt_state = SyncerOptimizer(config, fragmentation), None, reference.init(params)
+    step = SyncerOptimizer(config, fragmentation)
+    state = None
+    opt_state = reference.init(params)
     for g, scale in enumerate((1.0, 1e-4, 0.1)):
         gradient = rng.normal(scale=scale, size=layout.size).astype(np.float32)
         theta, state = step(theta, gradient, state, g, 0.5)
@@ -66,7 +69,8 @@ def test_the_syncers_step_is_that_of_optax(elastic):
 
 
 def test_gradients_of_several_steps_are_averaged_by_tokens_also_across_a_checkpoint():
-    pending, restored = PendingGradient(["w"]), PendingGradient(["w"])
+    pending = PendingGradient(["w"])
+    restored = PendingGradient(["w"])
     pending.add({"w": np.float32([4, 0])}, 30)
     restored.restore(pending.leaves())
     restored.add({"w": np.float32([0, 8])}, 10)

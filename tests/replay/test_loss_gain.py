@@ -37,7 +37,8 @@ RUNS = {
 @pytest.fixture(scope="module")
 def runs(corpus_path, tmp_path_factory):
     """Each run with its folder, and the contributions that its syncer got while it trained."""
-    trained, merge = {}, SyncerArithmetic.merge
+    trained = {}
+    merge = SyncerArithmetic.merge
     for name, (settings, faults) in RUNS.items():
         received = []
 
@@ -106,7 +107,8 @@ def gains_in_numpy(run, received):
     gains = {}
     for merge, (p, rows) in enumerate(received):
         theta, velocity = merged(p, rows)
-        before, after = loss(p, versions[p][-1]), loss(p, theta)
+        before = loss(p, versions[p][-1])
+        after = loss(p, theta)
         for row in rows:
             without = loss(p, merged(p, [other for other in rows if other is not row])[0])
             gains[merge, row.learner] = without - after, before - after
@@ -118,10 +120,12 @@ def gains_in_numpy(run, received):
 @pytest.mark.parametrize("name", RUNS)
 def test_gains_equal_a_numpy_recomputation(runs, name):
     run, folder, received = runs[name]
-    worth, expected = worth_of(folder), gains_in_numpy(run, received)
+    worth = worth_of(folder)
+    expected = gains_in_numpy(run, received)
     cells = list(zip(worth["merge"].values.tolist(), worth["learner"].values.tolist(), strict=True))
     assert sorted(cells) == sorted(expected)
-    actual, wanted = np.stack([worth.loss_gain, worth.merge_gain], 1), np.array([expected[cell] for cell in cells])
+    actual = np.stack([worth.loss_gain, worth.merge_gain], 1)
+    wanted = np.array([expected[cell] for cell in cells])
     print(f"{name}: largest error {np.abs(actual - wanted).max():.1e}, median gain {np.median(abs(wanted[:, 0])):.1e}")
     np.testing.assert_allclose(actual, wanted, rtol=0, atol=1e-5)
     assert np.median(np.abs(worth.loss_gain)) > 1e-4
@@ -160,7 +164,8 @@ def test_a_run_that_went_back_to_a_checkpoint_agrees_with_its_evaluations(corpus
 
 def test_a_sample_is_part_of_the_whole_and_is_kept(runs, folder, monkeypatch):
     calls = []
-    few, more = worth_of(folder, sample=3), worth_of(folder, sample=6, progress=lambda *call: calls.append(call[:2]))
+    few = worth_of(folder, sample=3)
+    more = worth_of(folder, sample=6, progress=lambda *call: calls.append(call[:2]))
     assert [len(set(part["merge"].values)) for part in (few, more)] == [3, 6]
     xr.testing.assert_identical(few, more.sel(contribution=few.contribution.values))
     xr.testing.assert_identical(more, worth_of(runs["mean"][1]).sel(contribution=more.contribution.values))
@@ -203,7 +208,8 @@ def test_a_read_only_folder_keeps_results_in_the_cache(folder, tmp_path, monkeyp
 
 
 def test_results_of_other_merges_are_not_used_and_a_bad_file_is_named(folder):
-    first, path = worth_of(folder, sample=1), folder / "loss_gains.json"
+    first = worth_of(folder, sample=1)
+    path = folder / "loss_gains.json"
     stored = json.loads(path.read_text())
     foreign = [{**stored["merges"][0], "after": 0.0}]
     for other in ({"run_id": "other", "merges": foreign}, {"merges": [{**foreign[0], "history": "0"}]}):
@@ -216,7 +222,8 @@ def test_results_of_other_merges_are_not_used_and_a_bad_file_is_named(folder):
 
 
 def test_a_stored_merge_that_lacks_a_learner_is_computed_again(folder):
-    tape, path = wb.open_tape(folder), folder / "loss_gains.json"
+    tape = wb.open_tape(folder)
+    path = folder / "loss_gains.json"
     expected = tape.wb.usefulness(loss=True, sample=1)["loss_gain"]
     stored = json.loads(path.read_text())
     for losses in stored["merges"]:
@@ -238,10 +245,12 @@ def test_a_replay_that_differs_gives_and_keeps_nothing(folder, monkeypatch):
 
 
 def test_another_environment_gives_marked_approximations(runs, folder, monkeypatch):
-    exact_gains, exact = worth_of(runs["mean"][1], sample=2), wb.replay(folder)
+    exact_gains = worth_of(runs["mean"][1], sample=2)
+    exact = wb.replay(folder)
     exact_weights = np.concatenate(exact.flat_weights(5))
     assert not exact.approximation and "approximation" not in exact_gains.attrs
-    merge, here = SyncerArithmetic.merge, environment.fingerprint()
+    merge = SyncerArithmetic.merge
+    here = environment.fingerprint()
 
     def rounded_otherwise(self, p, version, rows, settings, payloads=None):
         return merge(self, p, version, rows, settings._replace(scale=0.999))
@@ -250,7 +259,8 @@ def test_another_environment_gives_marked_approximations(runs, folder, monkeypat
     with pytest.raises(ReplayDiffers):
         wb.replay(folder).weights(5)
     monkeypatch.setattr(environment, "fingerprint", lambda: {**here, "device_kind": "H100"})
-    session, gains = wb.replay(folder), worth_of(folder, sample=2)
+    session = wb.replay(folder)
+    gains = worth_of(folder, sample=2)
     assert 0 < np.abs(np.concatenate(session.flat_weights(5)) - exact_weights).max() < 1e-3
     np.testing.assert_allclose(gains.loss_gain, exact_gains.loss_gain, atol=1e-4)
     results = [gains, wb.evaluate(folder, 6), wb.geometry(folder)]
@@ -261,7 +271,8 @@ def test_another_environment_gives_marked_approximations(runs, folder, monkeypat
 
 @pytest.mark.parametrize("name", ["rows_digest", "remainder_digest", "tensors"])
 def test_a_digest_differs_without_a_distance(runs, name):
-    findings, step = DifferenceLog(), ProgramStep(0, runs["mean"][0].records[0])
+    findings = DifferenceLog()
+    step = ProgramStep(0, runs["mean"][0].records[0])
     for other in (5, 2**63 + 1):  # the second is the same float
         findings.measures(step, "merge", "", {name: 2**63}, {name: other})
     assert (findings.count, findings.largest) == (2, 0.0)

@@ -98,7 +98,8 @@ def killed_in_mid_input(run: Live) -> tuple[list[Record], list[Input], int]:
     fixed = fixed_settings_of(run.config)
     restored = restart.restore(fixed, settings_book_of(run.config), records)
     machine = SyncerMachine(restored.state)
-    now, first = records[-1].time_ns + SECOND, len(records)
+    now = records[-1].time_ns + SECOND
+    first = len(records)
     done = machine.start(now, "restart", restored.uncommitted)
     for _ in range(3):
         now += SECOND

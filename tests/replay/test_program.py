@@ -109,7 +109,8 @@ def _captures_late(run: Live) -> tuple[list[Record], int]:
 
     So does a process that encodes beside its training thread.
     """
-    records, moved = run.records, 0
+    records = run.records
+    moved = 0
     for merge in [r for r in run.records if r.kind == Kind.MERGED]:
         for learner, n in zip(merge.detail["learners"], merge.detail["steps_captured"], strict=True):
             at = next(

@@ -20,7 +20,8 @@ from workbench.views.timeline.tracks import _validation_loss
 def run(corpus_path, tmp_path_factory):
     """One change before the checkpoint, and one after it, which the resume undoes."""
     changes = [(0.7, {"merge": "mean"}), (1.8, {"outer_rate": 0.1})]
-    config, folder = config_of(corpus_path, eval_every=4), tmp_path_factory.mktemp("checkpoints")
+    config = config_of(corpus_path, eval_every=4)
+    folder = tmp_path_factory.mktemp("checkpoints")
     return live(config, changes=changes, snapshots=folder, wanted=[1.0], losses=[(2.4, 0.2, True)])
 
 
@@ -31,7 +32,8 @@ def tape(run, tmp_path_factory):
 
 def test_a_change_that_was_undone_is_not_in_force(run, tape):
     rate = [record for record in run.records if record.kind == Kind.MERGED][-1].detail["outer_rate"]
-    last, settings = facts(tape)["config_last"], settings_of(tape)
+    last = facts(tape)["config_last"]
+    settings = settings_of(tape)
     assert last["outer_rate"] == settings["outer_rate"] == rate == run.config.outer_rate
     assert last["merge"] == "mean" and settings["merge"].startswith("rda, mean")
     assert [row.get("rolled_back", False) for row in settings_changed(tables_of(tape))] == [False, True]
@@ -40,7 +42,8 @@ def test_a_change_that_was_undone_is_not_in_force(run, tape):
 
 
 def test_the_curve_has_only_kept_weights_each_at_the_time_of_its_merge(run, tape):
-    curve, evals = tape.wb.validation_curve(), tape["evals"]
+    curve = tape.wb.validation_curve()
+    evals = tape["evals"]
     assert (np.diff(evals["merges"]) < 0).any() and (np.diff(curve["merges"]) >= 0).all()
     (rollback,) = tables_of(tape).rollbacks
     is_kept = (evals["merges"].values <= rollback.merges) | (evals["event"].values > rollback.event)

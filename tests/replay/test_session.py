@@ -221,7 +221,8 @@ def test_two_workers_give_the_same_weights_on_the_way_and_in_the_end(two: Replay
 def test_two_workers_find_what_one_finds(tape: xr.DataTree) -> None:
     event = int(tape.wb.events(Kind.UPDATE_FOLDED)["event"].values[-3])
     other = changed(tape, event, "version", lambda value: value + 50)
-    serial, both = replay(other).report, replay(other, workers=2).report
+    serial = replay(other).report
+    both = replay(other, workers=2).report
     assert serial.difference is not None
     assert both.difference == serial.difference
     assert (both.bit_exact, both.match, both.largest) == (serial.bit_exact, serial.match, serial.largest)
@@ -234,7 +235,8 @@ def test_states_that_learners_take_from_each_other_go_between_processes(tape: xr
     other = changed(tape, event, "digest", lambda value: value ^ 1)
     session = replay(other, workers=3)
     assert isinstance(session._main.execution, ParallelReplay)
-    serial, many = replay(other).report, session.report
+    serial = replay(other).report
+    many = session.report
     assert serial.difference is not None and serial.difference.event == event
     assert many.difference == serial.difference and many.final_digest == serial.final_digest == run.digest
 

@@ -75,7 +75,8 @@ def test_a_run_with_every_kind_of_fault_replays(streaming):
 
 
 def test_a_replay_and_a_what_if_begin_at_such_a_checkpoint(streaming, tmp_path):
-    path, checkpoints = tmp_path / "run", tmp_path / "files" / "snapshots"
+    path = tmp_path / "run"
+    checkpoints = tmp_path / "files" / "snapshots"
     tape_of(live(streaming.set(UNEVEN).set(checkpointed.CHECKPOINTS), snapshots=checkpoints), path)
     assert has_older_copy(checkpoints, 3)
     checkpoints.rename(path / "snapshots")

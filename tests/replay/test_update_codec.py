@@ -36,7 +36,9 @@ def of_kind(records, kind):
 @pytest.fixture
 def folded(monkeypatch):
     """Fragment, version and digest of what learners fold; every difference must really be decoded, and succeed."""
-    folds, fold, decode_update = [], LearnerArithmetic.fold, JaxBackend.decode_update
+    folds = []
+    fold = LearnerArithmetic.fold
+    decode_update = JaxBackend.decode_update
 
     def noted_fold(executor, p, theta, version, *arguments):
         fold(executor, p, theta, version, *arguments)

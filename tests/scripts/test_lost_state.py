@@ -113,7 +113,8 @@ OBSERVED = """
         params["a"] += 1
         learner.step(np.random.rand(), 1, learning_rate=schedule.advance(step))
 """
-DECAY, WARM_UP = "0.5 ** (self.updates // 4)", "self.updates / 40"
+DECAY = "0.5 ** (self.updates // 4)"
+WARM_UP = "self.updates / 40"
 ONE_LEARNER = {**LOCAL_SGD, "learners": 1, "checkpoint_every": 2}
 ITS_KILL = [{"kind": "kill", "learner": 0, "at_merge": 5, "down_s": 0.1}]
 

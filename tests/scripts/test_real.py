@@ -50,7 +50,8 @@ def test_a_stall_and_a_kill_reach_all_processes_of_the_script_and_the_run_replay
         run.wait(rounds=1, timeout_s=GUARD_S)
         journal = Journal(run.path)
         until(lambda: journal.is_merged(0, 0) and journal.is_merged(1, 0), "both are merged")
-        survivors, victims = processes_of(run, 0), processes_of(run, 1)
+        survivors = processes_of(run, 0)
+        victims = processes_of(run, 1)
         run.stall(1, for_s=3600)
         until(lambda: all(process.status() == psutil.STATUS_STOPPED for process in victims), "all are suspended")
         run.kill(1, down_s=0.1)
@@ -91,7 +92,8 @@ def test_a_script_that_ends_by_itself_is_removed_and_the_last_one_ends_the_run(t
 
 
 def test_a_standby_and_a_resume_refuse_a_command_that_is_not_trusted(tmp_path, monkeypatch):
-    mirror, elsewhere = str(tmp_path / "mirror"), tmp_path / "elsewhere"
+    mirror = str(tmp_path / "mirror")
+    elsewhere = tmp_path / "elsewhere"
 
     def assert_refused(start, *arguments, **options):
         with pytest.raises(wb.ConfigError) as refusal:
@@ -141,19 +143,22 @@ def test_a_script_that_cannot_train_ends_the_run_with_its_cause(tmp_path, words,
 
 
 def test_a_mirrored_run_resumes_elsewhere_with_the_opt_state_of_its_checkpoint(tmp_path):
-    settings, mirror = DILOCO | {"rounds": 40}, str(tmp_path / "mirror")
+    settings = DILOCO | {"rounds": 40}
+    mirror = str(tmp_path / "mirror")
     with wb.launch(out=tmp_path / "first", script=command("--unseeded"), mirror=mirror, **settings) as run:
         run.wait(rounds=3, timeout_s=GUARD_S)
     with wb.resume(mirror, out=tmp_path / "second") as resumed:
         resumed.wait(timeout_s=GUARD_S)
-    last, following = steps_of(run.path, "L0")[-1], steps_of(resumed.path, "L0")[0]
+    last = steps_of(run.path, "L0")[-1]
+    following = steps_of(resumed.path, "L0")[0]
     assert (following["n"], following["before"]) == (last["n"] + 1, last["after"])
     assert_ended_once_on_final_weights(resumed.path)
     assert wb.replay(resumed.path).bit_exact
 
 
 def test_standalone_learners_train_on_the_syncers_weights_and_other_tensors_are_refused(tmp_path):
-    out, settings = tmp_path / "run", [f"--set={key}={value}" for key, value in SMALL.items()]
+    out = tmp_path / "run"
+    settings = [f"--set={key}={value}" for key, value in SMALL.items()]
     settings += ["--keys", str(tmp_path / "keys")]
     script = ["--", *command("--unseeded", "--carry")]
     started = [Command(tmp_path, "syncer", "syncer", "--listen=tcp://127.0.0.1:0", f"--out={out}", *settings, *script)]

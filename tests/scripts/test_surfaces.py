@@ -187,7 +187,8 @@ def test_a_cached_run_of_a_sweep_depends_on_the_scripts_files(trained, tmp_path)
 
 
 def test_a_sweep_that_only_a_budget_ends_counts_its_merges_without_a_total(monkeypatch):
-    module, reports = sys.modules[SweepProgress.__module__], []
+    module = sys.modules[SweepProgress.__module__]
+    reports = []
     monkeypatch.setattr(module, "merges_of", {"finished": 5, "running": 2}.get)
     monkeypatch.setattr(module, "result_of", {"finished": {}}.get)
     monkeypatch.setattr(SweepProgress, "EVERY_S", 0.0)

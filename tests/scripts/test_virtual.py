@@ -49,7 +49,8 @@ def test_the_code_after_the_loop_runs_once_on_the_final_weights(killed):
 
 
 def test_a_joiner_has_a_peers_opt_state_and_the_global_step(killed):
-    peer, steps = steps_of(killed.path, "L0"), steps_of(killed.path, "L1")
+    peer = steps_of(killed.path, "L0")
+    steps = steps_of(killed.path, "L1")
     rejoined = next(step for step in steps if step["pid"] != steps[0]["pid"])
     assert rejoined["before"] in {step["after"] for step in peer}
     assert rejoined["step"] > rejoined["n"]
@@ -119,8 +120,10 @@ def test_diloco_equals_a_plain_implementation(tmp_path):
     def as_matrix(params):
         return np.vstack([params["first"], params["second"], params["bias"]]).astype(np.float64)
 
-    theta, truth = as_matrix(stored_params(run.path)), np.linspace(-1, 1, 24).reshape(8, 3)
-    velocity, momenta = np.zeros_like(theta), np.zeros((2, *theta.shape))
+    theta = as_matrix(stored_params(run.path))
+    truth = np.linspace(-1, 1, 24).reshape(8, 3)
+    velocity = np.zeros_like(theta)
+    momenta = np.zeros((2, *theta.shape))
     for first in range(0, 30, 5):
         local = np.stack([theta, theta])
         for learner, step in np.ndindex(2, 5):
@@ -146,7 +149,9 @@ def test_a_replay_names_the_first_step_that_differs_and_a_changed_file(tmp_path)
 
 
 def test_a_run_with_a_budget_shows_no_total_and_replays_after_its_script_has_moved(tmp_path, monkeypatch, capsys):
-    before, after, run = tmp_path / "before", tmp_path / "after", tmp_path / "run"
+    before = tmp_path / "before"
+    after = tmp_path / "after"
+    run = tmp_path / "run"
     before.mkdir()
     script = command("--blind", script=shutil.copy(SCRIPT, before / "train.py"))
     settings = [f"--set={key}={value}" for key, value in {"learners": 1, "fragments": 3, "script.cwd": before}.items()]

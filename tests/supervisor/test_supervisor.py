@@ -69,7 +69,8 @@ def test_an_added_learner_goes_on_counting_its_starts_after_a_resume() -> None:
 def test_the_record_of_an_end_has_no_line_of_an_earlier_process() -> None:
     machine = Supervisor(1, 0)
     learner = machine.learners[0]
-    learner.line, learner.line_of = "no room", 1
+    learner.line = "no room"
+    learner.line_of = 1
     for number, detail in ((1, {"line": "no room"}), (2, {})):
         record = machine.handle(0, ev.ProcessEnded(learner, number, "exit 1"))[0]
         assert (record.columns["value"], record.columns["detail"]) == (number, detail)
@@ -97,7 +98,9 @@ class Office:
     """Processes that start at once and end when they are told to, except those in ``hangs``."""
 
     def __init__(self, hangs: tuple[str, ...] = ()) -> None:
-        self.machine, self.hangs, self.now = Supervisor(2, 0), hangs, 0
+        self.machine = Supervisor(2, 0)
+        self.hangs = hangs
+        self.now = 0
         self.heap: list[tuple[int, int, Any]] = []
         self.order = count()
         machine = self.machine

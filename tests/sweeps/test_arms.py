@@ -155,7 +155,8 @@ def test_local_search_stays_for_a_small_gain_leaves_divergence_and_reports_an_en
 def test_parity_needs_the_whole_interval_within_the_margin(differences, parity):
     losses = xr.Variable(("arm", "seed"), [2 + np.array(differences), [2.0] * 3], {"better": "lower"})
     runs = xr.Dataset({"val_loss": losses}, {"arm": ["a", "b"]})
-    plain, judged = wb.verdict(runs, between=("a", "b")), wb.verdict(runs.assign_attrs(margin=0.01), between=("a", "b"))
+    plain = wb.verdict(runs, between=("a", "b"))
+    judged = wb.verdict(runs.assign_attrs(margin=0.01), between=("a", "b"))
     assert (plain.parity, judged.parity, wb.verdict(runs, between=("a", "b"), margin=0.01).parity) == (
         None,
         parity,

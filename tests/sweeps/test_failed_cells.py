@@ -67,7 +67,8 @@ def test_a_run_that_cannot_start_refuses_the_sweep_before_any_trains(small: dict
 
 @pytest.mark.usefixtures("one_worker")
 def test_a_changed_module_or_file_of_a_custom_part_is_trained_again(small: dict[str, Any], capsys: Any) -> None:
-    plan, out = planned({"merge": ["rules.py:scaled"]}, **small), Path("runs")
+    plan = planned({"merge": ["rules.py:scaled"]}, **small)
+    out = Path("runs")
     before = plan.run(out)["val_loss"].item()
     Path("sweep_scaling.py").write_text(SCALING.replace("return", "return 0.5 *"), encoding="utf-8")
     assert plan.so_far(out).attrs["outdated_by"] == [str(Path("sweep_scaling.py").resolve())]

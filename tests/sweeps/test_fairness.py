@@ -261,7 +261,8 @@ def test_a_shared_option_reaches_each_swept_part_that_has_it() -> None:
 
 
 def test_the_content_of_a_named_file_is_part_of_the_cache_key(tmp_path: Path) -> None:
-    trace, orders = tmp_path / "trace.txt", []
+    trace = tmp_path / "trace.txt"
+    orders = []
     for text in ("0.1", "0.25", "0.1"):
         trace.write_text(text, encoding="utf-8")
         cells = planned({"merge": ["rda"]}, seeds=1, virtual={"step_model": "trace", "trace": str(trace)}).cells

@@ -137,7 +137,8 @@ def test_no_tokens_are_counted_where_the_curves_cross_again():
     def side(*loss):
         return Contender("", "", {0: loss[-1]}, {0: [TokenCurve(np.array(loss), 1000 + 100.0 * np.arange(len(loss)))]})
 
-    early, late = side(3.0, 2.49, 2.5, 2.5), side(3.0, 2.6, 2.48, 2.4)
+    early = side(3.0, 2.49, 2.5, 2.5)
+    late = side(3.0, 2.6, 2.48, 2.4)
     assert gap_between(late, early, paired=True).saving is gap_between(early, late, paired=True).saving is None
     only_longer = side(3.0, 2.8, 2.7, 2.6, 2.5, 2.4)
     saved = cubic_reach([0, 100, 200, 300], [3.0, 2.49, 2.5, 2.5], 2.5) - 400

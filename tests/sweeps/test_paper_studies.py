@@ -18,7 +18,8 @@ SCRIPT = ["python", "train.py"]
 
 @pytest.mark.parametrize("study", STUDIES)
 def test_a_study_takes_a_preset_and_its_stored_file_plans_the_same(study, tmp_path):
-    plan, preset = planned(study, preset="lab-4", seeds=2), wb.preset("lab-4")
+    plan = planned(study, preset="lab-4", seeds=2)
+    preset = wb.preset("lab-4")
     assert {(cell.config.model, cell.config.data.source, cell.config.inner.rate) for cell in plan.cells} == {
         (preset.model, preset.data.source, preset.inner.rate)
     }

@@ -103,7 +103,9 @@ def routes(key: str, value: Any, beside: dict[str, Any], file: Path) -> Iterator
 
 @pytest.mark.parametrize(("key", "beside"), CASES, ids=str)
 def test_a_value_is_the_same_by_every_route(key: str, beside: dict[str, Any], tmp_path: Path) -> None:
-    rng, base, file = random.Random(key), load(**beside), tmp_path.resolve() / "text.txt"
+    rng = random.Random(key)
+    base = load(**beside)
+    file = tmp_path.resolve() / "text.txt"
     file.write_text("one two three", encoding="utf-8")
     present = value = value_in(base, key)
     for _ in range(100):
@@ -116,6 +118,7 @@ def test_a_value_is_the_same_by_every_route(key: str, beside: dict[str, Any], tm
     configs = dict(routes(key, value, beside, tmp_path / "settings.toml"))
     assert value_in(configs["python"], key) == value
     if key == "until.epochs":  # a run gets them as tokens
-        key, value = "until.tokens", resolve_epochs(configs["python"]).until.tokens
+        key = "until.tokens"
+        value = resolve_epochs(configs["python"]).until.tokens
     for route, config in configs.items():
         assert value_in(from_toml(to_toml(resolve_epochs(config))), key) == value, route

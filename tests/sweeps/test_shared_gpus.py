@@ -76,7 +76,8 @@ def sweep(cells, monkeypatch, tmp_path):
 )
 def test_runs_train_at_the_same_time_with_equal_parts_of_a_gpu(host, sweep, fit, cores, runs_per_gpu, fraction):  # noqa: F811
     host("cuda", 2)
-    together, seen = threading.Barrier(2 * runs_per_gpu, timeout=GUARD_S), []
+    together = threading.Barrier(2 * runs_per_gpu, timeout=GUARD_S)
+    seen = []
 
     def train_with(variables, _):
         together.wait()

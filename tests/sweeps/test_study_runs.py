@@ -38,7 +38,8 @@ def test_failures_by_name_give_a_study_beside_the_papers_figures(capsys):
     command = ["sweep", "paper/failures", "--data", "text.txt", "--seeds", "2", "--no-tune", "--set", " ".join(sets)]
     assert main([*command, "--json"]) == 0
     answer = json.loads(capsys.readouterr().out)
-    runs, figures = answer["runs"], ["goodput 88 %", "goodput 58 %"]
+    runs = answer["runs"]
+    figures = ["goodput 88 %", "goodput 58 %"]
     assert [run["time"] for run in runs] == pytest.approx([36 * 9] * 4, abs=9)
     assert runs[0]["tokens"] + runs[1]["tokens"] > runs[2]["tokens"] + runs[3]["tokens"]
     assert "parity" in answer["verdicts"][0] and wb.replay(runs[0]["run"]).bit_exact

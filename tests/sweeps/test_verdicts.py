@@ -14,7 +14,8 @@ from workbench.config import ConfigError
 from workbench.sweeps.sweep import labelled, planned
 from workbench.sweeps.verdicts import verdict, verdicts
 
-EASY, HARD = np.random.default_rng(0).normal(0, 0.001, 5), np.array([0.5, -0.3, 0.1, -0.4, 0.2])
+EASY = np.random.default_rng(0).normal(0, 0.001, 5)
+HARD = np.array([0.5, -0.3, 0.1, -0.4, 0.2])
 
 
 def sweep(first: Any, second: Any, **attrs: str) -> xr.Dataset:
@@ -141,7 +142,9 @@ def test_without_a_pair_the_best_meets_the_runner_up_with_a_widened_interval() -
 
 @pytest.mark.parametrize(("values", "least"), [(2, 0.03), pytest.param(5, 0.015, marks=pytest.mark.slow)])
 def test_without_a_true_difference_one_sweep_in_twenty_has_a_winner(values: int, least: float) -> None:
-    rng, sweeps, winners = np.random.default_rng(0), 600, 0
+    rng = np.random.default_rng(0)
+    sweeps = 600
+    winners = 0
     for _ in range(sweeps):
         losses = 2 + rng.normal(0, 0.1, 5) + rng.normal(0, 0.01, (values, 5))
         results = xr.Dataset({"val_loss": (("period", "seed"), losses)}, {"period": range(values)})

@@ -38,7 +38,8 @@ class Heard:
         """A machine makes a record."""
         made = (process, state.seq, now)
         known = self.of_machine.get(id(state), 0)
-        self.serial[made], self.known[made] = len(self.serial), known
+        self.serial[made] = len(self.serial)
+        self.known[made] = known
         self.of_machine[id(state)] = known | 1 << self.serial[made]
 
     def clock(self, state: Any) -> None:
@@ -66,7 +67,8 @@ def listening() -> Iterator[Heard]:
 
 
 def _listen(patch: pytest.MonkeyPatch, heard: Heard, kind: Any) -> None:
-    hear, record = kind.merge_clock, kind.record
+    hear = kind.merge_clock
+    record = kind.record
 
     def hears(core: Any, clock: tuple[int, ...]) -> None:
         heard.hear(core.state, clock)

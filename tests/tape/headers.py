@@ -18,7 +18,8 @@ def rewrite_header(run: Path, **facts: Any) -> None:
     Its checkpoints lose their place in the journal, and are like those of earlier releases.
     """
     folder = RunFolder(run)
-    raw, encode = folder.journal.read_bytes(), msgspec.msgpack.encode
+    raw = folder.journal.read_bytes()
+    encode = msgspec.msgpack.encode
     header = read_header(folder.journal)
     old = frame(HEADER, encode(header))
     assert raw.startswith(old)

@@ -181,7 +181,8 @@ class Fleet:
     def fold(self, m: int, p: int) -> None:
         rule = self.random.choice(("overwrite", "blend", "delay_corrected"))
         alpha = self.random.choice((0.0, 0.5)) if rule == "blend" else 0.0
-        held, reference = self.reference.held(m, p), self.reference
+        held = self.reference.held(m, p)
+        reference = self.reference
         merged = [n for n in held if reference.fate[m][p][n] == "merged"]
         last = merged[-1] if rule == "delay_corrected" and merged else -1
         tokens = sum(reference.tokens[m][n] for n in held)
@@ -198,14 +199,16 @@ class Fleet:
             reason=rule,
             detail={"reference": last},
         )
-        healing, self.base[m][p] = self.base[m][p] < 0, self.version[p]
+        healing = self.base[m][p] < 0
+        self.base[m][p] = self.version[p]
         end = self.n[m]
         if healing:
             fate: Callable[[bool], str] = lambda taken: "lost:healing"  # noqa: E731
         elif rule == "delay_corrected":
             if last < 0:
                 return
-            end, fate = last, lambda taken: "overwritten"
+            end = last
+            fate = lambda taken: "overwritten"
         elif alpha > 0:
             fate = lambda taken: f"blended:{alpha}"  # noqa: E731
         else:
@@ -267,7 +270,8 @@ class Fleet:
             self.alive[m] = False
             return
         self.number[m] += 1
-        self.alive[m], self.base[m] = True, [-1] * self.reference.fragments
+        self.alive[m] = True
+        self.base[m] = [-1] * self.reference.fragments
         self.emit(
             Kind.LEARNER_JOINED,
             SYNCER,

@@ -23,7 +23,8 @@ def spread_over(count: int, most: int) -> list[int]:
 def results(path: Path, samples: int) -> dict[str, Any]:
     """Return the results by name, for so many merges, and for a third as many events and windows."""
     recording = Recording(path)
-    tape, merges = recording.tape, recording.tape["merges"].sizes["merge"]
+    tape = recording.tape
+    merges = recording.tape["merges"].sizes["merge"]
     values: dict[str, Any] = {}
     for merge in spread_over(merges, samples):
         values[f"facts {merge}"] = merge_facts(tape, merge), merge_window(tape, merge // 2, merge)
@@ -45,7 +46,8 @@ def results(path: Path, samples: int) -> dict[str, Any]:
 
 
 def _at_cursor(recording: Recording, event: int) -> dict[str, Any]:
-    tape, time_s = recording.tape, float(recording.time_s[event])
+    tape = recording.tape
+    time_s = float(recording.time_s[event])
     details = recording.event_details(event, show=SHOWN[event % len(SHOWN)], learner=event % 3 - 1, depth=2)
     return {
         "moment": details.moment.to_dict(),

@@ -98,9 +98,13 @@ def test_arrays_larger_than_what_is_stored_are_refused_before_loading(tape: Path
     one_line(tape, "has .* rows, but the tape says")
     items = []
     for variable in EVENTS.variables:
-        shape, chunks, names = [10**13], [EVENTS.chunk], ["event"]
+        shape = [10**13]
+        chunks = [EVENTS.chunk]
+        names = ["event"]
         if variable.axis:
-            shape, chunks, names = [*shape, 5], [*chunks, 8], [*names, variable.axis]
+            shape = [*shape, 5]
+            chunks = [*chunks, 8]
+            names = [*names, variable.axis]
         items.append((f"events/{variable.name}/zarr.json", array_metadata(variable, shape, chunks, names, [])))
     store.commit(store.open_repository(tape), items, (), "bomb")
     one_line(tape, "the store lacks the chunks")

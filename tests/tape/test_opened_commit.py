@@ -45,7 +45,8 @@ def test_a_tape_of_a_running_run_keeps_its_values_after_a_compaction(tmp_path, m
     expected = taped(tmp_path / "run", first)
     assert OPEN in expected["contributions"]["fate"].values
     read_lazily(monkeypatch)
-    asked, untouched = open_tape(tmp_path / "run"), open_tape(tmp_path / "run")
+    asked = open_tape(tmp_path / "run")
+    untouched = open_tape(tmp_path / "run")
     assert asked.wb.why(3).to_dict() == expected.wb.why(3).to_dict()
 
     finish(tmp_path / "run", rest)

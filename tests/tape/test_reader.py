@@ -39,7 +39,8 @@ def test_plain_xarray_opens_a_tape_without_a_warning(closed: Path) -> None:
     assert set(plain.groups) == set(ours.groups) == {"/", *(f"/{g.where}" for g in GROUPS.values())}
     for group in GROUPS.values():
         for variable in group.variables:
-            left, right = plain[group.where].dataset[variable.name], ours[group.where].dataset[variable.name]
+            left = plain[group.where].dataset[variable.name]
+            right = ours[group.where].dataset[variable.name]
             np.testing.assert_array_equal(left.values.astype(right.dtype), right.values)
 
 
@@ -120,7 +121,8 @@ def test_a_folder_that_cannot_be_written_is_read_in_memory(tmp_path: Path, monke
 
 
 def test_a_folder_without_room_is_read_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    commit, begin = store.commit, store.create
+    commit = store.commit
+    begin = store.create
 
     def no_room(repository: Any, *rest: Any) -> None:
         if str(tmp_path) in str(repository.storage) or repository in on_disk:
@@ -172,7 +174,9 @@ def test_no_room_for_a_lock_is_read_in_memory(tmp_path: Path, monkeypatch: pytes
 def test_readers_beside_a_writer_see_whole_commits_only(tmp_path: Path) -> None:
     steps = [Record(Kind.STEP_ENDED, 3, 0, seq, seq, step=seq, clock=(0, 0, 0, seq)) for seq in range(1, 2001)]
     failures: list[BaseException] = []
-    started, has_read, done = threading.Event(), threading.Event(), threading.Event()
+    started = threading.Event()
+    has_read = threading.Event()
+    done = threading.Event()
 
     def write() -> None:
         try:
@@ -211,7 +215,8 @@ def test_readers_beside_a_writer_see_whole_commits_only(tmp_path: Path) -> None:
 def test_a_tape_opened_between_its_last_commit_and_its_compaction_stays_readable(tmp_path, monkeypatch):
     rows = GROUPS["events"].chunk + 1  # a single chunk would not be rewritten
     steps = [Record(Kind.STEP_ENDED, 3, 0, seq, seq, step=seq, clock=(0, 0, 0, seq)) for seq in range(1, rows + 1)]
-    rechunk, trees = store.rechunk, []
+    rechunk = store.rechunk
+    trees = []
 
     def open_and_rechunk(*arguments):
         trees.append(open_tape(tmp_path))

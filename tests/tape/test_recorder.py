@@ -224,7 +224,8 @@ def test_a_failed_commit_changes_nothing_and_draining_again_goes_on(
 
 def test_a_drain_ends_although_the_journal_grows_meanwhile(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else a recorder beside a writer that is faster than a commit never rests, and takes a whole core."""
-    records, commit = run_records(), repository.commit
+    records = run_records()
+    commit = repository.commit
     with JournalWriter(tmp_path / "journal", {"run_id": "r"}) as journal, Recorder(tmp_path) as recorder:
         journal.append(records[:5])
         later = iter(records[5:9])
@@ -264,7 +265,8 @@ def test_a_clock_that_is_set_forward_takes_no_commit_from_readers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(recorder_module, "COMPACT_COMMITS", 1)
-    records, today = run_records(), repository.now
+    records = run_records()
+    today = repository.now
     with JournalWriter(tmp_path / "journal", {"run_id": "r"}) as journal, Recorder(tmp_path) as recorder:
 
         def commits(more: list[Record]) -> int:

@@ -28,7 +28,8 @@ from workbench.virtual.fuzz.random_schedules import draw
 from workbench.virtual.world import World
 
 ROOT = Path(__file__).parents[2]
-SLICE_ROWS, SAMPLES = 97, 9
+SLICE_ROWS = 97
+SAMPLES = 9
 ROLLED_BACK_SEED = 15
 """Random schedule in which a resume returns to a checkpoint."""
 
@@ -107,15 +108,18 @@ class MachineVersions:
 
 def assert_versions_are_those_of_the_machines(seed: int, folder: Path) -> int:
     """Return the number of learners that were compared shortly after a return to a checkpoint."""
-    schedule, machines = draw(seed), MachineVersions()
+    schedule = draw(seed)
+    machines = MachineVersions()
     world, _ = fuzzer.build(schedule)
     world.observer = machines
     world.run(until_ns=120 * 10**9, until=lambda world: len(world.records) > 5000)
-    tape, compared = taped(folder, world.records, schedule.run_config(), manifest={}), 0
+    tape = taped(folder, world.records, schedule.run_config(), manifest={})
+    compared = 0
     returns = [event for event, record in enumerate(world.records) if record.detail.get("cut")]
     events = [event for event in machines.by_event if any(0 <= event - start < 300 for start in returns)]
     for event, behind in zip(events, tape.wb.behind(np.array(events, int))["behind"].values, strict=True):
-        (versions, bases), moment = machines.by_event[event], tape.wb.at(event)
+        versions, bases = machines.by_event[event]
+        moment = tape.wb.at(event)
         assert moment.versions == versions
         assert tape.wb.behind(np.array([event]))["behind"].values[0].tolist() == behind.tolist()
         for m, base in bases.items():
@@ -150,7 +154,8 @@ def test_a_closed_tape_stores_the_extents_that_a_reader_would_compute(closed_run
 
 def test_extents_that_are_damaged_or_foreign_are_not_used(closed_run: Path) -> None:
     tape = open_tape(closed_run)
-    attribute, table = tape.encoding[stored_extents.ATTRIBUTE], sliced(tape).events
+    attribute = tape.encoding[stored_extents.ATTRIBUTE]
+    table = sliced(tape).events
     entry = attribute["kinds"]
     flipped = entry["values"][:40] + ("A" if entry["values"][40] != "A" else "B") + entry["values"][41:]
     for change in ({"format": 2}, {"kinds": entry | {"rows": 1}}, {"kinds": entry | {"values": flipped}}, {"kinds": 1}):
@@ -176,7 +181,9 @@ def test_a_tape_that_grows_after_it_was_closed_drops_its_extents(closed_run: Pat
 
 
 def test_why_reads_few_slices_of_a_closed_tape(closed_run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    tape, numbers, read = open_tape(closed_run), set(), columns.SlicedColumn._read
+    tape = open_tape(closed_run)
+    numbers = set()
+    read = columns.SlicedColumn._read
     monkeypatch.setattr(columns.SlicedColumn, "_read", lambda column, n: (numbers.add(n), read(column, n))[1])
     assert tape.wb.why(-3).taken
     assert len(numbers) < sliced(tape).events.slices / 2

@@ -40,7 +40,8 @@ def raw():
         rows = root.attrs["rows"][table]
         names = [column.name for column in GROUPS[table].variables if not column.axis and not column.added]
         frames[table] = pd.DataFrame({name: root[f"{table}/{name}"][:rows] for name in names})
-    events, steps = frames["events"], frames["steps"]
+    events = frames["events"]
+    steps = frames["steps"]
     origin_ns = events.time_ns[events.kind == Kind.ROUNDS_BEGAN].iloc[0]
     events["event"] = events.index
     events["time_s"] = (events.time_ns - origin_ns) / 1e9
@@ -50,7 +51,8 @@ def raw():
         for name in TABLE_COORDINATES[table]:
             if name not in frames[table]:
                 frames[table][name] = events[name].to_numpy()[frames[table].event]
-    steps["step"], steps["time_s"] = steps.n, (steps.end_ns - origin_ns) / 1e9
+    steps["step"] = steps.n
+    steps["time_s"] = (steps.end_ns - origin_ns) / 1e9
     frames["evals"]["time_s"] = np.r_[0, frames["merges"].time_s][frames["evals"].merges]
     frames["evals"]["tokens_processed"] = np.r_[0, frames["merges"].tokens_processed][frames["evals"].merges]
     return SimpleNamespace(**frames)
@@ -174,7 +176,8 @@ IDIOMS = {
 @pytest.mark.parametrize("idiom", IDIOMS)
 def test_idiom_equals_pandas_on_the_stored_rows(tape, raw, idiom):
     with_xarray, with_pandas = IDIOMS[idiom]
-    actual, expected = with_xarray(tape), with_pandas(raw)
+    actual = with_xarray(tape)
+    expected = with_pandas(raw)
     pairs = zip(actual, expected, strict=True) if isinstance(expected, list) else [(actual, expected)]
     for values, wanted in pairs:
         assert np.size(wanted) and np.shape(values) == np.shape(wanted)
@@ -262,8 +265,10 @@ def test_steps_combine_as_in_a_table_without_coordinates(tape, raw, idiom):
 
 
 def test_selected_steps_align_by_local_step_and_others_need_one_length(tape):
-    loss, steps = tape["steps"]["loss"], tape["steps"].dataset
-    early, late = loss.sel(learner=0, step=slice(1, 5)), tape.sel(learner=1, step=slice(3, 7))["steps"]["loss"]
+    loss = tape["steps"]["loss"]
+    steps = tape["steps"].dataset
+    early = loss.sel(learner=0, step=slice(1, 5))
+    late = tape.sel(learner=1, step=slice(3, 7))["steps"]["loss"]
     assert (early - late).to_series().index.tolist() == [3, 4, 5]
     with pytest.raises(xr.AlignmentError):
         of_learner(steps, 0)["loss"] - of_learner(steps, 1)["loss"][:9]

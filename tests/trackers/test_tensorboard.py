@@ -47,7 +47,8 @@ def points(folder: RunFolder, tag: str) -> list[tuple[int, float]]:
 @pytest.mark.parametrize("between", ["nothing", "killed before its progress", "no progress"])
 def test_a_log_is_continued_after_a_resume(between: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tensorboard, "RECENT_MERGES", 2)
-    folder, progress = RunFolder(tmp_path), tmp_path / "tensorboard" / PROGRESS_FILE
+    folder = RunFolder(tmp_path)
+    progress = tmp_path / "tensorboard" / PROGRESS_FILE
     with JournalWriter(folder.journal, HEADER) as journal:
         for first, *others in SITTINGS:
             follower = TensorBoardFollower(folder, HEADER)

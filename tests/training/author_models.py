@@ -10,7 +10,9 @@ import numpy as np
 import optax
 from flax import linen, nnx
 
-ROWS, LENGTH, WIDTH = 4, 6, 4
+ROWS = 4
+LENGTH = 6
+WIDTH = 4
 PAD = -100.0
 
 

@@ -12,7 +12,8 @@ import workbench as wb
 from workbench.config import ModelConfig
 from workbench.models.transformer import Decoder, decoder_loss
 
-MEAN, DEVIATION = 3.0, 0.5
+MEAN = 3.0
+DEVIATION = 0.5
 
 
 @dataclass

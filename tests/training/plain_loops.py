@@ -34,7 +34,9 @@ class Functional:
     """``forward(params, state, batch, train)`` returns the loss and the next state."""
 
     def __init__(self, params, state, forward, prefix=""):
-        self.params, self.state, self.prefix = params, state, prefix
+        self.params = params
+        self.state = state
+        self.prefix = prefix
         self.forward = forward
         self.gradient = jax.jit(jax.value_and_grad(partial(forward, train=True), has_aux=True))
 

@@ -43,14 +43,16 @@ def loss_and_grads(**model):
     ],
 )
 def test_gradients_are_those_of_the_released_step_within_rounding(kind, model, least, most):
-    (loss, grads), (plain_loss, plain_grads) = loss_and_grads(kind=kind, **model), loss_and_grads(kind=kind, numerics=1)
+    loss, grads = loss_and_grads(kind=kind, **model)
+    plain_loss, plain_grads = loss_and_grads(kind=kind, numerics=1)
     assert loss == pytest.approx(plain_loss, rel=most / 10) and grads.dtype == np.float32
     assert least <= np.linalg.norm(grads - plain_grads) / np.linalg.norm(plain_grads) < most
 
 
 def test_the_chunked_loss_is_that_of_optax(monkeypatch):
     monkeypatch.setattr(losses, "LOGITS_AT_ONCE", 1)
-    generator, targets = np.random.default_rng(0), BATCH[:, 1:]
+    generator = np.random.default_rng(0)
+    targets = BATCH[:, 1:]
     inputs = generator.standard_normal((4, 8, 6), np.float32), generator.standard_normal((6, 256), np.float32)
 
     def ours(inputs):
@@ -96,7 +98,8 @@ def test_donation_spares_a_state_that_a_checkpoint_holds():
     donated = jax.tree.leaves(learner.trainer._opt_state)
     learner.step(1, 1)
     assert all(leaf.is_deleted() for leaf in donated)
-    held, weights = learner.hold(), learner.weights()
+    held = learner.hold()
+    weights = learner.weights()
     learner.publish()
     learner.step(2, 2)
     assert held.arrays(learner.fragmentation).moments[0] == 1  # Adam's count

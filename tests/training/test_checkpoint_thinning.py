@@ -31,7 +31,8 @@ def write(folder, numbers, newest_kept, budget_gb):
 
 @pytest.mark.parametrize("room", [1, 2, 5, 16, 100])
 def test_gaps_stay_within_twice_the_even_spacing_at_any_age(room):
-    kept, count = [], min(room, OLDER_MAX)
+    kept = []
+    count = min(room, OLDER_MAX)
     for newest in range(2, 2000):
         kept = thinned(dict.fromkeys([*kept, newest - 1], SIZE), newest, room * SIZE)
         assert len(kept) == min(count, newest - 1)

@@ -37,7 +37,8 @@ def after_two_steps(config):
     """Return the bytes of all results, and the compiler's count of the temporaries."""
     step = TrainStep(config.model, config.inner, trained_tensors(config.model))
     params = initial_values(config.model, 0)
-    opt_state, learning_rate = step.init(params), np.float32(0.01)
+    opt_state = step.init(params)
+    learning_rate = np.float32(0.01)
     compiled = step.jitted.lower(params, opt_state, BATCH, learning_rate, {}).compile()
     for _ in range(2):
         params, opt_state, *reported = compiled(params, opt_state, BATCH, learning_rate, {})

@@ -69,12 +69,14 @@ def test_batch_statistics_reach_the_merged_model_and_a_run_with_a_kill_replays(m
 @pytest.mark.parametrize("model", ["with_nnx", "with_seeded_nnx", "with_linen"])
 def test_dropout_differs_by_step_and_learner_and_is_off_in_validation(model):
     config = config_of(model, data=same_points, **{"inner.rate": 0.0})
-    (first, program), (second, _) = learner_of(config), learner_of(config, 1)
+    first, program = learner_of(config)
+    second, _ = learner_of(config, 1)
     losses = [first.step(1, 1).loss, first.step(2, 2).loss, second.step(1, 1).loss]
     assert len(set(losses)) == 3 and first.step(1, 1).loss == losses[0]
 
     names = {name.removeprefix("batch_stats.").replace("layer_0", "layers.0"): name for name in first.trainer.params}
-    params, batch = {short: np.asarray(first.trainer.params[name]) for short, name in names.items()}, points(0, 0, 1)
+    params = {short: np.asarray(first.trainer.params[name]) for short, name in names.items()}
+    batch = points(0, 0, 1)
     normalised = (batch["x"] - params["norm.mean"]) / np.sqrt(params["norm.var"] + 1e-5)
     predicted = np.tanh(normalised @ params["layers.0.kernel"]) @ params["head.kernel"][:, 0]
     assert program.scores(first.weights()).loss == pytest.approx(np.mean((predicted - batch["y"]) ** 2), rel=1e-4)

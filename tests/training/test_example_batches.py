@@ -35,7 +35,8 @@ def loader_of(data, **settings):
 
 
 def test_an_epoch_has_each_example_once_and_none_of_the_validation_set():
-    loader, other = loader_of(IDS), loader_of(IDS, seed=1)
+    loader = loader_of(IDS)
+    other = loader_of(IDS, seed=1)
     trained = np.concatenate([loader.batch(learner, n) for learner in (0, 1) for n in range(1, 39)])
     held_out = np.concatenate(loader.validation_batches())
     assert sorted([*trained, *held_out]) == IDS.tolist()
@@ -78,7 +79,8 @@ def test_arrays_lists_and_data_sets_give_the_same_batches():
 )
 def test_examples_that_give_no_batches_are_refused_and_the_advice_works(data, advised, code):
     if isinstance(data, str):
-        data, advised = rule_of(DATA_SET.format(data)), rule_of(DATA_SET.format(advised))
+        data = rule_of(DATA_SET.format(data))
+        advised = rule_of(DATA_SET.format(advised))
     with pytest.raises(wb.ConfigError) as refusal:
         loader_of(data)
     assert refusal.value.code == code

@@ -97,7 +97,8 @@ def test_a_module_for_shorter_sequences_than_the_default_needs_no_example():
 
 
 def test_batch_norm_written_for_pmap_sees_the_whole_batch():
-    batch, key = TOKENS.astype(np.float32), jax.random.key(0)
+    batch = TOKENS.astype(np.float32)
+    key = jax.random.key(0)
     loss = with_mode(lambda model, batch, train: model(batch, not train).sum())
     adapter = from_linen(linen.BatchNorm(momentum=0.0, axis_name="batch"), loss, batch)
     _, statistics = jax.jit(lambda: adapter.apply(adapter.init(key), batch, key, True))()
@@ -173,7 +174,8 @@ def refilled(seed, learner, n):
 
 def test_prefetching_leaves_the_batch_of_a_reused_buffer_alone():
     loader = CustomLoader(load(data=refilled))
-    current, prefetched = loader.batch(0, 1), loader.batch(0, 2)
+    current = loader.batch(0, 1)
+    prefetched = loader.batch(0, 2)
     assert (current.max(), prefetched.max()) == (1, 2)
 
 

@@ -76,8 +76,10 @@ def test_patterns_that_freeze_nothing_or_everything_are_refused_before_training(
 
 
 def test_a_step_equals_optax_with_frozen_tensors_masked(config):
-    program, params = TrainingProgram(config, open_text(config.data)), initial_model(config)
-    batch, inner = program.batch(0, 1), config.inner
+    program = TrainingProgram(config, open_text(config.data))
+    params = initial_model(config)
+    batch = program.batch(0, 1)
+    inner = config.inner
     trained = all_tensors(initial_weights(config), program.fragmentation)
     stepped, opt_state, *_ = program.step(trained, program.fresh_state(trained), batch, np.float32(0.01))
 
@@ -112,7 +114,9 @@ def test_contributions_hold_only_the_trained_tensors(config, run):
 
 
 def test_every_reader_has_the_whole_model(config, run, tmp_path):
-    initial, stored, replayed = initial_model(config), wb.load_weights(run).params, wb.replay(run)
+    initial = initial_model(config)
+    stored = wb.load_weights(run).params
+    replayed = wb.replay(run)
     assert replayed.bit_exact
     assert unchanged_names(stored, initial) == FROZEN
     assert unchanged_names(wb.load_weights(run, snapshot=1).params, initial) == FROZEN
@@ -163,7 +167,8 @@ def test_an_orphan_saves_the_whole_model(config, tmp_path):
 
 
 def test_a_published_model_is_stored_whole_and_a_replay_notices_changed_frozen_tensors(tmp_path):
-    source, run = tiny_llama.make(tmp_path / "llama"), tmp_path / "run"
+    source = tiny_llama.make(tmp_path / "llama")
+    run = tmp_path / "run"
     (tmp_path / "text.txt").write_text("the quick brown fox jumps over the lazy dog " * 200)
     settings = {"learners": 1, "rounds": 2, "period": 4, "fragments": 2, "eval_every": 0, "model.context": 16}
     wb.train_virtual(out=run, model=source, data=tmp_path / "text.txt", **settings, **{"model.frozen": "*,!layers.1.*"})
@@ -219,7 +224,8 @@ def test_a_custom_model_declares_frozen_tensors_and_its_constants_are_stored(pay
 
 @pytest.mark.usefixtures("real_processes")
 def test_real_processes_with_a_kill_and_a_resume_replay_bit_for_bit(config, tmp_path):
-    path, initial = tmp_path / "run", initial_model(config)
+    path = tmp_path / "run"
+    initial = initial_model(config)
     run = wb.launch(config.set(rounds=10**6, lead=6), path, faults=KILL)
     try:
         run.wait(rounds=3, timeout_s=GUARD_S)

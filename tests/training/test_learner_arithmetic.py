@@ -113,7 +113,8 @@ def test_fold_renews_parameters_and_host_copy_of_its_fragment_only(
 ) -> None:
     arithmetic.step(1, 1)
     arithmetic.publish()
-    before, theta = arithmetic.weights(), fragment_like(config, 1, 0.25)
+    before = arithmetic.weights()
+    theta = fragment_like(config, 1, 0.25)
     arithmetic.fold(1, theta, 7, "overwrite", 0.0, None)
     after = arithmetic.weights()
     assert np.array_equal(after[1], theta)
@@ -134,7 +135,8 @@ def test_folded_array_may_be_overwritten_afterwards(arithmetic: LearnerArithmeti
 
 
 def test_blend_keeps_a_share_of_the_learners_own(arithmetic: LearnerArithmetic, config: RunConfig) -> None:
-    own, theta = arithmetic.weights()[0], fragment_like(config, 0, 1.0)
+    own = arithmetic.weights()[0]
+    theta = fragment_like(config, 0, 1.0)
     arithmetic.fold(0, theta, 1, "blend", 0.25, None)
     np.testing.assert_allclose(arithmetic.weights()[0], 0.25 * own + 0.75 * theta, rtol=1e-5, atol=1e-6)
 
@@ -148,7 +150,8 @@ def test_delay_corrected_fold_keeps_the_steps_since_the_captured_copy(
     arithmetic.capture(3, 1, "f32")
     arithmetic.step(2, 5)
     arithmetic.publish()
-    now, theta = arithmetic.weights()[3], fragment_like(config, 3, 2.0)
+    now = arithmetic.weights()[3]
+    theta = fragment_like(config, 3, 2.0)
     arithmetic.fold(3, theta, 1, "delay_corrected", 0.0, 1)
     np.testing.assert_allclose(arithmetic.weights()[3], theta + (now - reference), rtol=1e-5, atol=1e-6)
     assert np.abs(now - reference).max() > 1e-4
@@ -157,7 +160,8 @@ def test_delay_corrected_fold_keeps_the_steps_since_the_captured_copy(
 def test_delay_corrected_fold_without_contribution_counts_from_the_base(
     arithmetic: LearnerArithmetic, config: RunConfig
 ) -> None:
-    base, theta = fragment_like(config, 0, 0.1), fragment_like(config, 0, 0.3)
+    base = fragment_like(config, 0, 0.1)
+    theta = fragment_like(config, 0, 0.3)
     arithmetic.fold(0, base, 1, "overwrite", 0.0, None)
     arithmetic.step(1, 5)
     now = arithmetic.weights()[0]
@@ -262,7 +266,8 @@ def test_update_that_was_prepared_folds_like_one_that_was_not(config: RunConfig,
 def test_a_renewed_learner_has_what_it_last_folded_and_a_fresh_opt_state(
     arithmetic: LearnerArithmetic, config: RunConfig
 ) -> None:
-    theta, first = fragment_like(config, 0, 0.3), initial_weights(config)
+    theta = fragment_like(config, 0, 0.3)
+    first = initial_weights(config)
     fresh = arithmetic.moments()
     arithmetic.step(1, 1)
     arithmetic.fold(0, theta, 1, "overwrite", 0.0, None)
@@ -348,7 +353,8 @@ def test_copies_that_rest_on_a_replaced_base_are_gone() -> None:
 
 
 def test_a_read_of_the_host_copy_returns_a_copy() -> None:
-    host, held = HostCopy(1), tensors(1.0)
+    host = HostCopy(1)
+    held = tensors(1.0)
     host.publish(0, held, 1)
     values = host.read(0, 1)
     values[:] = np.nan

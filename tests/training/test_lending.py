@@ -30,12 +30,14 @@ def learner():
 
 
 def test_a_held_state_is_off_the_device_during_the_next_steps(learner, monkeypatch):
-    step, at_steps = learner.program.step, []
+    step = learner.program.step
+    at_steps = []
     monkeypatch.setattr(learner.program, "step", lambda *inputs: at_steps.append(device_bytes()) or step(*inputs))
     gc.collect()
     learner.step(2, 2)
     expected = learner.hold().arrays(learner.fragmentation).to_bytes()
-    donated, held = jax.tree.leaves(learner.trainer._opt_state), learner.hold()
+    donated = jax.tree.leaves(learner.trainer._opt_state)
+    held = learner.hold()
     learner.step(3, 3)
     learner.step(4, 4)
     assert at_steps == [at_steps[0]] * 3 and all(leaf.is_deleted() for leaf in donated)
@@ -45,21 +47,25 @@ def test_a_held_state_is_off_the_device_during_the_next_steps(learner, monkeypat
 def test_a_held_state_is_off_the_device_before_another_is_adopted(learner):
     expected = learner.moments()
     gc.collect()
-    before, held = device_bytes(), learner.hold()
+    before = device_bytes()
+    held = learner.hold()
     learner.load_opt_state([np.zeros_like(leaf) for leaf in expected])
     assert device_bytes() == before
     assert all(map(np.array_equal, held.moments, expected))
 
 
 def test_a_trainer_that_has_lent_its_state_can_be_forked(learner):
-    held, program = learner.hold(), learner.program
+    held = learner.hold()
+    program = learner.program
     twin = copy.deepcopy(learner.trainer, {id(program): program})
     twin.step(2, 2, 1.0, program.config.inner.batch, 1, lambda: None)
     assert [int(np.asarray(leaves[0])) for leaves in (held.moments, learner.moments(), twin.opt_state())] == [1, 1, 2]
 
 
 def test_a_recall_waits_for_a_reader_and_transfers_only_what_is_held_and_unread():
-    transferring, transferred, transfers = threading.Event(), threading.Event(), []
+    transferring = threading.Event()
+    transferred = threading.Event()
+    transfers = []
 
     def to_host(number):
         transferring.set()
@@ -68,7 +74,8 @@ def test_a_recall_waits_for_a_reader_and_transfers_only_what_is_held_and_unread(
         return np.array(number)
 
     lender = Lender(to_host)
-    first, second = lender.lend(1), lender.lend(2)
+    first = lender.lend(1)
+    second = lender.lend(2)
     lender.lend(3)
     with ThreadPoolExecutor() as threads:
         read = threads.submit(np.asarray, first)

@@ -18,7 +18,8 @@ from workbench.training.step import train_step
 
 
 def lowered(config, *platforms):
-    step, inner = train_step(config.model, config.inner, fragmentation_of(config).tensors), config.inner
+    step = train_step(config.model, config.inner, fragmentation_of(config).tensors)
+    inner = config.inner
     shape = (inner.accumulation, inner.batch, config.model.context + 1)[inner.accumulation == 1 :]
     arguments = (*step.shapes, jax.ShapeDtypeStruct(shape, np.int32), np.float32(0))
     return jax.jit(step.function).trace(*arguments).lower(lowering_platforms=platforms)
@@ -45,7 +46,8 @@ def test_experts_have_no_serial_scatter_and_all_products_have_the_precision():
 @pytest.mark.parametrize(("shape", "vocab"), [((1, 1), 3), ((3, 11), 5), ((4, 16), 1), ((2, 9), 300)])
 def test_the_sorted_scatter_adds_what_numpy_does(shape, vocab):
     rng = np.random.default_rng(0)
-    tokens, rows = rng.integers(0, vocab, shape), rng.integers(-9, 9, (*shape, 3)).astype(np.float32)
+    tokens = rng.integers(0, vocab, shape)
+    rows = rng.integers(-9, 9, (*shape, 3)).astype(np.float32)
     expected = np.zeros((vocab, 3), np.float32)
     np.add.at(expected, tokens, rows)
     np.testing.assert_array_equal(jax.jit(sorted_scatter_add)(np.zeros_like(expected), tokens, rows), expected)

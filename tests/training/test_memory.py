@@ -93,7 +93,8 @@ def test_a_learner_checks_its_own_device(like_a_tpu):
 def test_the_host_is_refused_only_for_what_it_certainly_holds(device_limit, monkeypatch):
     config = config_of(DECODER | {"width": 256, "mlp": 1024}, learners=16, snapshot_every=5)
     program = program_of(config)
-    params, state = 4 * sum(program.fragmentation.sizes), memory.nbytes_of(program.train_step.shapes)
+    params = 4 * sum(program.fragmentation.sizes)
+    state = memory.nbytes_of(program.train_step.shapes)
     certain = config.learners * (LEARNER_BYTES + params + (0 if device_limit else state + params))
     monkeypatch.setattr(TrainStep, "memory", lambda step, batch: state + params)
     monkeypatch.setattr(memory, "device_memory", lambda: device_limit)

@@ -42,7 +42,8 @@ def small(**inner):
 )
 def test_steps_and_gradient_norms_are_those_of_a_plain_loop(inner, reference):
     learner, _ = learner_of(from_toml(to_toml(small(**inner))))
-    (init, loss), optimizer = linear(), optax.chain(optax.clip_by_global_norm(1.0), reference)
+    init, loss = linear()
+    optimizer = optax.chain(optax.clip_by_global_norm(1.0), reference)
     params = init(None)
     opt_state = optimizer.init(params)
     for g in range(5):

@@ -53,7 +53,8 @@ SELECTOR = {
     "rocm": ("HIP_VISIBLE_DEVICES", "{}"),
     "tpu": ("TPU_VISIBLE_CHIPS", "{}"),
 }
-CPU, ALL = "cpu", "all"
+CPU = "cpu"
+ALL = "all"
 
 
 @pytest.mark.parametrize("kind", SELECTOR)
@@ -77,7 +78,8 @@ CPU, ALL = "cpu", "all"
 def test_each_role_on_each_kind_of_device(host, kind, role, seat, remote, on_gpu, on_tpu, preallocates):
     host(kind, 4)
     given = process_variables(tiny(3), role, seat, remote=remote)
-    device, (selector, spelling) = on_tpu if kind == "tpu" else on_gpu, SELECTOR[kind]
+    device = on_tpu if kind == "tpu" else on_gpu
+    selector, spelling = SELECTOR[kind]
     assert given["JAX_PLATFORMS"] == ("cpu" if device == CPU else f"{kind.replace('mig', 'cuda')},cpu")
     everything = "0,1,2,3" if kind == "tpu" else None
     assert given.get(selector) == {CPU: None, ALL: everything}.get(device, spelling.format(device))

@@ -81,7 +81,8 @@ def test_an_old_checkpoint_is_an_alert(checkpoint: dict[str, Any], mirrored_age_
 
 
 def test_an_alert_is_sent_to_a_command_or_a_webhook(tmp_path: Path) -> None:
-    alert, got = Alert("dead", 1, "L1 is down"), list[Any]()
+    alert = Alert("dead", 1, "L1 is down")
+    got = list[Any]()
     notify(f"sh -c 'printf %s \"$0\" > {tmp_path}/said'", "runs/a", alert)
     assert (tmp_path / "said").read_text() == "runs/a: L1 is down"
 

@@ -168,7 +168,8 @@ def test_a_counterfactual_has_a_card_with_both_and_the_spread_over_seeds() -> No
 
 
 def test_a_comparison_has_a_card(tmp_path: Path) -> None:
-    a, b = run(tmp_path / "a", 2.0), run(tmp_path / "b<scr", 2.5, CONFIG.set(quorum=2), digest=5)
+    a = run(tmp_path / "a", 2.0)
+    b = run(tmp_path / "b<scr", 2.5, CONFIG.set(quorum=2), digest=5)
     page = wb.compare(a, b)._repr_html_()
     for words in ("2 runs", "quorum", "B diverges from A", "hash", "2.5000 (+0.5000)"):
         assert words in page

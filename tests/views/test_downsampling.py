@@ -31,6 +31,7 @@ def test_a_monotonic_series_is_thinned_evenly() -> None:
 
 
 def test_cover_of_bins_by_hand() -> None:
-    low, high = np.array([0.0, 1.5, 3.0]), np.array([1.0, 2.5, 3.0])
+    low = np.array([0.0, 1.5, 3.0])
+    high = np.array([1.0, 2.5, 3.0])
     assert covered(low, high, np.arange(5.0)).tolist() == [1.0, 0.5, 0.5, 0.0]
     assert covered(low[:0], high[:0], np.arange(3.0)).tolist() == [0.0, 0.0]

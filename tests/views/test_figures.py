@@ -127,7 +127,8 @@ def test_figures_that_need_a_tape_refuse_a_dataset(name: str) -> None:
 
 @pytest.mark.parametrize("name", FIGURES)
 def test_a_hundred_thousand_steps_stay_few_points(name: str) -> None:
-    run, start = long(), time.perf_counter()
+    run = long()
+    start = time.perf_counter()
     figure = drawn(getattr(views, name)(run))
     print(f"{name}: {points(figure)} points in {time.perf_counter() - start:.2f} s")
     assert points(figure) <= 12_000
@@ -186,7 +187,8 @@ def test_each_learner_has_its_colour_in_the_lanes() -> None:
 
 
 def test_a_part_of_a_long_run_has_boxes_again_and_arrows() -> None:
-    whole, part = views.swimlanes(long()), views.swimlanes(faulty(), start_s=1.0, end_s=3.0)
+    whole = views.swimlanes(long())
+    part = views.swimlanes(faulty(), start_s=1.0, end_s=3.0)
     assert whole.traverse(lambda element: element, [hv.Image])
     assert not part.traverse(lambda element: element, [hv.Image])
     assert {"contribution", "update"} <= {

@@ -29,7 +29,8 @@ def test_the_scenes_show_the_demo_tape(tape, scenes):
     assert json.loads(SCENES.read_text(encoding="utf-8"))["run_id"] == tape.attrs["run_id"]
     included = tape["merges"]["included"].values == 1
     for scene in scenes.values():
-        merges, (start_s, end_s) = scene["data"]["merges"], scene["data"]["window"]
+        merges = scene["data"]["merges"]
+        start_s, end_s = scene["data"]["window"]
         rows = np.searchsorted(tape["merges"]["event"].values, merges["event"])
         assert merges["count"] == included[rows].sum(1).tolist()
         assert start_s <= scene["cursor_s"] <= end_s and 3 < (end_s - start_s) / scene["speed"] < 20

@@ -59,7 +59,8 @@ def test_nothing_of_the_machine_is_in_the_file(config, tmp_path, monkeypatch):
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "from-the-environment")
     custom = CONFIG.set(merge=weighted, data={"source": "path", "path": config.data.path})
     records = simulated()[:600]
-    time_s, error = records[-1].time_ns / 1e9, f"PermissionError: hunter2 does not open {tmp_path}"
+    time_s = records[-1].time_ns / 1e9
+    error = f"PermissionError: hunter2 does not open {tmp_path}"
     incidents = [
         rec(Kind.PROCESS_ENDED, time_s, SUPERVISOR, peer=process_of(2), reason="exit 1", detail={"line": error}),
         rec(Kind.ROUND_SKIPPED, time_s + 1, reason="rule_failed", detail={"line": f"weighted, line 3: {error}"}),
@@ -86,7 +87,8 @@ def test_the_command_thins_a_long_run_and_gives_a_range_in_full(tmp_path, monkey
     monkeypatch.setattr(run_file, "timeline_data", partial(run_file.timeline_data, merges_max=30))
     monkeypatch.setattr(run_file, "EXPLAINED_MAX", 15)
     assert main(["share", str(DEMO), "--json"]) == 0
-    printed, path = json.loads(capsys.readouterr().out), tmp_path / f"{DEMO.name}.html"
+    printed = json.loads(capsys.readouterr().out)
+    path = tmp_path / f"{DEMO.name}.html"
     merges = timeline_in(path)["merges"]
     assert printed["bytes"] == path.stat().st_size and len(merges["t"]) <= 30
     assert sum(why is not None for why in merges["why"]) == 15
@@ -137,7 +139,8 @@ def test_a_sweep_has_its_verdict_with_every_caveat(config, tmp_path):
             train_virtual(config.set(merge=rule, seed=seed), folder / f"{rule}-{seed}")
     path = tmp_path / "rules.html"
     assert main(["share", str(folder), "--out", str(path)]) == 0
-    text, verdict = path.read_text(encoding="utf-8"), wb.verdict(folder)
+    text = path.read_text(encoding="utf-8")
+    verdict = wb.verdict(folder)
     assert verdict.finding.claim in text and verdict.finding.basis in text
     assert (
         re.findall(r'class="caveat" data-code="(\w+)"', text)

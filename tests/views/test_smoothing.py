@@ -25,7 +25,8 @@ def test_the_average_begins_at_the_first_value_and_stays_within_the_values(value
 
 
 def test_every_value_has_the_weight_that_the_formula_gives() -> None:
-    values, smooth = np.array([3.0, np.nan, 1.0, 4.0, 1.0, 5.0]), 0.7
+    values = np.array([3.0, np.nan, 1.0, 4.0, 1.0, 5.0])
+    smooth = 0.7
     finite = np.isfinite(values)
     for n, mean in enumerate(smoothed(values, smooth).tolist()):
         kept = values[: n + 1][finite[: n + 1]]
@@ -36,7 +37,8 @@ def test_every_value_has_the_weight_that_the_formula_gives() -> None:
 @pytest.mark.parametrize("name", ["loss", "norms", "step_times"])
 def test_figures_draw_the_average_before_the_line_if_it_is_asked_for(name: str) -> None:
     draw = getattr(views, name)
-    plain, smooth = draw(faulty()), draw(faulty(), smooth=0.9)
+    plain = draw(faulty())
+    smooth = draw(faulty(), smooth=0.9)
     labels = [[layer.label for layer in figure] for figure in (plain, smooth)]
     words = [word for word in labels[1] if "smoothed" in word or "average" in word]
     assert words and not any("smoothed" in word or "average" in word for word in labels[0])

@@ -10,10 +10,13 @@ from workbench.views.summary_table import quantity, summary_rows
 
 def test_terminal_and_page_show_the_labels_and_values_of_the_summary():
     tables = tables_of_records(with_evals(simulated()), CONFIG)
-    report, numbers = overview(tables), summary(tables)
-    lines, page = dict(vitals(report)), sums_html(report)
+    report = overview(tables)
+    numbers = summary(tables)
+    lines = dict(vitals(report))
+    page = sums_html(report)
     for key in ("merged_share", "goodput", "participation_of_possible"):
-        label, value = quantity(key).label, f"{numbers[key] * 100:.1f} %"
+        label = quantity(key).label
+        value = f"{numbers[key] * 100:.1f} %"
         assert lines[label].startswith(value)
         is_in_card = f'>{label}</div><div class="number">{value}<' in page
         assert is_in_card if key in CARDS else value in [figure.value for figure in heading_of(report).figures]

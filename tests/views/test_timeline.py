@@ -30,7 +30,8 @@ def whole(tape):
 
 
 def test_merges_hold_who_is_in_them_and_why(tape, whole):
-    merges, included = whole["merges"], tape["merges"]["included"].values
+    merges = whole["merges"]
+    included = tape["merges"]["included"].values
     assert merges["number"] == list(range(86)) and whole["thinned"] == ""
     assert merges["count"] == included.sum(1).tolist()
     assert merges["missing"] == [np.flatnonzero(row == 0).tolist() for row in included]
@@ -41,7 +42,8 @@ def test_merges_hold_who_is_in_them_and_why(tape, whole):
 
 
 def test_a_fault_lasts_until_its_learner_is_back_in_merges(whole):
-    kill, merges = whole["faults"][0], whole["merges"]
+    kill = whole["faults"][0]
+    merges = whole["merges"]
     assert (kill["key"], kill["learner"], kill["end"] - kill["start"]) == ("kill:1", 1, pytest.approx(4.0, abs=0.01))
     back = next(t for t, absent in zip(merges["t"], merges["missing"], strict=True) if t > kill["end"] and not absent)
     assert kill["back"] == pytest.approx(back)
@@ -57,7 +59,8 @@ def test_lanes_and_losses_are_those_of_the_tables(tape, whole):
 
 
 def test_steps_of_a_learner_that_is_cut_off_are_concurrent_with_a_merge(whole):
-    cut, merges = next(fault for fault in whole["faults"] if fault["key"] == "cut:3"), whole["merges"]
+    cut = next(fault for fault in whole["faults"] if fault["key"] == "cut:3")
+    merges = whole["merges"]
     during = int(np.searchsorted(merges["t"], cut["start"] + 2))
     reach = {learner: times for learner, *times in merges["why"][during]["cone"]["reach"]}
     assert reach[3][0] <= cut["start"] and reach[3][1] >= cut["end"]
@@ -69,10 +72,12 @@ def test_staleness_is_the_highest_of_a_merge(tmp_path):
     delay = Fault("delay", SECOND, learner=1, for_ns=6 * SECOND, delay_ns=SECOND // 2)
     tape = taped(tmp_path / "run", simulated((delay,), config, NEWEST), config)
     staleness = tape.wb.staleness()
-    versions, merge = staleness["versions"].values, staleness["merge"].values
+    versions = staleness["versions"].values
+    merge = staleness["merge"].values
     expected = [versions[merge == number].max() for number in range(tape["merges"].sizes["merge"])]
     assert timeline_data(tape, explained=0)["merges"]["staleness"] == expected and max(expected) > 0
-    size, thin = -(-len(expected) // 7), timeline_data(tape, explained=0, merges_max=7)["merges"]
+    size = -(-len(expected) // 7)
+    thin = timeline_data(tape, explained=0, merges_max=7)["merges"]
     assert thin["staleness_max"] == [max(expected[first : first + size]) for first in range(0, len(expected), size)]
 
 
@@ -116,7 +121,8 @@ def test_text_cannot_end_the_element_of_the_data(tape, whole):
 
 
 def test_the_heading_has_the_figures_of_the_summary(tape, tmp_path):
-    heading, summary = heading_of(reports.overview(tape)), tape.wb.summary()
+    heading = heading_of(reports.overview(tape))
+    summary = tape.wb.summary()
     expected = [summary["val_loss_last"], 100 * summary["goodput"], 100 * summary["merged_share"]]
     assert [float(figure.value.rstrip(" %")) for figure in heading.figures] == pytest.approx(expected, rel=1e-3)
     assert (heading.state, heading.tone) == ("finished", "") and "86 merges" in heading.sentence

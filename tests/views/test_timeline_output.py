@@ -32,7 +32,8 @@ def state_of(bundle):
 def test_the_picture_has_a_lane_in_each_learners_colour_and_a_gap_for_the_kill(tape):
     bundle = tape.wb._repr_mimebundle_()
     state = state_of(bundle)
-    kill, end_s = state["data"]["faults"][0], state["data"]["window"][1]
+    kill = state["data"]["faults"][0]
+    end_s = state["data"]["window"][1]
     worst = state["data"]["faults"][int(tape.wb.fault_costs()["merges_missed"].values.argmax())]
     assert worst["start"] < state["cursor_s"] < worst["back"]
     with Image.open(io.BytesIO(base64.b64decode(bundle["image/png"]))) as image:

@@ -45,7 +45,8 @@ def test_steps_are_averaged_over_learners_and_throughput_is_their_sum() -> None:
 def test_seeds_are_a_mean_in_a_band_up_to_the_end_of_the_shortest() -> None:
     runs = {"seeds": [steady(0.0), steady(1.0, steps=6), steady(5.0)], "single": steady(9.0)}
     (panel,) = wb.views.training_curves(runs, metrics=["train_loss"], x="time_s")
-    (mean, single), (band,) = layers(panel, hv.Curve), layers(panel, hv.Area)
+    mean, single = layers(panel, hv.Curve)
+    (band,) = layers(panel, hv.Area)
     assert (mean.label, single.label) == ("seeds (n=3)", "single")
     assert (mean.range(0), mean.range(1), band.range(1), band.range(2)) == ((0.5, 3), (3, 3), (1, 1), (6, 6))
 

@@ -225,8 +225,11 @@ def test_a_batch_is_accumulated_like_theirs_and_rounded_up_to_a_power_of_two(cas
 def muon_params():
     """Params (step, 20) after each of 48 steps of Muon, on noisy gradients with a common mean."""
     optimizer = optimizer_of(InnerConfig(optimizer="muon", clip=0.0, decay=0.1), None)
-    apply, params, mean = jax.jit(optimizer.apply), init(None), normal_tensors(4)
-    opt_state, history = optimizer.init(params), []
+    apply = jax.jit(optimizer.apply)
+    params = init(None)
+    mean = normal_tensors(4)
+    opt_state = optimizer.init(params)
+    history = []
     for n in range(1, 49):
         grads = {name: noise + mean[name] / 2 for name, noise in normal_tensors(4, n).items()}
         params, opt_state = apply(params, opt_state, grads, LEARNING_RATE)
@@ -235,7 +238,9 @@ def muon_params():
 
 
 def test_muon_is_close_to_its_authors(muon_params):
-    theirs, bias, matrices = THEIRS["muon"], slice(2), slice(2, None)
+    theirs = THEIRS["muon"]
+    bias = slice(2)
+    matrices = slice(2, None)
     assert error(muon_params[0], theirs["first_params"], matrices) < 0.04  # theirs orthogonalises in bf16
     # Nesterov's term lengthens the first step of Adam by beta1 / (1 + beta1).
     assert error(muon_params[0], theirs["first_params"], bias) == pytest.approx(0.9 / 1.9, abs=1e-3)
@@ -244,7 +249,8 @@ def test_muon_is_close_to_its_authors(muon_params):
 
 def test_muloco_has_another_muon_and_another_quantiser(muon_params):
     assert error(muon_params[-1], THEIRS["muloco"]["params"]) == pytest.approx(0.09, abs=0.001)
-    values, zeros = np.random.RandomState(5).standard_normal(4096).astype(np.float32), np.zeros(4096, np.float32)
+    values = np.random.RandomState(5).standard_normal(4096).astype(np.float32)
+    zeros = np.zeros(4096, np.float32)
     decoded = decode(0, encode(0, values, zeros, "two_bit"), zeros, "two_bit")
     quantiser_error = np.linalg.norm(decoded - values) / np.linalg.norm(values)
     assert [quantiser_error, THEIRS["muloco"]["quantiser_error"]] == pytest.approx([0.35, 0.42], abs=0.005)

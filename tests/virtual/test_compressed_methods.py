@@ -5,8 +5,12 @@ import pytest
 
 import workbench as wb
 
-LEARNERS, ROUNDS, PERIOD, LEARNING_RATE = 3, 20, 2, 0.02
-SIDE, K = 4, 3
+LEARNERS = 3
+ROUNDS = 20
+PERIOD = 2
+LEARNING_RATE = 0.02
+SIDE = 4
+K = 3
 W0 = np.random.default_rng(0).normal(size=(8, 12)).astype(np.float32)
 
 
@@ -50,7 +54,8 @@ def is_top_k(block):
 def test_demo_matches_its_published_formula(tmp_path):
     n = np.arange(SIDE)
     dct = np.sqrt((2 - (n[:, None] == 0)) / SIDE) * np.cos(np.pi * n[:, None] * (2 * n + 1) / (2 * SIDE))
-    w, momenta = W0.astype(float), np.zeros((LEARNERS, 8, 12))
+    w = W0.astype(float)
+    momenta = np.zeros((LEARNERS, 8, 12))
     for step in range(1, ROUNDS + 1):
         momenta = 0.999 * momenta + LEARNING_RATE * np.array([grad(w, m, step) for m in range(LEARNERS)])
         for block in blocks():
@@ -59,7 +64,8 @@ def test_demo_matches_its_published_formula(tmp_path):
                 coefficients = dct @ momentum[block] @ dct.T
                 is_sent = is_top_k(coefficients)
                 momentum[block] -= dct.T @ (is_sent * coefficients) @ dct
-                sums, senders = sums + is_sent * coefficients, senders + is_sent
+                sums = sums + is_sent * coefficients
+                senders = senders + is_sent
             w[block] -= LEARNING_RATE * np.sign(dct.T @ (sums / np.maximum(senders, 1)) @ dct)
     parts = {"codec": f"dct_topk(k={K}, chunk={SIDE})", "merge": f"sender_mean(chunk={SIDE})"}
     assert trained(tmp_path / "demo", "demo", **parts) == pytest.approx(w, abs=1e-5)
@@ -78,7 +84,8 @@ def test_scaling_at_the_learner_leaves_the_step_of_any_optimiser_as_it_is(tmp_pa
 
 
 def test_chunk_topk_with_the_mean_matches_its_formula(tmp_path):
-    w, residuals = W0.astype(float), np.zeros((LEARNERS, 8, 12))
+    w = W0.astype(float)
+    residuals = np.zeros((LEARNERS, 8, 12))
     for first_step in range(1, PERIOD * ROUNDS, PERIOD):
         messages = np.zeros_like(residuals)
         for m in range(LEARNERS):
@@ -107,7 +114,8 @@ def orthogonalized(matrix):
 
 
 def test_muloco_matches_its_published_formula(tmp_path):
-    w, outer_momentum = W0.astype(float), 0.0
+    w = W0.astype(float)
+    outer_momentum = 0.0
     momenta, residuals = np.zeros((2, LEARNERS, 8, 12))
     for first_step in range(1, PERIOD * ROUNDS, PERIOD):
         messages = np.zeros_like(residuals)

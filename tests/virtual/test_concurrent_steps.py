@@ -54,7 +54,8 @@ def test_a_run_with_faults_equals_one_whose_steps_take_turns_with_the_host(confi
 
 @pytest.mark.parametrize(("room", "expected"), [(3, 3), (2, 0)])
 def test_each_learner_has_a_step_on_the_device_during_a_merge_if_all_have_room(program, room, expected, monkeypatch):
-    dispatched, under_way = [], []
+    dispatched = []
+    under_way = []
     step = program.packed_step.jitted
     monkeypatch.setattr(program.packed_step, "jitted", lambda *arguments: dispatched.append(1) or step(*arguments))
     program.concurrent_steps = room
@@ -70,7 +71,8 @@ def test_each_learner_has_a_step_on_the_device_during_a_merge_if_all_have_room(p
 
 
 def test_a_begun_step_is_made_again_after_a_change_of_its_inputs(program):
-    begun, plain = new_learner(program), new_learner(program)
+    begun = new_learner(program)
+    plain = new_learner(program)
     before = begun.digest()
     begun.begin_step(1, 1, 1.0, 2, 1)
     assert begun.digest() == before

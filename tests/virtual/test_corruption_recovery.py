@@ -14,14 +14,16 @@ from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.random_schedules import Schedule
 from workbench.virtual.world import World
 
-SCHEDULES, CHUNKS = 200, 8
+SCHEDULES = 200
+CHUNKS = 8
 ROUNDS = 20
 
 
 def drawn(seed: int) -> Schedule:
     """A small run with the default guards, two to five faults on learners' own state, and one to three kills."""
     rng = random.Random(f"healing {seed}")
-    learners, fragments = rng.randint(2, 4), rng.randint(1, 3)
+    learners = rng.randint(2, 4)
+    fragments = rng.randint(1, 3)
     config: dict[str, Any] = {
         "learners": learners,
         "rounds": ROUNDS,
@@ -57,14 +59,17 @@ def drawn(seed: int) -> Schedule:
 
 def unsound_steps(records: list[Record], learner: int) -> list[str]:
     """Steps of a learner that computed NaN more than two rounds after its first fold since its fault or its start."""
-    unsound, folded, merges = [], False, 0
+    unsound = []
+    folded = False
+    merges = 0
     for r in records:
         if r.kind == Kind.MERGED:
             merges += folded
         elif learner_of(r.process) != learner:
             continue
         elif (r.kind == Kind.FAULT_APPLIED and r.detail["round"] < 0) or r.kind == Kind.STATE_ADOPTED:
-            folded, merges = False, 0
+            folded = False
+            merges = 0
         elif r.kind == Kind.UPDATE_FOLDED:
             folded = True
         elif r.kind == Kind.STEP_ENDED and r.value != r.value and merges > 2:

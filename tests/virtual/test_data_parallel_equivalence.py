@@ -54,7 +54,8 @@ def gradient(parameters: Parameters, batch: np.ndarray) -> Parameters:
 
 def joint_batches(config: RunConfig, learners: list[int], rounds: int) -> np.ndarray:
     """All weights after plain gradient descent, each step on the batches of these learners together."""
-    text, fragmentation = open_text(config.data), fragmentation_of(config)
+    text = open_text(config.data)
+    fragmentation = fragmentation_of(config)
     parameters = all_tensors(initial_weights(config), fragmentation)
     for n in range(1, rounds + 1):
         slopes = [gradient(parameters, batch(text, config.seed, m, n, INNER.batch, MODEL.context)) for m in learners]

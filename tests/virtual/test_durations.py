@@ -57,7 +57,9 @@ def test_a_duration_is_a_function_of_seed_learner_and_step_alone() -> None:
     times = ConfiguredDurations(VirtualConfig(), SEED)
     backwards = [times.step_ns(0, n) for n in range(50, 0, -1)]
     assert backwards[::-1] == [ConfiguredDurations(VirtualConfig(), SEED).step_ns(0, n) for n in range(1, 51)]
-    first, other_learner, other_seed = steps(0, 2000), steps(1, 2000), steps(0, 2000, seed=8)
+    first = steps(0, 2000)
+    other_learner = steps(1, 2000)
+    other_seed = steps(0, 2000, seed=8)
     assert abs(np.corrcoef(first, other_learner)[0, 1]) < 0.07
     assert abs(np.corrcoef(first, other_seed)[0, 1]) < 0.07
     assert abs(np.corrcoef(first[:-1], first[1:])[0, 1]) < 0.07

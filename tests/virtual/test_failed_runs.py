@@ -53,7 +53,8 @@ def test_too_high_a_learning_rate_diverges(config: RunConfig, tmp_path: Path, ch
 
 
 def test_a_diverged_run_exits_with_1_and_replays(config: RunConfig, tmp_path: Path) -> None:
-    file, out = tmp_path / "run.toml", tmp_path / "run"
+    file = tmp_path / "run.toml"
+    out = tmp_path / "run"
     file.write_text(to_toml(config.set(TOO_FAST)), encoding="utf-8")
     assert main(["train", "--clock", "virtual", "--config", str(file), "--out", str(out)]) == 1
     assert replay(out).bit_exact

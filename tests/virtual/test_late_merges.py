@@ -73,7 +73,8 @@ def test_a_lagging_learner_is_merged_at_the_usual_rate(fault: Fault, age: int, s
 
 
 def test_a_far_learner_can_be_a_setting_so_that_a_sweep_has_one() -> None:
-    by_setting, by_fault = finished(watched(**{"virtual.far_s": (0.0, 0.0, 0.8)})), finished(watched(latency(8)))
+    by_setting = finished(watched(**{"virtual.far_s": (0.0, 0.0, 0.8)}))
+    by_fault = finished(watched(latency(8)))
     assert set(ages(by_setting)[-10:]) == {1}
     assert merged_share(by_setting) == pytest.approx(merged_share(by_fault), abs=0.05)
 

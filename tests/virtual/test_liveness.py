@@ -15,7 +15,8 @@ FAULTS_END_S = 6
 
 
 def draw_fault(rng, learners):
-    at_ns, for_ns = int(rng.uniform(1, FAULTS_END_S - 2) * SECOND), int(rng.uniform(0.1, 2) * SECOND)
+    at_ns = int(rng.uniform(1, FAULTS_END_S - 2) * SECOND)
+    for_ns = int(rng.uniform(0.1, 2) * SECOND)
     kind = rng.choice(("kill", "stall", "cut", "slow"))
     return Fault(kind, at_ns, learner=rng.randrange(learners), for_ns=for_ns, factor=4.0 if kind == "slow" else 1.0)
 
@@ -28,7 +29,8 @@ def draw_fault(rng, learners):
 )
 def test_no_learner_misses_two_sync_intervals_of_rounds_after_the_last_fault(waiting, seed):
     rng = random.Random(seed)
-    learners, period = rng.randint(2, 5), rng.randint(4, 8)
+    learners = rng.randint(2, 5)
+    period = rng.randint(4, 8)
     slow = (1.0, *(rng.uniform(1.0, SLOWEST) for _ in range(learners - 1)))
     config = config_of(
         {"step_s": STEP_S, "step_model": "fixed", "slow": slow},

@@ -11,7 +11,8 @@ from workbench.virtual.fuzz.random_schedules import draw
 
 @pytest.mark.parametrize("seed", [*range(12), 163])
 def test_no_round_waits_for_a_step_that_will_not_come(seed, monkeypatch):
-    steps, breaks = 5 + seed % 23, seed % 2
+    steps = 5 + seed % 23
+    breaks = seed % 2
 
     class EndingBackend(fuzzer.SymbolicBackend):
         def step(self, learner, order):

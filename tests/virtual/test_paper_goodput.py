@@ -12,12 +12,15 @@ from tests.virtual.worlds import config_of, finished, world_of
 from workbench import analysis
 from workbench.analysis.tables import tables_of_records
 
-M, H, ROUNDS = 8, 24, 200
+M = 8
+H = 24
+ROUNDS = 200
 SLOWDOWN = 1.18
 """18 % slower: steps take 1.18 times as long (the published 84 %; at 18 % less speed, 1 / 0.82, it would be 82 %)."""
 MIXED = (1.0,) * 4 + (SLOWDOWN,) * 4
 EQUAL = (1.0,) * M
-FAST, SLOW = slice(0, 4), slice(4, 8)
+FAST = slice(0, 4)
+SLOW = slice(4, 8)
 
 LOCK_STEP = {"quorum": M, "lead": 0}
 LEAD_2 = {"quorum": M, "lead": 2}
@@ -50,9 +53,11 @@ def _picture(slow: tuple[float, ...], jitter: float, step_s: float, keys: tuple[
     virtual = {"step_s": step_s, "jitter": jitter, "slow": slow}
     world = finished(world_of(config_of(virtual, max_staleness=0, early_pull=False, **settings)))
     tables = tables_of_records(world.records)
-    part, shares = analysis.participation(tables), analysis.goodput(tables)
+    part = analysis.participation(tables)
+    shares = analysis.goodput(tables)
     folds = analysis.effective_period(tables, H)
-    steps, learner = folds["steps"].to_numpy(), folds["learner"].to_numpy()
+    steps = folds["steps"].to_numpy()
+    learner = folds["learner"].to_numpy()
     steady = tables["events"]["step"][folds["event"].to_numpy()] > 2 * H
     merged = tables["events"]["time_ns"][tables["merges"]["event"]]
     return Picture(

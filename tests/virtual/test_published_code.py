@@ -71,7 +71,8 @@ def flat(params):
 
 def error(run, method, model=network):
     """Return the distance of a run's final weights from the published code's, over the distance that those moved."""
-    expected, initial = flat(PUBLISHED[method]["params"]), flat(model()[0](None))
+    expected = flat(PUBLISHED[method]["params"])
+    initial = flat(model()[0](None))
     return np.linalg.norm(flat(wb.load_weights(run).params) - expected) / np.linalg.norm(expected - initial)
 
 

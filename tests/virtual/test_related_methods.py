@@ -10,7 +10,11 @@ from tests.replay.runs import SECOND, live
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import DECLINED, Kind
 
-LEARNERS, ROUNDS, PERIOD, LEARNING_RATE, BATCH = 4, 20, 2, 0.05, 4
+LEARNERS = 4
+ROUNDS = 20
+PERIOD = 2
+LEARNING_RATE = 0.05
+BATCH = 4
 SPLIT = 32
 W0 = np.concatenate([np.random.default_rng(0).normal(size=(8, 4)).astype(np.float32).ravel()] * 2).astype(float) / 2
 
@@ -49,8 +53,10 @@ class Trained:
     def grad(self, w, learner, n, batch=BATCH, accumulation=1):
         tokens = np.asarray(self.run.program.batch(learner, n, batch, accumulation).data).reshape(-1, 5)
         bits = (tokens[..., None] >> np.arange(8)) & 1
-        x, y = bits[:, :-1].reshape(-1, 8), bits[:, 1:].reshape(-1, 8)
-        first, second = w[:SPLIT].reshape(8, 4), w[SPLIT:].reshape(4, 8)
+        x = bits[:, :-1].reshape(-1, 8)
+        y = bits[:, 1:].reshape(-1, 8)
+        first = w[:SPLIT].reshape(8, 4)
+        second = w[SPLIT:].reshape(4, 8)
         error = 2 * (x @ first @ second - y) / y.size
         return np.concatenate([(x.T @ error @ second.T).ravel(), ((x @ first).T @ error).ravel()])
 
@@ -107,7 +113,9 @@ def test_without_stragglers_layerwise_is_fedavg(method):
 
 
 def test_factored_gossip_matches_its_formula():
-    run, x, momentum = Trained("factored_gossip"), rows_of(W0), 0.0
+    run = Trained("factored_gossip")
+    x = rows_of(W0)
+    momentum = 0.0
     for phase in range(ROUNDS):
         gradient = run.pairs(phase) @ (x - run.after_phase(x, phase))
         momentum = 0.5 * momentum + gradient
@@ -118,7 +126,9 @@ def test_factored_gossip_matches_its_formula():
 
 
 def test_factored_gossip_mixes_and_waits_for_the_chosen_layers_only(tmp_path):
-    run, x, momentum = Trained("factored_gossip", topology="factored_layers(layers='0')"), rows_of(W0), 0.0
+    run = Trained("factored_gossip", topology="factored_layers(layers='0')")
+    x = rows_of(W0)
+    momentum = 0.0
     for phase in range(ROUNDS):
         gradient = x - run.after_phase(x, phase)
         gradient[:, :SPLIT] = run.pairs(phase) @ gradient[:, :SPLIT]
@@ -139,7 +149,9 @@ def test_layers_that_the_model_lacks_are_refused(layers, tmp_path):
 
 
 def test_noloco_matches_its_formula():
-    run, slow, momentum = Trained("noloco", **{"topology.pull": 0.5}), rows_of(W0), 0.0
+    run = Trained("noloco", **{"topology.pull": 0.5})
+    slow = rows_of(W0)
+    momentum = 0.0
     for phase in range(ROUNDS):
         group = run.pairs(phase)
         momentum = 0.5 * momentum + 0.7 * group @ (run.after_phase(slow, phase) - slow) + 0.35 * (group @ slow - slow)
@@ -149,11 +161,9 @@ def test_noloco_matches_its_formula():
 
 
 def test_ungrouped_learners_are_independent():
-    run, x, momentum = (
-        Trained("factored_gossip", topology="factored(params_group=1, gradients_group=1)"),
-        rows_of(W0),
-        0,
-    )
+    run = Trained("factored_gossip", topology="factored(params_group=1, gradients_group=1)")
+    x = rows_of(W0)
+    momentum = 0
     for phase in range(ROUNDS):
         gradient = x - run.after_phase(x, phase)
         momentum = 0.5 * momentum + gradient
@@ -164,9 +174,13 @@ def test_ungrouped_learners_are_independent():
 
 @pytest.mark.parametrize("estimator", ["naive", "linear"])
 def test_fda_matches_its_formula(estimator):
-    steps, threshold = 130, 1e-5
+    steps = 130
+    threshold = 1e-5
     run = Trained("fda", rounds=steps, trigger=f"variance(threshold={threshold}, estimator='{estimator}')")
-    synced, direction, rows, syncs = W0, np.zeros_like(W0), rows_of(W0), []
+    synced = W0
+    direction = np.zeros_like(W0)
+    rows = rows_of(W0)
+    syncs = []
     for n in range(1, steps + 1):
         rows = rows - LEARNING_RATE * np.array([run.grad(rows[m], m, n) for m in range(LEARNERS)])
         drifts = rows - synced
@@ -174,7 +188,8 @@ def test_fda_matches_its_formula(estimator):
         assert estimate >= spread(rows) ** 2
         if estimate >= threshold * W0.size or n == steps:
             direction = drifts.mean(axis=0) / np.linalg.norm(drifts.mean(axis=0))
-            synced, rows = rows.mean(axis=0), rows_of(rows.mean(axis=0))
+            synced = rows.mean(axis=0)
+            rows = rows_of(rows.mean(axis=0))
             syncs.append(n)
     assert [merge.round for merge in run.merges] == syncs
     assert ROUNDS <= len(syncs) == steps - sum(record.reason == DECLINED for record in run.run.records) < steps * 0.8
@@ -182,14 +197,22 @@ def test_fda_matches_its_formula(estimator):
 
 
 def test_adloco_matches_its_formula():
-    eta, batch_max, merge_every = 0.15, 8, 6
+    eta = 0.15
+    batch_max = 8
+    merge_every = 6
     run = Trained("adloco", work=f"norm_test(eta={eta}, batch_max={batch_max}, merge_every={merge_every})")
-    instances, x, momenta, sizes = [[0, 2], [1, 3]], rows_of(W0), rows_of(0 * W0), [(BATCH, 1)] * LEARNERS
+    instances = [[0, 2], [1, 3]]
+    x = rows_of(W0)
+    momenta = rows_of(0 * W0)
+    sizes = [(BATCH, 1)] * LEARNERS
     for phase in range(ROUNDS):
-        deltas, sequences = x - run.after_phase(x, phase, sizes), np.prod(sizes, axis=1)
+        deltas = x - run.after_phase(x, phase, sizes)
+        sequences = np.prod(sizes, axis=1)
         for members in instances:
-            shares, count = sequences[members] / sequences[members].sum(), len(members)
-            mean, batch = shares @ deltas[members], sequences[members].max()
+            shares = sequences[members] / sequences[members].sum()
+            count = len(members)
+            mean = shares @ deltas[members]
+            batch = sequences[members].max()
             momenta[members] = 0.5 * shares @ momenta[members] + mean
             x[members] = shares @ x[members] - 0.5 * (mean + 0.5 * momenta[members[0]])
             variance = batch / (count - 1) * count * shares @ np.square(deltas[members] - mean).sum(axis=1)
@@ -221,7 +244,8 @@ def test_the_state_of_a_function_as_outer_optimiser_is_mixed_like_momentum(fault
 def layerwise(grads, progress, history, correction):
     """Return the merged gradient; ``history`` (learner, 2) counts how often each reached the two layers."""
     reached = np.stack([progress >= 1, progress >= 2 / 3], axis=1)
-    reach, merged = history["reached"] / history["steps"], np.zeros_like(W0)
+    reach = history["reached"] / history["steps"]
+    merged = np.zeros_like(W0)
     for layer, span in enumerate((np.s_[:SPLIT], np.s_[SPLIT:])):
         senders = np.flatnonzero(reached[:, layer])
         if correction == "inverse":
@@ -239,7 +263,8 @@ def test_salf_matches_its_formula(correction, tmp_path):
     (tmp_path / "trace").write_text("".join(f"{m},{s}\n" for m, own in enumerate(durations) for s in own))
     times = {"virtual.step_model": "trace", "virtual.trace": str(tmp_path / "trace"), "work.seconds": 0.1}
     run = Trained("salf", **times, **{"merge.correction": correction})
-    w, history = W0, {"reached": np.ones((LEARNERS, 2)), "steps": 1}
+    w = W0
+    history = {"reached": np.ones((LEARNERS, 2)), "steps": 1}
     for n in range(1, ROUNDS + 1):
         grads = [run.grad(w, m, n) for m in range(LEARNERS)]
         w = w - LEARNING_RATE * layerwise(grads, np.minimum(0.1 / durations[:, n - 1], 1), history, correction)
@@ -250,12 +275,15 @@ def test_salf_matches_its_formula(correction, tmp_path):
 def test_adel_fl_matches_its_formula():
     slow = np.array([0.5, 1, 1, 2])
     run = Trained("adel_fl", **{"virtual.slow": list(slow), "work.first": 1.3, "work.last": 0.62})
-    w, history = W0, {"reached": np.ones((LEARNERS, 2)), "steps": 1}
-    batches, deadline = np.full(LEARNERS, BATCH), math.inf
+    w = W0
+    history = {"reached": np.ones((LEARNERS, 2)), "steps": 1}
+    batches = np.full(LEARNERS, BATCH)
+    deadline = math.inf
     for n in range(1, ROUNDS + 1):
         grads = [run.grad(w, m, n, int(batches[m])) for m in range(LEARNERS)]
         w = w - LEARNING_RATE * layerwise(grads, np.minimum(deadline / (slow * batches / BATCH), 1), history, "salf")
-        batches, wanted = BATCH / slow, 1.3 + (0.62 - 1.3) * n / ROUNDS
+        batches = BATCH / slow
+        wanted = 1.3 + (0.62 - 1.3) * n / ROUNDS
         deadline = wanted if n == 1 or abs(wanted - deadline) > 0.1 * deadline else deadline
     assert run.params == close(w)
     last = run.steps[-LEARNERS - 4 :]
@@ -268,7 +296,9 @@ def test_adel_fl_matches_its_formula():
     [("ravnest", 1, [0.1, 0.125], [[384, 0]] * LEARNERS), ("collapipe", 0, [0.125, 0.15625], None)],
 )
 def test_pipelined_methods_match_their_formulas(method, delay, step_s, sent):
-    run, w, in_flight = Trained(method), W0, [[0 * W0] * delay for _ in range(LEARNERS)]
+    run = Trained(method)
+    w = W0
+    in_flight = [[0 * W0] * delay for _ in range(LEARNERS)]
     for phase in range(ROUNDS):
         rows = rows_of(w)
         for m in range(LEARNERS):
@@ -295,7 +325,9 @@ def test_pipelined_methods_match_their_formulas(method, delay, step_s, sent):
     ],
 )
 def test_a_round_waits_for_the_blocking_bytes_of_its_logical_links(method, settings, transfers):
-    period, model_bytes, transfer_s = 40, 4 * W0.size, 1.0
+    period = 40
+    model_bytes = 4 * W0.size
+    transfer_s = 1.0
     instant = {"virtual.merge_s": 0.0, "virtual.delay_s": 0.0, "period": period, "rounds": 6, **settings}
     limited = [
         Fault("bandwidth", SECOND, m, 100 * SECOND, bytes_per_s=model_bytes / transfer_s) for m in range(LEARNERS)

@@ -52,7 +52,8 @@ def test_in_lock_step_a_resumed_run_is_the_unbroken_one_bit_for_bit(corpus_path:
     keys: dict[str, Any] = {"rounds": 24, "lead": 0, "quorum": 3, "overlap": 1, "codec": "bf16", "recovery": "peer"}
     whole = live(config_of(corpus_path, **keys))
     broken = live(config_of(corpus_path, **keys), snapshots=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
-    unbroken, again = losses_by_step(whole, 0), losses_by_step(broken, 1)
+    unbroken = losses_by_step(whole, 0)
+    again = losses_by_step(broken, 1)
     restored = [r for r in broken.records if r.kind == Kind.RESTORED and r.process]
     assert len(restored) == 3 and min(r.step for r in restored) >= 5
     assert set(again) == {key for key in unbroken if key[1] > next(r.step for r in restored if r.process == key[0])}
@@ -67,7 +68,8 @@ def test_the_first_step_after_a_resume_has_the_loss_of_the_unbroken_run(corpus_p
     keys: dict[str, Any] = {"rounds": 40, "recovery": "peer"}
     whole = live(config_of(corpus_path, **keys))
     broken = live(config_of(corpus_path, **keys), snapshots=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
-    unbroken, again = losses_by_step(whole, 0), losses_by_step(broken, 1)
+    unbroken = losses_by_step(whole, 0)
+    again = losses_by_step(broken, 1)
     for record in (r for r in broken.records if r.kind == Kind.RESTORED and r.process):
         first = (record.process, record.step + 1)
         assert again[first] == unbroken[first]
@@ -171,7 +173,8 @@ def test_damaged_slots_go_back_to_the_newest_checkpoint(lost: Path) -> None:
 
 
 def test_a_resume_reads_nothing_before_the_newest_checkpoint(lost: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    folder, offsets = RunFolder(lost), []
+    folder = RunFolder(lost)
+    offsets = []
     place = history_file.journal_offset(folder, checkpoint_numbers(resumable(lost))[-1])
 
     def note_offset(path, offset=0):
@@ -196,7 +199,8 @@ def replace_by_the_one_before(run: Path, number: int) -> None:
 
 @pytest.mark.parametrize(("damage", "has_slots"), [(damage_a_part, False), (replace_by_the_one_before, True)])
 def test_an_unusable_checkpoint_gives_way_to_the_one_before(lost: Path, damage: Any, has_slots: bool) -> None:
-    newest, lines = checkpoint_numbers(resumable(lost))[-1], list[str]()
+    newest = checkpoint_numbers(resumable(lost))[-1]
+    lines = list[str]()
     damage(lost, newest)
     with pytest.raises(ConfigError, match=f"cannot go back to checkpoint {newest}.*others: {newest - 1}"):
         resume_virtual(lost, newest)

@@ -11,7 +11,8 @@ from workbench.protocol.records import Kind, process_of
 from workbench.tape.ledger.incremental import Ledger
 
 CONFIG = config_of({"start_s": 0.2}, learners=3, rounds=80, period=6, fragments=6, overlap=2)
-ADD, REMOVE = Fault("add", SECOND), Fault("remove", 3 * SECOND, learner=1)
+ADD = Fault("add", SECOND)
+REMOVE = Fault("remove", 3 * SECOND, learner=1)
 
 
 def test_an_added_learner_is_merged_and_a_removed_one_is_not_any_more() -> None:

@@ -18,7 +18,8 @@ from workbench.virtual.fuzz.invariants import InvariantChecker
 from workbench.virtual.world import World
 
 KILL = Fault("kill", 20 * SECOND, 1, SECOND)
-STATE_BYTES, BYTES_PER_S = 1_800_000_000, 40e6
+STATE_BYTES = 1_800_000_000
+BYTES_PER_S = 40e6
 LEG_S = STATE_BYTES / BYTES_PER_S
 
 
@@ -67,7 +68,8 @@ def fresh_opt_states(world):
 
 def test_the_first_peers_state_arrives_and_that_peer_is_merged_meanwhile():
     world = run_for(world_of(KILL), 150)
-    (asked,), (adopted,) = of_kind(world, Kind.STATE_ASKED), adoptions(world)
+    (asked,) = of_kind(world, Kind.STATE_ASKED)
+    (adopted,) = adoptions(world)
     assert adopted.peer == asked.peer and adopted.time_ns - asked.time_ns > 2 * LEG_S * SECOND
     merges = [r for r in of_kind(world, Kind.MERGED) if asked.time_ns + 8 * SECOND < r.time_ns < adopted.time_ns]
     assert len(merges) >= 2 * LEG_S / 4 and all(r.detail["learners"] == [0, 2] for r in merges)

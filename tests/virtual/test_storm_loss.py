@@ -37,7 +37,8 @@ def trained(folder: Path, config: RunConfig, plan: FaultPlan) -> list[Record]:
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
 def test_at_equal_merged_tokens_a_storm_costs_no_more_loss_than_another_seed(tmp_path: Path) -> None:
-    calm, stormy = [], []
+    calm = []
+    stormy = []
     for seed in range(PAIRS):
         config = wb.preset("storm").set({**SHORT, "seed": seed})
         calm.append(trained(tmp_path / f"calm-{seed}", config, NO_FAULTS))

@@ -10,7 +10,8 @@ from tests.virtual.test_related_methods import BATCH, LEARNERS, LEARNING_RATE, P
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
 
-HORIZON, WARMUP = 120, 4
+HORIZON = 120
+WARMUP = 4
 STEP_TOKENS = LEARNERS * BATCH * 4
 GROWING = {"work": "norm_test(eta=0.05, batch_max=4, accumulation_max=4)"}
 

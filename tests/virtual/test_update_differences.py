@@ -14,7 +14,8 @@ from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.fuzz import fuzzer
 from workbench.virtual.fuzz.random_schedules import draw
 
-WHOLE_BYTES, DIFFERENCE_BYTES = 64_000, 9_000
+WHOLE_BYTES = 64_000
+DIFFERENCE_BYTES = 9_000
 CONFIG = config_of(learners=3, quorum=2, period=8, fragments=2, rounds=40)
 
 

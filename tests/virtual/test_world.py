@@ -46,7 +46,8 @@ def test_other_seeds_are_other_runs() -> None:
 
 
 def test_a_run_may_be_taken_in_pieces() -> None:
-    whole, pieces = finished(world_of(CONFIG, STORM)), world_of(CONFIG, STORM)
+    whole = finished(world_of(CONFIG, STORM))
+    pieces = world_of(CONFIG, STORM)
     pieces.run(until_ns=int(1.234 * SECOND))
     assert pieces.now == int(1.234 * SECOND) and not pieces.finished
     pieces.run(until=lambda world: world.syncer.machine.state.merges == 20)
@@ -186,7 +187,8 @@ def seen_by_learners(world: World) -> set[tuple[int, int]]:
 def test_a_kill_between_the_merged_record_and_its_commit_loses_no_merge() -> None:
     world, known = injected_in(RoundState.COMMITTING)
     (t,) = [t for t, state in known["rounds"].items() if state == RoundState.COMMITTING]
-    before, after = world.records[: known["records"]], world.records[known["records"] :]
+    before = world.records[: known["records"]]
+    after = world.records[known["records"] :]
     merged = [r for r in of_kind(world, Kind.MERGED) if r.round == t]
     assert len(merged) == 1 and merged[0] in before
     commits = [r for r in of_kind(world, Kind.MERGE_COMMITTED) if r.round == t]
@@ -201,7 +203,8 @@ def test_a_kill_between_the_merged_record_and_its_commit_loses_no_merge() -> Non
 def test_a_merge_that_is_not_in_the_journal_never_happened(state: RoundState) -> None:
     world, known = injected_in(state)
     (t,) = [t for t, s in known["rounds"].items() if s == state]
-    before, after = world.records[: known["records"]], world.records[known["records"] :]
+    before = world.records[: known["records"]]
+    after = world.records[known["records"] :]
     assert not [r for r in before if r.kind == Kind.MERGED and r.round == t]
     assert [r for r in after if r.kind == Kind.ROUND_RESTARTED and r.round == t]
     merged = [r for r in after if r.kind == Kind.MERGED and r.round == t]

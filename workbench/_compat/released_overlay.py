@@ -55,7 +55,8 @@ def _group_losses(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
 
 def _group_differences(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
     losses = curves([recording.tape for recording in linked.recordings], linked.labels, x)
-    points, series = losses[x].values.astype(float), []
+    points = losses[x].values.astype(float)
+    series = []
     for group in range(1, len(linked.comparison.groups)) if len(points) else ():
         pairs = seed_differences(linked.comparison, losses["loss"].values, group)
         series.append(Series(group, _group_label(linked, group), points, pairs.mean(0), pairs.min(0), pairs.max(0)))
@@ -70,12 +71,15 @@ def _group_differences(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
 def _differences(linked: LinkedRuns, x: str, theme: str) -> hv.Overlay:
     compared = curves([recording.tape for recording in linked.recordings], linked.labels, x)
     details = FigureStyle.of(None, HEIGHT, theme)
-    points, values = compared[x].values.astype(float), compared["difference"].where(compared["told"]).values
+    points = compared[x].values.astype(float)
+    values = compared["difference"].where(compared["told"]).values
     upward = axis("difference", "loss minus that of the first [nats]", np.append(values[np.isfinite(values)], 0.0))
-    axes, layers = (axis(x, X_LABELS[x], points, room=0.02), upward), []
+    axes = (axis(x, X_LABELS[x], points, room=0.02), upward)
+    layers = []
     for number, label in list(enumerate(linked.labels))[1:] if len(points) else ():
         finite = np.isfinite(values[number])
-        colour, dash = line_colour(details.theme, number), line_dash(details.theme, number)
+        colour = line_colour(details.theme, number)
+        dash = line_dash(details.theme, number)
         layers.append(
             line(
                 points[finite],

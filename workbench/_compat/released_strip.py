@@ -45,7 +45,8 @@ class Scrubber(Component):
 
 def overview(recording: Recording, axis: str) -> dict[str, Any]:
     along = recording.timeline(axis)
-    bands, events = marks(recording.tape), recording.places("exclusion")
+    bands = marks(recording.tape)
+    events = recording.places("exclusion")
     marked = [_mark(recording, along, band) for band in bands]
     shown = events[:: max(1, -(-len(events) // MARKS_MAX))].tolist()
     marked += [{"x": along.part(e), "to": along.part(e), "kind": "exclusion", "name": f"event {e:,}"} for e in shown]
@@ -63,7 +64,8 @@ def _mark(recording: Recording, along: TimeAxis, band: EventBand) -> dict[str, A
 
 
 def _loss(recording: Recording, along: TimeAxis) -> list[tuple[float, float]]:
-    kinds, loss = recording.column("kind"), recording.column("value")
+    kinds = recording.column("kind")
+    loss = recording.column("value")
     stepped = np.flatnonzero((kinds == int(Kind.STEP_ENDED)) & np.isfinite(loss))
     if not len(stepped):
         return []
@@ -72,6 +74,7 @@ def _loss(recording: Recording, along: TimeAxis) -> list[tuple[float, float]]:
     count = np.bincount(cell, minlength=BINS)
     mean = np.bincount(cell, loss[stepped], minlength=BINS) / np.maximum(count, 1)
     occupied = np.flatnonzero(count)
-    low, high = float(mean[occupied].min()), float(mean[occupied].max())
+    low = float(mean[occupied].min())
+    high = float(mean[occupied].max())
     height = (mean[occupied] - low) / max(high - low, 1e-12)
     return [((c + 0.5) / BINS, float(y)) for c, y in zip(occupied.tolist(), height.tolist(), strict=True)]

@@ -12,7 +12,8 @@ from workbench.algorithms.context import TensorContext
 from workbench.algorithms.custom_codecs import bytes_max
 
 Shape = tuple[int, ...]
-BINS, BIN_WIDTH = 4, 1.5
+BINS = 4
+BIN_WIDTH = 1.5
 """Levels of a 2-bit value, and their width [standard deviations]."""
 BinEdges = Callable[[np.ndarray], np.ndarray]
 """Function from the values (n,) that a tensor sends, float64 and at least one, to the edges (3,) between their bins."""
@@ -31,7 +32,8 @@ class Chunking(NamedTuple):
         >>> Chunking.of((256, 96), 64), Chunking.of((128,), 64).chunk
         (Chunking(grid=(4, 2), chunk=(64, 48)), (1, 64))
         """
-        rows, columns = math.prod(shape[:-1]), math.prod(shape[-1:])
+        rows = math.prod(shape[:-1])
+        columns = math.prod(shape[-1:])
         height, width = (max(n for n in range(1, side + 1) if length % n == 0) for length in (rows, columns))
         return cls((rows // height, columns // width), (height, width))
 
@@ -96,7 +98,8 @@ def chunked_topk(
         return data, wanted - decode(np.frombuffer(data, np.uint8), v.size, ctx)
 
     def decode(data: np.ndarray, size: int, ctx: TensorContext) -> np.ndarray:
-        reader, tensors = _PayloadReader(data), []
+        reader = _PayloadReader(data)
+        tensors = []
         for shape in ctx.shapes:
             chunking = Chunking.of(shape, side)
             coefficients = np.zeros((math.prod(chunking.grid), math.prod(chunking.chunk)), np.float32)
@@ -137,7 +140,8 @@ class _PayloadReader:
     def _take(self, nbytes: int) -> np.ndarray:
         if nbytes > self._rest.size:
             raise ValueError("the payload is too short for the fragment's tensors")
-        field, self._rest = self._rest[:nbytes], self._rest[nbytes:]
+        field = self._rest[:nbytes]
+        self._rest = self._rest[nbytes:]
         return field
 
     def floats(self, count: int) -> np.ndarray:

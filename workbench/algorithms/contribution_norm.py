@@ -40,7 +40,9 @@ def square_and_digest(anchor: np.ndarray, values: np.ndarray) -> tuple[float, in
     25.0
     """
     anchor_address, values_address = addresses([anchor, values]).tolist()
-    lanes, hasher, data = np.zeros(LANES), xxhash.xxh3_64(), values.data
+    lanes = np.zeros(LANES)
+    hasher = xxhash.xxh3_64()
+    data = values.data
     with flush_to_zero():
         for low in range(0, values.size, PIECE):
             high = min(low + PIECE, values.size)

@@ -123,7 +123,8 @@ _ENCODE = Arguments(("v",), STATE)
 _DECODE = Arguments(("data", "n"))
 TEXT_MAX = 256
 """Largest length of the setting's value, since it is sent with each contribution."""
-FINITE, NOT_FINITE = 0, 1
+FINITE = 0
+NOT_FINITE = 1
 """Last byte of a payload. Without it a codec could turn NaN into a number, and no guard would see it."""
 
 
@@ -244,13 +245,15 @@ def encode_custom(
         with running(FOLDER, part):
             codec = _functions_of(value)
             data, state = call(codec.encode, _ENCODE, (v.copy(),), ctx, memory_of(part, memory))
-            raw, most = np.frombuffer(data, np.uint8), min(int(codec.max_bytes(v.size)), bytes_max(v.size) - 1)
+            raw = np.frombuffer(data, np.uint8)
+            most = min(int(codec.max_bytes(v.size)), bytes_max(v.size) - 1)
             if raw.size > most:
                 raise ValueError(f"it returned {raw.size} bytes for {v.size} parameters; its bound is {most}")
         payload = np.append(raw, np.uint8(FINITE))
         # the syncer's decode knows only the tensors
         decoded = _decoded(value, payload, v.size, TensorContext(ctx.names, ctx.shapes, ctx.kinds))
-        lost, total_norm = norm(v, minus=decoded), norm(v)
+        lost = norm(v, minus=decoded)
+        total_norm = norm(v)
     return EncodedContribution(
         payload, b"" if state is None else packed(FOLDER, part, state), lost / total_norm if total_norm else 0.0
     )
@@ -264,7 +267,8 @@ def decode_custom(value: str, payload: Any, base: np.ndarray, ctx: TensorContext
 
 
 def _decoded(value: str, payload: Any, size: int, ctx: TensorContext) -> np.ndarray:
-    part, raw = read_part(value), elements(payload, np.dtype(np.uint8), None)
+    part = read_part(value)
+    raw = elements(payload, np.dtype(np.uint8), None)
     if not raw.size or raw[-1] not in (FINITE, NOT_FINITE):
         raise RuleFailed(f"{part.name}: a payload of {raw.size} bytes is damaged")
     if raw[-1] == NOT_FINITE:

@@ -234,7 +234,9 @@ _one_blas_thread = _OneBlasThread()
 
 
 FOLDER = "aggregators"
-OUTER, WEIGHT, CORRECTIONS = "outer", "weights", "corrections"
+OUTER = "outer"
+WEIGHT = "weights"
+CORRECTIONS = "corrections"
 WEIGHT_MAX = 1e200
 """Largest weight of a contribution, so that a sum of weights is finite."""
 F = TypeVar("F", bound=Callable[..., Any])
@@ -279,7 +281,8 @@ def apply_correction(
     part: PartSpec, v: Sequence[np.ndarray], contexts: Sequence[MergeContext], memory: bytes
 ) -> tuple[list[np.ndarray], bytes]:
     """Correct the differences (n,) of a merge; return them, and the packed states, one for each learner."""
-    states, corrected = memory_of(part, memory) or {}, []
+    states = memory_of(part, memory) or {}
+    corrected = []
     for difference, ctx in zip(v, contexts, strict=True):
         learner = int(ctx.learners[ctx.index])
         with separate_call(learner), running(CORRECTIONS, part) as function:

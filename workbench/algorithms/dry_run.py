@@ -89,7 +89,8 @@ def _try_schedule(settings: Mapping[str, Any]) -> None:
 
 def _try_topology(settings: Mapping[str, Any]) -> None:
     """Try all learners, and what is left of them after failures."""
-    learners, quorum = settings["learners"], settings["quorum"]
+    learners = settings["learners"]
+    quorum = settings["quorum"]
     memory = b""
     for count in sorted({learners, max(learners - 1, quorum), quorum}, reverse=True):
         rows = [(learner, 1.0, -1, 1) for learner in range(count)]

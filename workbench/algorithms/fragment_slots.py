@@ -27,7 +27,10 @@ from workbench.utils.files import sync_descriptor
 from workbench.utils.ownership import is_own, layout_at
 from workbench.utils.run_layout import MEMORY_LAYOUT
 
-VERSION, RULE, STEPS, EVAL = 0, 1, 2, 3
+VERSION = 0
+RULE = 1
+STEPS = 2
+EVAL = 3
 HEADER_WORDS = 4
 """Columns of the header: version + 1 (0: blank or half written), tag of the outer optimiser (0: fresh state),
 outer steps made with the state, `eval_tag` of the version's evaluation params (0: it has none)."""
@@ -223,7 +226,8 @@ def read_slots(path: Path, sizes: Sequence[int]) -> list[FragmentSlots]:
 
 
 def _mapped(path: Path, sizes: Sequence[int], slot_count: int, outer_vectors: int, write: bool) -> list[FragmentSlots]:
-    head, nbytes = _head(sizes, slot_count, outer_vectors), _file_bytes(sizes, slot_count, outer_vectors)
+    head = _head(sizes, slot_count, outer_vectors)
+    nbytes = _file_bytes(sizes, slot_count, outer_vectors)
     fd = os.open(path, (os.O_RDWR if write else os.O_RDONLY) | os.O_CLOEXEC | os.O_NOFOLLOW)
     try:
         if os.fstat(fd).st_size != nbytes or os.pread(fd, head.nbytes, 0) != head.tobytes():
@@ -260,7 +264,8 @@ def _file_bytes(sizes: Sequence[int], slot_count: int, outer_vectors: int) -> in
 
 def _cut(memory: mmap.mmap, sizes: Sequence[int], slot_count: int, outer_vectors: int) -> list[FragmentSlots]:
     """Return the arrays of each fragment, which follow each other in the file."""
-    raw, at = np.frombuffer(memory, np.uint8), PAGE
+    raw = np.frombuffer(memory, np.uint8)
+    at = PAGE
 
     def take(nbytes: int) -> np.ndarray:
         nonlocal at
@@ -291,7 +296,8 @@ def _allocate(fd: int, nbytes: int) -> None:
     # Writing would fill the disk for everyone before it fails. Some FUSE file systems report no size at all.
     if disk.f_blocks and nbytes > disk.f_bavail * disk.f_frsize:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-    zeros, written = bytes(min(nbytes, 1 << 20)), 0
+    zeros = bytes(min(nbytes, 1 << 20))
+    written = 0
     while written < nbytes:
         written += os.pwrite(fd, zeros[: nbytes - written], written)
 

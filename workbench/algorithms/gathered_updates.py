@@ -191,7 +191,8 @@ def repeat_merge(
 
 
 def _pack(recipe: bytes, rows: list[_GatheredRow], payloads: list[bytes] | list[memoryview]) -> bytes:
-    counts, padding = _COUNTS.pack(len(recipe), len(rows)), bytes(-len(recipe) % RECIPE_BLOCK)
+    counts = _COUNTS.pack(len(recipe), len(rows))
+    padding = bytes(-len(recipe) % RECIPE_BLOCK)
     return b"".join([counts, recipe, padding, *(_ROW.pack(*row) for row in rows), *payloads])
 
 
@@ -203,7 +204,8 @@ def _unpack(body: np.ndarray) -> tuple[bytes, list[_GatheredRow], list[np.ndarra
         rows = [_GatheredRow(*_ROW.unpack_from(body.data, rows_at + index * _ROW.size)) for index in range(count)]
     except (struct.error, OverflowError) as error:
         raise ValueError(f"a difference of {body.size} bytes ends before its contributions") from error
-    payloads, end = [], rows_at + count * _ROW.size
+    payloads = []
+    end = rows_at + count * _ROW.size
     for row in rows:
         payloads.append(body[end : end + row.nbytes])
         end += row.nbytes

@@ -46,7 +46,9 @@ def merge_rows(job: MergeJob, mixing: Mixing, scratch: np.ndarray) -> MergeInfo:
         mean = _mixed_memory(np.full(len(before), 1 / len(before)), list(own_memories.values()))
         own_memories |= dict.fromkeys(newcomers, mean)
     memories = [own_memories.get(learner, b"") for learner in job.learners]
-    rows, outer_states, mixed_norms = [], {}, []
+    rows = []
+    outer_states = {}
+    mixed_norms = []
     eval_rows: list[np.ndarray | None] = []
     unmixed = _unmixed_spans(job.layout, mixing.layers)
     for index, learner in enumerate(job.learners):
@@ -96,7 +98,8 @@ def _unmixed_spans(layout: FragmentLayout, layers: str) -> list[slice]:
     """Return the places of the tensors whose outer gradients `Mixing.layers` leaves out."""
     if not layers:
         return []
-    names, selected = layer_names(layout.kinds, layout.layers), layers.split()
+    names = layer_names(layout.kinds, layout.layers)
+    selected = layers.split()
     return [slice(*layout.offsets[index : index + 2]) for index, name in enumerate(names) if name not in selected]
 
 

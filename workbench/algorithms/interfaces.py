@@ -60,7 +60,8 @@ class Aggregator(NamedTuple):
         """Return Delta (n,) for differences v (learner, n) float32 of one tensor and weights w (learner,)."""
         v, none = np.ascontiguousarray(v, np.float32), np.zeros(v.shape[1], np.float32)
         shares = np.asarray(w, np.float64)
-        out, values = np.empty(v.shape[1], np.float32), addresses([none] * len(v))
+        out = np.empty(v.shape[1], np.float32)
+        values = addresses([none] * len(v))
         inputs = AggregatorInputs(addresses(list(v)), values, shares / shares.sum(), 0, v.shape[1], out)
         with flush_to_zero(), np.errstate(all="ignore"):
             gradient = self.apply(inputs)[0]

@@ -55,7 +55,8 @@ def vector(address: int, start: int, count: int) -> Any:
     return carray(_pointer(address + 4 * start), (count,))  # type: ignore[call-arg]
 
 
-_PAGE, _LINE = 4096, 64
+_PAGE = 4096
+_LINE = 64
 _SHIFT = 5 * _LINE
 _rows_made = itertools.count()
 
@@ -114,7 +115,8 @@ class flush_to_zero:
     """
 
     def __enter__(self) -> None:
-        library, (offset, bits) = _library(), _control()
+        library = _library()
+        offset, bits = _control()
         self._before = _Environment()
         if library is None:
             return

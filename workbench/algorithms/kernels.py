@@ -112,7 +112,8 @@ def _block(geometry: bool, common: bool) -> Any:
                 return builder.ptrtoint(array(i).data, INT64)
 
             learners = cgutils.unpack_tuple(builder, array(1).shape, 1)[0]
-            out, start = builder.add(address(4), builder.mul(arguments[5], INT64(4))), arguments[3]
+            out = builder.add(address(4), builder.mul(arguments[5], INT64(4)))
+            start = arguments[3]
             with cgutils.for_range(builder, INT64(BLOCK // (LANES * VECTORS))) as group:
                 places = *map(address, (0, 1, 2)), learners, start, out, address(6)
                 _write_group(builder, geometry, common, group.index, *places)
@@ -210,19 +211,30 @@ def _sum_range(anchors, values, coefficients, low, high, out, geometry):  # type
     """
     learners = len(values)
     rows = 1 + 2 * learners if geometry else 1
-    sums, wide = np.zeros(rows * LANES, np.float32), np.zeros(rows * LANES)
+    sums = np.zeros(rows * LANES, np.float32)
+    wide = np.zeros(rows * LANES)
     padded = np.empty((2, learners, BLOCK), np.float32)
-    starts, last = np.empty((2, learners), np.int64), np.empty(BLOCK, np.float32)
+    starts = np.empty((2, learners), np.int64)
+    last = np.empty(BLOCK, np.float32)
     common = True
     for m in range(learners):
         common = common and anchors[m] == anchors[0]
     step = 1 if len(out) >= high - low else 0
     for start in range(low, high, BLOCK):
-        a, x, first, target, position = anchors, values, start, out, step * (start - low)
+        a = anchors
+        x = values
+        first = start
+        target = out
+        position = step * (start - low)
         if high - start < BLOCK:
             _pad(anchors, start, high - start, padded[0], starts[0])
             _pad(values, start, high - start, padded[1], starts[1])
-            a, x, first, target, position, common = starts[0], starts[1], 0, last, 0, False
+            a = starts[0]
+            x = starts[1]
+            first = 0
+            target = last
+            position = 0
+            common = False
         if geometry and common:
             _block_geometry_common(a, x, coefficients, first, target, position, sums, padded)
         elif geometry:
@@ -328,6 +340,7 @@ def average_geometry(
     cancellation.
     """
     assert len(out) >= min(BLOCK, high - low)
-    squares, dots = np.empty(len(shares)), np.empty(len(shares))
+    squares = np.empty(len(shares))
+    dots = np.empty(len(shares))
     average = _merge_range(anchors, values, shares, low, high, out, True, squares, dots)
     return squares, dots, average

@@ -52,7 +52,8 @@ class MergeRow(NamedTuple):
 
 def rows_to_merge(p: int, rows: Sequence[MergeRow]) -> list[MergeRow]:
     """Return the contributions with a weight above 0, by learner, ascending; refuse a learner that comes twice."""
-    learners, weights = [row.learner for row in rows], [row.weight for row in rows]
+    learners = [row.learner for row in rows]
+    weights = [row.weight for row in rows]
     if len(set(learners)) != len(learners):
         raise ValueError(f"learners {learners} of fragment {p} hold one twice; expected each once")
     if not all(math.isfinite(weight) and weight >= 0 for weight in weights):
@@ -205,7 +206,8 @@ def merge_fragment(
     ``scratch`` is a float32 array of at least `scratch_size`. Each such array in ``more_scratch`` allows one more
     thread, which changes no bit. It raises `RuleFailed` if a function of the user does, or its result cannot be merged.
     """
-    anchors, values = addresses(job.anchors), addresses(job.values)
+    anchors = addresses(job.anchors)
+    values = addresses(job.values)
     shares = shares_of(job.weights)
     total = _MergeTotals(job, shares, digests)
     with flush_to_zero(), np.errstate(all="ignore"):
@@ -225,7 +227,8 @@ def _merge_piece(
     job: MergeJob, rule: Aggregator, inputs: AggregatorInputs, on_written: Callable[[int, int], None] | None = None
 ) -> GeometrySums:
     """Merge and step one piece; ``on_written`` gets each range of the results while that is in the cache."""
-    low, high = inputs.low, inputs.high
+    low = inputs.low
+    high = inputs.high
     gradient, geometry = rule.apply(inputs)
     make_writable(job.theta_out[low:high], *job.state_out[:, low:high])
     for start in range(low, high, PIECE):
@@ -239,7 +242,8 @@ def _merge_piece(
 
 def _merge_on_threads(job: MergeJob, shares: np.ndarray, total: _MergeTotals, scratches: list[np.ndarray]) -> None:
     """Merge the pieces on one thread for each scratch array, while this thread takes their results in order."""
-    anchors, values = addresses(job.anchors), addresses(job.values)
+    anchors = addresses(job.anchors)
+    values = addresses(job.values)
     pieces = list(_pieces(job.layout, AGGREGATORS[job.settings.merge]))
     free_scratches: SimpleQueue[np.ndarray] = SimpleQueue()
     for scratch in scratches[: len(pieces)]:
@@ -279,7 +283,8 @@ def _merge_whole(job: MergeJob, shares: np.ndarray, total: _MergeTotals) -> Merg
     of_rule, of_outer = parted(job.memory)
     of_rule, of_correction = parted(of_rule, WITH_CORRECTION)
     anchor_rows, value_rows, of_correction = _corrected(job, of_correction)
-    anchors, values = addresses(anchor_rows), addresses(value_rows)
+    anchors = addresses(anchor_rows)
+    values = addresses(value_rows)
     if job.settings.merge in AGGREGATORS:
         of_rule = b""
         for low, high, row, rule in _pieces(job.layout, AGGREGATORS[job.settings.merge]):
@@ -309,7 +314,8 @@ def _merge_whole(job: MergeJob, shares: np.ndarray, total: _MergeTotals) -> Merg
         _step(job, 0, size, OuterGradient(delta, 1.0))
         of_outer = b""
     else:
-        outer, ctx = read_part(job.settings.outer), context_of(job, "outer")
+        outer = read_part(job.settings.outer)
+        ctx = context_of(job, "outer")
         job.theta_out[:], of_outer, eval_params = outer_step(
             outer, job.theta, delta, of_outer, ctx, job.settings.shaped, job.settings.keeps_eval_params
         )

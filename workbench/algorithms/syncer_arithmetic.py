@@ -223,12 +223,14 @@ class SyncerArithmetic:
         slots.theta[0] = self._sized(p, theta)
         if outer is not None and outer.rule:
             slots.outer[0, : len(outer.vectors)] = outer.vectors
-            slots.header[0, RULE], slots.header[0, STEPS] = rule_tag(outer.rule), outer.steps
+            slots.header[0, RULE] = rule_tag(outer.rule)
+            slots.header[0, STEPS] = outer.steps
         memory = b"" if outer is None else outer.memory
         self._memory.put(p, version, memory)
         slots.header[0, EVAL] = eval_tag(split_eval_params(memory)[0])
         slots.header[0, VERSION] = version + 1
-        self._current[p], self._bases[p] = 0, {}
+        self._current[p] = 0
+        self._bases[p] = {}
         self._rows.pop(p, None)
 
     def restore(self, p: int, version: int, expected_digest: int | None = None) -> bool:
@@ -243,7 +245,8 @@ class SyncerArithmetic:
         for other in range(len(slots.header)):
             if slots.version(other) > version:
                 slots.header[other] = 0
-        self._current[p], self._bases[p] = slot, {}
+        self._current[p] = slot
+        self._bases[p] = {}
         self._rows.pop(p, None)
         return True
 
@@ -320,7 +323,8 @@ class SyncerArithmetic:
         return state._replace(vectors=state.vectors.copy())
 
     def _outer_in(self, p: int, slot: int, version: int) -> OuterState:
-        slots, memory = self._slots[p], self._memory.get(p, version)
+        slots = self._slots[p]
+        memory = self._memory.get(p, version)
         rule_memory, _ = split_memory(split_eval_params(memory)[1])
         own = owner_of(parted(rule_memory)[1])
         names = {rule_tag(name): name for name in (*OUTER_OPTIMIZERS, own) if name}
@@ -395,10 +399,12 @@ class SyncerArithmetic:
 
     def carry_out(self, order: MergeOrder, arrived: Sequence[DecodedContribution]) -> MergeOutcome:
         """Merge contributions, in the order's sequence of learners, as the syncer's machine has ordered."""
-        p, learners = order.fragment, order.learners
+        p = order.fragment
+        learners = order.learners
         steps = order.steps or [0] * len(learners)
         columns = learners, [a.values for a in arrived], order.weights, order.base_versions, steps
-        rows, digests = [MergeRow(*row) for row in zip(*columns, strict=True)], [a.digest for a in arrived]
+        rows = [MergeRow(*row) for row in zip(*columns, strict=True)]
+        digests = [a.digest for a in arrived]
         given = {name: value for name, value in order.settings.items() if name in MergeSettings._fields}
         settings = MergeSettings(**given, round=order.round)
         self.keep_bases(p, {*order.kept_bases, *(self._bases[p].keys() & order.base_versions)})
@@ -449,7 +455,8 @@ class SyncerArithmetic:
         rows = rows_to_merge(p, rows)
         if not rows:
             return MergeInfo(0, 0, 0.0, (), (), ())
-        slots, slot = self._slots[p], self._slots[p].free(self._slot(p))
+        slots = self._slots[p]
+        slot = self._slots[p].free(self._slot(p))
         if self._inner_step is not None:
             settings = settings._replace(outer=INNER)
         rule_memory, coding_memory = split_memory(self._training_memory(p, new_version - 1))
@@ -484,14 +491,17 @@ class SyncerArithmetic:
         slot = self._slots[p].find(version)
         if slot < 0 or version < self.version(p):
             raise LookupError(f"version {version} of fragment {p} was not merged; current is {self.version(p)}")
-        before, self._current[p] = self._current[p], slot
+        before = self._current[p]
+        self._current[p] = slot
         if before != slot:
             self._slots[p].rest(before)
 
     def _job(
         self, p: int, new_version: int, rows: list[MergeRow], settings: MergeSettings, slot: int, memory: bytes
     ) -> MergeJob:
-        slots, current, theta = self._slots[p], self._slot(p), self.theta(p)
+        slots = self._slots[p]
+        current = self._slot(p)
+        theta = self.theta(p)
         vectors = vectors_of(settings.outer)
         fresh = slots.header[current, RULE] != rule_tag(without_options(settings.outer))
         by_base = settings.anchor == "base"
@@ -520,7 +530,8 @@ class SyncerArithmetic:
         """Return Theta of a version, unless it is in the slot that is about to be ``written``."""
         if (base := self._bases[p].get(version)) is not None:
             return base
-        slots, current = self._slots[p], self.version(p)
+        slots = self._slots[p]
+        current = self.version(p)
         slot = slots.find(version)
         if slot < 0 or slot == written or version > current:
             held = (slots.version(s) for s in range(len(slots.header)) if s != written)

@@ -124,10 +124,12 @@ def _checked(result: Any, ctx: TopologyContext) -> Mixing:
 
 def _checked_matrix(name: str, values: Any, ctx: TopologyContext) -> np.ndarray:
     """Return a matrix that keeps the mean of the learners: the plain one, or that by ``ctx.shares``."""
-    matrix, count = np.asarray(values, np.float64), len(ctx.learners)
+    matrix = np.asarray(values, np.float64)
+    count = len(ctx.learners)
     if matrix.shape != (count, count):
         raise ValueError(f"its matrix for {name} has shape {matrix.shape}; expected {(count, count)}")
-    rows, columns = matrix.sum(axis=1), matrix.sum(axis=0)
+    rows = matrix.sum(axis=1)
+    columns = matrix.sum(axis=0)
     keeps_mean = _close(columns, 1.0) or _close(ctx.shares @ matrix, ctx.shares)
     if not (matrix.min() >= 0 and _close(rows, 1.0) and keeps_mean):
         raise ValueError(
@@ -154,7 +156,8 @@ def _copies(matrix: np.ndarray) -> np.ndarray:
     """Return the copies (learner,) that each learner sends: by ring in a group with one result, else one a reader."""
     copies = np.zeros(len(matrix))
     for learner, row in enumerate(matrix):
-        group, readers = np.flatnonzero(row), np.flatnonzero(matrix[:, learner])
+        group = np.flatnonzero(row)
+        readers = np.flatnonzero(matrix[:, learner])
         is_average = np.array_equal(group, readers) and bool((matrix[group] == row).all())
         copies[learner] = all_reduce_copies(len(group)) if is_average else np.count_nonzero(readers != learner)
     return copies

@@ -34,7 +34,8 @@ from workbench.config.custom_code.equivalence import first_difference
 from workbench.config.registry import PartSpec, read_part, where
 
 FOLDER = "triggers"
-SUMMARY, SUMMARY_OF = "drift_summary", "drift_summary_of"
+SUMMARY = "drift_summary"
+SUMMARY_OF = "drift_summary_of"
 """Names among the measures of a step: the summary, and the fragment and base version that it is about."""
 SUMMARY_ERROR = "drift_summary_error"
 """Name of the line of an error, which stands in the place of the summary."""

@@ -191,10 +191,13 @@ def follow_differences(
     ``payload`` is uint8. Differences that ``base`` (size,) already contains are passed over. It raises `ValueError`
     if the payload is damaged, does not continue the base, or gives other bits than it did at the syncer.
     """
-    theta, version, expected_digest = base, base_version, None
+    theta = base
+    version = base_version
+    expected_digest = None
     for leads_to, its_digest, body in differences_in(payload):
         if leads_to == version + 1:
-            theta, version = next_version(theta, leads_to, body), leads_to
+            theta = next_version(theta, leads_to, body)
+            version = leads_to
         expected_digest = its_digest if leads_to == version else None
     if expected_digest is None:
         raise ValueError(f"the differences of fragment {p} do not continue version {base_version}")

@@ -55,7 +55,8 @@ def _coordinates(result: xr.Dataset, dim: Hashable, tape: xr.DataTree, names: li
         rows = result[dim].values if dim in result.coords else slice(None)
         return {name: columns[name][rows] for name in names if name in columns and columns[name].dims == (dim,)}
     if "event" in result.variables and result["event"].dims == (dim,):
-        columns, events = tape["events"].variables, result["event"].values
+        columns = tape["events"].variables
+        events = result["event"].values
         names = [name for name in names if dim != "step" or name in TABLE_COORDINATES["steps"]]
         coords = {name: xr.Variable((dim,), columns[name].values[events], columns[name].attrs) for name in names}
         # A merge has no local step, for example.

@@ -141,7 +141,8 @@ def _measured_on(tape: xr.DataTree, like: xr.DataTree | None) -> tuple[RunConfig
     """Return configuration and identity of the validation set."""
     config = config_of(tape)
     if like is not None:
-        wanted, other_config = yardstick(like), config_of(like)
+        wanted = yardstick(like)
+        other_config = config_of(like)
         config = config.set(eval_batches=other_config.eval_batches, eval_batch=other_config.eval_batch)
         if wanted is None or yardstick_of(config, tape.attrs["data_manifest"]) != wanted:
             raise ConfigError(
@@ -192,7 +193,8 @@ class _MergeEvaluator:
         behind = int(np.flatnonzero(self.done == merges)[-1]) + 1 if merges else 0
         weights = self._session.judged_after(behind - 1) if merges else initial_weights(self.config, self.folder)
         scores = self._program.scores(weights)
-        tokens, mark = self._tokens(behind), self._session.approximation if merges else ""
+        tokens = self._tokens(behind)
+        mark = self._session.approximation if merges else ""
         row = EvaluationRow(behind, merges, tokens, scores.loss, self.measured_on.digest, scores.accuracy, mark)
         add_evaluations(self.folder, str(self.run.attrs["run_id"]), [row], self.measured_on._asdict())
         self.losses[merges] = scores.loss
@@ -200,8 +202,10 @@ class _MergeEvaluator:
     def _tokens(self, behind: int) -> int:
         """Return the tokens in the merges of the weights, weighted by fragment size."""
         tables = tables_of(self.run)
-        merges, sizes = tables["merges"], tables.sizes
-        total, left = 0, int(self.done[behind - 1]) if behind else 0
+        merges = tables["merges"]
+        sizes = tables.sizes
+        total = 0
+        left = int(self.done[behind - 1]) if behind else 0
         for row in range(behind - 1, -1, -1):
             if self.done[row] == left:
                 total += sizes[merges["fragment"][row]] * int(merges["tokens"][row])
@@ -283,7 +287,8 @@ def geometry(run: RunLike, progress: Progress | None = None, trust: Any = False)
     if merges * learners * learners > CELLS_MAX:
         raise TapeError(f"{merges} merges of {learners} learners have {merges * learners**2} pairs; up to {CELLS_MAX}")
     execution = Replay(config, open_program(config, text, source=folder_of(tape)), programs)
-    gradients, attrs = _watched(execution, progress), {"source": RECOMPUTED}
+    gradients = _watched(execution, progress)
+    attrs = {"source": RECOMPUTED}
     if approximation := ApproximationCheck(tape).require(execution.findings):
         logger.warning("the geometry is %s", approximation)
         attrs["approximation"] = approximation
@@ -307,11 +312,13 @@ class InstrumentedArithmetic:
     """Syncer's arithmetic that measures every merge."""
 
     def __init__(self, arithmetic: SyncerArithmetic) -> None:
-        self._arithmetic, self.seen = arithmetic, list[MergeGradients]()
+        self._arithmetic = arithmetic
+        self.seen = list[MergeGradients]()
 
     def merge(self, p: int, new_version: int, rows: Sequence[MergeRow], settings: MergeSettings) -> MergeInfo:
         learners, values, weights, bases, _ = zip(*rows, strict=True)
-        theta, by_base = self._arithmetic.theta(p), settings.anchor == "base"
+        theta = self._arithmetic.theta(p)
+        by_base = settings.anchor == "base"
         anchors = [
             self._arithmetic.origin(self._arithmetic.anchor(p, base) if by_base else self._arithmetic.params_for(p, m))
             for m, base in zip(learners, bases, strict=True)
@@ -346,7 +353,9 @@ def _measured(seen: Sequence[MergeGradients], shape: tuple[int, int]) -> tuple[A
     pairs = np.full((merges, learners, learners), np.nan)
     columns = {name: np.full(merges if name.startswith("mean_") else shape, np.nan) for name in _NAMES}
     for row, (who, weights, inner, ages, update_cosines) in enumerate(seen):
-        lengths, share, mine = np.sqrt(np.diag(inner)), weights / weights.sum(), (row, list(who))
+        lengths = np.sqrt(np.diag(inner))
+        share = weights / weights.sum()
+        mine = (row, list(who))
         dots = inner @ share
         mean = float(np.sqrt(max(share @ dots, 0.0)))
         with np.errstate(invalid="ignore", divide="ignore"):
@@ -354,7 +363,9 @@ def _measured(seen: Sequence[MergeGradients], shape: tuple[int, int]) -> tuple[A
             columns["cosine_to_mean"][mine] = np.clip(dots / (lengths * mean), -1, 1)
             columns["mean_norm_ratio"][row] = mean / (share @ lengths)
         columns["norm"][mine] = lengths
-        columns["age"][mine], columns["weight"][mine], columns["cosine_to_update"][mine] = ages, share, update_cosines
+        columns["age"][mine] = ages
+        columns["weight"][mine] = share
+        columns["cosine_to_update"][mine] = update_cosines
         pairs[row][np.ix_(who, who)] = cosine
         if len(who) > 1:
             columns["mean_cosine"][row] = cosine[~np.eye(len(who), dtype=bool)].mean()

@@ -56,7 +56,8 @@ def compile_step(config: RunConfig, gpu: Gpu) -> CompiledStep:
 
 def fits_alone(config: RunConfig, gpu: Gpu) -> bool:
     """Return whether a learner fits on GPUs of its own; it compiles only if the step's inputs and outputs do."""
-    step, limit = _step_on(config, _absent_devices(config, gpu)), usable_bytes(gpu)
+    step = _step_on(config, _absent_devices(config, gpu))
+    limit = usable_bytes(gpu)
     new_params = device_bytes(step.shapes[0], step.shardings[0])
     return state_bytes(step) + new_params <= limit and compile_step(config, gpu).memory <= limit
 
@@ -73,7 +74,8 @@ def learners_that_fit(memory: int, gpu: Gpu) -> int:
 
 def _absent_devices(config: RunConfig, gpu: Gpu) -> list[Any]:
     jax.devices()  # loads the plugin and its libraries
-    shape, description = f"1x1x{size_of(config.inner.mesh)}", target_config(gpu, cudnn_version())
+    shape = f"1x1x{size_of(config.inner.mesh)}"
+    description = target_config(gpu, cudnn_version())
     return topologies.get_topology_desc(platform=CUDA, topology=shape, target_config=description).devices
 
 
@@ -96,7 +98,8 @@ def _step_on(config: RunConfig, devices: Sequence[Any]) -> TrainStep:
 
 def lower_step(config: RunConfig, gpu: Gpu, devices: Sequence[Any]) -> jax.stages.Lowered:
     """Return the step as a learner on such GPUs gives it to XLA; ``devices`` stand for them, and may be CPUs."""
-    step, inner = _step_on(config, devices), config.inner
+    step = _step_on(config, devices)
+    inner = config.inner
     micro_batches = (inner.accumulation,) if inner.accumulation > 1 else ()
     batch = jax.ShapeDtypeStruct((*micro_batches, inner.batch, config.model.context + 1), np.int32)
     options: dict[str, Any] = {"donate_argnums": 1} if step.donates_on("gpu") else {}

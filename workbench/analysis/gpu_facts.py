@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-KIB, MIB = 2**10, 2**20
+KIB = 2**10
+MIB = 2**20
 
 
 class Gpu(NamedTuple):

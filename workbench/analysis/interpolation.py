@@ -64,7 +64,8 @@ class Reach(float):
 
     def __new__(cls, near: float, after: float, by: float) -> Reach:
         instance = super().__new__(cls, near)
-        instance.after, instance.by = float(after), float(by)
+        instance.after = float(after)
+        instance.by = float(by)
         return instance
 
     def __reduce__(self) -> tuple[type[Reach], tuple[float, float, float]]:

@@ -90,7 +90,8 @@ class _LeaveOneOutReplay:
         self._check = ApproximationCheck(tape)
         self._syncer = self._replay.syncer
         self._syncer.before_merge = self._leave_out
-        self._histories, self._last = histories, max(histories)
+        self._histories = histories
+        self._last = max(histories)
         self._limits = limits(programs, cut_of(tape, programs, self._last))
         self._current_loss: tuple[Any, float | None] = (None, None)  # versions of the weights, and their loss
         self._before: float | None = None
@@ -102,7 +103,8 @@ class _LeaveOneOutReplay:
             merge = done - 1
             approximation = self._check.require(self._replay.findings)
             if merge in self._histories:
-                history, after = self._histories[merge], self._loss_now()
+                history = self._histories[merge]
+                after = self._loss_now()
                 self.measured[merge] = MergeLosses(merge, history, self._before, after, self._without, approximation)
             report(done, self._last + 1, "merges")
 
@@ -129,7 +131,8 @@ class _LeaveOneOutReplay:
 
         The syncer skips a round without contributions, with a failing rule, or with a result that is not finite.
         """
-        fragment, version = step.record.fragment, step.record.version
+        fragment = step.record.fragment
+        version = step.record.version
         try:
             info = self._syncer.arithmetic.merge(fragment, version, rows, settings)
         except RuleFailed:

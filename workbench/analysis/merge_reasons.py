@@ -67,10 +67,12 @@ def missed(merged: MergeRound, learner: int, moments: MomentIndex) -> Missed:
 
     Its times are compared with the syncer's: on one machine they have one clock.
     """
-    peer, own = process_of(learner), merged.own
+    peer = process_of(learner)
+    own = merged.own
     dropped = [e for e in merged.of(Kind.FRAGMENT_DROPPED, peer=peer).tolist() if merged.reason(e) != "duplicate"]
     refused = merged.of(Kind.REFUSAL_ARRIVED, peer=peer).tolist()
-    pulled, grace = merged.last(Kind.PULL_SENT, peer=peer), merged.last(Kind.GRACE_ENDED)
+    pulled = merged.last(Kind.PULL_SENT, peer=peer)
+    grace = merged.last(Kind.GRACE_ENDED)
     left_out = merged.tape.detail(grace).get("left_out", {}) if grace >= 0 else {}
     named = {int(key): str(why) for key, why in left_out.items()}
     buffered = merged.of(Kind.FRAGMENT_BUFFERED, peer=peer).tolist()
@@ -99,7 +101,9 @@ def missed(merged: MergeRound, learner: int, moments: MomentIndex) -> Missed:
 
 def _dropped(merged: MergeRound, learner: int, event: int) -> Missed:
     """Explain a fragment that came and was not used."""
-    reason, arrival, grace = merged.reason(event), int(merged.own["cause"][event]), merged.last(Kind.GRACE_ENDED)
+    reason = merged.reason(event)
+    arrival = int(merged.own["cause"][event])
+    grace = merged.last(Kind.GRACE_ENDED)
     decided = grace if reason in LATE and grace >= 0 else event
     if reason not in LATE or merged.closed_ns < 0:
         return Missed(learner, reason, f"its fragment was not used ({reason})", decided=decided, came=arrival)
@@ -128,9 +132,11 @@ def _buffered(merged: MergeRound, learner: int, event: int) -> Missed:
 
 def _unanswered(merged: MergeRound, learner: int, pulled: int) -> Missed:
     """Explain a pull without any recorded answer."""
-    known_seq, asked_ns = merged.clock_entry(pulled, learner), merged.time_ns(pulled)
+    known_seq = merged.clock_entry(pulled, learner)
+    asked_ns = merged.time_ns(pulled)
     where = {"round": merged.round, "fragment": merged.fragment}
-    captured, lost = merged.next_of(learner, Kind.FRAGMENT_CAPTURED, known_seq, **where), merged.lost(learner)
+    captured = merged.next_of(learner, Kind.FRAGMENT_CAPTURED, known_seq, **where)
+    lost = merged.lost(learner)
     if lost > pulled:
         by_s = (merged.time_ns(lost) - asked_ns) * NS
         explanation = f"it was lost {_s(by_s)} after it was asked"
@@ -146,7 +152,8 @@ def _lacked(merged: MergeRound, learner: int, reason: str, decided: int, any_ste
 
     With ``any_step`` the run has that pace, under which one step makes any learner ready.
     """
-    known_seq, late_event = merged.clock_entry(decided, learner), -1
+    known_seq = merged.clock_entry(decided, learner)
+    late_event = -1
     if reason in WANTS_FOLD:
         late_event = _fold_of(merged, learner, known_seq)
     elif reason in WANTS_STEP:
@@ -163,15 +170,18 @@ def _lacked(merged: MergeRound, learner: int, reason: str, decided: int, any_ste
 
 def _too_late(merged: MergeRound, late_event: int, decided: int) -> tuple[str, float]:
     """Return the delay of an event of a learner that was too late: it happened later, or the syncer knew it later."""
-    own, then = merged.own, merged.time_ns(decided)
-    fold, version = own["kind"][late_event] == Kind.UPDATE_FOLDED, int(own["version"][late_event])
+    own = merged.own
+    then = merged.time_ns(decided)
+    fold = own["kind"][late_event] == Kind.UPDATE_FOLDED
+    version = int(own["version"][late_event])
     after = _end_of_wait(merged) if own["kind"][decided] == Kind.GRACE_ENDED else "it was refused"
     by_s = (merged.time_ns(late_event) - then) * NS
     if by_s > 0:
         what = f"it applied version {version}," if fold else "its next step ended"
         return f"{what} {_s(by_s)} after {after}", by_s
     what = f"it had applied version {version}" if fold else "its next step had ended"
-    syncer, place = own.of_process(SYNCER), merged.causal.count_unaware(SYNCER, late_event)
+    syncer = own.of_process(SYNCER)
+    place = merged.causal.count_unaware(SYNCER, late_event)
     if place >= len(syncer):
         return f"{what}, but the syncer never heard of that", NAN
     by_s = (merged.time_ns(syncer[place]) - then) * NS
@@ -306,8 +316,11 @@ def why(tape: xr.DataTree, merge: int) -> Why:
         When there is no such merge.
     """
     merged = merge_round(tape, merge)
-    taken, moments, stop = _taken(merged), moments_of(tape), merged.event + 1
-    inside, learners = {row.learner for row in taken}, moments.learners
+    taken = _taken(merged)
+    moments = moments_of(tape)
+    stop = merged.event + 1
+    inside = {row.learner for row in taken}
+    learners = moments.learners
     others = [m for m in moments.learner_ids if m not in inside]
     others = [m for m in others if learners.is_expected(m, stop) and not learners.is_removed(m, stop)]
     acting = moments.faults(merged.event) if others else {}
@@ -325,7 +338,8 @@ def _taken(merged: MergeRound) -> tuple[Taken, ...]:
     names = ("learner", "step", "c_steps", "c_tokens", "base_version", "weight", "event", "captured_ns")
     columns = [rows[name][merge_rows] for name in names]
     total_weight = float(columns[names.index("weight")].sum()) or 1.0
-    merged_ns, causes = merged.time_ns(merged.event), merged.own["cause"]
+    merged_ns = merged.time_ns(merged.event)
+    causes = merged.own["cause"]
     return tuple(
         Taken(
             learner,
@@ -348,7 +362,8 @@ def _cause(tape: xr.DataTree, merged: MergeRound, learner: int) -> str:
     """Name the faults that acted on a learner during a round, and a kill after which it has not contributed yet."""
     tables = tables_of(tape)
     injected = faults(tables)
-    merged_ns, opened = merged.time_ns(merged.event), merged.last(Kind.ROUND_OPENED)
+    merged_ns = merged.time_ns(merged.event)
+    opened = merged.last(Kind.ROUND_OPENED)
     is_target = (injected.process == process_of(learner)) & (injected.start_ns <= merged_ns)
     acting = is_target & (injected.end_ns >= (merged.time_ns(opened) if opened >= 0 else merged_ns))
     is_ending = is_target & np.isin(injected.kind.astype(str), ENDING_KINDS)
@@ -365,7 +380,9 @@ def _cause(tape: xr.DataTree, merged: MergeRound, learner: int) -> str:
 
 def _last_capture_ns(merged: MergeRound, learner: int) -> int:
     """Return the latest capture among a learner's contributions to earlier merges [ns]; -1 for none."""
-    rows, merges, own = merged.tape["contributions"], merged.tape.extent("merged"), slice(learner, learner + 1)
+    rows = merged.tape["contributions"]
+    merges = merged.tape.extent("merged")
+    own = slice(learner, learner + 1)
     is_earlier = merges.highest[:, own] < merged.merge
     latest_ns = int(merged.tape.extent("captured").highest[:, own][is_earlier].max(initial=-1))
     for number in np.flatnonzero(~is_earlier & (merges.lowest[:, own] < merged.merge)).tolist():

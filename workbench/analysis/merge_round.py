@@ -72,7 +72,8 @@ class MergeRound(NamedTuple):
 
     def last_known(self, learner: int, seq: int) -> int:
         """Return the learner's last event up to its record ``seq``, which the round knows; -1 for none."""
-        process, newest = process_of(learner), int(self.events.max(initial=self.event))
+        process = process_of(learner)
+        newest = int(self.events.max(initial=self.event))
         return self.causal.last(process, self.causal.count_up_to(process, seq, newest))
 
     def next_of(self, learner: int, kind: Kind, seq: int, **equal: int) -> int:
@@ -83,7 +84,8 @@ class MergeRound(NamedTuple):
 def merge_round(tape: xr.DataTree, merge: int) -> MergeRound:
     """Return a merge by its row in /merges (negative: from the end), with its round."""
     tables = sliced(tape)
-    merges, total = tables["merges"], tables["merges"].count
+    merges = tables["merges"]
+    total = tables["merges"].count
     merge = as_integer(merge, "merge")
     if not -total <= merge < total:
         raise TapeError(
@@ -188,9 +190,12 @@ def critical_path(tape: xr.DataTree, merge: int) -> CriticalPath:
 
 def _ends(r: MergeRound) -> Iterator[tuple[str, int, tuple[str, ...], int]]:
     """Yield the recorded stages as `Stage` has them, without times; ``closed``, the end of pulling, has no event."""
-    peer, arrived = r.own["peer"], Kind.FRAGMENT_ARRIVED
-    opened, ready = r.last(Kind.ROUND_OPENED, Kind.ROUND_RESTARTED), r.last(Kind.ROUND_READY)
-    quorum, grace = r.last(Kind.QUORUM_REACHED), r.last(Kind.GRACE_ENDED)
+    peer = r.own["peer"]
+    arrived = Kind.FRAGMENT_ARRIVED
+    opened = r.last(Kind.ROUND_OPENED, Kind.ROUND_RESTARTED)
+    ready = r.last(Kind.ROUND_READY)
+    quorum = r.last(Kind.QUORUM_REACHED)
+    grace = r.last(Kind.GRACE_ENDED)
     if opened >= 0:
         yield "opened", opened, (), -1
     if ready >= 0:
@@ -199,8 +204,10 @@ def _ends(r: MergeRound) -> Iterator[tuple[str, int, tuple[str, ...], int]]:
         yield "quorum", quorum, *_brought(r, quorum)
     if grace >= 0:
         yield "grace", grace, *_grace(r, quorum, grace)
-    pulls, answers = r.of(Kind.PULL_SENT), r.of(arrived, Kind.FRAGMENT_DROPPED, Kind.REFUSAL_ARRIVED)
-    pulls, answers = pulls[(pulls > grace) & (pulls < r.event)], answers[answers < r.event]
+    pulls = r.of(Kind.PULL_SENT)
+    answers = r.of(arrived, Kind.FRAGMENT_DROPPED, Kind.REFUSAL_ARRIVED)
+    pulls = pulls[(pulls > grace) & (pulls < r.event)]
+    answers = answers[answers < r.event]
     if len(pulls):
         yield "pulled", int(pulls[0]), (), -1
     has_arrived = r.own["kind"][answers] == arrived

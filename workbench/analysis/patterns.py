@@ -78,7 +78,9 @@ def find(tape: xr.DataTree, pattern: str, learner: int | None = None) -> xr.Data
     ConfigError
         For a word that stands for nothing.
     """
-    parts, tables, index = parts_of(pattern), tables_of(tape), index_of(tape)
+    parts = parts_of(pattern)
+    tables = tables_of(tape)
+    index = index_of(tape)
     names = list(dict.fromkeys(parts))
     events, learners, fragments, words = _words(tables, names)
     wanted = np.array([names.index(part) for part in parts])
@@ -118,7 +120,9 @@ def _windows(events: Array, words: Array, wanted: Array) -> list[tuple[int, ...]
 
 def _words(tables: Tables, names: list[str]) -> Array:
     """Return the events behind the words: event, learner, fragment (-1: none) and number of the word, by event."""
-    events, merges, parts = tables["events"], tables["merges"], []
+    events = tables["events"]
+    merges = tables["merges"]
+    parts = []
     for number, name in enumerate(names):
         kinds = WORDS[name]
         plain = np.flatnonzero(np.isin(events["kind"], [k for k in kinds if k not in (Kind.MERGED, Kind.GRACE_ENDED)]))

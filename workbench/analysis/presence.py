@@ -14,7 +14,8 @@ from workbench.protocol.records import FIRST_LEARNER, Kind
 
 FOREVER = 2**62
 DEATHS = ("exit", "superseded")
-STOPS, CONTINUE = ("stall", "stop"), "cont"
+STOPS = ("stall", "stop")
+CONTINUE = "cont"
 """Fault kinds that suspend a process, and the one that continues it."""
 _KINDS = (
     Kind.SYNCER_STARTED,
@@ -44,7 +45,8 @@ class IncarnationSpan:
     def end(self, time_ns: int, *, died: bool) -> None:
         """End at the first report of it."""
         if self.ended_ns < 0:
-            self.ended_ns, self.died = time_ns, died
+            self.ended_ns = time_ns
+            self.died = died
 
 
 @dataclass
@@ -97,7 +99,8 @@ class _MembershipReader:
     def __init__(self, close_ns: int) -> None:
         self.presence = Presence(close_ns)
         self.incarnations = self.presence.incarnations
-        self.open_since, self.lost_by = -1, ""
+        self.open_since = -1
+        self.lost_by = ""
         self.connections: list[tuple[int, int]] = []
         self.supervised: set[float] = set()
 
@@ -107,9 +110,11 @@ class _MembershipReader:
         if kind == Kind.LEARNER_JOINED:
             incarnation = self.incarnation(value, time_ns)
             if incarnation.joined_ns < 0:
-                incarnation.joined_ns, incarnation.joined_event = time_ns, event
+                incarnation.joined_ns = time_ns
+                incarnation.joined_event = event
             self.disconnected(time_ns)
-            self.open_since, self.lost_by = time_ns, ""
+            self.open_since = time_ns
+            self.lost_by = ""
         elif kind == Kind.LEARNER_LOST:
             self.disconnected(time_ns)
             self.lost_by = reason
@@ -158,7 +163,8 @@ class _MembershipReader:
 @once
 def presences(tables: Tables) -> list[Presence]:
     """Return the presence of each learner, by learner id."""
-    events, (_, close_ns) = tables.events, tables.span_ns
+    events = tables.events
+    _, close_ns = tables.span_ns
     readers = [_MembershipReader(close_ns) for _ in range(tables.learners)]
     wanted = tables.events_of(*_KINDS)
     names = ("kind", "peer", "time_ns", "value", "reason")
@@ -199,7 +205,8 @@ def faults(tables: Tables) -> FaultIntervals:
     """Return the faults with an effect, until they ended; a suspension of unknown length until the process
     continues.
     """
-    details, known = tables.details_of(Kind.FAULT_INJECTED), ends(tables)
+    details = tables.details_of(Kind.FAULT_INJECTED)
+    known = ends(tables)
     injected = tables.events_of(Kind.FAULT_INJECTED).tolist()
     wanted = np.array([event for event in injected if acted(details.get(event, {}))], np.int64)
     process, start, kind = (tables.events[name][wanted] for name in ("peer", "time_ns", "reason"))
@@ -218,8 +225,10 @@ def faults(tables: Tables) -> FaultIntervals:
 @once
 def ends(tables: Tables) -> dict[int, int]:
     """Return when faults were over, healed, used up or cut short by a revival [ns], by their number in the run."""
-    events, revived = tables.events, {}
-    times, starts = events["time_ns"], tables.events_of(Kind.PROCESS_STARTED)
+    events = tables.events
+    revived = {}
+    times = events["time_ns"]
+    starts = tables.events_of(Kind.PROCESS_STARTED)
     for event, detail in tables.details_of(Kind.FAULT_INJECTED).items():
         if events["reason"][event] in ENDING_KINDS and acted(detail) and {"fault", "until_ns"} <= detail.keys():
             restarts_ns = times[starts[(starts > event) & (events["peer"][starts] == events["peer"][event])]]

@@ -181,14 +181,19 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
 
     ``untold`` has the reasons for missing tables. ``goodput`` is None if it cannot be told.
     """
-    tables, untold = tables_of(source), source.wb.untold
-    masks, stale = participation_of(tables), staleness_of(tables)
+    tables = tables_of(source)
+    untold = source.wb.untold
+    masks = participation_of(tables)
+    stale = staleness_of(tables)
     shares = None if "goodput" in untold else time_shares(tables)
-    times, steps, incarnations = tables.merged_ns, tables["steps"], presences(tables)
+    times = tables.merged_ns
+    steps = tables["steps"]
+    incarnations = presences(tables)
     step_counts = source.attrs["imported"].get("steps_by_replica")  # a row may stand for several steps
 
     def replica(learner: int, name: str) -> dict[str, Any]:
-        is_learner, synced = steps["learner"] == learner, stale["learner"] == learner
+        is_learner = steps["learner"] == learner
+        synced = stale["learner"] == learner
         return {
             "learner": learner,
             "name": name,

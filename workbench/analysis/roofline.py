@@ -14,7 +14,9 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Any, NamedTuple
 
-PRODUCTS, KERNELS, OTHER = "products", "kernels", "other"
+PRODUCTS = "products"
+KERNELS = "kernels"
+OTHER = "other"
 """Kinds of pass: with a matrix product, a Pallas kernel, with neither."""
 LANES = 128
 """A kernel's operands are padded to a multiple of this in their last axis."""
@@ -95,10 +97,12 @@ def _cost_of(graph: _Graph, chip: Chip, kernel_share: float) -> ProgramCost:
 
 
 def _graph_of(jaxpr: Any) -> _Graph:
-    inputs, operations = [_Array(_nbytes(variable)) for variable in jaxpr.invars], list[_Operation]()
+    inputs = [_Array(_nbytes(variable)) for variable in jaxpr.invars]
+    operations = list[_Operation]()
     outputs = _inline(jaxpr, inputs, operations)
     for output in outputs:
-        output.is_stored, output.readers = True, output.readers + 1
+        output.is_stored = True
+        output.readers = output.readers + 1
     return _Graph(inputs, _needed(operations), outputs)
 
 
@@ -118,7 +122,9 @@ def _inline(jaxpr: Any, inputs: Sequence[_Array], operations: list[_Operation]) 
         return [arrays.get(id(variable)) or _Array(0) for variable in variables]  # constants are free
 
     for equation in jaxpr.eqns:
-        name, params, operands = equation.primitive.name, equation.params, arrays_of(equation.invars)
+        name = equation.primitive.name
+        params = equation.params
+        operands = arrays_of(equation.invars)
         if name == "while" or (name == "cond" and not params.get("branches_platforms")):
             raise ValueError(f"the cost of {name} depends on values")
         is_opaque = name in ("scan", "pallas_call")
@@ -127,7 +133,8 @@ def _inline(jaxpr: Any, inputs: Sequence[_Array], operations: list[_Operation]) 
                 operand.is_stored = True
         called = None if is_opaque else params.get("jaxpr", params.get("call_jaxpr"))
         if name == "cond":  # of platform_dependent, whose default comes last
-            called, operands = params["branches"][-1], operands[1:]
+            called = params["branches"][-1]
+            operands = operands[1:]
         if called is None:
             results = [_Array(_nbytes(variable)) for variable in equation.outvars]
             body = _graph_of(_open(params["jaxpr"])) if name == "scan" else None
@@ -142,19 +149,22 @@ def _inline(jaxpr: Any, inputs: Sequence[_Array], operations: list[_Operation]) 
 
 def _narrow_stacks(scan: _Operation, body: _Graph) -> None:
     """Keep in bf16 what a scan only reads as bf16, or only writes from it, as the TPU compiler does."""
-    equation, length = scan.equation, scan.equation.params["length"]
+    equation = scan.equation
+    length = scan.equation.params["length"]
     casts = [operation for operation in body.operations if operation.equation.primitive.name == "convert_element_type"]
     read_as = {cast.inputs[0]: cast.outputs[0].nbytes for cast in casts if cast.inputs[0].readers == 1}
     written_from = {cast.outputs[0]: cast.inputs[0].nbytes for cast in casts if cast.outputs[0].readers == 1}
     jaxpr = _open(equation.params["jaxpr"])
-    whole, carries = _same_shapes(equation.invars, jaxpr.invars), _same_shapes(equation.outvars, jaxpr.outvars)
+    whole = _same_shapes(equation.invars, jaxpr.invars)
+    carries = _same_shapes(equation.outvars, jaxpr.outvars)
     for stacks, rows, narrow in (
         (scan.inputs[whole:], body.inputs[whole:], read_as),
         (scan.outputs[carries:], body.outputs[carries:], written_from),
     ):
         for stack, row in zip(stacks, rows, strict=True):
             if narrow.get(row, row.nbytes) < row.nbytes:
-                row.nbytes, stack.nbytes = narrow[row], length * narrow[row]
+                row.nbytes = narrow[row]
+                stack.nbytes = length * narrow[row]
 
 
 def _needed(operations: list[_Operation]) -> list[_Operation]:
@@ -172,7 +182,8 @@ class _Schedule:
     """Passes over memory that compute a list of operations, and the positions between which each array lives."""
 
     def __init__(self, chip: Chip, kernel_share: float) -> None:
-        self._chip, self._kernel_share = chip, kernel_share
+        self._chip = chip
+        self._kernel_share = kernel_share
         self._fused: dict[_Array, _Fusion] = {}
         self._written: dict[_Array, int] = {}
         self._last_read: dict[_Array, int] = {}
@@ -197,13 +208,15 @@ class _Schedule:
 
     def _add_scan(self, position: int, operation: _Operation, body: _Graph) -> None:
         equation, inputs, outputs, _ = operation
-        jaxpr, length = _open(equation.params["jaxpr"]), equation.params["length"]
+        jaxpr = _open(equation.params["jaxpr"])
+        length = equation.params["length"]
         cost = _cost_of(body, self._chip, self._kernel_share)
         for kind, seconds in cost.seconds.items():
             self.seconds[kind] += length * seconds
         self.traffic += length * cost.traffic
         # Carries are the first outputs, and the last inputs that are not scanned over. They are updated in place.
-        carries, whole = _same_shapes(equation.outvars, jaxpr.outvars), _same_shapes(equation.invars, jaxpr.invars)
+        carries = _same_shapes(equation.outvars, jaxpr.outvars)
+        whole = _same_shapes(equation.invars, jaxpr.invars)
         self._touch(position, inputs, [_Array(cost.temporaries), *outputs[carries:]])
         self._touch(position + 1, [], outputs[:carries])
         for initial in inputs[whole - carries : whole]:
@@ -228,10 +241,12 @@ class _Schedule:
         for array in with_product:
             self._store(position, array)
         reads: dict[_Array, float] = {}
-        product_s, start = (_product_s(equation, self._chip) if name == "dot_general" else 0.0), position
+        product_s = _product_s(equation, self._chip) if name == "dot_general" else 0.0
+        start = position
         for fusion in map(self._fusion_of, inputs):
             if fusion.product_s:
-                product_s, start = fusion.product_s, fusion.position
+                product_s = fusion.product_s
+                start = fusion.position
             for array, share in fusion.reads.items():
                 before = reads.get(array, 0.0)
                 reads[array] = min(1.0, before + share) if name in _JOINS else max(before, share)
@@ -282,7 +297,8 @@ def _padded_nbytes(variable: Any) -> int:
 
 def _product_s(equation: Any, chip: Chip) -> float:
     """Return the time of a ``dot_general`` on the matrix unit [s], which holds a tile of one operand at a time."""
-    (left, right), (summed, batched) = equation.invars, equation.params["dimension_numbers"]
+    left, right = equation.invars
+    summed, batched = equation.params["dimension_numbers"]
     depth, batch = (math.prod(left.aval.shape[axis] for axis in axes[0]) for axes in (summed, batched))
     rows, columns = (math.prod(operand.aval.shape) // (depth * batch) for operand in (left, right))
     # Whole tiles are paid for. As the kernels are written, that of the right operand is held.

@@ -84,7 +84,8 @@ def facts(source: TableSource, *, written: bool = False) -> dict[str, Any]:
     config = tables.config
     attrs = source.attrs if isinstance(source, xr.DataTree) else {}
     began, ended = tables.span_ns
-    closed, imported = bool(attrs.get("closed")), bool(attrs.get("imported"))
+    closed = bool(attrs.get("closed"))
+    imported = bool(attrs.get("imported"))
     if tables.end_reason in REACHED:
         state = FINISHED
     elif tables.end_event is not None or closed:
@@ -152,7 +153,8 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
     tables = tables_of(source, config, sizes)
     order = np.argsort(tables["evals"]["merges"], kind="stable")
     order = order[has_kept_weights(tables["evals"], tables)[order]]
-    losses, right = tables["evals"]["loss"][order].tolist(), accuracies(tables["evals"], tables)[order].tolist()
+    losses = tables["evals"]["loss"][order].tolist()
+    right = accuracies(tables["evals"], tables)[order].tolist()
     first = losses[0] if losses and tables["evals"]["merges"].min() == 0 else None
     began, closed = tables.span_ns
     part = participation_of(tables)
@@ -210,7 +212,8 @@ class _QuantityRow(NamedTuple):
 def _mean(quantity: str, values: Array, unit: str, total_unit: str = "") -> _QuantityRow:
     """Return the mean of the finite values, and their total if that has a unit."""
     known = values[np.isfinite(values)].astype(float)
-    mean, total = (known.mean() if len(known) else np.nan), (known.sum() if total_unit else np.nan)
+    mean = known.mean() if len(known) else np.nan
+    total = known.sum() if total_unit else np.nan
     return _QuantityRow(quantity, len(known), float(mean), unit, float(total), total_unit)
 
 
@@ -259,7 +262,9 @@ def within(source: TableSource, start_s: float, end_s: float) -> xr.Dataset:
 
 
 def _quantities(tables: Tables, start_s: float, end_s: float, *, shares: bool) -> Iterator[_QuantityRow]:
-    events, steps, sent = tables.events, tables["steps"], tables["contributions"]
+    events = tables.events
+    steps = tables["steps"]
+    sent = tables["contributions"]
     length = end_s - start_s
 
     def inside(time_ns: Array) -> Array:
@@ -277,7 +282,8 @@ def _quantities(tables: Tables, start_s: float, end_s: float, *, shares: bool) -
     yield _mean("training loss", steps["loss"][ended], "nat")
     weights_s = evaluated_s(tables, merges_behind(tables))
     yield _mean("validation loss", tables["evals"]["loss"][(weights_s >= start_s) & (weights_s < end_s)], "nat")
-    rounds, is_merged = len(happened(Kind.ROUND_OPENED)), inside(tables.merged_ns)
+    rounds = len(happened(Kind.ROUND_OPENED))
+    is_merged = inside(tables.merged_ns)
     yield _QuantityRow("rounds opened", rounds, rounds / length, "1/s")
     merges = int(is_merged.sum())
     yield _QuantityRow("merges", merges, merges / length, "1/s")
@@ -296,6 +302,7 @@ def _quantities(tables: Tables, start_s: float, end_s: float, *, shares: bool) -
     if shares:
         began_ns = tables.span_ns[0]
         [used] = shares_within(tables, [(began_ns + round(start_s / NS), began_ns + round(end_s / NS))])
-        num_learners, useful_s = int((used.allocated_ns > 0).sum()), float(used.useful_ns.sum() * NS)
+        num_learners = int((used.allocated_ns > 0).sum())
+        useful_s = float(used.useful_ns.sum() * NS)
         yield _QuantityRow("goodput (of so many learners)", num_learners, used.goodput, "1", useful_s, "learner s")
     yield _QuantityRow("faults injected", int(inside(faults(tables).start_ns).sum()))

@@ -42,7 +42,8 @@ def grouped_spread(values: Array, group: Array, groups: int) -> dict[str, Array]
     ``group`` holds the number of each value's group; a negative one belongs to none.
     """
     known = ~np.isnan(values) & (group >= 0)
-    values, group = np.asarray(values, float)[known], np.asarray(group, np.int64)[known]
+    values = np.asarray(values, float)[known]
+    group = np.asarray(group, np.int64)[known]
     values = np.r_[values[np.lexsort((values, group))], np.nan]
     count = np.bincount(group, minlength=groups)
     start = np.cumsum(count) - count
@@ -95,15 +96,19 @@ def mean_difference(
     Paired (the same seeds on both sides, in the same order): d_i = a_i - b_i, mean(d) ± t_{n-1} s_d / sqrt(n). Else
     Welch (1947): ± t_v sqrt(s_a²/n_a + s_b²/n_b) with Welch-Satterthwaite degrees of freedom v.
     """
-    sample, other = np.asarray(a, float), np.asarray(b, float)
+    sample = np.asarray(a, float)
+    other = np.asarray(b, float)
     if not len(sample) or not len(other):
         return UNKNOWN
     middle = float(sample.mean() - other.mean())
     if paired and len(sample) == len(other) >= 2:
-        error, degrees, method = _error(sample - other), len(sample) - 1.0, PAIRED
+        error = _error(sample - other)
+        degrees = len(sample) - 1.0
+        method = PAIRED
     elif min(len(sample), len(other)) >= 2:
         squares = [_error(sample) ** 2, _error(other) ** 2]
-        error, method = math.sqrt(sum(squares)), "Welch t"
+        error = math.sqrt(sum(squares))
+        method = "Welch t"
         parts = squares[0] ** 2 / (len(sample) - 1) + squares[1] ** 2 / (len(other) - 1)
         degrees = sum(squares) ** 2 / parts if parts else 1.0
     else:

@@ -70,8 +70,10 @@ def estimate_step(config: RunConfig, chip: Chip) -> StepEstimate:
         raise ConfigError("only the built-in decoder has an estimate for a target", code="conflict", key="model.kind")
     check_kernel(config.model, DeviceFacts(chip.kind))
     attention = choose_kernel(config.model, DeviceFacts(chip.kind))
-    share, shards = _share_of_chip(config), parse_mesh(config.inner.mesh).get(DATA, 1)
-    model, inner = share.model, share.inner
+    share = _share_of_chip(config)
+    shards = parse_mesh(config.inner.mesh).get(DATA, 1)
+    model = share.model
+    inner = share.inner
     step = train_step(model, inner, fragmentation_of(share).tensors)
     shape = (inner.accumulation, inner.batch, model.context + 1)
     batch = jax.ShapeDtypeStruct(shape if inner.accumulation > 1 else shape[1:], np.int32)
@@ -80,7 +82,8 @@ def estimate_step(config: RunConfig, chip: Chip) -> StepEstimate:
     head_bytes = model.head_size * np.dtype(DTYPES[model.dtype]).itemsize
     cost = program_cost(jaxpr, chip, causal_share(model.context, head_bytes))
 
-    params, opt_state = nbytes_of(step.shapes[0]), nbytes_of(step.shapes[1]) // shards
+    params = nbytes_of(step.shapes[0])
+    opt_state = nbytes_of(step.shapes[1]) // shards
     state = params + nbytes_of(step.frozen_shapes) + opt_state
     outputs = params + (0 if step.donates_on("tpu") else opt_state)
     memory = state + max(outputs, cost.temporaries)  # until the outputs are written, XLA uses their buffers
@@ -91,7 +94,8 @@ def estimate_step(config: RunConfig, chip: Chip) -> StepEstimate:
 
 def _share_of_chip(config: RunConfig) -> RunConfig:
     """Return the run on one device whose step is as large as one device's part on the mesh."""
-    axes, model = parse_mesh(config.inner.mesh), config.model
+    axes = parse_mesh(config.inner.mesh)
+    model = config.model
     divided = {name: -(-getattr(model, name) // axes.get(MODEL, 1)) for name in ("heads", "kv_heads", "mlp", "vocab")}
     inner = replace(config.inner, mesh="", batch=config.inner.batch // axes.get(DATA, 1))
     return replace(config, model=replace(model, head_dim=model.head_size, **divided), inner=inner)

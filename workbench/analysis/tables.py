@@ -61,7 +61,8 @@ class Tables(dict[str, Columns]):
     ) -> None:
         super().__init__(tables)
         self.sliced = sliced or SlicedTape(tables)
-        self._sizes, self.config = sizes, config or RunConfig()
+        self._sizes = sizes
+        self.config = config or RunConfig()
         self.cache: dict[Any, Any] = {}
         """Results of functions that are called `once`."""
 
@@ -93,7 +94,8 @@ class Tables(dict[str, Columns]):
     @cached_property
     def end_event(self) -> int | None:
         """Event at which the run ended; None if it has not, or was resumed since."""
-        ended, starts = self.events_of(Kind.RUN_ENDED), self.events_of(Kind.SYNCER_STARTED)
+        ended = self.events_of(Kind.RUN_ENDED)
+        starts = self.events_of(Kind.SYNCER_STARTED)
         if not len(ended) or "resume" in self.events["reason"][starts[starts > ended[-1]]].tolist():
             return None
         return int(ended[-1])
@@ -115,7 +117,8 @@ class Tables(dict[str, Columns]):
         The run ends when the learners are told to leave, after the last merge; the wait for their farewells does not
         count: from then on rounds in flight are aborted, and learners leave.
         """
-        events, time_ns = self.events, self.events["time_ns"]
+        events = self.events
+        time_ns = self.events["time_ns"]
         if self.end_event is None:
             return events.began_ns, events.highest("processes", 0)
         signs = self.events_of(Kind.ROUND_ABORTED, Kind.LEARNER_LOST)
@@ -203,7 +206,8 @@ def ranks(keys: Sequence[Array], wanted: Sequence[Array]) -> tuple[Array, Array]
     rank = np.zeros(count + len(wanted[0]), np.int64)
     for have, want in zip(keys, wanted, strict=True):
         column = np.concatenate([np.asarray(have, np.int64), np.asarray(want, np.int64)])
-        low, high = int(column.min(initial=0)), int(column.max(initial=0))
+        low = int(column.min(initial=0))
+        high = int(column.max(initial=0))
         if (int(rank.max(initial=0)) + 1) * (high - low + 1) >= 2**62:
             rank = np.unique(rank, return_inverse=True)[1]
         rank = rank * (high - low + 1) + (column - low)
@@ -271,7 +275,8 @@ class _LazyColumns(Mapping[str, Array]):
     """Columns of one group, read on use, with ``reason`` as words and decoded details."""
 
     def __init__(self, tree: xr.DataTree, name: str) -> None:
-        self._variables, self._words = tree[name].variables, np.array([*tree.attrs["words"], ""], object)
+        self._variables = tree[name].variables
+        self._words = np.array([*tree.attrs["words"], ""], object)
         stored = tuple(column.name for column in SCHEMA[name].variables)
         self._names = ("event", "detail") if name == "details" else stored
         self._read: dict[str, Any] = {}
@@ -313,7 +318,9 @@ def _evaluations(tree: xr.DataTree, tables: Tables) -> Mapping[str, Array]:
     The latter have the event of the merge that made their weights. If another validation set than the run's own is
     shown, only they count.
     """
-    recorded, merges, measured_on = tables["evals"], tables["merges"]["event"], yardstick(tree)
+    recorded = tables["evals"]
+    merges = tables["merges"]["event"]
+    measured_on = yardstick(tree)
     digest = "" if measured_on is None else measured_on.digest
     kept = slice(0 if tree.attrs.get("other_yardstick") else None)
     own = {name: recorded[name][kept] for name in EVALUATION} | {"accuracy": accuracies(recorded, tables)[kept]}
@@ -411,7 +418,8 @@ def tables_of_records(records: Sequence[Record], config: RunConfig | None = None
         table = laid.tables[name]
         columns = {variable: table.values(variable) for variable in table.columns}
         groups[name] = columns | ({"reason": words[columns["reason"]]} if "reason" in columns else {})
-    details, data = groups["details"], laid.tables["detail_bytes"].values("data").tobytes()
+    details = groups["details"]
+    data = laid.tables["detail_bytes"].values("data").tobytes()
     groups["details"] = {"event": details["event"], "detail": LazyDetails(details, data)}  # type: ignore[dict-item]
     return Tables(groups, config=config)
 

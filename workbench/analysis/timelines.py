@@ -65,7 +65,8 @@ def timeline(tape: xr.DataTree, name: str, time_s: Floats) -> TimeAxis:
 def _ranks(tape: xr.DataTree) -> Floats:
     """Return the number of events in the past of each: earlier events have fewer."""
     index = index_of(tape)
-    ranks, seqs = np.zeros(index.count), [index.seq[rows] for rows in index.rows]
+    ranks = np.zeros(index.count)
+    seqs = [index.seq[rows] for rows in index.rows]
     clock = tape["events"].dataset["clock"].values
     for p, rows in enumerate(index.rows):
         for q, clock_entries in enumerate(clock[rows].T):

@@ -43,7 +43,8 @@ def _step_curve(tables: Tables, column: str, x: str) -> MetricCurve:
     if column not in steps or not np.isfinite(steps[column]).any():
         return EMPTY
     order = np.argsort(steps["end_ns"], kind="stable")
-    values, end_ns = steps[column][order].astype(float), steps["end_ns"][order]
+    values = steps[column][order].astype(float)
+    end_ns = steps["end_ns"][order]
     learners = max(tables.learners, 1)
     window = learners * -(-len(values) // (learners * POINTS_MAX))
     bins = np.minimum(np.arange(len(values)) // window, max(len(values) // window - 1, 0))  # no short last window
@@ -79,7 +80,8 @@ def _position(tables: Tables, time_ns: Array, x: str) -> Array:
     if x == "merges":
         return np.searchsorted(np.sort(tables.merged_ns), time_ns, "right")
     if x == "rounds":
-        events, opened = tables.events, tables.events_of(Kind.ROUND_OPENED)
+        events = tables.events
+        opened = tables.events_of(Kind.ROUND_OPENED)
         _, first = np.unique(events["round"][opened], return_index=True)
         return np.searchsorted(np.sort(events["time_ns"][opened[first]]), time_ns, "right")
     steps = tables["steps"]

@@ -34,7 +34,8 @@ def flops_per_token(model: ModelConfig) -> int:
     They are 6 for each weight of a matrix, and 12 x layers x heads x head size x context for attention.
     Rematerialisation does not count (Chowdhery et al., "PaLM", arXiv 2204.02311, appendix B).
     """
-    query_width, kv_width = model.heads * model.head_size, model.kv_heads * model.head_size
+    query_width = model.heads * model.head_size
+    kv_width = model.kv_heads * model.head_size
     layer = model.width * (2 * query_width + 2 * kv_width + 3 * model.mlp)
     return 6 * (model.layers * layer + model.vocab * model.width) + 12 * model.layers * query_width * model.context
 

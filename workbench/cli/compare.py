@@ -233,7 +233,8 @@ def _losses(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
             f"no common part of the axis {AXES[comparison.axis]}: a run has no evaluation, or they do not overlap"
         )
         return
-    loss, decisive = comparison.curves["loss"].values, comparison.curves["told"].values
+    loss = comparison.curves["loss"].values
+    decisive = comparison.curves["told"].values
     measured = (comparison.curves["least"] == comparison.curves["most"]).values
     shared = comparison.curves["shared"].values
     difference = comparison.curves["difference"].values

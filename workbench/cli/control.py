@@ -125,7 +125,9 @@ def _describe_default_duration(arguments: argparse.Namespace) -> list[str]:
 
 
 def act(run: Run, arguments: argparse.Namespace) -> Mapping[str, Any]:
-    action, words, given = arguments.action, arguments.what, flags_of(arguments)
+    action = arguments.action
+    words = arguments.what
+    given = flags_of(arguments)
     if action in ("status", "stop") and words:
         raise ConfigError(f"{action} takes no {words[0]!r} (see workbench control --help)")
     if action == "status":
@@ -226,7 +228,8 @@ def run_checkpoint(arguments: argparse.Namespace) -> int:
     return 0
 
 
-add_snapshot, run_snapshot = add_checkpoint, run_checkpoint
+add_snapshot = add_checkpoint
+run_snapshot = run_checkpoint
 
 
 def add_stop(parser: options.Parser) -> None:

@@ -71,7 +71,8 @@ def packages(folder: Path) -> Iterator[Diagnostic]:
     problems = dependencies.unmet()
     command = dependencies.mend_command()
     for name in dict.fromkeys([*PACKAGES, *problems]):
-        version, note = dependencies.installed_version(name), problems.get(name, "")
+        version = dependencies.installed_version(name)
+        note = problems.get(name, "")
         yield Diagnostic(name, version or "missing", note, command if note else "", version is None, "packages")
 
 
@@ -382,8 +383,10 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
         _print_stage(f"the step alone, {learners} at once, {seconds:g} s")
         reference.append(_rates(config, learners, seconds)._asdict())
     _print_stage("a merge; a fragment on its way")
-    merge, wire = microbenchmarks.merging(config), microbenchmarks.wire()
-    inner, tensors = config.inner, fragmentation_of(config).tensors
+    merge = microbenchmarks.merging(config)
+    wire = microbenchmarks.wire()
+    inner = config.inner
+    tensors = fragmentation_of(config).tensors
     return {
         "preset": config.preset,
         "parameters": sum(tensor.size for tensor in tensors if not is_companion(tensor.name)),
@@ -417,7 +420,9 @@ def _print_stage(what: str) -> None:
 
 
 def _speeds(benchmark: dict[str, Any]) -> Iterator[Any]:
-    reference, merge, wire = benchmark["reference"], benchmark["merge"], benchmark["wire"]
+    reference = benchmark["reference"]
+    merge = benchmark["merge"]
+    wire = benchmark["wire"]
     name = benchmark["preset"] or "this configuration"
     threads = "JAX's own number of" if benchmark["threads"] is None else benchmark["threads"]
     yield (

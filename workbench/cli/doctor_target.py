@@ -43,8 +43,10 @@ def target_report(config: RunConfig, target: str) -> Report:
 
 
 def _gpu_report(config: RunConfig, target: str) -> Report:
-    gpu, gpus = GPUS[target], size_of(config.inner.mesh)
-    attention, limit = gpu_compile.kernel_on(config, gpu), gpu_compile.usable_bytes(gpu)
+    gpu = GPUS[target]
+    gpus = size_of(config.inner.mesh)
+    attention = gpu_compile.kernel_on(config, gpu)
+    limit = gpu_compile.usable_bytes(gpu)
     if not has_plugin(CUDA):
         line = f"--target {target} compiles with JAX's CUDA plugin, which needs Linux but no GPU"
         raise ConfigError(f"{line}; type {plugin_install_command(CUDA)}")
@@ -100,7 +102,8 @@ def _gpu_size(num_bytes: float) -> str:
 
 
 def _tpu_report(config: RunConfig, target: str) -> Report:
-    chip, chips = TARGETS[target], size_of(config.inner.mesh)
+    chip = TARGETS[target]
+    chips = size_of(config.inner.mesh)
 
     def fits(changed: RunConfig) -> bool:
         return estimate_step(changed, chip).memory <= chip.memory
@@ -163,7 +166,8 @@ def _size(num_bytes: float) -> str:
 def _speed(estimate: StepEstimate) -> list[Diagnostic]:
     names = {PRODUCTS: "products", KERNELS: "attention kernel", OTHER: "other"}
     parts = ", ".join(f"{name} {seconds(estimate.seconds[kind])}" for kind, name in names.items())
-    fastest_s, (low, high) = sum(estimate.seconds.values()), estimate.utilisation_range
+    fastest_s = sum(estimate.seconds.values())
+    low, high = estimate.utilisation_range
     times = f"{seconds(fastest_s)} to {seconds(fastest_s / MEASURED_SHARE)}"
     return [
         Diagnostic("step", f"{times}, estimated; of the former: {parts}"),

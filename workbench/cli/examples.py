@@ -62,7 +62,8 @@ def copy_examples(folder: Path) -> tuple[list[str], list[str]]:
             "the examples are missing, because the workbench was installed from a clone without symbolic links, as Git "
             "for Windows makes one; clone it inside WSL, and install it again"
         )
-    written, kept = [], []
+    written = []
+    kept = []
     for source_name, pattern, destination in CONTENTS:
         root = EXAMPLES / source_name
         for source in sorted(path for path in root.glob(pattern) if path.is_file()):

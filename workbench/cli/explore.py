@@ -80,7 +80,8 @@ def run_fuzz(arguments: argparse.Namespace) -> int:
     return 1 if result.failures else 0
 
 
-add_explore, run_explore = add_fuzz, run_fuzz
+add_explore = add_fuzz
+run_explore = run_fuzz
 
 
 def _print_trace(story: ScheduleTrace, as_json: bool) -> int:

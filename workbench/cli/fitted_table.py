@@ -31,7 +31,8 @@ class _TextColumn(NamedTuple):
 
     @classmethod
     def of(cls, head: str, cells: list[str | Text]) -> _TextColumn:
-        is_numeric, head = head.startswith(">"), head.removeprefix(">")
+        is_numeric = head.startswith(">")
+        head = head.removeprefix(">")
         lines = [line for cell in cells for line in str(cell).splitlines()]
         # A number stays on one line with its unit and its interval.
         unbroken = lines if is_numeric else " ".join(lines).split()

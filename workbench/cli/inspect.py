@@ -34,7 +34,8 @@ def run_inspect(arguments: argparse.Namespace) -> int:
     `--json` prints the same numbers and the rows from which they were computed.
     The exit code is 1 if the token accounting does not balance.
     """
-    path, table = arguments.run, arguments.table
+    path = arguments.run
+    table = arguments.table
     if arguments.rows is not None and table is None:
         raise ConfigError(f"--rows needs a table; type one of {', '.join(TABLES)} after the run")
     if arguments.reach is not None and table != "validation":
@@ -132,7 +133,8 @@ def merges_in(text: str | None) -> list[int]:
     for part in filter(None, map(str.strip, (text or "").split(","))):
         first, dash, last = part[1:].partition("-")
         try:
-            begin, end = int(part[0] + first), int(last if dash else part[0] + first)
+            begin = int(part[0] + first)
+            end = int(last if dash else part[0] + first)
         except ValueError:
             raise ConfigError(f"--at {text}: {part!r} is not a number of merges; type {EXAMPLE}") from None
         if dash and not 0 <= begin <= end <= RANGE_MAX:

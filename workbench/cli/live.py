@@ -57,7 +57,8 @@ AWAITS_EVALUATION = "waiting for the last validation loss"
 LEGEND = ("loss: nats, of its last batch", "behind: versions behind, mean over fragments")
 """Meaning of the columns, on one line if it fits."""
 STEPPING = ("training", "slow", "stalled", "syncing", "quarantined")
-BAD, DIM = "red", "dim"
+BAD = "red"
+DIM = "dim"
 COLOURS = {
     "training": "green",
     "slow": "yellow",
@@ -221,7 +222,8 @@ def failures(status: Status) -> dict[tuple[str, int], str]:
 
 def new_notices(status: Status) -> dict[tuple[str, int], str]:
     """Return lines to print once above the picture: failures, troubles of states, and what was skipped."""
-    skipped, files = status.get("skipped", []), status.get("skipped_files")
+    skipped = status.get("skipped", [])
+    files = status.get("skipped_files")
     skipped_news = {("skipped", len(skipped)): skipped_line(skipped)} if skipped else {}
     notes = {("files", 0): files, ("model", 0): status.get("model_note")}
     notes[("evaluation", 0)] = status.get("evaluation_failed")
@@ -304,15 +306,18 @@ def _redraw(run: Run) -> None:
 
 
 def _print_lines(run: Run) -> None:
-    printed_at, seen = 0.0, None
+    printed_at = 0.0
+    seen = None
 
     def show(status: Status, notices: list[str]) -> None:
         nonlocal printed_at, seen
         for text in notices:
             print(text, file=sys.stderr, flush=True)
-        now, current = time.monotonic(), changes(status)
+        now = time.monotonic()
+        current = changes(status)
         if now - printed_at >= PLAIN_EVERY_S or current != seen:
-            printed_at, seen = now, current
+            printed_at = now
+            seen = current
             print(line(status), file=sys.stderr, flush=True)
 
     _follow(run, show)
@@ -330,7 +335,8 @@ def _follow(run: Run, show: Callable[[Status, list[str]], None]) -> None:
         time.sleep(POLL_EVERY_S)
 
 
-WRONG, INTERRUPTED = 2, 130
+WRONG = 2
+INTERRUPTED = 130
 
 
 def _load() -> None:

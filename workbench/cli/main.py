@@ -23,7 +23,11 @@ from workbench.utils.call_scope import own_process
 if TYPE_CHECKING:
     from workbench.cli.options import Parser
 
-DONE, AGAINST, WRONG, LOST, INTERRUPTED = 0, 1, 2, 3, 130
+DONE = 0
+AGAINST = 1
+WRONG = 2
+LOST = 3
+INTERRUPTED = 130
 """Exit codes: done; finished, but a check failed; wrong request; run lost; Ctrl-C."""
 
 VERBS_BY_TASK = {
@@ -136,7 +140,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if "--debug" in takewhile(lambda word: word != "--", words):  # what follows is a script's
             traceback.print_exc()
         if isinstance(error, ImportError) and words[0] == "doctor":
-            line, code = f"the libraries cannot be loaded: {error}; type: {_mend_command()}", AGAINST
+            line = f"the libraries cannot be loaded: {error}; type: {_mend_command()}"
+            code = AGAINST
         else:
             line, code = explain(error)
         print(f"workbench: {line}", file=sys.stderr)

@@ -123,9 +123,11 @@ def print_joining(run: Run, listening: Any, learners: int) -> None:
         try:
             status = run.status()
         except ConfigError:
-            address, mirror = None, None
+            address = None
+            mirror = None
         else:
-            address, mirror = status.get("address"), status.get("mirror")
+            address = status.get("address")
+            mirror = status.get("mirror")
         if address:
             url = mirror["url"] if mirror else ""
             how = "start each learner with its line:" if learners else f"learners find it through {url}"

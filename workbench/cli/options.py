@@ -176,7 +176,8 @@ def sets_of(arguments: argparse.Namespace) -> list[str]:
     given = {key: getattr(arguments, flag) for flag, key in FOR_A_SETTING.items()}
     sets = [*arguments.sets, *(f"{key}={value}" for key, value in given.items() if value is not None)]
     if arguments.data is not None:
-        key, value = key_of("data", arguments.data), arguments.data
+        key = key_of("data", arguments.data)
+        value = arguments.data
         sets += ["data.source=path", f"{key}={join_paths(value)}"] if key == "data.path" else [f"{key}={value}"]
     return sets
 

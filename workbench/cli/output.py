@@ -210,7 +210,8 @@ def curve(x: Sequence[float], y: Sequence[float], width: int, height: int, ends:
     """
     import numpy as np
 
-    low, high = min(y), max(y)
+    low = min(y)
+    high = max(y)
     heights = np.interp(np.linspace(x[0], x[-1], width), x, y).tolist()
     parts = [(value - low) / (high - low) if high > low else 1.0 for value in heights]
     columns = [round(part * (height * 8 - 1)) + 1 for part in parts]

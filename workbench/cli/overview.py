@@ -203,7 +203,8 @@ def _imported_numbers(report: Report, about: Report) -> Iterator[tuple[str, str]
     skipped = f", {about['skipped_lines']:,} of neither" if about["skipped_lines"] else ""
     torn = f", {plural(about['torn_lines'], 'line')} cut off at the end" if about["torn_lines"] else ""
     yield "logs", f"{plural(len(about['files']), 'file')}, {plural(lines, 'line')}{skipped}{torn}"
-    waits, stale = report["between_syncs_s"], report["staleness"]["versions"]
+    waits = report["between_syncs_s"]
+    stale = report["staleness"]["versions"]
     timed = waits["count"] and "time_s" not in report["untold"]
     between = f", {median_p95_max(waits, seconds)} apart (median, p95, max)" if timed else ""
     yield "syncs", f"{report['syncs']:,}{between}"

@@ -158,7 +158,8 @@ def _chain(tape: DataTree, expected: str | None) -> ChainReport | None:
         if expected is not None:
             raise ConfigError("--head checks the journal, but this tape has none beside it; give the run's folder")
         return None
-    end, recorded = int(tape.attrs["journal_offset"]), tape.attrs.get("journal_head")
+    end = int(tape.attrs["journal_offset"])
+    recorded = tape.attrs.get("journal_head")
     return verify(RunFolder(folder).journal, end, recorded, expected and expected.lower())
 
 

@@ -146,8 +146,10 @@ def _wait(run: Run, condition: Callable[[], bool], what: str) -> None:
 
 
 def _outcome(run: Run) -> Diagnostic:
-    facts, (code, line) = summary(open_tape(run.path)), run.outcome()
-    first, last = facts["val_loss_first"], facts["val_loss_last"]
+    facts = summary(open_tape(run.path))
+    code, line = run.outcome()
+    first = facts["val_loss_first"]
+    last = facts["val_loss_last"]
     value = f"{facts['merges']:,} merges"
     if first is None or last is None:
         return Diagnostic("training", value, line or "the evaluator gave no validation loss", broken=True)
@@ -165,7 +167,8 @@ def _utilisation(config: RunConfig, alone: StepThroughput) -> Diagnostic:
     """Return the MFU of the step alone; on a CPU against a product with one learner's threads."""
     groups = {group_of(config, device_slot) for device_slot in range(config.learners)} - {()}
     tokens_per_s = alone.tokens_per_s_all / (len(groups) or config.learners)
-    achieved, dtype = tokens_per_s * flops_per_token(config.model), config.model.dtype
+    achieved = tokens_per_s * flops_per_token(config.model)
+    dtype = config.model.dtype
     whole_card = all(group[0].kind != "MIG instance" for group in groups)
     datasheet = datasheet_peak(fingerprint()["device_kind"], dtype) if whole_card else None
     peak, source = (datasheet, "the data sheet") if datasheet else (matmul_rate(dtype), f"a large {dtype} product here")

@@ -39,7 +39,8 @@ def run_serve(arguments: argparse.Namespace) -> int:
     """
     pages = _pages(arguments)
     access = pages.site.access
-    control, view = pages.url(access.control), pages.url(access.view)
+    control = pages.url(access.control)
+    view = pages.url(access.view)
     lines = [f"with controls:  {control}", f"read-only:      {view}", *pages.elsewhere(access.control)]
     lines.append("Ctrl-C stops the dashboard; runs continue.")
     output.print_result(arguments.json, {"control": control, "view": view, "port": pages.port}, lines)

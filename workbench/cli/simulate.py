@@ -67,7 +67,8 @@ def run_simulate(arguments: argparse.Namespace) -> int:
     """
     from workbench.cluster_sim.hardware import cluster_of
 
-    cluster, numbers = cluster_of(arguments.preset), numbers_of(arguments)
+    cluster = cluster_of(arguments.preset)
+    numbers = numbers_of(arguments)
     description = None
     if arguments.log is not None:
         from workbench.cluster_sim.failure_logs import read_failures
@@ -170,7 +171,8 @@ def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.N
 
     method_axis = {"method": arguments.method.split(",")} if "," in arguments.method else {}
     _only_one({**numbers, **method_axis}, "--out", ": a tape holds one run")
-    rounds, rules = arguments.rounds or ROUNDS, RoundRules(1 if arguments.quorum is None else arguments.quorum)
+    rounds = arguments.rounds or ROUNDS
+    rules = RoundRules(1 if arguments.quorum is None else arguments.quorum)
     with reporting("merges") as report:
         path = simulate_tape(
             cluster.set(**numbers),
@@ -263,7 +265,8 @@ def _drawn(simulation: Simulation, rows: list[dict[str, Any]]) -> Iterator[Any]:
         *((f">{head}", name, known(write)) for name, (head, write) in more.items() if name in simulation),
     ]
     halves = [{**row, "half": (row["goodput_high"] - row["goodput_low"]) * 50} for row in rows]
-    days, seeds = simulation.attrs["days"], max(row["seeds"] for row in rows)
+    days = simulation.attrs["days"]
+    seeds = max(row["seeds"] for row in rows)
     title = f"goodput; {plural(seeds, 'run')} of {days:g} days"
     return output.table(title, halves, columns)
 
@@ -294,7 +297,8 @@ def _compare_published(cluster: Cluster, arguments: argparse.Namespace) -> int:
     if not rows:
         raise KeyboardInterrupt("interrupted before the first system was done")
     off = abs(published.misses(rows))
-    worst, rms = float(off.max()), float((off**2).mean() ** 0.5)
+    worst = float(off.max())
+    rms = float((off**2).mean() ** 0.5)
     parts: list[Any] = []
     heads = ["learners", *(f">{chips / 1e6:g}M" for chips in published.CHIPS)]
     for name in ("goodput", "uptime"):
@@ -319,7 +323,8 @@ def _list_numbers(cluster: Cluster, as_json: bool) -> int:
     ]
     rows = []
     for number in numbers:
-        value, (low, high) = number.value, number.limits
+        value = number.value
+        low, high = number.limits
         if isinstance(value, str):
             amount = value
         elif value < 1e6:

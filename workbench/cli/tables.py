@@ -143,7 +143,8 @@ def participation(report: Report, width: int) -> Iterator[Any]:
 
 
 def _participation_over_time(report: Report) -> Any:
-    series, learners = report["over_time"], len(report["by_learner"])
+    series = report["over_time"]
+    learners = len(report["by_learner"])
     edges = series["edges_s"]
     lines = [(label(row["learner"]), sparkline(row["over_time"]), "") for row in report["by_learner"][:LEARNERS_MAX]]
     lines.append(("all", sparkline(series["participation"]), ""))
@@ -218,11 +219,13 @@ def _periods(report: Report) -> Iterator[Any]:
     yield from table(title, report["effective_period"], columns, LEARNERS_MAX)
     for row in report["effective_period"]:
         if row["unusual"]:
-            far, why = f"above 1.5 x H = {1.5 * period:g}", "UPDATEs reach it late, and it trains on old parameters"
+            far = f"above 1.5 x H = {1.5 * period:g}"
+            why = "UPDATEs reach it late, and it trains on old parameters"
             if row["median"] < period:
                 far = f"below 0.5 x H = {0.5 * period:g}"
                 why = "it is slower than the others, and much of its work is discarded before it is merged"
-            who, steps = label(row["learner"]), plain(row["median"])
+            who = label(row["learner"])
+            steps = plain(row["median"])
             yield Text(f"warning: {who} folds a fragment every {steps} steps, {far}: {why}", style="yellow")
 
 

@@ -324,7 +324,8 @@ def virtual_outcome(
             trained = go(lambda now: report(now.merges, total(now), remark(now)))
     except RunFailed as failure:
         print(f"workbench: {failure}", file=sys.stderr)
-        code, trained = 1, failure.run
+        code = 1
+        trained = failure.run
     except KeyboardInterrupt as error:
         if (out / "tape").is_dir():
             closed = f"interrupted; the tape is closed: workbench inspect {typed(out)}"
@@ -362,7 +363,8 @@ def shown(tape: xr.DataTree, results: dict[str, Any]) -> Iterator[Any]:
     from workbench.cli.tables import verdict
     from workbench.utils.formatting import seconds
 
-    report, path = REPORTS["overview"](tape), results["tape"]
+    report = REPORTS["overview"](tape)
+    path = results["tape"]
     wall_time = seconds(results["wall_s"]) + (" since the resume" if report["incidents"]["resumes"] else "")
     more = [("wall time", wall_time), ("weights", f"hash {results['digest']}")]
     yield from overview.header(path, report["run"])
@@ -417,10 +419,13 @@ def run_resume(arguments: argparse.Namespace) -> int:
     from workbench.training.process_setup import stay_on_cpu
 
     stay_on_cpu()
-    path, checkpoint, trust = arguments.run, arguments.snapshot, arguments.trust
+    path = arguments.run
+    checkpoint = arguments.snapshot
+    trust = arguments.trust
     if checkpoint is not None and checkpoint < 1:
         raise ConfigError(f"--checkpoint {checkpoint}; allowed: the number of a checkpoint, from 1")
-    settings, faults = parse_sets(arguments.sets), not arguments.no_faults
+    settings = parse_sets(arguments.sets)
+    faults = not arguments.no_faults
     for key in settings:
         require_live(key)
     if arguments.keys is not None and arguments.listen is None:

@@ -170,9 +170,11 @@ def all_moved(texts: Sequence[str]) -> dict[int, float]:
     for text in texts:
         number, _, seconds = text.partition("=")
         try:
-            fault, time_s = int(number), float(seconds)
+            fault = int(number)
+            time_s = float(seconds)
         except ValueError:
-            fault, time_s = 0, math.nan
+            fault = 0
+            time_s = math.nan
         if not 0 <= time_s < math.inf:
             raise ConfigError(
                 f"--move {text}: expected the number of a fault and seconds from the start of training, as in --move "
@@ -221,7 +223,8 @@ def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
     yield "class", arithmetic if answer.kind == "arithmetic" else SCHEDULE
     yield "route", f"{answer.route}, because {answer.reason}"
     changes = ", ".join(f"{documented_key(key)} = {value}" for key, value in answer.changes.items())
-    gone, new = "; ".join(answer.without), "; ".join(answer.added)
+    gone = "; ".join(answer.without)
+    new = "; ".join(answer.added)
     parts = (changes, gone and f"without {gone}", new and f"with {new}")
     since = "" if answer.from_round is None else f", from round {answer.from_round} on"
     yield "changed", ("; ".join(part for part in parts if part) or "nothing") + since

@@ -154,7 +154,8 @@ class Cluster:
         sources = SOURCES.get(self.preset, {})
         numbers = []
         for spec in dataclasses.fields(self)[:-1]:
-            value, about = getattr(self, spec.name), spec.metadata
+            value = getattr(self, spec.name)
+            about = spec.metadata
             source = sources.get(spec.name, about["source"] if value == spec.default else "given")
             limits = (about.get("low", 0.0), about.get("high", math.inf))
             numbers.append(ClusterParameter(spec.name, value, about["unit"], limits, about["about"], source))
@@ -165,7 +166,8 @@ def _parameters_section() -> str:
     """Return the numpydoc section on the arguments of `Cluster`, from the declarations of its fields."""
     lines = ["Parameters", "----------"]
     for spec in dataclasses.fields(Cluster)[:-1]:
-        about, unit = spec.metadata["about"], spec.metadata["unit"]
+        about = spec.metadata["about"]
+        unit = spec.metadata["unit"]
         lines += [f"{spec.name} : {spec.type}", f"    {about} [{unit}]"]
     lines += ["preset : str", "    Name of the published cluster on which these values are based, if any."]
     return "\n".join(lines)
@@ -205,7 +207,9 @@ def number_in(name: str, text: str) -> float:
 
 
 def _checked(spec: dataclasses.Field[Any], value: Any) -> float:
-    low, high, unit = spec.metadata["low"], spec.metadata["high"], spec.metadata["unit"]
+    low = spec.metadata["low"]
+    high = spec.metadata["high"]
+    unit = spec.metadata["unit"]
     is_integer = isinstance(spec.default, int)
     try:
         number = float(value)
@@ -249,7 +253,9 @@ def bandwidth_gbit_s(cluster: Cluster, method: str, utilisation: float = 0.95, s
     return model_gbit / cluster.period / (cluster.step_s * (waiting + free))
 
 
-LLAMA, RSC, HSDP = "arXiv 2407.21783", "arXiv 2410.21680", "arXiv 2602.00277"
+LLAMA = "arXiv 2407.21783"
+RSC = "arXiv 2410.21680"
+HSDP = "arXiv 2602.00277"
 
 PRESETS = {
     "paper": Cluster(preset="paper"),

@@ -23,7 +23,8 @@ from workbench.utils.progress import ProgressCallback
 WORTH = 0.05
 """Goodput that a doubling of the learners has to add to be recommended, as a share."""
 LEARNERS_MAX = 64
-DAYS, SEEDS = 10.0, 3
+DAYS = 10.0
+SEEDS = 3
 """Length [d] and number of the runs of each point, unless others are asked for."""
 
 
@@ -58,7 +59,8 @@ class Plan:
         """Recommendation with its reason, as text."""
         gain = f"{self.goodput:.0%} goodput, against {self.single:.0%} with one elastic learner"
         if self.learners == 1:
-            most, points = int(self.curve.learners[-1]), 100 * (float(self.curve.goodput[-1]) - self.goodput)
+            most = int(self.curve.learners[-1])
+            points = 100 * (float(self.curve.goodput[-1]) - self.goodput)
             rest = f"; {most} would add {points:.1f} points" if points >= 0.05 else ", and splitting adds nothing"
             return f"Take one learner: {self.goodput:.0%} goodput{rest}."
         later = self.curve.learners.values.tolist().index(self.learners) + 1
@@ -128,7 +130,8 @@ def recommend(cluster: Cluster, curve: Simulation, worth: float = WORTH) -> Plan
     """Recommend a number of learners from a curve along ``learners``, each twice the previous one."""
     if not int(curve.seeds.min()):
         raise KeyboardInterrupt("interrupted before every number of learners was tried")
-    tried, goodput = curve.learners.values.tolist(), [float(value) for value in curve.goodput]
+    tried = curve.learners.values.tolist()
+    goodput = [float(value) for value in curve.goodput]
     # Far too few learners are all equally bad, so the first doubling that adds little may come before others that do.
     knee = max((k + 1 for k in range(len(tried) - 1) if goodput[k + 1] - goodput[k] >= worth), default=0)
     chosen = cluster.set(learners=tried[knee])
@@ -140,9 +143,12 @@ def two_digits(value: float) -> str:
     return f"{float(f'{value:.2g}'):,g}"
 
 
-FAILURES, SKETCHED = 400, 6
+FAILURES = 400
+SKETCHED = 6
 """Approximate failures of a run, and runs of each number of learners."""
-DAYS_MAX, REPAIRS, ROUNDS = 10.0, 3.0, 20
+DAYS_MAX = 10.0
+REPAIRS = 3.0
+ROUNDS = 20
 """Most days of all learners together; least length of a run in mean repair times, and in rounds."""
 
 
@@ -152,7 +158,8 @@ def sketch(cluster: Cluster, learners: Sequence[int], method: str = "decoupled")
     One learner represents all, because slow learners, sites and preemptions are left out. If learners wait for each
     other (``diloco``), a round takes as long as the longest of M independent ones.
     """
-    tasks, done = [], {}
+    tasks = []
+    done = {}
     for number in learners:
         candidate = cluster.set(learners=number)
         chips = candidate.learner_chips

@@ -155,7 +155,8 @@ def _measured(run: ClusterRun, config: RunConfig, world: World) -> Rounds:
 
 ROUNDS = 200
 """Merges of a synthetic tape, unless others are asked for."""
-LONGER, LONGEST = 2.0, 1024.0
+LONGER = 2.0
+LONGEST = 1024.0
 """Length of the drawn outages relative to the time of all steps without any: at first, and at most."""
 ENOUGH = 1.2
 """Least number of steps that fit between the outages, relative to the steps of the tape."""
@@ -221,7 +222,8 @@ def simulate_tape(
     began = time.monotonic()
     rules, cluster = rules_of(method, learner_cluster(cluster_of(cluster), method), rules)
     if "data_parallel" in method:
-        rules, cluster = RoundRules(1, "none", 0), cluster.set(period=1, fragments=1, overlap=0)
+        rules = RoundRules(1, "none", 0)
+        cluster = cluster.set(period=1, fragments=1, overlap=0)
     steps = math.ceil(rounds * cluster.period / cluster.fragments)
     run, alone = _long_enough(cluster, method, steps, seed)
     config = config_of(cluster, rules, seed).set({"rounds": rounds, "inner.batch": cluster.slices})
@@ -230,7 +232,8 @@ def simulate_tape(
     check_total("faults", len(plan.faults) + len(plan_alone.faults), PLANNED_FAULTS_MAX, "cluster", FEWER_OUTAGES)
     header = _header(config, plan, run, steps, plan_alone)
     folder = create_run_folder(out, header["config"])
-    numbers, writer = SliceBackend(cluster), TapeWriter(folder, header)
+    numbers = SliceBackend(cluster)
+    writer = TapeWriter(folder, header)
 
     def build_world() -> World:
         return World(config, numbers, numbered(plan), journal=writer.append)
@@ -240,7 +243,8 @@ def simulate_tape(
 
 def _long_enough(cluster: Cluster, method: str, steps: int, seed: int) -> tuple[ClusterRun, ClusterRun]:
     """Return the outages of a cluster, and of one elastic learner of all its chips, long enough for ``steps`` steps."""
-    longer, single = LONGER, cluster.set(learners=1)
+    longer = LONGER
+    single = cluster.set(learners=1)
     while longer <= LONGEST:
         days = longer * steps * cluster.step_s / DAY_S
         both = (
@@ -255,13 +259,15 @@ def _long_enough(cluster: Cluster, method: str, steps: int, seed: int) -> tuple[
 
 def outages_of(run: ClusterRun) -> tuple[Fault, ...]:
     """Return the outages of a run's learners as faults, by time: stalls, and smaller batches until the next stall."""
-    total_slices, until = run.cluster.slices, run.days * DAY_S
+    total_slices = run.cluster.slices
+    until = run.days * DAY_S
     faults = list(stalls_of(run))
     for learner, stops in enumerate(run.stop_table):
         ends = [*(stop for stop, _, _ in stops), until][1:]
         for (_, start, present), end in zip(stops, ends, strict=True):
             if present < total_slices and end > start:
-                at, over = round(start * SECOND), round(end * SECOND)
+                at = round(start * SECOND)
+                over = round(end * SECOND)
                 faults.append(Fault("shrink", at, learner, over - at, share=float(present / total_slices)))
     return tuple(sorted(faults, key=lambda fault: (fault.at_ns, fault.learner)))
 
@@ -269,7 +275,8 @@ def outages_of(run: ClusterRun) -> tuple[Fault, ...]:
 def _header(config: RunConfig, plan: FaultPlan, run: ClusterRun, steps: int, alone: FaultPlan) -> dict[str, Any]:
     """Return the tape's header, as far as a cluster without a model has it."""
     numbers = {number.name: str(number.value) for number in run.cluster.numbers()}
-    toml, facts = to_toml(config), facts_of(plan, config, "virtual")
+    toml = to_toml(config)
+    facts = facts_of(plan, config, "virtual")
     about = {
         "cluster": numbers,
         "method": run.method,

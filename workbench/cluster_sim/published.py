@@ -28,7 +28,8 @@ UPTIME = {
     ("decoupled", 16): (100, 100, 100, 100, 99),
 }
 DAYS = 30.0
-WORST_POINTS, RMS_POINTS = 4.0, 1.5
+WORST_POINTS = 4.0
+RMS_POINTS = 1.5
 """Largest deviation of a cell, and of all cells in root mean square, that counts as reproduced [points]."""
 
 

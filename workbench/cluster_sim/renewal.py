@@ -41,7 +41,8 @@ def follow(
     It returns ``due``; stops (s, 3), with start, end [s] and the number of slices after it; losses (f, 3), with time of
     loss and return of slices [s], and their number; and how many failures and planned absences were used.
     """
-    slices, elastic = rules[SLICES], rules[ELASTIC] > 0.0
+    slices = rules[SLICES]
+    elastic = rules[ELASTIC] > 0.0
     heap = [(due[i, 0], due[i, 1]) for i in range(len(due))]
     heap.append((0.0, 0.0))  # a list needs an element for its type
     heap.pop()
@@ -51,7 +52,8 @@ def follow(
     while state[NOW] < until:
         present = min(slices, slices + rules[SPARES] - state[AWAY])
         lost = _step(state, rules, heap, injected, planned, until, present, losses, counts)
-        stopped, j = state[NOW], counts[PLANNED]
+        stopped = state[NOW]
+        j = counts[PLANNED]
         if lost > 0.0 or (j < len(planned) and planned[j, 0] <= stopped and planned[j, 3] > 0.0):
             state[NOW] += rules[DETECT]
             state[DETECTED] += rules[DETECT]
@@ -61,7 +63,8 @@ def follow(
                 state[REDONE] += redone
         taken = _replace(state, rules, heap, planned, losses, counts)
         after = min(slices, slices + rules[SPARES] - state[AWAY])
-        pause, phase = 0.0, RESIZED if elastic else RESTARTED
+        pause = 0.0
+        phase = RESIZED if elastic else RESTARTED
         if lost + taken > 0.0:
             pause = rules[SHRINK] if elastic else rules[RESTART]
         if elastic and after > present - lost - taken:
@@ -71,7 +74,9 @@ def follow(
         if state[NOW] > stopped:
             state[SINCE] = 0.0
             k = counts[STOP]
-            stops[k, 0], stops[k, 1], stops[k, 2] = stopped, state[NOW], after
+            stops[k, 0] = stopped
+            stops[k, 1] = state[NOW]
+            stops[k, 2] = after
             counts[STOP] += 1
     state[STOPS] += counts[STOP]
     left = np.empty((len(heap), 2))
@@ -93,7 +98,10 @@ def _step(
     counts: Any,
 ) -> float:
     """Step until the end of the step with the next change; return the number of slices that failed in it."""
-    slices, now, i, j = rules[SLICES], state[NOW], counts[HIT], counts[PLANNED]
+    slices = rules[SLICES]
+    now = state[NOW]
+    i = counts[HIT]
+    j = counts[PLANNED]
     first = until - now
     if i < len(injected):
         first = min(first, (injected[i, 0] - state[EXPOSURE]) * slices / present)
@@ -113,7 +121,8 @@ def _step(
         state[FAILURES] += 1.0
         i += 1
     counts[HIT] = i
-    state[NOW], state[EXPOSURE] = now, exposure
+    state[NOW] = now
+    state[EXPOSURE] = exposure
     state[AWAY] += lost
     state[SINCE] += passed
     state[STEPPED] += passed
@@ -151,5 +160,7 @@ def _lose(heap: Any, losses: Any, counts: Any, at: float, repair: float, size: f
     """Note the absence of slices; elements are set one by one, because numba needs seconds to compile rows."""
     heappush(heap, (at + repair, size))
     k = counts[LOSS]
-    losses[k, 0], losses[k, 1], losses[k, 2] = at, at + repair, size
+    losses[k, 0] = at
+    losses[k, 1] = at + repair
+    losses[k, 2] = size
     counts[LOSS] += 1

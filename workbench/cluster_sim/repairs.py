@@ -178,7 +178,8 @@ def fit_repair(times_s: Array, open_s: Array, distribution: str) -> RepairFit:
         raise ConfigError(f"law = {distribution!r} is unknown; allowed: {', '.join(LAWS)}")
     if len(times_s) < 5:
         raise ConfigError(f"{len(times_s)} repair times are too few to fit a distribution; allowed: 5 or more")
-    times, ages = np.maximum(times_s, SHORTEST_S), np.maximum(open_s, SHORTEST_S)
+    times = np.maximum(times_s, SHORTEST_S)
+    ages = np.maximum(open_s, SHORTEST_S)
     if distribution == "exponential":
         fitted: RepairDistribution = ExponentialRepair(float((times.sum() + ages.sum()) / len(times)))
         below = -np.expm1(-np.sort(times) / fitted.mean_s)

@@ -85,7 +85,8 @@ class ClusterRun:
             kinds = np.repeat(np.arange(4, dtype=np.int8), [len(losses), len(losses), len(stops), len(stops)])
             part = np.zeros(len(kinds), EVENT)
             part["time_s"] = np.concatenate([losses[:, 0], losses[:, 1], stops[:, 0], stops[:, 1]])
-            part["learner"], part["kind"] = learner, kinds
+            part["learner"] = learner
+            part["kind"] = kinds
             part["slices"][: 2 * len(losses)] = np.tile(losses[:, 2], 2)
             part = part[np.argsort(part["time_s"], kind="stable")]
             gone = np.concatenate([[0], total_slices - stops[:, 2]])
@@ -136,12 +137,14 @@ def simulate_run(
         LearnerLifecycle(cluster, method != "data_parallel", seed, m, absences[m], as_of)
         for m in range(cluster.learners)
     ]
-    until, down = days * DAY_S, 0.0
+    until = days * DAY_S
+    down = 0.0
     keep = events or synchronous
     windows = 1 if keep else max(1, math.ceil(failures_expected(cluster, days) / WINDOW_FAILURES))
     carried = [np.empty((0, 3)) for _ in histories]
     for window in range(windows):
-        start, end = until * window / windows, until * (window + 1) / windows
+        start = until * window / windows
+        end = until * (window + 1) / windows
         stops = [
             np.concatenate([before, history.go_on(end, keep)])
             for before, history in zip(carried, histories, strict=True)
@@ -197,7 +200,8 @@ class LearnerLifecycle:
         self.rules[renewal.GROW] = cluster.grow_s
         self.rules[renewal.RESTART] = cluster.restart_s
         self.rules[renewal.CHECKPOINT] = cluster.checkpoint_s
-        self.due, self.injected = np.empty((0, 2)), np.empty((0, 3))
+        self.due = np.empty((0, 2))
+        self.injected = np.empty((0, 3))
         self.drawn = 0.0
         self.planned = planned
         self.stops: list[Array] = []
@@ -205,14 +209,16 @@ class LearnerLifecycle:
 
     def go_on(self, until: float, keep: bool) -> Array:
         """Continue until a time [s]; return the stops since the last call, and ``keep`` them if asked."""
-        now, exposure = self.state[renewal.NOW], self.state[renewal.EXPOSURE]
+        now = self.state[renewal.NOW]
+        exposure = self.state[renewal.EXPOSURE]
         if now >= until:
             return np.empty((0, 3))
         self._draw(exposure + until - now + 2 * self.rules[renewal.STEP])
         self.due, stops, losses, injected, planned = renewal.follow(
             self.state, self.rules, self.due, self.injected, self.planned, until
         )
-        self.injected, self.planned = self.injected[injected:], self.planned[planned:]
+        self.injected = self.injected[injected:]
+        self.planned = self.planned[planned:]
         if keep:
             self.stops.append(stops)
             self.losses.append(losses)
@@ -232,12 +238,14 @@ class LearnerLifecycle:
             racks = cluster.learner_chips / cluster.rack_chips
             size = max(1, round(cluster.rack_chips * cluster.slices / cluster.learner_chips))
             kinds.append((racks / (cluster.rack_mtbi_years * YEAR_S), size))
-        times, sizes = [], []
+        times = []
+        sizes = []
         for rate, size in kinds:
             count = random.poisson(rate / len(self.randoms) * (until - self.drawn))
             times.append(random.uniform(self.drawn, until, count))
             sizes.append(np.full(count, float(size)))
-        injected, size_of = np.concatenate(times), np.concatenate(sizes)
+        injected = np.concatenate(times)
+        size_of = np.concatenate(sizes)
         order = np.argsort(injected)
         return np.stack([injected[order], size_of[order], cluster.repair.draw(random, len(injected))], axis=1)
 
@@ -247,7 +255,8 @@ def planned_absences(cluster: Cluster, days: float, seed: int) -> list[Array]:
 
     A row (m, 4) has start [s], duration [s], number of slices, and 1 for an unexpected one.
     """
-    until, slices = days * DAY_S, cluster.slices
+    until = days * DAY_S
+    slices = cluster.slices
     rows: list[list[tuple[float, float, int, int]]] = [[] for _ in range(cluster.learners)]
     if cluster.site_mtbi_years:
         size = max(1, math.ceil(slices * min(1.0, cluster.learners / cluster.sites)))
@@ -285,7 +294,8 @@ def _all_stopped(stops: list[Array], start: float, end: float) -> float:
     times = np.concatenate([begins, ends])
     change = np.concatenate([np.ones(len(begins), np.int64), -np.ones(len(ends), np.int64)])
     order = np.argsort(times, kind="stable")
-    times, standing = times[order], np.cumsum(change[order])
+    times = times[order]
+    standing = np.cumsum(change[order])
     return float(np.diff(times)[standing[:-1] == len(stops)].sum())
 
 
@@ -302,7 +312,8 @@ def _in_step(
     rounds = steps // cluster.period
     if not rounds:
         raise ConfigError(f"{until:g} s are less than one round of {cluster.period} steps; allowed: a longer run")
-    bounds, tables = [], []
+    bounds = []
+    tables = []
     for history in histories:
         stops = np.concatenate(history.stops)
         pauses = np.concatenate([[0.0], np.cumsum(stops[:, 1] - stops[:, 0])])

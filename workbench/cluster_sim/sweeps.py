@@ -29,7 +29,8 @@ logger = logging.getLogger(__name__)
 
 FAILURE_S = 1e-6
 """Approximate time to simulate a failure [s]."""
-ANNOUNCED_S, LIMIT_S = 20.0, 3600.0
+ANNOUNCED_S = 20.0
+LIMIT_S = 3600.0
 """Longer simulations are announced, and refused."""
 
 VARIABLES = {

@@ -239,7 +239,8 @@ def number_of(key: str, text: str, kind: type) -> float | int:
                 raise
             return int(number)
     if _THOUSANDS.fullmatch(text):
-        point, whole = text.replace(",", ".", 1), text.replace(",", "")
+        point = text.replace(",", ".", 1)
+        whole = text.replace(",", "")
         line = f"{documented_key(key)} = {text!r} may mean {float(point):g} or {whole}; type it without a comma"
         raise ConfigError(line, code="wrong_type", key=key)
     text = re.sub(r"^([+-]?\d+),(\d+)", r"\1.\2", text)

@@ -6,14 +6,18 @@ from typing import NamedTuple
 
 from workbench.config.groups import ModelConfig
 
-AUTO, XLA, SPLASH, CUDNN = "auto", "xla", "splash", "cudnn"
+AUTO = "auto"
+XLA = "xla"
+SPLASH = "splash"
+CUDNN = "cudnn"
 PLAIN = "plain"
 """Attention in float32, for a model in bf16 on a GPU before Ampere; it is no value of ``model.attention``."""
 SPLASH_TILE = 128
 """Lanes of a TPU's vector registers; a block of splash attention is a multiple of them [tokens]."""
 SPLASH_HEAD_SIZES = (64, 128, 192, 256)
 OLD_TPUS = ("TPU v2", "TPU v3")
-AMPERE, HOPPER = 8.0, 9.0
+AMPERE = 8.0
+HOPPER = 9.0
 """Compute capabilities from which cuDNN has flash attention, and has it for heads of up to 256 features."""
 BLACKWELL = 10
 """Major compute capability of the B200 and its kin."""
@@ -104,7 +108,8 @@ def _cudnn_needs(model: ModelConfig, device: DeviceFacts) -> str:
     if is_blackwell and device.deterministic and device.cudnn_version < DETERMINISTIC_ON_BLACKWELL:
         major, minor = divmod(device.cudnn_version // 100, 100)
         return f"cuDNN 9.18 on the {device.kind}, not {major}.{minor}, or machine.deterministic = false"
-    size, largest = _head_size(model), 256 if device.compute_capability >= HOPPER else 128
+    size = _head_size(model)
+    largest = 256 if device.compute_capability >= HOPPER else 128
     return f"a multiple of 8 up to {largest} as head size, not {size}" if size % 8 or size > largest else ""
 
 

@@ -18,7 +18,8 @@ from workbench.config.splits import count_classes
 
 DIGITS_SIDE = 8
 """Side of the images of ``data.source = digits`` [pixels]."""
-SCALED, PATCH = 32, 4
+SCALED = 32
+PATCH = 4
 """Side to which images of a folder are scaled, and side of a patch [pixels]."""
 
 SCRIPT_CHECKPOINTS = "script.checkpoints"

@@ -14,7 +14,8 @@ from workbench.config.registry import FINISHED as FINISHED
 from workbench.config.registry import FINISHED_BY as FINISHED_BY
 from workbench.errors import ConfigError
 
-OPTIMIZER, SCHEDULE = "inner.optimizer", "inner.schedule"
+OPTIMIZER = "inner.optimizer"
+SCHEDULE = "inner.schedule"
 EXAMPLES = {
     OPTIMIZER: "def optimizer(learning_rate): return optax.lion(learning_rate)",
     SCHEDULE: "def schedule(step): return 1e-3 / (1 + step)",

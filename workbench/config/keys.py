@@ -78,7 +78,8 @@ def resolve_options(values: Mapping[str, Any], present: Callable[[str], str]) ->
     """
     resolved = dict(values)
     for name in filter(slot_of, values):
-        slot, key = slot_of(name), known_key(name.replace(".", "_"), SETTINGS)
+        slot = slot_of(name)
+        key = known_key(name.replace(".", "_"), SETTINGS)
         if key in SETTINGS and name not in options_of(slot, values.get(slot) or present(slot)):
             resolved[key] = convert(key, resolved.pop(name))
     return resolved
@@ -277,7 +278,8 @@ def _command_of(value: Any) -> tuple[str, ...]:
 
 def _checked(key: str, kind: type, value: Any) -> Any:
     """Return a single value in the type of its key; refuse another type, a number out of range and an unknown word."""
-    wrong, code = f"is not {WORDS[kind]}", "wrong_type"
+    wrong = f"is not {WORDS[kind]}"
+    code = "wrong_type"
     if kind is int and isinstance(value, float) and value.is_integer():
         value = int(value)  # such as 1e3 in a file
     if kind in NUMBERS and isinstance(value, NUMBERS[kind]) and not isinstance(value, bool):
@@ -285,11 +287,13 @@ def _checked(key: str, kind: type, value: Any) -> Any:
             number = kind(value)
             if SETTINGS[key].low <= number <= SETTINGS[key].high:
                 return number
-        wrong, code = "is out of range", "out_of_range"
+        wrong = "is out of range"
+        code = "out_of_range"
     elif kind not in NUMBERS and isinstance(value, kind):
         if value in CHOICES.get(key, (value,)):
             return value
-        wrong, code = "is unknown", "unknown_word"
+        wrong = "is unknown"
+        code = "unknown_word"
     raise ConfigError(f"{documented_key(key)} = {shown(value)} {wrong}; allowed: {allowed(key)}", code=code, key=key)
 
 
@@ -301,7 +305,8 @@ def split_values(text: str) -> list[str]:
 
 def parse(key: str, text: str) -> Any:
     """Return the value in a text as typed in a shell or a form; the name of a part may still be that of a file."""
-    setting, text = setting_of(key), text.strip()
+    setting = setting_of(key)
+    text = text.strip()
     if setting is None:
         return _literal(text)
     if setting.slot and (key != outer_schedule.KEY or outer_schedule.is_schedule(text)):

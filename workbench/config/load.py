@@ -149,7 +149,8 @@ def _method_notes(
     toml: str | Path, file: Mapping[str, Any], layers: SettingLayers, before: Mapping[str, Any], config: RunConfig
 ) -> Iterator[str]:
     """Yield a line for each way in which a file and the method disagree, so that neither loses silently."""
-    after, name = flatten(config), config.method
+    after = flatten(config)
+    name = config.method
 
     def listed(keys: Iterable[str]) -> str:
         return ", ".join(f"{documented_key(key)} = {str(after[key]).partition('(')[0]}" for key in keys)
@@ -292,7 +293,8 @@ def replace(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
 
 def updated(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
     """Return `replace` with the settings that follow from a new model, corpus or tokenizer, as in `load`."""
-    changes, current = _by_key(changes), flatten(config)
+    changes = _by_key(changes)
+    current = flatten(config)
     if needs_completing(changes, current):
         defaults = {key: setting.default for key, setting in SETTINGS.items()}
         defaults |= preset_values(config.preset) if config.preset in PRESETS else {}

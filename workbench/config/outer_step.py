@@ -8,7 +8,9 @@ from typing import Any
 from workbench.config.keys import options_of
 from workbench.config.learning_rates import OUTER_LEARNING_RATES
 
-LONGER, SHORTER, UNKNOWN = "also lengthens", "also shortens", "may also change the length of"
+LONGER = "also lengthens"
+SHORTER = "also shortens"
+UNKNOWN = "may also change the length of"
 
 _RULES_BY_LENGTH = ("mean", "rda", "rda_all")
 """Merge rules that give ever more tensors the mean of the contributions' norms, which the norm of their mean lacks."""

@@ -100,7 +100,8 @@ def read_part(text: str) -> PartSpec:
     """
     digest = ""
     if match := re.search(r"@([0-9a-f]{16})$", text):
-        text, digest = text[: match.start()], match[1]
+        text = text[: match.start()]
+        digest = match[1]
     try:
         tree: Any = ast.parse(text, mode="eval").body
         if isinstance(tree, ast.Name):

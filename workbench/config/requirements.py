@@ -9,7 +9,9 @@ from workbench.config.aliases import documented_key
 from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 
-STAR, ALWAYS, FIXED = "star", "always", "fixed"
+STAR = "star"
+ALWAYS = "always"
+FIXED = "fixed"
 """Topology, trigger and work policy that leave the protocol as it is."""
 WHOLE = "f32"
 """Codec that leaves a fragment as it is."""

@@ -139,7 +139,8 @@ def _check_protocol(c: RunConfig) -> None:
             f"quorum = {c.quorum} is more than learners = {c.learners}; allowed: 1 to {c.learners} "
             f"(try --set quorum={c.learners})",
         )
-    least, most = c.learners * c.inner.batch, c.learners * c.inner.batch * c.accumulation_max
+    least = c.learners * c.inner.batch
+    most = c.learners * c.inner.batch * c.accumulation_max
     if c.global_batch and (c.global_batch % c.inner.batch or not least <= c.global_batch <= most):
         raise _conflict(
             "global_batch",
@@ -187,7 +188,9 @@ def _check_protocol(c: RunConfig) -> None:
             f"pull_limit_min_s = {c.pull_limit_min_s} is above heartbeat_limit_s = {c.heartbeat_limit_s}; a round "
             f"would outwait a dead learner; allowed: up to {c.heartbeat_limit_s}",
         )
-    slow, trace, model = c.virtual.slow, c.virtual.trace, c.virtual.step_model
+    slow = c.virtual.slow
+    trace = c.virtual.trace
+    model = c.virtual.step_model
     if any(not 0 < factor < 1e6 for factor in slow):
         line = f"virtual.slow = {slow} must hold factors above 0, one per learner"
         raise ConfigError(line, code="out_of_range", key="virtual.slow")
@@ -205,7 +208,8 @@ def _check_protocol(c: RunConfig) -> None:
 
 
 def _check_model(config: RunConfig) -> None:
-    m, data = config.model, config.data
+    m = config.model
+    data = config.data
     _check_attention(m)
     if m.kind == "moe" and m.chosen > m.experts:
         raise _conflict(
@@ -250,7 +254,8 @@ def _check_attention(m: ModelConfig) -> None:
 
 def _check_task(config: RunConfig) -> None:
     """Refuse images for a model of text, text for a model of images, and patches that do not fill an image."""
-    m, data = config.model, config.data
+    m = config.model
+    data = config.data
     if m.kind == "gpt2" and not m.pretrained:
         raise _conflict(
             "model.pretrained",
@@ -274,7 +279,8 @@ def _check_task(config: RunConfig) -> None:
 
 
 def _check_mesh(config: RunConfig) -> None:
-    text, m = config.inner.mesh, config.model
+    text = config.inner.mesh
+    m = config.model
     try:
         axes = parse_mesh(text)
     except ValueError as error:
@@ -297,7 +303,8 @@ def _check_mesh(config: RunConfig) -> None:
 
 
 def _check_machine(config: RunConfig) -> None:
-    machine, fragments = config.machine, config.fragments
+    machine = config.machine
+    fragments = config.fragments
     if machine.syncers > fragments:
         raise _conflict(
             "machine.syncers",

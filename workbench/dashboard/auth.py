@@ -28,7 +28,8 @@ from workbench.views.markup import html, join
 logger = logging.getLogger(__name__)
 
 Role = Literal["view", "control"]
-TOKEN_LETTERS_MIN, TOKEN_LETTERS_MAX = 16, 200
+TOKEN_LETTERS_MIN = 16
+TOKEN_LETTERS_MAX = 200
 LOOPBACK = ("localhost", "127.0.0.1")
 PATCHED_TORNADO = (6, 6, 1)
 """Older releases lack security fixes. They can be installed only because Colab pins one."""

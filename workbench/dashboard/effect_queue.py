@@ -81,7 +81,8 @@ class EffectQuestion:
 
     def close(self, problem: str = "") -> None:
         if self.is_open:
-            self.problem, self.is_open = problem, False
+            self.problem = problem
+            self.is_open = False
 
     def cancel(self) -> None:
         """Stop an open question, or dismiss the problem of a closed one."""
@@ -97,7 +98,10 @@ class EffectQuestion:
     ) -> None:
         if not self.is_open or _is_exiting():
             raise CancelledError
-        self.doing, self.left_s, self.finding, self.band = doing, left_s, finding, band
+        self.doing = doing
+        self.left_s = left_s
+        self.finding = finding
+        self.band = band
 
 
 class EffectQueue:
@@ -108,11 +112,13 @@ class EffectQueue:
     """
 
     def __init__(self, trust: bool = False, has_live_run: Callable[[], bool] = lambda: False) -> None:
-        self._trust, self._has_live_run = trust, has_live_run
+        self._trust = trust
+        self._has_live_run = has_live_run
         self.may_warm_up = False
         self._questions: list[EffectQuestion] = []
         self._warmed: tuple[Path, float] | None = None
-        self._thread, self._lock = ThreadPoolExecutor(1, "effect"), threading.Lock()
+        self._thread = ThreadPoolExecutor(1, "effect")
+        self._lock = threading.Lock()
 
     def open_questions(self, run: Path | None = None) -> list[EffectQuestion]:
         return [question for question in self._questions if question.is_open and run in (None, question.run)]

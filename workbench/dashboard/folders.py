@@ -33,9 +33,11 @@ class RunDirectories:
         self._roots: dict[str, Path] = {}
         for path in given:
             real = path.resolve()
-            label, number = real.name or "root", 2
+            label = real.name or "root"
+            number = 2
             while label in self._roots and self._roots[label] != real:
-                label, number = f"{real.name}-{number}", number + 1
+                label = f"{real.name}-{number}"
+                number = number + 1
             self._roots[label] = real
         self.left_out = 0
 
@@ -152,7 +154,9 @@ class BoundedCache:
     """
 
     def __init__(self, name: str, most: int) -> None:
-        self._file, self._most, self._new = user_cache() / name, most, False
+        self._file = user_cache() / name
+        self._most = most
+        self._new = False
         self._entries: dict[str, Any] = {}
         with suppress(OSError, ValueError):
             self._entries = dict(json.loads(self._file.read_text(encoding="utf-8")))
@@ -162,7 +166,8 @@ class BoundedCache:
 
     def put(self, key: str, value: Any) -> None:
         self._entries.pop(key, None)
-        self._entries[key], self._new = value, True
+        self._entries[key] = value
+        self._new = True
         while len(self._entries) > self._most:
             del self._entries[next(iter(self._entries))]
 

@@ -20,7 +20,8 @@ from workbench.utils.progress import FOR_PAGE
 
 OUTPUT_MAX = 4000
 """Longest output that is kept [characters]."""
-FLAGGED, FLAG = re.compile(r"--set (\S+?)=([^\s);,]+)"), re.compile(r" \(--[a-z-]+\)")
+FLAGGED = re.compile(r"--set (\S+?)=([^\s);,]+)")
+FLAG = re.compile(r" \(--[a-z-]+\)")
 
 
 def page_words(sentence: str) -> str:
@@ -69,13 +70,17 @@ class Job:
     """
 
     def __init__(self, arguments: Sequence[str]) -> None:
-        self.progress, self.begun, self.over, self.error = "", False, False, ""
+        self.progress = ""
+        self.begun = False
+        self.over = False
+        self.error = ""
         self._command = python_command("workbench.cli.batch", *arguments, "--json")
         self._process: subprocess.Popen[str] | None = None
 
     def run(self) -> None:
         """Do it, and wait until it is over."""
-        self.begun, last_lines = True, list[str]()
+        self.begun = True
+        last_lines = list[str]()
         try:
             with subprocess.Popen(
                 self._command,
@@ -119,7 +124,10 @@ class WhatIfJob(Job):
         flags: Sequence[str] = (),
     ) -> None:
         self.parent = parent
-        self.out, self.question, self.answer, self._describe = out, question, "", describe
+        self.out = out
+        self.question = question
+        self.answer = ""
+        self._describe = describe
         super().__init__(["what-if", str(parent), *question.arguments(), f"--out={out}", *flags])
 
     def run(self) -> None:

@@ -46,9 +46,12 @@ class _EmbedFrame:
     def __init__(
         self, session: Session, browser: Browser, parts: list[Any], path: Path | None, unshown: Iterable[Any] = ()
     ) -> None:
-        self._host, self._browser, self._path = session.host, browser, path
+        self._host = session.host
+        self._browser = browser
+        self._path = path
         self._forward = browser.on_message
-        browser.on_message, browser.embedded = self._on_message, True
+        browser.on_message = self._on_message
+        browser.embedded = True
         self._notice = style.pane("", visible=False)
         self.layout = style.cell(self._notice, *parts, browser)
         failures = session.host.failures
@@ -88,7 +91,8 @@ class Explorer(pn.viewable.Viewer):
         path = Path(source or tape.name or "tape")
         session = _session(REPLAY, path, Path(out or RUNS))._replace(role="control" if source else "view")
         self._view = ReplayView(session, Recording(path, tape), being_written(path), "light")
-        parts, tabs = self._view.cell_parts(), self._view.tabs.contents.values()
+        parts = self._view.cell_parts()
+        tabs = self._view.tabs.contents.values()
         self._frame = _EmbedFrame(session, self._view.browser, parts, path if source else None, tabs)
         self.param.cursor.bounds = 0, self._view.recording.count - 1
         self.param.learner.objects = [None, *tape.wb.learners]
@@ -143,7 +147,8 @@ class Explorer(pn.viewable.Viewer):
         """
         from workbench.views.timeline_output import TimelineOutput  # loads matplotlib
 
-        tape, feed = self._view.recording.tape, TimelineFeed(self._view.recording)
+        tape = self._view.recording.tape
+        feed = TimelineFeed(self._view.recording)
         start_s, end_s = feed.span_s if whole else feed.view_around(self.time_s, feed.usual_width_s)
         time_s = min(max(self.time_s, start_s), end_s, feed.span_s[1])
         return TimelineOutput(tape, start_s, end_s, time_s=time_s, above=above)._repr_mimebundle_()

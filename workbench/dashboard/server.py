@@ -33,7 +33,8 @@ class Pages:
     """
 
     def __init__(self, site: Site, address: str = "127.0.0.1", port: int = 0) -> None:
-        self.site, self.address = site, address
+        self.site = site
+        self.address = address
         self.port = port or _free_port(address)
         try:
             self._server: Any = get_server(
@@ -55,7 +56,8 @@ class Pages:
 
     def elsewhere(self, token: str) -> list[str]:
         """Return instructions for a browser on another machine: over SSH and through JupyterHub."""
-        lines, here = [], PageAddress().query(token)
+        lines = []
+        here = PageAddress().query(token)
         if (place := os.environ.get("SSH_CONNECTION", "").split()) and is_loopback(self.address):
             tunnel = f"ssh -N -L {self.port}:localhost:{self.port} {getuser()}@{place[2]}"
             lines.append(f"on your own machine, first type: {tunnel}")

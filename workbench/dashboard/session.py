@@ -159,7 +159,8 @@ def opening(
     """Return a page that says what it waits for, until it is made from what was ``read`` and from the browser's theme,
     or an error takes its place.
     """
-    browser, theme = Browser(), "light"
+    browser = Browser()
+    theme = "light"
 
     def on_message(message: dict[str, Any]) -> None:
         nonlocal theme

@@ -52,7 +52,8 @@ TEXT_MAX = 256 << 20
 """Largest uploaded text [bytes]."""
 FIRST_RUN_S = 1800
 """Length of the run that the start page starts [s]; a forgotten one must not fill the disk."""
-UNDER_S, UNDER_MERGES = 60, 100
+UNDER_S = 60
+UNDER_MERGES = 100
 """Length of a run under the outages of a cluster [s], and merges of the cluster that are squeezed into it."""
 
 
@@ -74,7 +75,9 @@ class Site:
     def __init__(
         self, folders: RunDirectories, access: Access, tiny: RunConfig | None = None, trust: bool = False
     ) -> None:
-        self.folders, self.access, self.trust = folders, access, trust
+        self.folders = folders
+        self.access = access
+        self.trust = trust
         self._trust_flag = ["--trust"] if trust else []
         self.tiny = QUESTIONS["run"].config.ending_at(seconds=FIRST_RUN_S) if tiny is None else tiny
         self.command_pool = ThreadPoolExecutor(2, "command")
@@ -93,7 +96,9 @@ class Site:
         self.preloads: list[Future[Any]] = []
         self.sweeps: dict[Path, Job] = {}
         self.resumes: dict[Path, Job] = {}
-        self._lock, self._closed, self._target = threading.Lock(), threading.Event(), ""
+        self._lock = threading.Lock()
+        self._closed = threading.Event()
+        self._target = ""
 
     def _has_live_run(self) -> bool:
         with self._lock:
@@ -122,7 +127,8 @@ class Site:
         """
         from workbench.engine.launch import launch
 
-        parent, stem = self._new_runs(), stem or config.preset or "run"
+        parent = self._new_runs()
+        stem = stem or config.preset or "run"
         config = config.set(period=config.period)  # as the form shows it: data_parallel would else merge more rarely
         with self._lock, reserved_folder(check_name(parent, name) if name else None, stem, parent) as folder:
             run = launch(config, folder, detach=True, faults=faults, under=under, trust=self.trust)

@@ -8,7 +8,12 @@ from urllib.parse import parse_qs, urlencode
 
 TOKEN = "token"
 """Name of the token in an address."""
-START, LIVE, REPLAY, COMPARE, SIMULATOR, NEW = "start", "live", "replay", "compare", "simulator", "new"
+START = "start"
+LIVE = "live"
+REPLAY = "replay"
+COMPARE = "compare"
+SIMULATOR = "simulator"
+NEW = "new"
 STUDY = "study"
 PAGES = (START, LIVE, REPLAY, COMPARE, SIMULATOR, NEW, STUDY)
 """Each has a module, as ``start/page.py``, whose ``make(session)`` returns the part below the header."""
@@ -23,7 +28,8 @@ TABS = ("curves", "events", "what-if", "settings", "export")
 ALLOWED = {"page": PAGES, "show": SHOWN, "axis": AXES, "tab": ("", *TABS)}
 LONGEST = {"figure": 40, "lanes": 4000, "find": 120, "sim": 500}
 """Fields with a choice of words, and longest texts of others [characters]."""
-RUNS_READ_MAX, FIELDS_MAX = 1000, 1100
+RUNS_READ_MAX = 1000
+FIELDS_MAX = 1100
 """Most runs that an address may name, and most fields it may have."""
 UNREAD_MAX = 30
 """Longest part of an unreadable value that is repeated [characters]."""

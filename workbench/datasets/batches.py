@@ -138,7 +138,8 @@ class ValidationSet(NamedTuple):
 def yardstick_of(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> ValidationSet:
     """Return the validation set of a run without reading its corpus, from the data manifest in the run's header."""
     files = [(int(row["bytes"]), str(row["digest"])) for row in manifest if row["split"] == "heldout"]
-    sequences, context = config.eval_batches * config.eval_batch, config.model.context
+    sequences = config.eval_batches * config.eval_batch
+    context = config.model.context
     tokenizer = config.model.pretrained if tokenizes_in_step(config) else ""
     custom = [name for name in (config.data.own, tokenizer) if name]
     identity = msgspec.msgpack.encode([files, sequences, context, *custom])

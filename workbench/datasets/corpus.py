@@ -50,7 +50,8 @@ class Corpus:
         self.notes = notes
         self.validation_names = validation_names
         self.tokenized = tokenized
-        self.train, self.heldout = self.stream(train), self.stream(heldout)
+        self.train = self.stream(train)
+        self.heldout = self.stream(heldout)
         self.warnings = warnings
         self._shards: dict[int, tuple[TokenStream, ...]] = {}
 
@@ -64,7 +65,8 @@ class Corpus:
         bytes so far. A learner ``m`` that was added later reads the files of learner ``m mod learners``.
         """
         if learners not in self._shards:
-            files, sizes = self.train.files, self.train.files.sizes.tolist()
+            files = self.train.files
+            sizes = self.train.files.sizes.tolist()
             assigned: list[list[int]] = [[] for _ in range(learners)]
             totals = [0] * learners
             for index in sorted(range(len(files)), key=lambda i: (-sizes[i], *_by_hash(files.names[i]))):
@@ -97,7 +99,8 @@ class Corpus:
 
     def describe(self) -> str:
         """Return a line for the user with the sizes of both splits."""
-        train, validation = self.train.files.names, self.heldout.files.names
+        train = self.train.files.names
+        validation = self.heldout.files.names
         more = f" and {len(validation) - 1:,} more" if len(validation) > 1 else ""
         origin = "the end of each file" if set(validation) <= set(train) else f"{validation[0]}{more}"
         return (
@@ -201,7 +204,8 @@ def _open_corpus(corpus: CorpusFiles, config: DataConfig, run: Path | None) -> C
         line = f"data.format = {config.format!r}, but {corpus.files[0].location} is not a token shard; try auto"
         raise ConfigError(line, code="conflict", key="data.format")
     else:
-        files, tokenized = _encoded(corpus.files, config, run), bool(config.tokenizer)
+        files = _encoded(corpus.files, config, run)
+        tokenized = bool(config.tokenizer)
     empty = [f"{files.names[index]} holds no text" for index in np.flatnonzero(files.sizes == 0)]
     filled = np.flatnonzero(files.sizes).tolist()
     train = files.chosen([index for index in filled if files.names[index] not in corpus.validation])

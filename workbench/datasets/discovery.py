@@ -57,7 +57,8 @@ MEDIA_SUFFIXES = (".jpg", ".jpeg", ".png", ".gif", ".webp", ".pdf", ".docx", ".e
 STRAY_SHARE = 0.1
 """Shards or records with less than this share of the bytes do not make a folder of text a dataset of their kind."""
 LFS_POINTER = b"version https://git-lfs.github.com/spec/"
-NOT_TEXT, HAS_NUL = "is not text", "has a NUL byte"
+NOT_TEXT = "is not text"
+HAS_NUL = "has a NUL byte"
 NUL_ADVICE = "remove it with tr -d '\\000', or type --set data.files=all to train on the bytes as they are"
 
 
@@ -123,7 +124,8 @@ def check_exists(path: str) -> None:
 
 def list_files(path: str, warnings: list[str]) -> dict[str, str]:
     """Return the locations of the files of ``data.path``, sorted by their names below the common folder."""
-    locations, roots = set[str](), set[str]()
+    locations = set[str]()
+    roots = set[str]()
     check_exists(path)
     for entry in split_paths(path):
         for match in map(absolute, matches(entry)):
@@ -148,7 +150,8 @@ def _data_file(location: str) -> str:
 
 def _current_revision(folder: str) -> str:
     """Return the current snapshot of a repository in a Hugging Face cache; any other folder as it is."""
-    revisions, main = Path(folder, "snapshots"), Path(folder, "refs", "main")
+    revisions = Path(folder, "snapshots")
+    main = Path(folder, "refs", "main")
     if not (os.path.isdir(revisions) and os.path.isdir(Path(folder, "blobs"))):
         return folder
     commits = sorted(os.listdir(revisions))
@@ -184,7 +187,9 @@ def _identify(
     locations: dict[str, str], config: DataConfig, warnings: list[str]
 ) -> tuple[list[SourceFile], dict[SourceFile, str]]:
     """Return the files of a known format, and the others with what they seem to be."""
-    files, unknown, kept_bytes = [], {}, 0
+    files = []
+    unknown = {}
+    kept_bytes = 0
     for name, location in locations.items():
         problem, size, head = probe(location, "/")
         if head.startswith(LFS_POINTER):

@@ -105,12 +105,14 @@ class TokenEncoder:
         return [] if token_id is None else [token_id]
 
     def encode(self, documents: Iterable[Document]) -> Iterator[bytes]:
-        batch, chars = list[DocumentPiece](), 0
+        batch = list[DocumentPiece]()
+        chars = 0
         for document in documents:
             if isinstance(document, np.ndarray):
                 if batch:
                     yield self._encode_batch(batch)
-                    batch, chars = [], 0
+                    batch = []
+                    chars = 0
                 yield _id_bytes(document, self.dtype)
                 continue
             for piece in _pieces(document):
@@ -118,7 +120,8 @@ class TokenEncoder:
                 chars += len(piece.text)
                 if chars >= BATCH_CHARS or len(batch) >= BATCH_PIECES:
                     yield self._encode_batch(batch)
-                    batch, chars = [], 0
+                    batch = []
+                    chars = 0
         yield self._encode_batch(batch)
 
     def _encode_batch(self, pieces: list[DocumentPiece]) -> bytes:
@@ -155,5 +158,6 @@ def _pieces(document: Iterable[bytes]) -> Iterator[DocumentPiece]:
         if word_end or len(text) >= PIECE_CHARS_MAX:
             cut = word_end.end() if word_end else len(text)
             yield DocumentPiece(prefix, text[:cut], is_last=False)
-            prefix, text = text[:cut][-PREFIX_CHARS:], text[cut:]
+            prefix = text[:cut][-PREFIX_CHARS:]
+            text = text[cut:]
     yield DocumentPiece(prefix, text, is_last=True)

@@ -38,7 +38,8 @@ class Images(Corpus):
         classes: tuple[str, ...],
         warnings: Sequence[str] = (),
     ) -> None:
-        self._rows, self.classes = rows, classes
+        self._rows = rows
+        self.classes = classes
         super().__init__(train, heldout, warnings)
 
     def describe(self) -> str:
@@ -84,7 +85,8 @@ def open_images(config: DataConfig) -> Images:
 
 def _digits(holdout_every: int) -> Images:
     records = np.fromfile(DIGITS, np.uint8).reshape(-1, RECORD)
-    grey, labels = np.repeat(records[:, :-1], 3, axis=1), records[:, -1:]
+    grey = np.repeat(records[:, :-1], 3, axis=1)
+    labels = records[:, -1:]
     rows = np.concatenate([grey, labels, np.zeros_like(labels)], axis=1)
     first = len(rows) - len(rows) // holdout_every
     train, heldout = (
@@ -138,7 +140,8 @@ def _folder(config: DataConfig) -> Images:
 
 
 def _readable_files(path: str) -> tuple[FileSet, list[str]]:
-    files, warnings = [], list[str]()
+    files = []
+    warnings = list[str]()
     for name, location in list_files(path, warnings).items():
         problem, size, _ = probe(location, "/")
         if problem:

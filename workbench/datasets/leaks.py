@@ -36,7 +36,8 @@ PLACES = 1024
 WINDOWS = ((7.0, 32), (5.5, 64), (0.0, 128))
 """Length of a window [tokens] by the least unigram entropy [bits]: about 25 words, as subwords or as characters."""
 WINDOW_MIN = 16
-DOCUMENT_WINDOWS_MIN, DOCUMENT_WINDOWS_MAX = 0.375, 4
+DOCUMENT_WINDOWS_MIN = 0.375
+DOCUMENT_WINDOWS_MAX = 4
 """Shortest and longest document or line that is searched whole [windows]; shorter ones repeat in any text."""
 BATCH_TOKENS = 1 << 17
 FILTER_BITS = 22
@@ -124,7 +125,8 @@ def _powers(bits: int) -> tuple[np.ndarray, np.ndarray]:
 
     So the first token of a range is multiplied by `BASE` too, which spreads it over the bits that the filter reads.
     """
-    base, inverse = np.uint64(BASE), np.uint64(pow(BASE, -1, 1 << 64))
+    base = np.uint64(BASE)
+    inverse = np.uint64(pow(BASE, -1, 1 << 64))
     return np.cumprod(np.full(1 << bits, base)), np.cumprod(np.full(1 << bits, inverse)) * base
 
 
@@ -176,7 +178,8 @@ def _sample(validation: TokenStream, window: int, separators: Sequence[int]) -> 
     files = np.searchsorted(file_ends, positions, side="right")
     offsets = positions - (file_ends - validation.files.sizes)[files]
     reach = DOCUMENT_WINDOWS_MAX * window + 1  # so a document that is cut off here is too long to be searched
-    hashes, places = [], []
+    hashes = []
+    places = []
     group_size = BATCH_TOKENS // (2 * reach + 1)
     for first in range(0, count, group_size):
         group = slice(first, first + group_size)
@@ -259,7 +262,9 @@ def _training_files_with(hashes: np.ndarray, train: TokenStream, window: int, se
 
 def _batches(stream: TokenStream) -> Iterator[tuple[TokenBatch, np.ndarray]]:
     """Yield all tokens in batches of about `BATCH_TOKENS`, with the index of the file of each piece."""
-    pieces, files, size = list[np.ndarray](), list[int](), 0
+    pieces = list[np.ndarray]()
+    files = list[int]()
+    size = 0
     for index, file in enumerate(stream.files):
         for piece in _cut(stream.files.reader.chunks(file)):
             pieces.append(piece)
@@ -267,7 +272,9 @@ def _batches(stream: TokenStream) -> Iterator[tuple[TokenBatch, np.ndarray]]:
             size += len(piece)
             if size >= BATCH_TOKENS:
                 yield TokenBatch(pieces), np.array(files)
-                pieces, files, size = [], [], 0
+                pieces = []
+                files = []
+                size = 0
     if pieces:
         yield TokenBatch(pieces), np.array(files)
 

@@ -36,7 +36,8 @@ class DataLoader:
 
         The shape is (sequences, context + 1), or (accumulation, sequences, context + 1) with several micro-batches.
         """
-        inner, streams = self._config.inner, self._config.data.streams
+        inner = self._config.inner
+        streams = self._config.data.streams
         parts = [
             self._draw(learner * streams + stream, n, rows, accumulation or inner.accumulation, fresh_data)
             for stream, rows in enumerate(split_evenly(sequences or inner.batch, streams))
@@ -50,7 +51,9 @@ class DataLoader:
         return self._encoded(heldout(self._corpus, config.eval_batches, config.eval_batch, self._context))
 
     def _draw(self, stream: int, n: int, rows: int, accumulation: int, fresh_data: FreshData | None) -> np.ndarray:
-        config, corpus, context = self._config, self._corpus, self._context
+        config = self._config
+        corpus = self._corpus
+        context = self._context
         streams = config.learners * config.data.streams
         learner = stream // config.data.streams
         seed = data_seed(config, fresh_data, learner, n)

@@ -78,7 +78,8 @@ def _blocks(text: str) -> Iterator[bytes]:
 
 def _token_ids(record: Mapping[str, Any], field: str, where: str) -> np.ndarray:
     """Return the ids in a list, int64 (token,), without the padding that the record's attention mask marks."""
-    values, mask = record[field], record.get(MASK_FIELD)
+    values = record[field]
+    mask = record.get(MASK_FIELD)
     if isinstance(values[0], dict) and (values[0].keys() >= {"role", "content"} or "from" in values[0]):
         raise _chat_refusal(field, where, is_sharegpt="role" not in values[0])
     if others := set(map(type, values)) - {int}:

@@ -43,7 +43,8 @@ def permute(index: int, size: int, key: int) -> int:
     half_bits = ((size - 1).bit_length() + 1) // 2
     mask = (1 << half_bits) - 1
     while True:
-        left, right = index >> half_bits, index & mask
+        left = index >> half_bits
+        right = index & mask
         for number in range(FEISTEL_ROUNDS):
             left, right = right, left ^ (xxhash.xxh3_64_intdigest(_pack(key, number, right)) & mask)
         index = left << half_bits | right
@@ -90,9 +91,11 @@ class EpochSampler:
         if self._own_files:
             learner, own_stream = divmod(slot, len(self._rows))
             read = dealt(self._micro_batches, self._learners, learner, n - 1) * self._rows[own_stream]
-            shard, first = slot, max(read, n - 1)
+            shard = slot
+            first = max(read, n - 1)
         else:
-            shard, first = 0, (n - 1) * sum(plan) + sum(plan[:slot])
+            shard = 0
+            first = (n - 1) * sum(plan) + sum(plan[:slot])
         indices = []
         for row in range(rows):
             excess, within = divmod(row, planned)

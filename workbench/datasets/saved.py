@@ -14,7 +14,8 @@ from typing import Any
 
 from workbench.errors import ConfigError
 
-STATE, DATASET_DICT = "state.json", "dataset_dict.json"
+STATE = "state.json"
+DATASET_DICT = "dataset_dict.json"
 """Manifests of a ``Dataset`` and of a ``DatasetDict``."""
 METADATA_FILES = (STATE, DATASET_DICT, "dataset_info.json")
 SHARD_NAME = re.compile(r"(?P<prefix>.*?)\d+-of-(?P<total>\d+)")

@@ -48,7 +48,8 @@ class SourceFile(NamedTuple):
 
 def as_bytes(sources: Sequence[SourceFile]) -> FileSet:
     """Return files whose tokens are their bytes."""
-    files, place = [], 0
+    files = []
+    place = 0
     for source in sources:
         files.append(TextFile(source.name, source.location, 0, source.size, place if source.content else -1))
         place += len(source.content)
@@ -95,11 +96,14 @@ def _single_file(path: str, root: Path) -> FileSet:
 
 def _usable(root: Path, only_text: bool, warnings: list[str]) -> Iterator[SourceFile]:
     """Yield the files of a folder that can be used, each opened once; add a line to ``warnings`` for each other one."""
-    resolved, kept = str(root.resolve()), 0
+    resolved = str(root.resolve())
+    kept = 0
     for entry in walk(resolved, warnings):
         name = entry.path[len(resolved.rstrip(os.sep)) + 1 :].replace(os.sep, "/")
         if entry.name.startswith("."):
-            problem, size, head = "is hidden", 0, b""
+            problem = "is hidden"
+            size = 0
+            head = b""
         else:
             problem, size, head = probe(entry.path, resolved, only_text, entry.is_file(follow_symlinks=False))
         if problem:
@@ -118,7 +122,8 @@ def walk(folder: str, warnings: list[str]) -> Iterator[os.DirEntry[str]]:
     except OSError as error:
         warnings.append(f"{error.filename}: {error.strerror}")
         return
-    folders, others = list[os.DirEntry[str]](), list[os.DirEntry[str]]()
+    folders = list[os.DirEntry[str]]()
+    others = list[os.DirEntry[str]]()
     for entry in entries:
         (folders if entry.is_dir(follow_symlinks=False) else others).append(entry)
     yield from others

@@ -169,7 +169,8 @@ class TokenStream:
         if sum(file.size for file in on_disk) < CACHED_SCAN_MIN:
             scans = iter([self._scan(file) for file in on_disk])
         else:
-            locations, key = [file.location for file in on_disk], [on_disk, self.tokenized]
+            locations = [file.location for file in on_disk]
+            key = [on_disk, self.tokenized]
             scans = iter(cached_until_changed(locations, key, lambda: self._scan_with_progress(on_disk)))
         rows = [next(scans) if file.place < 0 else self._scan(file) for file in files]
         return np.array(rows, np.uint64).reshape(-1, 2)
@@ -185,7 +186,8 @@ class TokenStream:
         return scans
 
     def _scan(self, file: TextFile) -> tuple[int, int]:
-        checksum, largest = xxhash.xxh3_64(), 0
+        checksum = xxhash.xxh3_64()
+        largest = 0
         for chunk in self.files.reader.chunks(file):
             checksum.update(chunk)
             if self.tokenized:

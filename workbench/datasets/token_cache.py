@@ -40,7 +40,8 @@ class CacheEntry(NamedTuple):
         index = read_json(self.path.with_suffix(".json"))
         if index is None or not self.path.exists():
             return []
-        files, offset = [], 0
+        files = []
+        offset = 0
         for source, tokens in zip(self.sources, index["tokens"], strict=True):
             files.append(TextFile(source.name, str(self.path), 0, tokens, offset=offset, dtype=index["dtype"]))
             offset += tokens * np.dtype(index["dtype"]).itemsize
@@ -63,14 +64,18 @@ def tokenize(sources: Sequence[SourceFile], encoder: Encoder, text_field: str) -
 
 def _entries(sources: Sequence[SourceFile], encoder: Encoder, text_field: str) -> Iterator[CacheEntry]:
     digests = TokenStream(as_bytes(sources)).digests.tolist()
-    group, contents, size = [], [], 0
+    group = []
+    contents = []
+    size = 0
     for source, digest in zip(sources, digests, strict=True):
         group.append(source)
         contents.append([source.format, source.size, digest])
         size += source.size
         if size >= ENTRY_BYTES or source is sources[-1]:
             yield CacheEntry(group, cache_path([encoder.key, text_field, contents], ".bin"))
-            group, contents, size = [], [], 0
+            group = []
+            contents = []
+            size = 0
 
 
 def _write_all(entries: list[CacheEntry], encoder: Encoder, text_field: str) -> None:

@@ -189,7 +189,8 @@ def _train_missing(rows: list[PairedComparison], pairs: int, on: str, report: Pr
     missing = {row.job.ticket: row.missing(pairs, on) for row in rows}
     if not any(missing.values()):
         return
-    parent, run = rows[0].plan.parent, Path(rows[0].job.run)
+    parent = rows[0].plan.parent
+    run = Path(rows[0].job.run)
     workload = workload_of(rows[0].plan)
     row_of = {row.job.ticket: row for row in rows}
 

@@ -192,7 +192,8 @@ class ArmTrainer:
         return fork
 
     def _train(self, fork: Fork, pair: int, arm: str, draft: DraftWriter) -> ArmCurve:
-        design, parent = self.job.design, fork.plan.parent
+        design = self.job.design
+        parent = fork.plan.parent
         plan = fork.plan if arm == CHANGED else fork.plan.unchanged()
         draws = PairDraws(fork, design, pair)
         program = self._program(plan, draws.fresh_data)
@@ -267,7 +268,9 @@ class _ArmObserver:
 
     def __init__(self, world: World, design: Design, plan: WhatIfPlan, draft: DraftWriter) -> None:
         self._draft = draft
-        self._world, self._design, self._fork_ns = world, design, plan.fork_ns
+        self._world = world
+        self._design = design
+        self._fork_ns = plan.fork_ns
         self._divergence = DivergenceDetector()
         self._has_diverged = False
         self._sums = ArmPoint(dropped=0)
@@ -287,10 +290,13 @@ class _ArmObserver:
 
     def is_done(self) -> bool:
         """Take the world's new records; return whether the arm has diverged, or has reached its horizon."""
-        world, state, design = self._world, self._world.syncer.machine.state, self._design
+        world = self._world
+        state = self._world.syncer.machine.state
+        design = self._design
         if self.points and self._read == len(world.records):
             return False
-        records, self._read = world.records[self._read :], len(world.records)
+        records = world.records[self._read :]
+        self._read = len(world.records)
         self._divergence.observe(records)
         self._has_diverged |= self._divergence.has_diverged(state)
         for record in records:
@@ -298,7 +304,8 @@ class _ArmObserver:
         if world.now < self._fork_ns or not state.began:
             return self._has_diverged
         if not self.points:
-            self._zero_ns, self._sums = world.now, ArmPoint(dropped=0)
+            self._zero_ns = world.now
+            self._sums = ArmPoint(dropped=0)
             steps = {learner: process.machine.state.n for learner, process in world.learners.items()}
             self._steps_at_fork = {learner: n for learner, n in steps.items() if n}
         merges = sum(state.versions) + state.declined
@@ -316,7 +323,8 @@ class _ArmObserver:
             return DIVERGED
         if len(self.points) < 2 or self._world.finished not in ("", *REACHED):
             return STALLED
-        untrained, last = max(self._first_loss, self.points[0].loss or 0.0), self.points[-1].loss or 0.0
+        untrained = max(self._first_loss, self.points[0].loss or 0.0)
+        last = self.points[-1].loss or 0.0
         return DIVERGED if 0 < LOSS_GROWTH_MAX * untrained < last else FINISHED
 
     def _count(self, record: Record) -> None:

@@ -38,14 +38,17 @@ from workbench.tape import being_written, open_tape
 from workbench.training.placement import available
 from workbench.utils.formatting import plural
 
-HORIZON_MIN, PATIENCE_S = 32, 60.0
+HORIZON_MIN = 32
+PATIENCE_S = 60.0
 """A question waits until a live run has made so many merges after the incident, but no longer than this [s]."""
 FAULT_HORIZON_MIN = 96
 """The same after a fault, which acts on one learner only, so that its cost takes longer to show."""
 ONGOING_HORIZON = 64
 """Merges of the first answer about something that has not ended yet. A mean resolves it sooner than one evaluation."""
 REOPEN_S = 1.5
-WARM_BYTES_MAX, WARM_MERGES_MAX, WARM_EVENTS_MAX = 1 << 20, 64, 200_000
+WARM_BYTES_MAX = 1 << 20
+WARM_MERGES_MAX = 64
+WARM_EVENTS_MAX = 200_000
 """Largest model, longest way to the fork and longest tape for which workers are warmed up before anybody asks."""
 
 
@@ -151,7 +154,8 @@ def seconds_left(design: Design, drafts: Sequence[ArmDraft], arms: int, arms_at_
 
 def _await_merges(run: Path, incident: str, report: ProgressReport, while_it_lasted: bool) -> None:
     """Wait until the tape of a live run, which lags behind its journal, holds enough merges after an incident."""
-    time_ns, until_s = int(incident.rpartition(":")[2]), time.monotonic() + PATIENCE_S
+    time_ns = int(incident.rpartition(":")[2])
+    until_s = time.monotonic() + PATIENCE_S
     wanted = HORIZON_MIN if incident.startswith(f"{CHANGE}:") else FAULT_HORIZON_MIN
     if while_it_lasted:
         wanted = min(wanted, ONGOING_HORIZON)

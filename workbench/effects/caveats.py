@@ -133,7 +133,8 @@ def _other_devices(arms: list[ArmCurve]) -> Iterator[Caveat]:
 
 def _course_of_the_run(plan: WhatIfPlan, ended_ns: int) -> Iterator[Caveat]:
     """Yield where arms that ended at this time did not get all of the change, or all of its consequences."""
-    faults, values = plan.faults, {} if plan.changes.is_twin else plan.changes.values
+    faults = plan.faults
+    values = {} if plan.changes.is_twin else plan.changes.values
     kept = (change for change in live_changes_of(plan.parent) if change not in faults.undone)
     if later := [c for c in kept if plan.fork_ns <= c.time_ns < ended_ns and c.values.keys() & values.keys()]:
         yield Caveat("changed_again", f"the setting holds only until the run's own {later[0].name.stored}")

@@ -157,7 +157,10 @@ class PairedComparison(NamedTuple):
         return Effect(dataset.data_vars, dataset.coords, {"run": self.job.run, "level": self.level, **caveats})
 
     def finding(self) -> EffectFinding:
-        parent, faults, design, effect = self.plan.parent, self.plan.faults, self.job.design, self.effect()
+        parent = self.plan.parent
+        faults = self.plan.faults
+        design = self.job.design
+        effect = self.effect()
         gone: list[RecordedFault | RecordedExit | RecordedChange] = [*faults.removed, *faults.spared, *faults.undone]
         incident = subject = design.subject
         if design.happened and len(gone) == 1:

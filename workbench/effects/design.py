@@ -22,7 +22,8 @@ from workbench.training.validity import REVISION
 
 NAMED_MAX = 3
 """Most faults that a sentence names."""
-EVALUATIONS_MIN, EVALUATIONS_MAX = 8, 48
+EVALUATIONS_MIN = 8
+EVALUATIONS_MAX = 48
 """Bounds on the evaluations of an arm; between them the run's own ``eval_every`` holds."""
 CALIBRATION_PREFIX = "calibration-"
 """Start of the key of a run's calibration."""
@@ -58,12 +59,14 @@ def design_of(plan: WhatIfPlan, horizon: int | None, while_it_lasted: bool = Fal
 
     It follows from the question and the tape alone, so no result can choose how it is read.
     """
-    parent, records = plan.parent, plan.parent.records
+    parent = plan.parent
+    records = plan.parent.records
     later = (event for event, r in enumerate(records) if r.process == SYNCER and r.time_ns >= plan.fork_ns)
     fork_event = next(later, len(records))
     fork_event = next((resume.event + 1 for resume in parent.losses if resume.again_ns == plan.fork_ns), fork_event)
     recovery = SyncerRerun(parent.config, records, parent.origin).recovery_after(records[:fork_event])
-    fork_merge, open_rounds = recovery.state.rounds_done, len(recovery.state.rounds)
+    fork_merge = recovery.state.rounds_done
+    open_rounds = len(recovery.state.rounds)
     # The step after the last recorded one is under way, and has its batch.
     fresh_steps = {learner: member.last_step + 2 for learner, member in recovery.state.members.items()}
     times_s = {fork_merge: max(0, plan.fork_ns - parent.began_ns) / 1e9}
@@ -72,7 +75,8 @@ def design_of(plan: WhatIfPlan, horizon: int | None, while_it_lasted: bool = Fal
         restart.advance(recovery, (record,))
         if recovery.state.rounds_done > max(before, fork_merge):
             times_s[recovery.state.rounds_done] = (record.time_ns - parent.began_ns) / 1e9
-    tape_merges, subject = recovery.state.rounds_done, _subject(plan)
+    tape_merges = recovery.state.rounds_done
+    subject = _subject(plan)
     if tape_merges <= fork_merge:
         raise ConfigError(
             f"no merge follows {subject}: the tape ends after {tape_merges:,} merges, so there is nothing to compare; "
@@ -139,7 +143,8 @@ def _stop_with_subject(
 
 def has_other_merges(plan: WhatIfPlan) -> bool:
     """Return whether the changed arm may make another number of steps for each merge."""
-    config, recorded = plan.changes.config, plan.parent.config
+    config = plan.changes.config
+    recorded = plan.parent.config
     if "any_step" in (config.pace, recorded.pace):  # there the learners' timing sets that number
         return True
     return config.period * recorded.fragments != recorded.period * config.fragments
@@ -147,7 +152,9 @@ def has_other_merges(plan: WhatIfPlan) -> bool:
 
 def _subject(plan: WhatIfPlan) -> str:
     """Return the change as the subject of a sentence."""
-    faults, values, from_round = plan.faults, plan.changes.values, plan.question.from_round
+    faults = plan.faults
+    values = plan.changes.values
+    from_round = plan.question.from_round
     gone = " and ".join(f"the {name}" for name in faults.gone)
     if len(faults.gone) > NAMED_MAX:
         gone = f"the {faults.gone[0]} and {len(faults.gone) - 1} more"

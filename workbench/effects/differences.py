@@ -16,7 +16,10 @@ from workbench.effects.logged import logged_differences
 from workbench.effects.store import ARMS, FINISHED, ArmCurve, ArmPoint, Pair
 from workbench.protocol.divergence import DIVERGED
 
-OF_PAIRS, CURVES, OF_ARMS, ARM_CURVES = ("pair",), ("pair", "merge"), ("pair", "arm"), ("pair", "arm", "merge")
+OF_PAIRS = ("pair",)
+CURVES = ("pair", "merge")
+OF_ARMS = ("pair", "arm")
+ARM_CURVES = ("pair", "arm", "merge")
 VARIABLES: dict[str, tuple[tuple[str, ...], str]] = {
     "loss_difference": (CURVES, "validation loss, changed minus unchanged [{unit}]"),
     "loss_difference_at_equal_tokens": (CURVES, "the same at the tokens that both arms had by then [{unit}]"),
@@ -51,7 +54,8 @@ class _Arm:
         self.columns = {name: np.array([getattr(point, name) for point in points], float) for name in fields}
         self.merges = self.columns["merges"]
         is_evaluated = np.isfinite(self.columns["loss"])
-        self._evaluated_at, self._losses = self.merges[is_evaluated], self.columns["loss"][is_evaluated]
+        self._evaluated_at = self.merges[is_evaluated]
+        self._losses = self.columns["loss"][is_evaluated]
 
     @property
     def final_loss(self) -> float:

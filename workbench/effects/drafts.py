@@ -12,7 +12,8 @@ from workbench.effects.store import ArmPoint
 from workbench.utils.files import write_private
 
 WRITE_EVERY_S = 0.2
-PACE_MERGES, PACE_S = 12, 10.0
+PACE_MERGES = 12
+PACE_S = 10.0
 """A pace is told after so many merges of an arm, or after this time [s], which also holds on the way to the fork."""
 
 
@@ -30,7 +31,9 @@ class DraftWriter:
     """Writer of one arm's draft; without a folder it does nothing."""
 
     def __init__(self, folder: str, pair: int, arm: str) -> None:
-        self._folder, self._pair, self._arm = folder, pair, arm
+        self._folder = folder
+        self._pair = pair
+        self._arm = arm
         self._reached: list[tuple[int, float]] = []
         self._written_s = 0.0
 
@@ -59,7 +62,8 @@ class DraftWriter:
         reached = self._reached
         if len(reached) < 3 or not (is_settled or reached[-1][1] - reached[0][1] > PACE_S):
             return None
-        (first, first_s), (last, last_s) = reached[len(reached) // 3], reached[-1]
+        first, first_s = reached[len(reached) // 3]
+        last, last_s = reached[-1]
         return (last_s - first_s) / (last - first)
 
 

@@ -167,7 +167,8 @@ def _marked(finding: EffectFinding) -> EffectFinding:
 
 def write_finding(run: Path, key: str, finding: EffectFinding) -> None:
     """Store a finding beside its pairs, unless it is there already or the folder takes none."""
-    path, content = RunFolder(run).effects / key / FILE, msgspec.json.encode(finding)
+    path = RunFolder(run).effects / key / FILE
+    content = msgspec.json.encode(finding)
     try:
         if not path.exists() or path.read_bytes() != content:
             write_private(path, content)

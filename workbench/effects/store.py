@@ -106,10 +106,8 @@ def read_pairs(run: Path, key: str) -> dict[int, Pair]:
     pairs = {}
     for path in (RunFolder(run).effects / key).glob("pair-*.json"):
         try:
-            number, stored = (
-                int(path.stem.removeprefix("pair-")),
-                msgspec.json.decode(path.read_bytes(), type=_PairFile),
-            )
+            number = int(path.stem.removeprefix("pair-"))
+            stored = msgspec.json.decode(path.read_bytes(), type=_PairFile)
         except (OSError, ValueError, msgspec.MsgspecError) as error:
             logger.warning("%s is left out: %s", path, error)
             continue

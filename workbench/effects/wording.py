@@ -236,7 +236,8 @@ def _tokens_at_least(row: Effect) -> float:
 
     A pair whose difference exceeds all that its better arm gained since the fork counts with all tokens of that arm.
     """
-    tokens, sign = row["difference_in_tokens"].values, np.sign(row.interval[0])
+    tokens = row["difference_in_tokens"].values
+    sign = np.sign(row.interval[0])
     is_beyond = np.isnan(tokens)
     has_curves = "tokens_processed" in row and row.sizes.get("merge")
     if not has_curves or (sign * row["final_loss_difference"].values[is_beyond] < 0).any():

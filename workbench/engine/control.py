@@ -109,21 +109,26 @@ def sendable(value: Any, name: str = "request") -> Any:
         return value
     if isinstance(value, str):
         if len(value) > TEXT_MAX:
-            wrong, allowed = "is too long", f"up to {TEXT_MAX} characters"
+            wrong = "is too long"
+            allowed = f"up to {TEXT_MAX} characters"
         elif any("\ud800" <= char <= "\udfff" for char in value):
-            wrong, allowed = "is not valid text", "characters that UTF-8 can encode"
+            wrong = "is not valid text"
+            allowed = "characters that UTF-8 can encode"
         else:
             return value
     elif isinstance(value, Integral):
         if abs(int(value)) <= INT_MAX:
             return int(value)
-        wrong, allowed = "is out of range", f"whole numbers up to {INT_MAX}"
+        wrong = "is out of range"
+        allowed = f"whole numbers up to {INT_MAX}"
     elif isinstance(value, Real):
         if math.isfinite(float(value)):
             return float(value)
-        wrong, allowed = "is out of range", "finite numbers"
+        wrong = "is out of range"
+        allowed = "finite numbers"
     else:
-        wrong, allowed = f"is of type {type(value).__name__}", "numbers, texts, true, false and none"
+        wrong = f"is of type {type(value).__name__}"
+        allowed = "numbers, texts, true, false and none"
     raise ConfigError(f"{name} = {shown(value)} {wrong}; allowed: {allowed}")
 
 

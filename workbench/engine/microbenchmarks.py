@@ -122,7 +122,8 @@ def _until(ask: Callable[[], list[Any]]) -> list[Any]:
 
 def _by_turns(what: Callable[[], None], moved_bytes: int) -> Microbenchmark:
     """Time ``what``, which moves ``moved_bytes``, interleaved with a plain copy; keep the best of `TURNS` runs."""
-    source, target = aligned((PARAMETERS,)), aligned((PARAMETERS,))
+    source = aligned((PARAMETERS,))
+    target = aligned((PARAMETERS,))
     source[:] = target[:] = 1.0
     what()
     turns = [(timeit(what, number=1), timeit(lambda: np.copyto(target, source), number=1)) for _ in range(TURNS)]
@@ -182,7 +183,8 @@ class ReferenceWorkers(AbstractContextManager["ReferenceWorkers"]):
 
     def __init__(self, config: RunConfig, learners: int | None = None) -> None:
         check_cores(config)
-        toml, self._folder = to_toml(config), tempfile.TemporaryDirectory(prefix="workbench-reference-")
+        toml = to_toml(config)
+        self._folder = tempfile.TemporaryDirectory(prefix="workbench-reference-")
         self._log = Path(self._folder.name) / "interpreter.log"
         self._orders = [
             ProcessSpec(
@@ -276,7 +278,8 @@ def main(link: ProcessLink[FromReference, MeasureMessage], arguments: ProcessArg
     n = 0
     link.send({"ready": True})
     while (asked := link.receive(PATIENCE_S)) is not None:
-        ends, tokens = [time.monotonic_ns()], 0
+        ends = [time.monotonic_ns()]
+        tokens = 0
         while ends[-1] - ends[0] < asked["seconds"] * 1e9:
             n += 1
             tokens = arithmetic.step(n, n).tokens

@@ -135,7 +135,8 @@ def resume_stored(
 ) -> Run:
     """Resume a run in its folder as `resume` does; the journal of a `ResumableRun` is not read again."""
     stored, cut = find(source, request)
-    folder, run = stored.folder, stored.folder.path
+    folder = stored.folder
+    run = stored.folder.path
     admit_parts(stored, trust)
     _check_room(stored, Work.SYNCER if read_listening(folder.path) else Work.REAL)
     try:

@@ -41,7 +41,8 @@ class RuntimeFolder:
     """Folder of one run for sockets and blocks, mode 0700."""
 
     def __init__(self, path: Path, lock: FileLock) -> None:
-        self.path, self._lock = path, lock
+        self.path = path
+        self._lock = lock
 
     @classmethod
     def create(cls) -> RuntimeFolder:

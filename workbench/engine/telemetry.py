@@ -141,7 +141,8 @@ class TelemetrySender:
             self._waiting.clear()
 
     def _send(self, status: SyncerStatus | None) -> None:
-        records, self._waiting = self._waiting, []
+        records = self._waiting
+        self._waiting = []
         first = self._next - len(records)
         for start in range(0, max(len(records), status is not None), RECORDS_A_BATCH):
             part = records[start : start + RECORDS_A_BATCH]

@@ -102,7 +102,8 @@ def cell_of(variable: VariableSpec, words: list[str]) -> CellConverter:
 
 def _with_slices(tape: xr.DataTree, group: GroupSpec, variables: list[VariableSpec]) -> Iterator[list[Any]]:
     """Return the rows of a table with slices of bytes: details as JSON, inputs as hex."""
-    table, data = tape[group.where].dataset, tape[group.where].dataset["data"]
+    table = tape[group.where].dataset
+    data = tape[group.where].dataset["data"]
     plain = [v for v in variables if v.name not in ("offset", "bytes")]
     cells = [cell_of(v, []) for v in plain]
     yield [*(v.name for v in plain), "detail" if group is DETAILS else "data_hex"]
@@ -187,7 +188,9 @@ class AtomicOutput:
         if contents is not None:
             layout = {fnmatch.translate(name.rstrip("/")): TREE if name.endswith("/") else FILE for name in contents}
         self._layout = layout
-        self.path, self._folder, self._force = local_path(path, "--out"), folder, force
+        self.path = local_path(path, "--out")
+        self._folder = folder
+        self._force = force
         if not str(path).strip() or "\0" in str(path) or path.name in ("", ".."):
             raise ConfigError(f"--out {str(path)!r} is not a name; type --out NAME, for example --out trace.json")
         self._partial = path.with_name(f".{path.name}.{os.getpid()}")
@@ -200,7 +203,8 @@ class AtomicOutput:
             raise ConfigError(f"--out {str(path)[:80]}: {error.strerror}; type another name") from error
 
     def _check(self) -> None:
-        path, parent = self.path, self.path.resolve().parent
+        path = self.path
+        parent = self.path.resolve().parent
         self._check_taken()
         if not parent.is_dir():
             mkdir_command = f"mkdir -p {typed(parent)}"

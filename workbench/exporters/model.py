@@ -70,7 +70,9 @@ def write_hf(weights: RunWeights, out: Path, run_folder: Path | None, tokenizer_
 
 
 def _special_token_ids(model: ModelConfig, tokenizer: RunTokenizer) -> dict[str, Any]:
-    published, bos_id, eos_id = origin_json(model, CONFIG), tokenizer.bos_id, tokenizer.eos_id
+    published = origin_json(model, CONFIG)
+    bos_id = tokenizer.bos_id
+    eos_id = tokenizer.eos_id
     token_ids = {
         "bos_token_id": published.get("bos_token_id", eos_id) if bos_id is None else bos_id,
         "eos_token_id": with_stop_token(published.get("eos_token_id"), eos_id),

@@ -62,9 +62,13 @@ def events(tape: xr.DataTree) -> Iterator[TraceEvent]:
 
 TraceEvent = dict[str, Any]
 
-STEPS, CONTRIBUTIONS, FOLDS = 1, 2, 3
+STEPS = 1
+CONTRIBUTIONS = 2
+FOLDS = 3
 """Tracks of a learner."""
-MERGES, INCIDENTS, ROUNDS = 1, 2, 10
+MERGES = 1
+INCIDENTS = 2
+ROUNDS = 10
 """Tracks of the syncer; that of fragment p's rounds is ``ROUNDS + p``."""
 THIN_NS = 1000
 """Length of a slice for an event without a duration [ns]."""
@@ -144,14 +148,16 @@ def process_names(tape: xr.DataTree) -> Iterator[TraceEvent]:
 
 def merge_spans(tape: xr.DataTree) -> list[tuple[int, int]]:
     """Return start and end of each merge [ns]: from the end of pulling to the end of the arithmetic."""
-    table, track = tape["merges"].dataset, _TrackAllocator()
+    table = tape["merges"].dataset
+    track = _TrackAllocator()
     merged_ns = np.where(table["merge_ns"] >= 0, table["merge_ns"], tables_of(tape).merged_ns)
     pulled = np.where(table["pull_ns"] >= 0, table["pull_ns"], merged_ns)
     return [track.place(SYNCER, *span, least_ns=1) for span in zip(pulled.tolist(), merged_ns.tolist(), strict=True)]
 
 
 def steps(tape: xr.DataTree) -> Iterator[TraceEvent]:
-    names, track = ("n", "g", "tokens", "loss", "batch", "injected_ns", "waited_ns"), _TrackAllocator()
+    names = ("n", "g", "tokens", "loss", "batch", "injected_ns", "waited_ns")
+    track = _TrackAllocator()
     for process, start, end, *values in rows_of(
         tape["steps"].dataset, "step", ("process", "start_ns", "end_ns", *names)
     ):
@@ -175,7 +181,8 @@ def contributions(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[
         "fate",
         "reason",
     )
-    words, track = [*tape.attrs["words"], ""], _TrackAllocator()
+    words = [*tape.attrs["words"], ""]
+    track = _TrackAllocator()
     rows = rows_of(tape["contributions"].dataset, "contribution", ("learner", "captured_ns", "merge", *names))
     for row, (learner, captured, merge, *values) in enumerate(rows):
         fields = dict(zip(names, values, strict=True))
@@ -196,7 +203,9 @@ def folds(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[TraceEve
     versions = rows_of(tape["merges"].dataset, "merge", ("epoch", "fragment", "version"))
     end_of = {version: end for version, (_, end) in zip(versions, merges, strict=True)}
     names = ("kind", "process", "time_ns", "fragment", "version", "base_version", "step", "value", "reason", "epoch")
-    words, track, number = [*tape.attrs["words"], ""], _TrackAllocator(), 0
+    words = [*tape.attrs["words"], ""]
+    track = _TrackAllocator()
+    number = 0
     for columns in blocks(tape["events"].dataset, "event", names):
         kept = columns[0] == Kind.UPDATE_FOLDED
         for _, process, time, p, version, base, step, alpha, rule, epoch in zip(
@@ -223,7 +232,8 @@ def folds(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[TraceEve
 
 
 def merge_slices(tape: xr.DataTree, merges: list[tuple[int, int]]) -> Iterator[TraceEvent]:
-    table, names = tape["merges"].dataset, ("round", "fragment", "version", "tokens", "norm", "setting")
+    table = tape["merges"].dataset
+    names = ("round", "fragment", "version", "tokens", "norm", "setting")
     contributors = table["included"].values.sum(1, dtype=np.int64).tolist()
     for values, span, count in zip(rows_of(table, "merge", names), merges, contributors, strict=True):
         fields = dict(zip(names, values, strict=True))
@@ -237,7 +247,8 @@ def round_slices(tape: xr.DataTree) -> Iterator[TraceEvent]:
     columns = rounds_of(tables)
     order = np.lexsort((columns["opened_ns"], columns["fragment"]))
     columns = {name: column[order] for name, column in columns.items()}
-    opened, fragment = columns["opened_ns"], columns["fragment"]
+    opened = columns["opened_ns"]
+    fragment = columns["fragment"]
     waits = np.nan_to_num(np.stack([columns[name] for name in DURATIONS], 1) * SECOND).round().astype(np.int64)
     given_up = tables.events_of(Kind.ROUND_SKIPPED, Kind.ROUND_ABORTED)
     times = dict(zip(*(tables["events"][name][given_up].tolist() for name in ("round", "time_ns")), strict=True))
@@ -264,7 +275,8 @@ def faults(tape: xr.DataTree) -> Iterator[TraceEvent]:
 
 
 def incarnations(tape: xr.DataTree) -> Iterator[TraceEvent]:
-    names, close = ("number", "why_ended", "host", "pid", "state_from"), tables_of(tape).span_ns[1]
+    names = ("number", "why_ended", "host", "pid", "state_from")
+    close = tables_of(tape).span_ns[1]
     rows = rows_of(tape["incarnations"].dataset, "incarnation", ("process", "start_ns", "end_ns", *names))
     for number, (process, start, end, *values) in enumerate(rows):
         if start >= 0:
@@ -303,7 +315,8 @@ INCIDENT_KINDS = (
 
 
 def incidents(tape: xr.DataTree) -> Iterator[TraceEvent]:
-    tables, labels = tables_of(tape), tape.wb.labels
+    tables = tables_of(tape)
+    labels = tape.wb.labels
     at = tables.events_of(*INCIDENT_KINDS)
     at = at[tables["events"]["reason"][at] != STEERED]
     columns = (tables["events"][name][at].tolist() for name in ("kind", "time_ns", "peer", "round", "reason", "value"))

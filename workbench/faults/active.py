@@ -31,7 +31,10 @@ from workbench.protocol.events import FaultActed
 
 __all__ = ["TO_LEARNER", "TO_SYNCER", "ActiveFault", "ActiveFaults", "Corruptions", "batches_under", "seeded"]
 
-WEIGHTS, OPT_STATE, GRADIENT, RESULT = -1, -2, -3, -4
+WEIGHTS = -1
+OPT_STATE = -2
+GRADIENT = -3
+RESULT = -4
 """Values of the column ``round`` for faults on a learner's own state, which belong to no round."""
 OWN_PARTS = {"weights": WEIGHTS, "moments": OPT_STATE, "gradient": GRADIENT, "result": RESULT}
 
@@ -53,7 +56,9 @@ class _ArmedCorruption:
     """A numeric fault after ``used`` of its effects, which have a seed each."""
 
     def __init__(self, acting: ActiveFault, used: int) -> None:
-        self.number, self.fault, self.used = acting.number, acting.fault, used
+        self.number = acting.number
+        self.fault = acting.fault
+        self.used = used
         self.share = acting.fault.share if acting.has(SHARE) else 1.0
 
     def draw(self, fresh_seed: int | None) -> Corruption:
@@ -130,7 +135,8 @@ def _event(poison: Corruption, fragment: int, round_: int) -> FaultActed:
     return FaultActed(poison.kind, fragment, detail)
 
 
-_LOSS, _JITTER = 0, 1
+_LOSS = 0
+_JITTER = 1
 
 
 class ActiveFault(NamedTuple):

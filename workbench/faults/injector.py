@@ -54,7 +54,8 @@ class FaultInjector:
         self._began = True
         if self._zero_ns is None:
             self._zero_ns = self._core.now if zero_ns is None else zero_ns
-        timed, self._timed = self._timed, []
+        timed = self._timed
+        self._timed = []
         for fault in timed:
             if self._zero_ns + fault.at_ns < self._core.now:
                 self._skip(fault)
@@ -98,7 +99,8 @@ class FaultInjector:
 
     def first_start(self, managed: ManagedProcess) -> None:
         """Start a learner with the run, or later if a fault says so."""
-        core, late = self._core, self.late.get(managed.learner)
+        core = self._core
+        late = self.late.get(managed.learner)
         if managed.learner in self.held:
             core.wake_at(max(core.now, self.held[managed.learner]), ev.StartDue(managed, managed.number))
         elif late is None or not self.inject(late):
@@ -140,7 +142,9 @@ class FaultInjector:
 
     def _act(self, acting: ActiveFault, began_ns: int, used: int = 0) -> bool:
         """Start a fault's effect; return whether its target was there."""
-        core, fault, row = self._core, acting.fault, FAULTS[acting.fault.kind]
+        core = self._core
+        fault = acting.fault
+        row = FAULTS[acting.fault.kind]
         if row.acts_on == "roster":
             has_target = core.syncer.alive and not core.refuses(fault)
             core.do(ev.ChangeRoster(fault))
@@ -174,7 +178,8 @@ class FaultInjector:
 
     def _last(self, acting: ActiveFault, began_ns: int) -> None:
         """Have a fault act until its time is over, it is used up, or its learner is healed."""
-        core, fault = self._core, acting.fault
+        core = self._core
+        fault = acting.fault
         self._open[acting.number] = acting, began_ns, 0
         self.acting.begin(acting)
         self._publish_link_faults(fault.learner)
@@ -196,8 +201,10 @@ class FaultInjector:
         """End a fault, unless that has happened; a process that it suspended continues, if no other one does that."""
         if number not in self._open:
             return
-        core, (acting, began_ns, start) = self._core, self._open.pop(number)
-        fault, target = acting.fault, core.target(acting.fault)
+        core = self._core
+        acting, began_ns, start = self._open.pop(number)
+        fault = acting.fault
+        target = core.target(acting.fault)
         row = FAULTS[fault.kind]
         suspended = target if row.acts_on == "process" and FOR in row.parameters else None
         if suspended is not None:

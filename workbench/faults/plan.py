@@ -132,7 +132,8 @@ def plan_of(facts: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPla
 
 
 def _from_texts(facts: Mapping[str, Any], config: RunConfig, clock: str) -> FaultPlan:
-    scenario, chaos = str(facts.get("scenario", "")), str(facts.get("chaos", ""))
+    scenario = str(facts.get("scenario", ""))
+    chaos = str(facts.get("chaos", ""))
     plan = FaultPlan()
     if scenario:
         tables = parse_toml(scenario, "scenario").get("fault", [])
@@ -201,7 +202,8 @@ def _left(fault: Fault, count: int, last_ns: int) -> Fault | None:
 
 
 def _in_hand(record: Record, plan: FaultPlan, config: RunConfig) -> InterruptedFault:
-    number, planned = record.detail["fault"], record.detail.get("planned", 0)
+    number = record.detail["fault"]
+    planned = record.detail.get("planned", 0)
     fault = plan.faults[planned - 1] if 0 < planned <= len(plan.faults) else injected_fault(record)
     return InterruptedFault(number, replace(fault, seed=seeded(fault, number, config.seed)), record.time_ns)
 

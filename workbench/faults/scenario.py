@@ -32,7 +32,8 @@ AT = (
     FaultParameter("at_merge", "at_merge", 0),
 )
 """Keys for the time of a fault."""
-EVERY, TIMES = FaultParameter("every_s", "every_ns", 0.0, 0.001), FaultParameter("times", "times", 1, 1)
+EVERY = FaultParameter("every_s", "every_ns", 0.0, 0.001)
+TIMES = FaultParameter("times", "times", 1, 1)
 LINK = {"delay": ("delay_s", "jitter_s"), "bandwidth": ("bytes_per_s",), "loss": ("share",)}
 """Kinds of fault for the properties of a link, with their keys in a ``[[link]]`` table."""
 _TOML = re.compile(r"\[\[?[\w. ]+\]\]?\s*(#|$)|[\w.\"']+\s*=|```")
@@ -130,7 +131,8 @@ def load_faults(path: str | Path, config: RunConfig) -> FaultPlan:
         raise ConfigError(
             f"fault scenario {str(path)!r}: unknown table or key {shown(unknown[0])}; allowed: [[fault]], [[link]]"
         )
-    faults, links = document.get("fault", []), document.get("link", [])
+    faults = document.get("fault", [])
+    links = document.get("link", [])
     if not isinstance(faults, list) or not isinstance(links, list) or not (faults or links):
         raise ConfigError(f"fault scenario {str(path)!r} holds no [[fault]] table, and no [[link]] table")
     check_total(f"tables in {path}", len(faults) + len(links), LISTED_FAULTS_MAX, "faults")
@@ -247,11 +249,14 @@ def _value(table: dict[str, Any], parameter: FaultParameter, where: str) -> Any:
     """Return the value of a parameter for `Fault`, by default the usual one."""
     value = table.get(parameter.key, parameter.usual)
     if parameter.key not in table:
-        fits, allowed = True, ""
+        fits = True
+        allowed = ""
     elif isinstance(parameter.usual, bool):
-        fits, allowed = isinstance(value, bool), "true or false"
+        fits = isinstance(value, bool)
+        allowed = "true or false"
     elif isinstance(parameter.usual, str):
-        fits, allowed = value in PARTS, ", ".join(PARTS)
+        fits = value in PARTS
+        allowed = ", ".join(PARTS)
     else:
         is_integer = isinstance(parameter.usual, int)
         fits = isinstance(value, int if is_integer else int | float) and not isinstance(value, bool)
@@ -268,7 +273,8 @@ def _value(table: dict[str, Any], parameter: FaultParameter, where: str) -> Any:
     return float(value) if isinstance(parameter.usual, float) else value
 
 
-REAL_FAULTS, REAL_S = 2_000, 86_400.0
+REAL_FAULTS = 2_000
+REAL_S = 86_400.0
 """Limits of a storm over a run of unknown length: number of faults, and time [s]."""
 REAL_MTBF_MIN_S = 0.05
 """Least time between faults; with a shorter one, no process would live long enough for the next fault."""
@@ -279,7 +285,9 @@ CHAOS_KINDS = tuple(kind for kind, row in FAULTS.items() if row.drawn)
 
 def parse_chaos_spec(spec: str) -> tuple[dict[str, float], list[str]]:
     """Return the numbers and kinds of a storm; only ``kinds`` takes several values, separated by commas."""
-    numbers, kinds, given = dict(_CHAOS_DEFAULTS), ["kill", "stall", "cut"], set[str]()
+    numbers = dict(_CHAOS_DEFAULTS)
+    kinds = ["kill", "stall", "cut"]
+    given = set[str]()
     if not spec.strip(" ,"):
         raise ConfigError("chaos: the value is empty; allowed: as in mtbi=40s,kinds=kill,stall,cut")
     for item in re.split(r",(?=[^,]*=)", spec):
@@ -353,12 +361,14 @@ def parse_chaos(spec: str, config: RunConfig, horizon_s: float | None, longest_s
                 f"chaos: mtbi = {numbers['mtbi']:g} s strikes {config.learners} learners every "
                 f"{numbers['mtbi'] / config.learners:g} s; allowed with real processes: from {least:g} s"
             )
-        horizon_s, longest_s = 0.0, REAL_S
+        horizon_s = 0.0
+        longest_s = REAL_S
     horizon_s = max(horizon_s, min(longest_s, REAL_FAULTS * numbers["mtbi"] / config.learners))
     seed = sub_seed(config.seed if numbers["seed"] < 0 else int(numbers["seed"]), "chaos")
     faults = []
     for learner in range(config.learners):
-        at, count = 0.0, 0
+        at = 0.0
+        count = 0
         while True:
             count += 1
             at += rng.exponential(numbers["mtbi"], seed, learner, count, 0)
@@ -414,7 +424,8 @@ class Storm:
     """
 
     def __init__(self, learners: int, seed: int = 0) -> None:
-        self.rate, self.count = 0.0, 0
+        self.rate = 0.0
+        self.count = 0
         self.kinds: tuple[str, ...] = ("kill",)
         self.learners: tuple[int, ...] = tuple(range(learners))
         self._seed = sub_seed(seed, "live storm")

@@ -30,8 +30,11 @@ from workbench.host.plugins import (
 from workbench.utils.environ import user_environment
 from workbench.utils.formatting import byte_size
 
-CUDA, ROCM, TPU = "cuda", "rocm", "tpu"
-SYSFS, DEV = Path("/sys"), Path("/dev")
+CUDA = "cuda"
+ROCM = "rocm"
+TPU = "tpu"
+SYSFS = Path("/sys")
+DEV = Path("/dev")
 NVIDIA_TOOL_FOLDERS = ("/usr/local/nvidia/bin", "/usr/lib/wsl/lib")
 """Folders of ``nvidia-smi`` on GKE and WSL, which are often off the path."""
 NVIDIA_CONTROL_NODES = ("nvidiactl", "dxg")
@@ -126,7 +129,8 @@ def installed() -> tuple[Accelerator, ...]:
 
 def visible() -> tuple[Accelerator, ...]:
     """Return the accelerators that the user's or the scheduler's variables leave, in their order."""
-    devices, environment = installed(), user_environment()
+    devices = installed()
+    environment = user_environment()
     if not devices:
         return ()
     platform = devices[0].platform
@@ -151,7 +155,8 @@ def why_unused(with_install: bool = True) -> str:
     """Return why JAX leaves the visible accelerators idle, and the remedy; "" if it uses them, or there are none."""
     if not (devices := visible()):
         return ""
-    platform, platforms = devices[0].platform, user_environment().get("JAX_PLATFORMS", "")
+    platform = devices[0].platform
+    platforms = user_environment().get("JAX_PLATFORMS", "")
     if platforms and platforms.split(",")[0] not in (platform, TPU if platform == TPU else "gpu"):
         return f"JAX_PLATFORMS={platforms} says so; unset it"
     if has_plugin(platform):
@@ -193,7 +198,8 @@ def slice_hosts() -> tuple[int, str]:
     environment = user_environment()
     slices = environment.get("MEGASCALE_NUM_SLICES", "")
     for name in SLICE_VARIABLES:
-        words, is_shape = _listed(environment.get(name, "")), name.endswith("BOUNDS")
+        words = _listed(environment.get(name, ""))
+        is_shape = name.endswith("BOUNDS")
         if words and (not is_shape or all(map(str.isdecimal, words))):
             hosts = math.prod(map(int, words)) if is_shape else len(words)
             return hosts * (int(slices) if slices.isdecimal() else 1), name
@@ -248,7 +254,8 @@ def missing_extra() -> str:
     devices = visible()
     if not devices or user_environment().get("JAX_PLATFORMS") == "cpu":
         return ""
-    platform, driver = devices[0].platform, devices[0].driver.partition(".")[0]
+    platform = devices[0].platform
+    driver = devices[0].driver.partition(".")[0]
     if platform == CUDA and cuda_conflicts():  # an extra removes nothing, so it would leave two plugins
         return ""
     extra = f"cuda{cuda_version()}" if platform == CUDA else platform

@@ -10,7 +10,9 @@ from pathlib import Path
 from workbench.errors import ConfigError
 from workbench.host import cgroups
 
-NOWHERE, SPREAD, APART = "none", "spread", "apart"
+NOWHERE = "none"
+SPREAD = "spread"
+APART = "apart"
 CORE_MAX = 1 << 16
 MACHINE = 0
 """The whole machine, among the inodes of control groups."""
@@ -104,7 +106,8 @@ def apart(learners: int, threads: int, available: Sequence[int]) -> list[tuple[i
     >>> apart(2, 2, range(6))
     [(0, 1), (2, 3), (4, 5)]
     """
-    cores, taken = sorted(available), learners * threads
+    cores = sorted(available)
+    taken = learners * threads
     if taken >= len(cores):
         raise ValueError(
             f"{learners} learners of {threads} threads use all {len(cores)} cores; the syncer needs one too"
@@ -112,7 +115,8 @@ def apart(learners: int, threads: int, available: Sequence[int]) -> list[tuple[i
     return [*(tuple(cores[m * threads : (m + 1) * threads]) for m in range(learners)), tuple(cores[taken:])]
 
 
-DATA, MODEL = "data", "model"
+DATA = "data"
+MODEL = "model"
 DEVICES_MAX = 4096
 
 

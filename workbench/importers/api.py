@@ -25,7 +25,8 @@ from workbench.tape.run_folder import create_run_folder, remove_run
 from workbench.tape.store.batches import ColumnarRecords, StepColumns
 from workbench.utils.paths import local_path
 
-BATCH, CELLS = 1 << 16, 1 << 22
+BATCH = 1 << 16
+CELLS = 1 << 22
 """Records of one commit of the tape, fewer where there are many replicas: entries of all their clocks."""
 READING = 0.4
 """Share of the work that is done when all is read."""
@@ -168,8 +169,10 @@ def import_logs(
             raise TapeError(f"{path} holds the same as {first}; leave one of them out")
     wanted = load_map(log_map) if isinstance(log_map, str | Path) else log_map
     report = progress or (lambda share, what: None)
-    sources, lines = list[_LogSource](), LogLines()
-    total, before = sum(path.stat().st_size for path in paths) or 1, 0
+    sources = list[_LogSource]()
+    lines = LogLines()
+    total = sum(path.stat().st_size for path in paths) or 1
+    before = 0
     for number, (path, replica) in enumerate(zip(paths, names_of(paths), strict=True)):
         log = open_log(path)
         detected = DetectedFields(wanted, ()) if wanted else recognise(log)
@@ -357,13 +360,15 @@ def _untold(sources: list[_LogSource], history: LogHistory) -> dict[str, str]:
 
 def _in_bulks(records: Iterable[Record | StepColumns], most: int) -> Iterator[ColumnarRecords]:
     """Gather records until there are about ``most``."""
-    parts, count = list[Record | StepColumns](), 0
+    parts = list[Record | StepColumns]()
+    count = 0
     for part in records:
         parts.append(part)
         count += len(part) if isinstance(part, StepColumns) else 1
         if count >= most:
             yield ColumnarRecords(parts)
-            parts, count = [], 0
+            parts = []
+            count = 0
     if parts:
         yield ColumnarRecords(parts)
 
@@ -373,7 +378,8 @@ def _write(out: Path, header: dict[str, Any], history: LogHistory, progress: Imp
     existed = out.exists()
     folder = create_run_folder(out, "# imported from the logs of another trainer: there is no configuration\n")
     try:
-        events, steps = 0, sum(map(len, history.programs))
+        events = 0
+        steps = sum(map(len, history.programs))
         most = min(BATCH, CELLS // len(history.programs))
         with JournalWriter(folder.journal, header) as journal, Recorder(folder, steps=steps) as recorder:
             for bulk in _in_bulks(records_of(history), most):

@@ -74,7 +74,8 @@ def tokens_per_line(tokens: Array, step: Array, counts: Array, incarnation: Arra
     known = np.flatnonzero(tokens)
     if not len(known) or kind == PER_LINE:
         return LineDeltas(tokens)
-    values, steps = tokens[known], step[known]
+    values = tokens[known]
+    steps = step[known]
     rates = _rates(values, steps, incarnation[known])
     rises = rates > 0
     if kind == TOTAL:
@@ -106,7 +107,8 @@ def _rates(totals: Array, steps: Array, incarnation: Array) -> Array:
 def token_kind(tokens: Array, step: Array, incarnation: Array) -> str:
     """Return `TOTAL` if tokens keep rising by about their own size over the steps; a growing batch rises far slower."""
     known = tokens > 0
-    values, steps = tokens[known], step[known]
+    values = tokens[known]
+    steps = step[known]
     rates = _rates(values, steps, incarnation[known])
     rises = rates > 0
     if not rises.any() or rises.sum() < (1 - TOLERANCE) * np.isfinite(rates).sum():

@@ -138,7 +138,8 @@ _USUAL: dict[str, tuple[str, ...]] = {
     "committed": ("commit result", "committed", "ok"),
     "participants": ("participants", "members", "quorum"),
 }
-_NAME_KEYS, _VALUE_KEYS = ("name", "key", "tag", "metric"), ("value", "Value")
+_NAME_KEYS = ("name", "key", "tag", "metric")
+_VALUE_KEYS = ("value", "Value")
 _NAMED = frozenset(_NAME_KEYS)
 
 _FAILURES = tuple(re.compile(sign, re.IGNORECASE) for sign in ("node|host|machine", "event|state|status|start"))
@@ -250,10 +251,12 @@ def _without_steps(log: LogFile, values: dict[str, Any]) -> TapeError:
 
 def _checked(log: LogFile, values: dict[str, Any], fields: dict[str, str]) -> DetectedFields:
     """Return the map without a time or a duration whose values contradict its name."""
-    fields, notes = dict(fields), []
+    fields = dict(fields)
+    notes = []
     if fields["val_loss"] == AFTER_LAST_STEP:
         notes.append("validation losses have no step number: each is placed at the last step logged before it")
-    time, duration = fields["time"], fields["duration"]
+    time = fields["time"]
+    duration = fields["duration"]
     time_unit = _time_unit(time, values.get(time))
     if time and time_unit != ISO and abs(_float(values[time])) < SINCE_1970:
         steps, times = _series(log, fields, time, None)  # a clock may start again anywhere

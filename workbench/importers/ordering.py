@@ -149,7 +149,8 @@ class ReplicaSteps:
 
     def measure(self, lines: LogLines, interval: int, tokens_are: str, may_catch_up: bool) -> None:
         """Fill the columns once all rows are known."""
-        rows, incarnation = np.array(self.rows, np.int64), np.array(self.incarnations, np.int64)
+        rows = np.array(self.rows, np.int64)
+        incarnation = np.array(self.incarnations, np.int64)
         self.columns = columns = {name: lines.columns[name][rows] for name in ("time_ns", "step", "loss", "has_loss")}
         first = np.diff(incarnation, prepend=-1) > 0
         counts = steps_per_line(columns["step"], first, interval, may_catch_up=may_catch_up)
@@ -207,7 +208,8 @@ def history_of(lines: LogLines, files: Sequence[Path], tokens_are: str = "") -> 
     _drop_fillers(lines.columns)
     reader = _HistoryBuilder(files, lines)
     reader.take_all(order)
-    programs, syncs = reader.programs, reader.syncs
+    programs = reader.programs
+    syncs = reader.syncs
     for replica, count in strays.items():
         name = lines.names[replica]
         programs[name].notes.append(f"replica {name} counted syncs anew until it caught up: {count} are left out")
@@ -242,7 +244,8 @@ def _measure(programs: list[ReplicaSteps], lines: LogLines, tokens_are: str, has
 
 def _drop_fillers(columns: dict[str, Array]) -> None:
     """Take NaN for no value in a table that fills its gaps with it, as pandas does: there every row has each field."""
-    nan_loss, nan_val_loss = np.isnan(columns["loss"]), np.isnan(columns["val_loss"])
+    nan_loss = np.isnan(columns["loss"])
+    nan_val_loss = np.isnan(columns["val_loss"])
     if columns["evaluated"].all() and (nan_val_loss & ~nan_loss).any():
         columns["evaluated"] &= ~nan_val_loss
         columns["has_loss"] &= ~nan_loss | nan_val_loss
@@ -254,7 +257,8 @@ def _report_steps(columns: dict[str, Array], rows: Array) -> Array:
     Where some have a step's values, those that only mention a number do not: a checkpoint that is saved late, or an
     evaluation, would look like a restart.
     """
-    step, evaluated = columns["step"][rows], columns["evaluated"][rows]
+    step = columns["step"][rows]
+    evaluated = columns["evaluated"][rows]
     amounts = (columns["tokens"][rows] > 0) | (columns["duration_ns"][rows] >= 0)
     valued = columns["has_loss"][rows] | (amounts & ~evaluated)
     if not valued.any():
@@ -305,7 +309,8 @@ def _drop_stray_syncs(columns: dict[str, Array], order: Array) -> Counter[int]:
         numbers = columns["sync"][rows]
         rising = np.flatnonzero(np.diff(np.maximum.accumulate(numbers), prepend=-1) > 0)
         for gap in np.flatnonzero(np.diff(rising) > 1).tolist():
-            fell, caught_up = rising[gap] + 1, rising[gap + 1]
+            fell = rising[gap] + 1
+            caught_up = rising[gap + 1]
             restarted = columns["step"][rows[fell]] < columns["step"][rows[fell - 1]]
             if restarted and numbers[caught_up] > numbers[caught_up - 1] + 1:
                 columns["sync"][rows[fell:caught_up]] = -1
@@ -317,7 +322,8 @@ class _HistoryBuilder:
     """Sorter of lines into programs and syncs."""
 
     def __init__(self, files: Sequence[Path], lines: LogLines) -> None:
-        self.files, self.lines = files, lines
+        self.files = files
+        self.lines = lines
         self.programs: dict[str, ReplicaSteps] = {}
         self.syncs: dict[int, Sync] = {}
         self.reports_step = np.zeros(len(lines), bool)
@@ -339,7 +345,8 @@ class _HistoryBuilder:
             self._check_one_writer(rows[self.reports_step[rows]])
         done = [0] * len(own)
         for at in np.flatnonzero(~self._going_on(order[grouped])[np.argsort(grouped)]).tolist():
-            replica, place = int(replicas[at]), int(places[at])
+            replica = int(replicas[at])
+            place = int(places[at])
             self._go_on(replica, own[replica][done[replica] : place])
             done[replica] = place + 1
             self.take(int(order[at]))
@@ -348,7 +355,8 @@ class _HistoryBuilder:
 
     def _check_one_writer(self, rows: Array) -> None:
         """Refuse files that take turns with the same steps of a replica: they are of several, all named alike."""
-        file, step = self.lines.columns["file"][rows], self.lines.columns["step"][rows]
+        file = self.lines.columns["file"][rows]
+        step = self.lines.columns["step"][rows]
         with_loss = self.lines.columns["has_loss"][rows]
         clashes = np.flatnonzero((np.diff(file) != 0) & (np.diff(step) <= 0) & with_loss[1:] & with_loss[:-1])
         if len(clashes) > len(np.unique(file)):
@@ -463,7 +471,8 @@ def _place(chain: list[Sync], programs: list[ReplicaSteps], files: Sequence[Path
 def _place_own(replica_syncs: list[Sync], place: int, program: ReplicaSteps) -> None:
     """Return the places of one replica's syncs: its own reports first, the others by time between them."""
     times = program.columns["time_ns"]
-    limit, upper = len(times), []
+    limit = len(times)
+    upper = []
     for sync in reversed(replica_syncs):
         limit = min(limit, sync.reported.get(program.name, limit))
         upper.append(limit)

@@ -130,7 +130,11 @@ HEAD = 1 << 16
 """Number of bytes by which the shape of a log is recognised."""
 DAMAGED_SHARE_MAX = 0.05
 """Largest share of damaged lines; above it the file is no such log."""
-JSON_LINES, JSON_DOCUMENT, CSV, CONSOLE, EVENT_FILE = "JSON lines", "JSON", "CSV", "console text", "TensorBoard events"
+JSON_LINES = "JSON lines"
+JSON_DOCUMENT = "JSON"
+CSV = "CSV"
+CONSOLE = "console text"
+EVENT_FILE = "TensorBoard events"
 
 _BETWEEN = re.compile(r"[\s,]*")
 
@@ -291,7 +295,8 @@ def _documents(log: LogFile, stream: BinaryIO) -> Iterator[tuple[int, dict[str, 
         text = opened.read(DOCUMENT_BYTES_MAX + 1)
     if len(text) > DOCUMENT_BYTES_MAX:
         raise TapeError(f"{log.path} has over {DOCUMENT_BYTES_MAX:,} characters; expected one JSON object on each line")
-    decoder, at = json.JSONDecoder(), 0
+    decoder = json.JSONDecoder()
+    at = 0
     documents: list[Any] = []
     while at < len(text):
         at = _BETWEEN.match(text, at).end()  # type: ignore[union-attr]  # it also matches nothing

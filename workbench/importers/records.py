@@ -29,7 +29,8 @@ from workbench.tape.store.batches import StepColumns
 
 LEFT = "left"
 """Reason for the loss of a replica: its log ends."""
-BLOCK, CELLS = 8192, 1 << 20
+BLOCK = 8192
+CELLS = 1 << 20
 """Most steps that are written at once, and most entries of their clocks."""
 _STEP_COLUMNS = ("process", "incarnation", "seq", "time_ns", "step", "tokens", "start_ns")
 Array = np.ndarray[Any, Any]
@@ -47,7 +48,8 @@ class _RecordBuilder:
     """Writer of a history's records, one sync after the other."""
 
     def __init__(self, history: LogHistory) -> None:
-        self.programs, self.syncs = history.programs, history.syncs
+        self.programs = history.programs
+        self.syncs = history.syncs
         count = len(self.programs)
         self.clocks = [[0] * (FIRST_LEARNER + count) for _ in range(FIRST_LEARNER + count)]
         self.most = max(1, min(BLOCK, CELLS // len(self.clocks)))
@@ -115,7 +117,8 @@ class _RecordBuilder:
     def _in_turn(self, places: Array, numbers: Array, times: Array, eventful: Array) -> Iterator[Record | StepColumns]:
         """Write steps in the order of their times: one by one where something else comes between."""
         order = np.argsort(times, kind="stable")
-        places, numbers = places[order], numbers[order]
+        places = places[order]
+        numbers = numbers[order]
         begin = 0
         for at in [*np.flatnonzero(eventful[order]).tolist(), len(places)]:
             for first in range(begin, at, self.most):
@@ -150,7 +153,8 @@ class _RecordBuilder:
     def _of_replica(self, place: int, part: slice) -> dict[str, Any]:
         """Return the columns of successive steps of one replica, and count them."""
         columns = {name: column[part] for name, column in self.programs[place].columns.items()}
-        ends, count = columns["time_ns"] - self.origin, part.stop - part.start
+        ends = columns["time_ns"] - self.origin
+        count = part.stop - part.start
         begun = np.minimum(np.concatenate(([self.ends_ns[place]], ends[:-1])), ends)
         starts = np.where(columns["duration_ns"] >= 0, np.maximum(0, ends - columns["duration_ns"]), begun)
         self.ends_ns[place] = int(ends[-1])
@@ -268,7 +272,8 @@ class _RecordBuilder:
         return int(self.programs[place].columns["step"][self.done[place] - 1]) if self.done[place] else -1
 
     def _fold(self, sync: Sync, place: int, version: int, number: int) -> Record:
-        process, before = process_of(place), self.known[place]
+        process = process_of(place)
+        before = self.known[place]
         steps, tokens = self._counted(place)
         del self.numbers[place][:], self.steps[place][:], self.tokens[place][:]
         self.known[place] = version
@@ -296,7 +301,8 @@ class _RecordBuilder:
         for place in range(len(self.programs)):
             took_part = last is not None and place in last.positions
             if self.incarnation[place] >= 0 and not took_part and self.ends_ns[place] < self.merged_ns:
-                peer, number = process_of(place), self.incarnation[place] + 1
+                peer = process_of(place)
+                number = self.incarnation[place] + 1
                 yield self._record(
                     Kind.LEARNER_LOST, SUPERVISOR, self.ends_ns[place], peer=peer, version=number, reason=LEFT
                 )

@@ -35,7 +35,8 @@ NO_NUMBER = ("", "-", "n/a", "na", "none", "null")
 """Texts in the place of a number that is not known."""
 Array = np.ndarray[Any, Any]
 _HAS_DAY = re.compile(r"\d[-/.]\d+[-/.]\d|[A-Za-z]{3}.*\d")
-_EPOCH, _MICROSECOND = datetime(1970, 1, 1, tzinfo=UTC), timedelta(microseconds=1)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_MICROSECOND = timedelta(microseconds=1)
 
 
 class LineCounts(NamedTuple):
@@ -94,7 +95,9 @@ def read_log(log: LogFile, file: int, log_map: LogMap, replica: str, lines: LogL
     ``file`` is its place among the files, ``replica`` that of lines without a name. An invalid value is refused with
     file, line, value and what is expected.
     """
-    reader, rows, taken = _RowReader(log.path, file, log_map, replica, lines), log.rows(), 0
+    reader = _RowReader(log.path, file, log_map, replica, lines)
+    rows = log.rows()
+    taken = 0
     while block := list(islice(rows, ROWS)):
         taken += reader.take(*zip(*block, strict=True))
     skipped = log.lines - log.torn - log.damaged - taken
@@ -134,12 +137,14 @@ class _RowReader:
         self.replica = replica
         self.lines = lines
         self.numbers: Sequence[int] = ()
-        self.clock_ns, self.clock_step = 0, NUMBER_MAX
+        self.clock_ns = 0
+        self.clock_step = NUMBER_MAX
         self.first_date: tuple[str, int] | None = None
         self.codes: dict[Any, int] = {}
         names = (each.name for each in fields(log_map) if isinstance(getattr(log_map, each.name), str))
         self.get = {name: _getter(getattr(log_map, name)) for name in names}
-        self.counted, self.others = Counter[str](), {"step": Counter[str](), "sync": Counter[str]()}
+        self.counted = Counter[str]()
+        self.others = {"step": Counter[str](), "sync": Counter[str]()}
 
     def take(self, numbers: Sequence[int], rows: Rows) -> int:
         """Add what lines report; return the number of those that report something."""
@@ -148,14 +153,17 @@ class _RowReader:
         if self.map.val_loss == OF_VALIDATION:
             rows = list(map(marked, rows))
         self.numbers = numbers
-        step, sync = self._reported("step", self.map.step_when, rows), self._reported("sync", self.map.sync_when, rows)
+        step = self._reported("step", self.map.step_when, rows)
+        sync = self._reported("sync", self.map.sync_when, rows)
         if self.map.committed:
             committed = self.get["committed"](rows)
             sync = [n if n is not None and self._is_true(at, committed[at]) else None for at, n in enumerate(sync)]
         kept = [at for at, pair in enumerate(zip(step, sync, strict=True)) if pair != (None, None)]
         if len(kept) < len(rows):
-            self.numbers, rows = [numbers[at] for at in kept], [rows[at] for at in kept]
-            step, sync = [step[at] for at in kept], [sync[at] for at in kept]
+            self.numbers = [numbers[at] for at in kept]
+            rows = [rows[at] for at in kept]
+            step = [step[at] for at in kept]
+            sync = [sync[at] for at in kept]
         if not kept:
             return 0
         of_steps = {name: self.get[name](rows) for name in ("loss", "tokens", "duration")}
@@ -165,7 +173,8 @@ class _RowReader:
                 for name, values in of_steps.items()
             }
         duration_ns = self._durations_ns(of_steps["duration"])
-        step_numbers, val_losses = self._whole("step", step, "the number of a step"), self.get["val_loss"](rows)
+        step_numbers = self._whole("step", step, "the number of a step")
+        val_losses = self.get["val_loss"](rows)
         columns = {
             "file": self.file,
             "number": self.numbers,
@@ -274,7 +283,8 @@ class _RowReader:
 
     def _whole(self, name: str, values: Sequence[Any], what: str) -> Array:
         """Return the whole numbers of a field, -1 where there is none."""
-        numbers, none = self._real(name, values, what), ~_present(values)
+        numbers = self._real(name, values, what)
+        none = ~_present(values)
         if name == "tokens":
             none |= np.isnan(numbers)  # tables fill their gaps so
         right = none | ((numbers >= 0) & (numbers <= NUMBER_MAX) & (numbers == np.rint(numbers)))
@@ -282,7 +292,8 @@ class _RowReader:
         return np.where(none, -1, numbers).astype(np.int64)
 
     def _durations_ns(self, values: Sequence[Any]) -> Array:
-        durations, unit_ns = self._real("duration", values, "a length of time"), UNITS_NS[self.map.duration_unit]
+        durations = self._real("duration", values, "a length of time")
+        unit_ns = UNITS_NS[self.map.duration_unit]
         none = np.isnan(durations)
         self._check(
             "duration",
@@ -298,7 +309,8 @@ class _RowReader:
         gaps_ns = np.full(len(steps), 0.0 if self.map.duration else 1e9)
         if timed.any():
             counts = np.maximum(1.0, np.diff(steps[timed], prepend=self.clock_step))
-            gaps_ns[timed], self.clock_step = durations_ns[timed] * counts, int(steps[timed][-1])
+            gaps_ns[timed] = durations_ns[timed] * counts
+            self.clock_step = int(steps[timed][-1])
         self._check(
             "step", steps.tolist(), self.clock_ns + np.cumsum(gaps_ns) < TIME_NS_MAX, "under a century of steps"
         )
@@ -307,7 +319,8 @@ class _RowReader:
         return times
 
     def _times_ns(self, rows: Rows) -> Array:
-        values, unit = self.get["time"](rows), self.map.time_unit
+        values = self.get["time"](rows)
+        unit = self.map.time_unit
         if unit == ISO:
             try:
                 return np.array([self._iso_ns(at, value) for at, value in enumerate(values)], np.int64)

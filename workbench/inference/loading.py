@@ -102,7 +102,8 @@ class RunTokenizer(NamedTuple):
 
 def run_tokenizer(config: RunConfig, folder: Path | None, name: str | None = None) -> RunTokenizer:
     """Return the tokenizer of a run, or the named one for a run on token ids that recorded none."""
-    data, model = config.data, config.model
+    data = config.data
+    model = config.model
     reads_ids = bool(data.tokenized or data.own)
     if name and (data.tokenizer or not reads_ids):
         raise ConfigError(f"--tokenizer is for runs on token ids; this one used {data.tokenizer or 'its own encoding'}")
@@ -116,7 +117,8 @@ def run_tokenizer(config: RunConfig, folder: Path | None, name: str | None = Non
         bos = data.bos_token
         if not bos and origin_file(model, CONFIG):  # the run recorded none, and published weights have seen theirs
             bos = published_bos(settings["data.tokenizer"])
-        data, folder = DataConfig(tokenizer=settings["data.tokenizer"], bos_token=bos, eos_token=eos), None
+        data = DataConfig(tokenizer=settings["data.tokenizer"], bos_token=bos, eos_token=eos)
+        folder = None
     if data.tokenizer:
         begin = bos_id(data, folder)
         tokenizer = with_bos_template(load_tokenizer(tokenizer_file(data.tokenizer, folder)), begin)

@@ -24,7 +24,8 @@ logger = logging.getLogger(__name__)
 
 BLOCK_MAX = 512
 """Queries and keys of which splash attention holds the scores at a time [tokens]."""
-KEY_BLOCK_MAX, KEY_BLOCKS = 2048, 4
+KEY_BLOCK_MAX = 2048
+KEY_BLOCKS = 4
 """Most keys that it loads at a time [tokens], and the blocks of keys that a long sequence has at least.
 
 Google's recipe for Llama 3.1 8B on a v6e has these. It also holds the scores of 2,048 queries and keys, for which it
@@ -89,7 +90,8 @@ def _splash(query: jax.Array, key: jax.Array, value: jax.Array, causal: bool) ->
     from jax.experimental.pallas.ops.tpu import splash_attention as splash  # slow to load, and only TPUs need it
 
     _, length, heads, size = query.shape
-    block, keys = math.gcd(length, BLOCK_MAX), key_block(length, size * key.dtype.itemsize)
+    block = math.gcd(length, BLOCK_MAX)
+    keys = key_block(length, size * key.dtype.itemsize)
     mask = splash.CausalMask((length, length)) if causal else splash.FullMask((length, length))
     block_sizes = splash.BlockSizes(
         block_q=block,

@@ -29,7 +29,8 @@ def embed(table: jax.Array, tokens: jax.Array) -> jax.Array:
 
 def _embed_grads(inputs: Any, cotangent: jax.Array) -> tuple[jax.Array, None]:
     table, tokens = inputs
-    operands, gpu = (jnp.zeros_like(table), tokens, cotangent), sorted_scatter_add
+    operands = (jnp.zeros_like(table), tokens, cotangent)
+    gpu = sorted_scatter_add
     return jax.lax.platform_dependent(*operands, cuda=gpu, rocm=gpu, default=_scatter_add), None
 
 

@@ -46,7 +46,8 @@ def generate(
 
     There is no KV cache. Inputs are padded to a power of two, so that few shapes are compiled.
     """
-    params, tokens = jax.device_put(params), list(prompt)
+    params = jax.device_put(params)
+    tokens = list(prompt)
     while True:
         visible = tokens[-window:]
         length = min(window, max(PADDED_MIN, 1 << (len(visible) - 1).bit_length()))

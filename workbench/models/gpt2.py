@@ -23,7 +23,8 @@ class Affine(nnx.Module):
     """``x weight + bias``, from (…, in) to (…, out)."""
 
     def __init__(self, rows: int, columns: int) -> None:
-        self.weight, self.bias = matrix(rows, columns), bias(columns)
+        self.weight = matrix(rows, columns)
+        self.bias = bias(columns)
 
     def __call__(self, x: jax.Array) -> jax.Array:
         return x @ self.weight[...].astype(x.dtype) + self.bias[...].astype(x.dtype)
@@ -34,10 +35,12 @@ class LayerNorm(nnx.Module):
 
     def __init__(self, width: int, epsilon: float) -> None:
         self.epsilon = epsilon
-        self.weight, self.bias = scale(width), bias(width)
+        self.weight = scale(width)
+        self.bias = bias(width)
 
     def __call__(self, x: jax.Array) -> jax.Array:
-        dtype, x = x.dtype, x.astype(jnp.float32)
+        dtype = x.dtype
+        x = x.astype(jnp.float32)
         x = x - jnp.mean(x, axis=-1, keepdims=True)
         inverse = jax.lax.rsqrt(jnp.mean(jnp.square(x), axis=-1, keepdims=True) + self.epsilon)
         return (x * inverse * self.weight[...] + self.bias[...]).astype(dtype)
@@ -47,8 +50,10 @@ class Attention(nnx.Module):
     """Causal attention whose queries, keys and values come from one matrix."""
 
     def __init__(self, width: int, heads: int, config: ModelConfig) -> None:
-        self.heads, self.config = heads, config
-        self.c_attn, self.c_proj = Affine(width, 3 * width), Affine(width, width)
+        self.heads = heads
+        self.config = config
+        self.c_attn = Affine(width, 3 * width)
+        self.c_proj = Affine(width, width)
 
     def __call__(self, x: jax.Array) -> jax.Array:
         projected = checkpoint_name(self.c_attn(x), remat.ATTENTION)
@@ -60,7 +65,8 @@ class MLP(nnx.Module):
     """Two matrices with a GELU between them."""
 
     def __init__(self, width: int) -> None:
-        self.c_fc, self.c_proj = Affine(width, 4 * width), Affine(4 * width, width)
+        self.c_fc = Affine(width, 4 * width)
+        self.c_proj = Affine(4 * width, width)
 
     def __call__(self, x: jax.Array) -> jax.Array:
         return self.c_proj(jax.nn.gelu(checkpoint_name(self.c_fc(x), remat.MLP), approximate=True))
@@ -70,8 +76,10 @@ class Block(nnx.Module):
     """Pre-norm residual block: attention, then the MLP."""
 
     def __init__(self, width: int, heads: int, epsilon: float, config: ModelConfig) -> None:
-        self.ln_1, self.attn = LayerNorm(width, epsilon), Attention(width, heads, config)
-        self.ln_2, self.mlp = LayerNorm(width, epsilon), MLP(width)
+        self.ln_1 = LayerNorm(width, epsilon)
+        self.attn = Attention(width, heads, config)
+        self.ln_2 = LayerNorm(width, epsilon)
+        self.mlp = MLP(width)
 
     def __call__(self, x: jax.Array) -> tuple[jax.Array, Metrics]:
         x = x + self.attn(self.ln_1(x))
@@ -94,9 +102,11 @@ class GPT2(nnx.Module):
 
     def __init__(self, config: ModelConfig) -> None:
         facts = facts_of(config.origin or config.pretrained)
-        width, epsilon = facts["n_embd"], facts["epsilon"]
+        width = facts["n_embd"]
+        epsilon = facts["epsilon"]
         self.config = config
-        self.wte, self.wpe = Embedding(facts["vocab_size"], width), Embedding(facts["n_positions"], width)
+        self.wte = Embedding(facts["vocab_size"], width)
+        self.wpe = Embedding(facts["n_positions"], width)
         self.h = nnx.List([Block(width, facts["n_head"], epsilon, config) for _ in range(facts["n_layer"])])
         self.ln_f = LayerNorm(width, epsilon)
 

@@ -133,7 +133,8 @@ def llama3_scaled(frequencies: jax.Array, config: ModelConfig) -> jax.Array:
     with more than ``rope_high_freq_factor`` is kept. Between them the two results are interpolated linearly.
     """
     periods = config.rope_original_context * frequencies / (2 * math.pi)
-    low, high = config.rope_low_freq_factor, config.rope_high_freq_factor
+    low = config.rope_low_freq_factor
+    high = config.rope_high_freq_factor
     kept = jnp.clip((periods - low) / (high - low), 0, 1)
     return (1 - kept) * frequencies / config.rope_factor + kept * frequencies
 
@@ -155,8 +156,10 @@ def rotary(
     if scaling is not None:
         frequencies = scaling(frequencies)
     angles = positions.astype(jnp.float32)[:, None] * frequencies
-    cosine, sine = jnp.cos(angles)[:, None, :], jnp.sin(angles)[:, None, :]
-    first, second = x[..., :half], x[..., half:]
+    cosine = jnp.cos(angles)[:, None, :]
+    sine = jnp.sin(angles)[:, None, :]
+    first = x[..., :half]
+    second = x[..., half:]
     return jnp.concatenate([first * cosine - second * sine, second * cosine + first * sine], axis=-1).astype(x.dtype)
 
 
@@ -233,7 +236,8 @@ class Attention(nnx.Module):
                 for heads, offset in ((query, self.query_bias), (key, self.key_bias), (value, self.value_bias))
             )
         if config.qk_norm:
-            query, key = self.query_norm(query), self.key_norm(key)
+            query = self.query_norm(query)
+            key = self.key_norm(key)
         if config.kind != "vit":
             scaling = partial(llama3_scaled, config=config) if config.rope_scaling == "llama3" else None
             query, key = (rotary(heads, positions, config.rope_base, scaling) for heads in (query, key))

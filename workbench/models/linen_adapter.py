@@ -262,7 +262,9 @@ def _call_loss(loss: LossFn, collections: list[str], step_rngs: Any, bound: line
 
 def _refuse_dropout(method: Callable[..., Any], args: Any, kwargs: Any, context: Any) -> Any:
     """Intercept Linen's methods in validation, whose loss would be too high with the mode fixed in a config."""
-    output, module, active = method(*args, **kwargs), context.module, False
+    output = method(*args, **kwargs)
+    module = context.module
+    active = False
     if context.method_name == "__call__" and type(module) is linen.Dropout:
         active = output is not (args[0] if args else kwargs["inputs"])
     elif context.method_name == "__call__" and type(module) in _ATTENTIONS:  # these drop out without the module

@@ -42,7 +42,8 @@ class PretrainedCheckpoint:
     """Tensors of ``model.pretrained``, read one at a time."""
 
     def __init__(self, config: ModelConfig) -> None:
-        self.name, self.kind = config.pretrained, config.kind
+        self.name = config.pretrained
+        self.kind = config.kind
         if is_run(self.name):
             raise ConfigError(f"{self.name} is a run; here give its export (workbench export --format safetensors)")
         self.published = not is_export(self.name)
@@ -111,7 +112,8 @@ def check_pretrained(run: RunConfig, names: Iterable[str]) -> None:
     if config.from_scratch:
         return
     for field in ("kind",) if config.kind == "gpt2" else FIXED:
-        key, value = f"model.{field}", getattr(config, field)
+        key = f"model.{field}"
+        value = getattr(config, field)
         if settings.get(key, value) != value:
             raise ConfigError(
                 f"{key} = {value!r}, but the weights of {config.pretrained} have {settings[key]!r}; leave it out, or "

@@ -7,7 +7,8 @@ from typing import Any
 
 import jax
 
-ATTENTION, MLP = "attention", "mlp"
+ATTENTION = "attention"
+MLP = "mlp"
 """Names (`jax.ad_checkpoint.checkpoint_name`) of the results of a layer's products, and of its attention kernel."""
 KEPT = {"keep_attention": (ATTENTION,), "keep_matmuls": (ATTENTION, MLP)}
 

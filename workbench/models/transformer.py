@@ -134,7 +134,8 @@ class VisionTransformer(nnx.Module):
     def __call__(self, images: jax.Array) -> jax.Array:
         """Return the logits (batch, classes) of images (batch, side, side, 3), uint8."""
         batch, side = images.shape[:2]
-        across, patch = side // self.config.patch, self.config.patch
+        across = side // self.config.patch
+        patch = self.config.patch
         cut = images.reshape(batch, across, patch, across, patch, COLOURS).transpose(0, 1, 3, 2, 4, 5)
         x = (cut.reshape(batch, across**2, -1).astype(jnp.float32) / 127.5 - 1) @ self.patches[...]
         x, _ = apply_blocks(self.layers, (x + self.positions[...]).astype(DTYPES[self.config.dtype]), self.config)

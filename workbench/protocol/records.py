@@ -331,7 +331,8 @@ def ema(average: float, sample: float) -> float:
     return float(sample) if average < 0 else average + EMA_FACTOR * (sample - average)
 
 
-NEVER, FOREVER = -(2**62), 2**62
+NEVER = -(2**62)
+FOREVER = 2**62
 """Times before and after all others."""
 UNSET = -1
 """An unset time or number (a machine's clock starts at 0)."""

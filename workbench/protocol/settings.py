@@ -34,7 +34,9 @@ LIMITS_MAX = 20
 ``state_limit_s``: a trickle must not end all checkpoints.
 """
 
-POLICY_KEYS, MERGE_KEYS, LEARNER_KEYS = live_keys("policy"), live_keys("merge"), live_keys("learner")
+POLICY_KEYS = live_keys("policy")
+MERGE_KEYS = live_keys("merge")
+LEARNER_KEYS = live_keys("learner")
 LIVE_KEYS = live_keys()
 """Settings that may change during a run."""
 
@@ -328,7 +330,8 @@ def refuse_inherited_state(outer: str, values: Mapping[str, Any], rules: int) ->
 
 
 def settings_book_of(config: RunConfig) -> VersionedSettings:
-    policy, merge = Policy(**_values(config, POLICY_KEYS)), MergeSettings(**_values(config, MERGE_KEYS))
+    policy = Policy(**_values(config, POLICY_KEYS))
+    merge = MergeSettings(**_values(config, MERGE_KEYS))
     return VersionedSettings(0, policy, merge, learner_settings_of(config), config.inner.rate)
 
 

@@ -137,7 +137,10 @@ class _StartBuilder:
     def __init__(
         self, tape: xr.DataTree, config: RunConfig, stored: StoredCheckpoints, checkpoint: RecordedCheckpoint
     ) -> None:
-        self.tape, self.config, self.stored, self.checkpoint = tape, config, stored, checkpoint
+        self.tape = tape
+        self.config = config
+        self.stored = stored
+        self.checkpoint = checkpoint
         self.fragmentation = fragmentation_of_header(dict(tape.attrs), config.fragments)  # type: ignore[arg-type]
         merges = rows_before(tape["merges"].dataset["event"], checkpoint.event)
         self.start = CheckpointStart(checkpoint.number, checkpoint.event, merges, {}, {}, {}, [], [])
@@ -263,8 +266,10 @@ class _StartBuilder:
 
     def _recover(self, merge: ProgramStep, c: RecordedContribution) -> bool:
         """Add a contribution if its learner's part gives the recorded values."""
-        process, p = process_of(c.learner), merge.record.fragment
-        state, layout = self.arrays.get(process), self.fragmentation.layout(p)
+        process = process_of(c.learner)
+        p = merge.record.fragment
+        state = self.arrays.get(process)
+        layout = self.fragmentation.layout(p)
         if state is None:
             return False
         ctx = TensorContext(layout.names, layout.shapes, layout.kinds)
@@ -294,7 +299,8 @@ def _settings_in_force(tape: xr.DataTree, checkpoint: RecordedCheckpoint) -> dic
     columns: Sequence[list[int]] = [
         events[name].variable[rows].values.tolist() for name in ("process", "kind", "reason")
     ]
-    words, last = tape.attrs["words"], dict[int, int]()
+    words = tape.attrs["words"]
+    last = dict[int, int]()
     for event, process, kind, reason in zip(rows.tolist(), *columns, strict=True):
         if learner_of(process) < 0 or process not in checkpoint.parts or event > checkpoint.parts[process].event:
             continue

@@ -211,7 +211,8 @@ def _fingerprints(tape: xr.DataTree) -> tuple[list[Mapping[str, str]], list[Mapp
 
     If no learner has one, the former stand in.
     """
-    incarnations, learner_of = tape["incarnations"].dataset, tape["processes"].dataset["learner"].values
+    incarnations = tape["incarnations"].dataset
+    learner_of = tape["processes"].dataset["learner"].values
     hosts = [tape.attrs["fingerprint"]] if isinstance(tape.attrs.get("fingerprint"), Mapping) else []
     learners = []
     starts = zip(incarnations["process"].values.tolist(), incarnations["fingerprint"].values.tolist(), strict=True)

@@ -77,7 +77,8 @@ class VersionCache:
     """Merged fragments by merge: the last of each fragment, the first weights, and others up to a number of bytes."""
 
     def __init__(self, initial: list[np.ndarray], programs: Programs, limit_bytes: int = KEPT_BYTES) -> None:
-        self._limit, self._first_merge = limit_bytes, programs.first_merge
+        self._limit = limit_bytes
+        self._first_merge = programs.first_merge
         start = programs.start
         # Weights that no merge made here have negative keys: -1 those at the start, -1 - N those of checkpoint N.
         if start is None:
@@ -143,7 +144,8 @@ class _Pass:
     """An execution, and the merged fragments that are kept of it."""
 
     def __init__(self, execution: Execution, kept_bytes: int) -> None:
-        self.execution, self.first = execution, execution.programs.first_merge
+        self.execution = execution
+        self.first = execution.programs.first_merge
         self.kept = VersionCache(execution.initial, execution.programs, kept_bytes)
         self.is_closed = False
 
@@ -164,7 +166,8 @@ class _Pass:
 
     def keep_last(self) -> None:
         merged = self.execution.merges[self.execution.syncer.merges - 1]
-        arithmetic, p = self.execution.syncer.arithmetic, merged.record.fragment
+        arithmetic = self.execution.syncer.arithmetic
+        p = merged.record.fragment
         self.kept.keep(merged, arithmetic.theta(p), arithmetic.eval_params(p))
 
     def first_difference(self) -> str:
@@ -228,8 +231,12 @@ class Replayed:
         is_whole: bool = False,
     ) -> None:
         self._is_whole = is_whole
-        self._tape, self._make, self._order, self._progress = tape, build_execution, order, progress
-        self._kept_bytes, self._shortcuts = kept_bytes, shortcuts
+        self._tape = tape
+        self._make = build_execution
+        self._order = order
+        self._progress = progress
+        self._kept_bytes = kept_bytes
+        self._shortcuts = shortcuts
         # Without checkpoints every result needs this one, so a tape that cannot be read is refused at once.
         self._main = None if shortcuts else _Pass(build_execution(), kept_bytes)
         self._side: _Pass | None = None  # for weights, from a checkpoint
@@ -475,7 +482,8 @@ def replay(
         workers = workers_that_fit(recorded_workload(tape, Work.REPLAY), workers)
 
     def build_execution(extent: Extent) -> Execution:
-        programs, before = extent.programs, extent.before
+        programs = extent.programs
+        before = extent.before
         execution: Execution
         if workers > 1 and not programs.cuts and not holds_exclusive_devices():
             execution = ParallelReplay(config, programs, workers, before, folder_of(tape))

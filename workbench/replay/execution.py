@@ -40,7 +40,8 @@ class ProgramCursor:
     """Way through the programs of a run: so many steps of each process are ``done``."""
 
     def __init__(self, steps: Mapping[int, list[ProgramStep]], ready: Callable[[ProgramStep], bool]) -> None:
-        self.steps, self.ready = steps, ready
+        self.steps = steps
+        self.ready = ready
         self.done = dict.fromkeys(steps, 0)
 
     def heads(self, processes: Iterable[int], limits: Limits) -> list[ProgramStep]:
@@ -59,7 +60,8 @@ class ProgramCursor:
             first = next(runnable, None)
             if first is None:
                 return
-            chosen, count = first, 1
+            chosen = first
+            count = 1
             if rng is not None:
                 chosen = rng.choice([first, *runnable])
                 count = rng.choice(BURSTS)
@@ -89,9 +91,11 @@ class Execution:
     ) -> None:
         self._run = run
         discard_instances()
-        self.programs, self.merges = programs, programs.merges
+        self.programs = programs
+        self.merges = programs.merges
         self.start = programs.starting_point
-        self.fragmentation, self.initial = fragmentation_of(config, run), initial_weights(config, run)
+        self.fragmentation = fragmentation_of(config, run)
+        self.initial = initial_weights(config, run)
         self.here = findings or DifferenceLog(before)  # differences that this process has found
         self.syncer = ReplayedSyncer(config, self.fragmentation, self.initial, programs, self.here)
         self.walk = ProgramCursor(programs.steps, self.syncer.ready)
@@ -172,7 +176,8 @@ class Replay(Execution):
         findings: DifferenceLog | None = None,
     ) -> None:
         super().__init__(config, programs, before, program.source, findings)
-        self.frozen, self._program = program.frozen, program
+        self.frozen = program.frozen
+        self._program = program
         self.learners = {
             process: learner(config, process, program, self.initial, self.syncer, self.here)
             for process in programs.steps

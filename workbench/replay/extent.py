@@ -43,7 +43,10 @@ class Extents:
     """Chooses what is executed for a report from ``since`` to ``upto``, and for the weights after a merge."""
 
     def __init__(self, tape: xr.DataTree, config: RunConfig, since: Upto | None, upto: Upto | None) -> None:
-        self._tape, self._config, self._since, self._upto = tape, config, since, upto
+        self._tape = tape
+        self._config = config
+        self._since = since
+        self._upto = upto
         self._stored = StoredCheckpoints(tape)
         self._merge_events = tape["merges"].dataset["event"]
         self._passed_over: dict[int, PassedOver] = {}  # for weights
@@ -80,7 +83,8 @@ class Extents:
 
     def _from_nearest_checkpoint(self) -> Extent:
         """Return everything after the nearest checkpoint that lies wholly in what is not compared."""
-        since, upto = self._since, self._upto
+        since = self._since
+        upto = self._upto
         if since is None or not self.checkpoints:
             return self._whole(())
         last = None if upto is None else self._last_event(upto)

@@ -68,7 +68,8 @@ class ReplayedCaptures(defaultdict[int, list[ReplayedCapture]]):
         waiting = (copy for copy in self[r.fragment] if not copy.decided)
         acknowledged = next((copy for copy in waiting if (copy.round, copy.n) == (r.round, r.step)), None)
         if acknowledged is not None:
-            acknowledged.decided, acknowledged.taken = True, bool(r.value)
+            acknowledged.decided = True
+            acknowledged.taken = bool(r.value)
         return acknowledged
 
     def release(self, p: int, forget: Callable[[int, int, bool], None]) -> None:
@@ -153,8 +154,13 @@ class ReplayedLearner:
         syncer: ReplayPeers,
         findings: DifferenceLog,
     ) -> None:
-        self.config, self.process, self.learner = config, process, learner_of(process)
-        self.program, self.initial, self.syncer, self.findings = program, initial, syncer, findings
+        self.config = config
+        self.process = process
+        self.learner = learner_of(process)
+        self.program = program
+        self.initial = initial
+        self.syncer = syncer
+        self.findings = findings
         self._incarnation: LearnerArithmetic | None = None
         self.n = self.steps = self.captures = 0
         self._epoch = -1 if syncer.first_event else 0  # from a checkpoint on, the local step before is unknown

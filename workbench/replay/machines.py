@@ -82,7 +82,8 @@ def rerun_machines(run: str | Path | xr.DataTree) -> MachinesReport:
     tape = decode_export(run) if isinstance(run, xr.DataTree) else open_tape(run)
     if not tape.attrs.get("config"):
         raise TapeError(f"{tape.name} holds no configuration; expected the tape of a training run")
-    records, inputs = tape.wb.records(), tape.wb.inputs()
+    records = tape.wb.records()
+    inputs = tape.wb.inputs()
     if records and not inputs:
         raise TapeError(f"{tape.name} holds no inputs of machines; expected those of its syncer")
     discard_instances()
@@ -105,7 +106,9 @@ class SyncerRerun:
         layouts: Sequence[FragmentLayout] = (),
     ) -> None:
         self._layouts = layouts
-        self.config, self.recorded, self.origin = config, recorded, origin
+        self.config = config
+        self.recorded = recorded
+        self.origin = origin
         self.fixed = fixed_settings_of(config)
         self.starts = [i for i, r in enumerate(recorded) if r.process == SYNCER and r.kind == Kind.SYNCER_STARTED]
         began = syncer.new_state(self.fixed, settings_book_of(config), recorded_rules(recorded))
@@ -128,7 +131,8 @@ class SyncerRerun:
                 # The machine's state is rebuilt from the journal, as in the run, so that recovery is tested too.
                 cut, recovered = self.restored(event, cut)
                 self.machine = syncer.SyncerMachine(recovered.state, self._layouts)
-                uncommitted, aborted = recovered.uncommitted, recovered.aborted
+                uncommitted = recovered.uncommitted
+                aborted = recovered.aborted
             self.incarnation += 1
             self.number = 0
             ceiling = r.detail.get("staleness_ceiling")
@@ -143,7 +147,8 @@ class SyncerRerun:
         if self.origin is None:
             recovery = restart.begin(self.fixed, settings_book_of(self.config))
         else:
-            recovery, records = deepcopy(self.origin.recovery), records[len(self.origin.milestones) :]
+            recovery = deepcopy(self.origin.recovery)
+            records = records[len(self.origin.milestones) :]
         restart.advance(recovery, records)
         return recovery
 
@@ -283,7 +288,8 @@ class Rerun(SyncerRerun):
 
 def _difference(event: int, recorded: Record, recomputed: Record) -> str:
     column = first_unlike(recorded, recomputed)
-    on_tape, here = getattr(recorded, column), getattr(recomputed, column)
+    on_tape = getattr(recorded, column)
+    here = getattr(recomputed, column)
     logged_here = values_in(recomputed.detail)
     for name, value in values_in(recorded.detail).items():
         if column == "detail" and repr(value) != repr(logged_here.get(name)):

@@ -106,7 +106,8 @@ class _WorkerPeers:
     """The syncer and all other learners as a worker's learners see them."""
 
     def __init__(self, connection: Connection, programs: Programs) -> None:
-        self.connection, self.first_event = connection, programs.first_event
+        self.connection = connection
+        self.first_event = programs.first_event
         self.states: StateStore = _WorkerStateStore(self, programs)
         self.given: Any = None  # what the present step takes
 
@@ -174,9 +175,11 @@ class ReplayWorker:
                 self.learners[process].execute(next(self.left[process]))
         except UnreplayableStep:
             stopped = True
-        findings, learners = copy(self.findings), self.learners.values()
+        findings = copy(self.findings)
+        learners = self.learners.values()
         findings.before = None  # the merging process has it
-        steps, captures = sum(learner.steps for learner in learners), sum(learner.captures for learner in learners)
+        steps = sum(learner.steps for learner in learners)
+        captures = sum(learner.captures for learner in learners)
         return WorkerDone(stopped, findings, steps, captures)
 
 
@@ -258,10 +261,8 @@ class ParallelReplay(Execution):
         combined.first = min(
             (findings.first for findings in every if findings.first is not None), key=lambda d: d.event, default=None
         )
-        combined.count, combined.largest = (
-            sum(findings.count for findings in every),
-            max(findings.largest for findings in every),
-        )
+        combined.count = sum(findings.count for findings in every)
+        combined.largest = max(findings.largest for findings in every)
         return combined
 
     @property
@@ -322,7 +323,8 @@ class ParallelReplay(Execution):
             if self.syncer.states.wants(message.record):
                 self.syncer.states.put(*message)
         elif isinstance(message, WorkerDone):
-            worker.busy, worker.done = False, message
+            worker.busy = False
+            worker.done = message
             self.stopped |= message.stopped
         else:
             raise self._lost(worker, message.text)

@@ -229,7 +229,8 @@ def with_copies(steps: list[ProgramStep]) -> list[ProgramStep]:
     groups: list[list[ProgramStep]] = []
     copies = _HostCopyIndex()
     for step in steps:
-        r, here = step.record, len(groups)
+        r = step.record
+        here = len(groups)
         place = copies.place(r) if r.kind == Kind.FRAGMENT_CAPTURED else -1
         if place >= 0:
             groups[place].append(step)
@@ -264,7 +265,8 @@ class _HostCopyIndex:
 
     def place(self, capture: Record) -> int:
         """Return the group of an older copy; -1 for the present copy, and for one that never existed."""
-        n, version = capture.step, capture.base_version
+        n = capture.step
+        version = capture.base_version
         present = n == self._n and version == self._now.get(capture.fragment, -1)
         if present or (n not in self._steps and self._restored < 0):
             return -1

@@ -197,7 +197,8 @@ def relative(a: float, b: float) -> float:
 
 def _difference(step: ProgramStep, place: str, what: str, recorded: str = "", computed: str = "") -> Difference:
     r = step.record
-    kind, process = Kind(r.kind).name.lower(), label_of(r.process)
+    kind = Kind(r.kind).name.lower()
+    process = label_of(r.process)
     return Difference(step.event, kind, process, r.round, r.fragment, place, what, recorded, computed)
 
 
@@ -348,10 +349,12 @@ def _functions(first: Difference, done: Execution) -> tuple[str, ...]:
 
 def report_of(done: Execution, environment: Sequence[str] = ()) -> ReplayReport:
     """Return the report of a finished execution."""
-    findings, syncer = done.findings, done.syncer
+    findings = done.findings
+    syncer = done.syncer
     steps, captures = done.compared
     merges = [merge.event for merge in done.merges]
-    first, skipped = findings.first, done.start.merges
+    first = findings.first
+    skipped = done.start.merges
     compared = sum(map(findings.compares, merges[: syncer.merges]))
     if first is not None and first.event in merges:
         first = first._replace(merge=skipped + merges.index(first.event))

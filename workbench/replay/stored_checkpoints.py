@@ -46,7 +46,8 @@ class UnusableCheckpoint(Exception):
 
     def __init__(self, code: str, reason: str) -> None:
         super().__init__(reason)
-        self.code, self.reason = code, reason
+        self.code = code
+        self.reason = reason
 
 
 class RecordedPart(NamedTuple):

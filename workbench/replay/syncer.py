@@ -135,7 +135,9 @@ class ReplayedSyncer:
         programs: Programs,
         findings: DifferenceLog,
     ) -> None:
-        self.config, self.findings, self.states = config, findings, StateStore(programs)
+        self.config = config
+        self.findings = findings
+        self.states = StateStore(programs)
         count = slots_needed(config.anchor, config.anchors_kept)
         inner_step = inner_step_of(config, fragmentation)
         self.arithmetic = SyncerArithmetic(
@@ -308,7 +310,8 @@ class ReplayedSyncer:
 
     def _merge(self, step: ProgramStep) -> None:
         """Merge, commit, and compare contributions, weights and results."""
-        r, d = step.record, cast("MergeDetail", step.record.detail)
+        r = step.record
+        d = cast("MergeDetail", step.record.detail)
         p = r.fragment
         if r.version != self.versions[p] + 1:
             why = f"version {r.version} cannot follow version {self.versions[p]}"
@@ -374,7 +377,8 @@ class ReplayedSyncer:
             candidates.append((sent, values, digest(values)))
         # a copy may have been sent twice for one round, once with a fault on it
         sent, values, decoded = next((entry for entry in candidates if entry[2] == c.digest), candidates[0])
-        who, r = label_of(process_of(c.learner)), sent.captured
+        who = label_of(process_of(c.learner))
+        r = sent.captured
         for what, recorded, computed in (
             ("inner steps", c.steps, r.steps),
             ("tokens", c.tokens, r.tokens),

@@ -21,7 +21,8 @@ from workbench.supervisor.messages import ToProcess
 BACKOFF_FIRST_NS = SECOND // 2
 BACKOFF_MAX_NS = 30 * SECOND
 FAILED_STARTS_MAX = 5
-NOT_PLANNED, NEVER = -1, -2
+NOT_PLANNED = -1
+NEVER = -2
 """Sentinels for `ManagedProcess.restart_at`: the back-off decides when, or there is no restart."""
 EVICTIONS = ("SIGTERM", "SIGUSR1")
 """Reasons for a run's end that concern only the syncer's host: a standby goes on, and learners wait for it."""
@@ -79,12 +80,15 @@ class ManagedProcess:
 
     def next_backoff_ns(self) -> int:
         """Return the restart back-off [ns]; it doubles until a process makes progress."""
-        wait, self.backoff_ns = self.backoff_ns, min(2 * self.backoff_ns, BACKOFF_MAX_NS)
+        wait = self.backoff_ns
+        self.backoff_ns = min(2 * self.backoff_ns, BACKOFF_MAX_NS)
         return wait
 
     def got_somewhere(self) -> None:
         """Reset the restart back-off, as the present process makes progress."""
-        self.failed_starts, self.backoff_ns, self.steady = 0, BACKOFF_FIRST_NS, True
+        self.failed_starts = 0
+        self.backoff_ns = BACKOFF_FIRST_NS
+        self.steady = True
         self.proven = True
         if self.state == "starting":
             self.state = "running"

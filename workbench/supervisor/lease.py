@@ -21,7 +21,10 @@ RENEWALS = 4
 """Renewals in one lease time."""
 PERIOD_MAX_S = 5.0
 POLL_MAX_S = 1.0
-SETUP, PARTS, FINAL, CHECKPOINT = "setup", "parts", "final", "checkpoint-"
+SETUP = "setup"
+PARTS = "parts"
+FINAL = "final"
+CHECKPOINT = "checkpoint-"
 """Names of bundles; a checkpoint's ends in its number."""
 
 LeaseState = Literal["held", "released", "ended"]
@@ -80,7 +83,10 @@ class Lease:
     def __init__(
         self, holder: str, lease_s: float, number: int, last: LeaseEntry | None, standby: bool = False
     ) -> None:
-        self.holder, self.lease_s, self.number, self.last = holder, lease_s, number, last
+        self.holder = holder
+        self.lease_s = lease_s
+        self.number = number
+        self.last = last
         self.role: Literal["standby", "claiming", "holding", "fenced", "done"] = "standby" if standby else "claiming"
         self._must_read = True
         self._not_before = self._renew_at = 0.0
@@ -156,11 +162,15 @@ class Lease:
         """Pause after an error. A standby starts counting anew: the holder may be cut off from the store too."""
         self._not_before = now + self.poll_s
         if self.role == "standby":
-            self._must_read, self._silent_s, self._polled_at = True, 0.0, None
+            self._must_read = True
+            self._silent_s = 0.0
+            self._polled_at = None
 
     def _advance(self, now: float, entry: LeaseEntry) -> None:
-        self.number, self.last = self.number + 1, entry
-        self._silent_s, self._polled_at = 0.0, None
+        self.number = self.number + 1
+        self.last = entry
+        self._silent_s = 0.0
+        self._polled_at = None
         if entry.holder == self.holder:
             self.role = "holding" if entry.contents.state == "held" else "done"
             self._renew_at = now + min(PERIOD_MAX_S, self.lease_s / RENEWALS)

@@ -56,7 +56,9 @@ class RestartPolicy:
 
     @staticmethod
     def _begins(managed: ManagedProcess) -> None:
-        managed.state, managed.restart_at, managed.stops = "starting", NOT_PLANNED, 0
+        managed.state = "starting"
+        managed.restart_at = NOT_PLANNED
+        managed.stops = 0
         managed.ready = managed.steady = False
 
     def started(self, managed: ManagedProcess, number: int, detail: Detail | None) -> None:
@@ -83,7 +85,9 @@ class RestartPolicy:
         """Record the end of a process, and start another one or go on with the end of the run."""
         core = self._core
         if not how:
-            managed.alive, managed.stops, managed.state = False, 0, "ended" if core.ending.finished else "waiting"
+            managed.alive = False
+            managed.stops = 0
+            managed.state = "ended" if core.ending.finished else "waiting"
             core.ending.advance()
             return
         if managed.process >= 0:
@@ -91,7 +95,8 @@ class RestartPolicy:
             core.record(Kind.PROCESS_ENDED, peer=managed.process, value=float(number), reason=how, detail=detail)
         if number != managed.number:
             return
-        managed.alive, managed.how = False, how
+        managed.alive = False
+        managed.how = how
         if managed is core.preparer:
             if how != "exit 0":
                 line = managed.line or f"the run could not be prepared: {how}"
@@ -133,7 +138,8 @@ class RestartPolicy:
             core.wake_at(max(core.now, at), ev.StartDue(managed, managed.number))
 
     def _syncer(self, how: str) -> None:
-        syncer, ending = self._core.syncer, self._core.ending
+        syncer = self._core.syncer
+        ending = self._core.ending
         if syncer.state == "done" or (ending.finished and not syncer.line):
             syncer.state = "ended"
         elif syncer.line:
@@ -168,7 +174,10 @@ HURRY_LIMIT_S = 4.0
 LEARNERS_LIMIT_S = 3.0
 LOST_LIMIT_S = 30.0
 """Time to close the tape of a lost run [s]."""
-DONE, AGAINST, WRONG, LOST = 0, 1, 2, 3
+DONE = 0
+AGAINST = 1
+WRONG = 2
+LOST = 3
 NOT_READY = "not ready within start_limit_s"
 NO_STANDALONE_STEP = "no step has reached the syncer; a learner that is not needed can be removed (workbench control)"
 """Causes of a learner that never started and said nothing."""
@@ -184,7 +193,8 @@ class ShutdownSequence:
 
     def __init__(self, core: Supervisor) -> None:
         self._core = core
-        self.code, self.line = DONE, ""
+        self.code = DONE
+        self.line = ""
         self.stopping = self.finished = ""
         self.hurry = self.closing = self.over = False
         self._is_evicted = False
@@ -240,7 +250,8 @@ class ShutdownSequence:
     def lose(self, code: int, line: str) -> None:
         """End a run that cannot continue: complete the tape from the journal, then end everything."""
         if not self.line:
-            self.code, self.line = code, line
+            self.code = code
+            self.line = line
         self.finished = self.finished or "lost"
         self._limit(LOST_LIMIT_S if self._core.syncer.number else 0.0, "run")
         self._end_learners()
@@ -289,7 +300,8 @@ class ShutdownSequence:
             self._core.wake_at(self._extended_limit(), ev.LimitReached("run"))
         elif not self.over:
             if not self.line and not self.hurry:
-                self.code, self.line = LOST, f"the run did not end within {self._limit_s():.0f} s of being told to"
+                self.code = LOST
+                self.line = f"the run did not end within {self._limit_s():.0f} s of being told to"
             self.over = True
 
     def _check_evaluation(self) -> None:
@@ -347,7 +359,10 @@ class Supervisor:
         leave_ns: int = LEAVE_NS,
         refuses: Callable[[Fault], bool] = lambda fault: False,
     ) -> None:
-        self.seed, self.standalone, self.leave_ns, self.refuses = seed, standalone, leave_ns, refuses
+        self.seed = seed
+        self.standalone = standalone
+        self.leave_ns = leave_ns
+        self.refuses = refuses
         self.now = 0
         self.numbers: dict[int, int] = {}  # last start of each process before a resume
         self._out: list[Any] = []
@@ -391,7 +406,8 @@ class Supervisor:
         """Take an event at a time [ns]; return the actions, which are to be carried out in order."""
         self.now = now
         self._handlers[type(event)](*event)
-        out, self._out = self._out, []
+        out = self._out
+        self._out = []
         return out
 
     # for its parts

@@ -21,7 +21,8 @@ from workbench.faults.scenario import check_for_script, plan_of
 from workbench.sweeps.cluster_outages import cluster_outages
 from workbench.sweeps.scavenging import scavenging
 
-TOKENS, TIME = "tokens", "time"
+TOKENS = "tokens"
+TIME = "time"
 WARMUP_PARTS = 10
 """With ``total_steps``, the warmup is one of so many parts of the schedule."""
 LENGTH_KEYS = ("rounds", "until.tokens", "until.seconds", "until.epochs")
@@ -183,7 +184,8 @@ def under_conditions(config: RunConfig, conditions: Conditions) -> tuple[RunConf
 
     Outages are drawn from the run's seed. Raises ConfigError: a fault is impossible in this run.
     """
-    faults, steps = NO_FAULTS, conditions.total_steps
+    faults = NO_FAULTS
+    steps = conditions.total_steps
     if conditions.cluster:
         cluster = conditions.cluster.set(learners=conditions.cluster_learners)
         faults, steps = cluster_outages(cluster, config, steps, until_all_tokens=conditions.budget == TOKENS)

@@ -23,7 +23,8 @@ STEP_S = 0.004
 """Time of a learner's step beside its arithmetic: dispatch, protocol and tape [s]."""
 EFFICIENCY = 0.45
 """FLOP/s of a training step over those of a large matrix product."""
-MATRIX_SIDE, TIMINGS = 384, 5
+MATRIX_SIDE = 384
+TIMINGS = 5
 
 
 @cache

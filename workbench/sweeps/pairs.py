@@ -52,7 +52,8 @@ def _is_typed_as(label: Any, value: Any) -> bool:
 
 def _label(coordinate: xr.DataArray, value: Any) -> Any:
     """Return the label of a value along a dimension; None if it has none."""
-    key, labels = str(coordinate.name), coordinate.values.tolist()
+    key = str(coordinate.name)
+    labels = coordinate.values.tolist()
     value = value.item() if getattr(value, "shape", None) == () else value
     if (
         isinstance(value, str | int | float)

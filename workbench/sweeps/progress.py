@@ -19,7 +19,8 @@ class SweepProgress:
     EVERY_S = 1.0
 
     def __init__(self, planned: Mapping[RunSpec, int], report: Callable[[int, int | None, str], None]) -> None:
-        self.planned, self.report = dict(planned), report
+        self.planned = dict(planned)
+        self.report = report
         self.began = self.last = time.monotonic()
         self.over: set[RunSpec] = set()
         self.merges: dict[RunSpec, int] = {}

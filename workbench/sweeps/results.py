@@ -104,7 +104,8 @@ def _too_short(config: RunConfig, result: Mapping[str, Any] | None) -> str:
 
 
 def no_effect_notes(config: RunConfig, axes: Sequence[SweepAxis]) -> list[str]:
-    values, keys = flatten(config), [axis.key for axis in axes if len(axis.values) > 1 and axis.key != ARM]
+    values = flatten(config)
+    keys = [axis.key for axis in axes if len(axis.values) > 1 and axis.key != ARM]
     return [note for key in keys for note in idle_notes(values, [key], "virtual")]
 
 

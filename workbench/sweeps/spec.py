@@ -58,11 +58,13 @@ def spec_of(path: str | Path) -> SweepSpec:
     """Return what a file says about a sweep, which may be only a part of one; this executes no custom part."""
     text = read_text(Path(path), "the sweep")
     tree = parse_toml(text, str(path))
-    varied, arms = tree.pop("sweep", {}), arms_of(tree.pop("arms", {}))
+    varied = tree.pop("sweep", {})
+    arms = arms_of(tree.pop("arms", {}))
     if not isinstance(varied, Mapping):
         raise ConfigError(f"sweep = {varied!r:.60} in {path} is no table; write [sweep] above the lists of values")
     options = {key: unquoted_numbers(tree.pop(key, None)) for key in OPTIONS}
-    paper, first_line = str(tree.pop(PAPER, "")), text.partition("\n")[0]
+    paper = str(tree.pop(PAPER, ""))
+    first_line = text.partition("\n")[0]
     settings, conditions = split_conditions(tree)
     return SweepSpec(
         from_a_file(dotted(varied)),

@@ -217,7 +217,8 @@ def cells_of(
             own = own._replace(cluster_learners=base.learners * base.data.streams)
         return with_length(config, own, {*asked_for, *chosen})
 
-    cells, errors = [], dict[str, ConfigError]()
+    cells = []
+    errors = dict[str, ConfigError]()
     for place in itertools.product(*(range(len(axis.values)) for axis in axes)):
         chosen = {axis.key: axis.values[i] for axis, i in zip(axes, place, strict=True)}
         labels = {axis.key: axis.labels[i] for axis, i in zip(axes, place, strict=True)}

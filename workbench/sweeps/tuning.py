@@ -20,13 +20,15 @@ from workbench.sweeps.training import SweepAxis, SweepCell, axis_of, full_key
 from workbench.utils.files import dotted
 from workbench.utils.limits import RUNS_MAX, check_total
 
-FIRST_SEED, SEEDS = 1_000_000, 2
+FIRST_SEED = 1_000_000
+SEEDS = 2
 """Seeds of tuning; they stay the same when a sweep gets more seeds, so that cached runs are used again."""
 FACTOR = 2.0
 """Ratio of neighbours in a grid around one value."""
 WIDENINGS_MAX = 8
 """Most times that a grid grows, or that a local search moves."""
-GRID, LOCAL = "grid", "local"
+GRID = "grid"
+LOCAL = "local"
 
 TuneSpec = bool | str | Sequence[str] | Mapping[str, Any] | None
 Side = tuple[int, ...]
@@ -172,7 +174,8 @@ def _asked_grids(tune: Any) -> dict[str, tuple[Any, ...]]:
 
 
 def _first_grid(key: str, asked: Sequence[Any], present: Any) -> list[float]:
-    values, name = asked or [present], documented_key(key)
+    values = asked or [present]
+    name = documented_key(key)
     below = 1 if is_momentum(key) else math.inf
     if not isinstance(present, float) or not all(type(v) in (int, float) and 0 <= v < below for v in values):
         raise ConfigError(f"{name} cannot be tuned: that needs real numbers from 0; sweep it instead", key=key)

@@ -137,8 +137,10 @@ class TapeAccessor:
             ``norm``, ``cosine``, ``captured_ns``, ``arrival_ns``; NaN (floats) or -1 (whole numbers)
             where a learner is not in a merge.
         """
-        merges, rows = self._tree["merges"].dataset, self._tree["contributions"].dataset
-        merge, learner = rows["merge"].values, rows["learner"].values
+        merges = self._tree["merges"].dataset
+        rows = self._tree["contributions"].dataset
+        merge = rows["merge"].values
+        learner = rows["learner"].values
         inside = merge >= 0
         shape = (merges.sizes["merge"], max(len(self.learners), int(learner[inside].max(initial=-1)) + 1))
         data: dict[str, Any] = {"included": (("merge", "learner"), merges["included"].values.astype(bool), {})}

@@ -73,7 +73,8 @@ def with_coordinates(stored: TableVariables, attrs: Mapping[str, Mapping[str, An
     for table, columns in stored.items():
         variables: dict[Any, xr.Variable] = dict(columns)
         sizes = {dim: size for column in columns.values() for dim, size in zip(column.dims, column.shape, strict=True)}
-        dim, indexes = GROUPS[table].dim, {}
+        dim = GROUPS[table].dim
+        indexes = {}
         described = {name: ATTRIBUTES[name] for name in TABLE_COORDINATES[table]} | DERIVED_VARIABLES.get(table, {})
         for name, attributes in described.items():
             if name not in columns:
@@ -171,7 +172,8 @@ class _DerivedColumns:
         if not self._read("merges", "epoch").any():
             return _at(events, np.minimum(self._read("evals", "merges"), len(events)) - 1)
         # After a return to a checkpoint, versions are made a second time.
-        fragment, version = self._read("merges", "fragment"), self._read("merges", "version")
+        fragment = self._read("merges", "fragment")
+        version = self._read("merges", "version")
         evaluations = zip(self._read("evals", "event"), self._read("evals", "versions"), strict=True)
         newest = [
             events[(events <= event) & (version == versions[fragment])].max(initial=-1)
@@ -192,8 +194,11 @@ class _DerivedArray(BackendArray):
     """Coordinate that is computed whole at the first access."""
 
     def __init__(self, derived: _DerivedColumns, table: str, name: str, rows: int) -> None:
-        self._derived, self._table, self._name = derived, table, name
-        self.shape, self.dtype = (rows,), np.dtype(_DTYPES.get(name, np.int64))
+        self._derived = derived
+        self._table = table
+        self._name = name
+        self.shape = (rows,)
+        self.dtype = np.dtype(_DTYPES.get(name, np.int64))
         self._values: Array | None = None
 
     def __getitem__(self, key: indexing.ExplicitIndexer) -> Any:

@@ -51,8 +51,11 @@ class OpenedCommit:
     def __init__(
         self, path: Path, attrs: Mapping[str, Any], columns: Mapping[str, StoredColumn], settled: Mapping[str, int]
     ) -> None:
-        self._path, self._absolute_path = path, path.absolute()
-        self._columns, self._settled, self._words = columns, settled, list(attrs["words"])
+        self._path = path
+        self._absolute_path = path.absolute()
+        self._columns = columns
+        self._settled = settled
+        self._words = list(attrs["words"])
         self._head = _chain_head(attrs)
         self._later: Mapping[str, StoredColumn] = {}
         self._unsettled: dict[str, Array] = {}
@@ -99,7 +102,8 @@ class OpenedCommit:
     def _read_later(self, name: str, rows: RowSelector, across: RowSelector = slice(None)) -> Array:
         """Return rows as they were, from the later commit and the unsettled rows."""
         count, *width = self._columns[name].shape
-        rows, settled = _within(rows, count), self._settled_rows(name)
+        rows = _within(rows, count)
+        settled = self._settled_rows(name)
         values = self._later[name][(rows, *map(slice, width))]
         if settled < count:
             numbers = np.arange(count)[rows]
@@ -119,7 +123,8 @@ class OpenedCommit:
                 return
             # The run's id is not enough: a standby or a restored copy may have continued it differently.
             if extended(RunFolder(path.parent).journal, self._head, head.offset) == head:
-                self._later, self._head = open_columns(store, attrs["rows"], path), head
+                self._later = open_columns(store, attrs["rows"], path)
+                self._head = head
 
 
 def _chain_head(attrs: Mapping[str, Any]) -> ChainHead | None:

@@ -131,7 +131,8 @@ def outages(
 
 def stretched(fault: Fault, factor: float, keep_batch: bool) -> Fault:
     """Return an outage at ``factor`` times its times; with ``keep_batch`` a smaller batch becomes a longer step."""
-    at_ns, end_ns = round(fault.at_ns * factor), round((fault.at_ns + fault.for_ns) * factor)
+    at_ns = round(fault.at_ns * factor)
+    end_ns = round((fault.at_ns + fault.for_ns) * factor)
     moved = replace(fault, at_ns=at_ns, for_ns=max(1, end_ns - at_ns), planned=0)
     if fault.kind == "shrink" and keep_batch:
         return replace(moved, kind="slow", factor=1.0 / fault.share, share=0.0)

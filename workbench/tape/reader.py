@@ -230,7 +230,9 @@ class _SmallTable:
     """Columns of a small table, all read at the first access to any of them."""
 
     def __init__(self, names: list[str], commit: OpenedCommit) -> None:
-        self._names, self._commit, self._read = names, commit, dict[str, np.ndarray[Any, Any]]()
+        self._names = names
+        self._commit = commit
+        self._read = dict[str, np.ndarray[Any, Any]]()
 
     def __getitem__(self, path: str) -> np.ndarray[Any, Any]:
         if not self._read:
@@ -242,8 +244,11 @@ class _TapeArray(BackendArray):
     """Lazy column whose errors name the tape; ``table`` is None unless the column's table is small."""
 
     def __init__(self, column: StoredColumn, table: _SmallTable | None, commit: OpenedCommit) -> None:
-        self._name, self._table, self._commit = column.path, table, commit
-        self.shape, self.dtype = column.shape, column.dtype
+        self._name = column.path
+        self._table = table
+        self._commit = commit
+        self.shape = column.shape
+        self.dtype = column.dtype
 
     def __getitem__(self, key: indexing.ExplicitIndexer) -> Any:
         return indexing.explicit_indexing_adapter(key, self.shape, indexing.IndexingSupport.OUTER, self._read)

@@ -74,7 +74,9 @@ class Recorder:
         try:
             self.header = read_header(self.folder.journal)
             self._attributes = header_attributes(self.header)
-            self._commits, self._cost_s, self._titles = 0, 0.0, list[StoreItem]()
+            self._commits = 0
+            self._cost_s = 0.0
+            self._titles = list[StoreItem]()
             self._committed: deque[tuple[float, datetime]] = deque()
             if self.folder.tape.exists() and not in_memory:
                 self.repository = repository.open_repository(self.folder.tape, as_writer=True)
@@ -100,7 +102,9 @@ class Recorder:
 
     def _create(self, path: Path | None) -> Any:
         self.repository = repository.create(path)
-        self._tables, self.offset, self.closed = TapeTables(stored_seqs=self._stored_seqs), 0, False
+        self._tables = TapeTables(stored_seqs=self._stored_seqs)
+        self.offset = 0
+        self.closed = False
         self._link = ChainHead()
         width = len(self.header.get("imported", {}).get("replicas", ()))
         for name in ("events", "steps"):
@@ -122,7 +126,8 @@ class Recorder:
                     f"{self.folder.tape} is the tape of run {attrs['run_id']!r}, but the journal beside it is of "
                     f"{self.header.get('run_id')!r}; move one of them away"
                 )
-            self.offset, self.closed = int(attrs["journal_offset"]), bool(attrs["closed"])
+            self.offset = int(attrs["journal_offset"])
+            self.closed = bool(attrs["closed"])
             self._link = ChainHead(attrs["journal_head"], self.offset) if "journal_head" in attrs else ChainHead()
             columns = open_columns(store, attrs["rows"], self.folder.tape)
             place = msgspec.convert(attrs[PLACE], RecorderPlace, str_keys=True) if PLACE in attrs else None
@@ -149,7 +154,9 @@ class Recorder:
         With ``limit_bytes`` only one slice of about that size is committed. On a full disk (`StorageFull`) the tape
         remains at its last commit, and another call continues.
         """
-        before, cost, wall = self.events, time.process_time(), time.perf_counter()
+        before = self.events
+        cost = time.process_time()
+        wall = time.perf_counter()
         with reading(self.folder.journal):
             end = self.folder.journal.stat().st_size
         while self.offset < end:  # later records wait for the next call, otherwise this one might never end
@@ -193,7 +200,8 @@ class Recorder:
         """Add one slice of the journal and commit it, or leave everything as it was."""
         try:
             self._tables.enter(contents)
-            self.offset, self.closed = contents.offset, False
+            self.offset = contents.offset
+            self.closed = False
             if last:
                 self._commit_closed()
             else:
@@ -233,7 +241,8 @@ class Recorder:
 
     def _compact(self) -> None:
         """Drop old commits, by this process's own clock, since the machine's may be changed."""
-        long_ago, before = time.monotonic() - KEEP_S, None
+        long_ago = time.monotonic() - KEEP_S
+        before = None
         while self._committed and self._committed[0][0] <= long_ago:
             before = self._committed.popleft()[1]
         if before is not None:
@@ -268,7 +277,8 @@ class Recorder:
             return
         with reading(self.folder.tape):
             store = repository.read_store(self.repository)
-            attrs, tables = attributes_of(store, [""])[0], dict[str, dict[str, Any]]()
+            attrs = attributes_of(store, [""])[0]
+            tables = dict[str, dict[str, Any]]()
             for path, column in open_columns(store, attrs["rows"], self.folder.tape).items():
                 table, _, name = path.partition("/")
                 tables.setdefault(table, {})[name] = column

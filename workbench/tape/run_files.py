@@ -49,7 +49,8 @@ def with_place_of(folder: RunFolder, recorded: str) -> str:
         text = folder.config.read_text(encoding="utf-8")
         if text == recorded or not recorded:
             return recorded
-        config, place = from_toml(recorded), from_toml(text).data.path
+        config = from_toml(recorded)
+        place = from_toml(text).data.path
     except (OSError, UnicodeDecodeError, ConfigError):
         return recorded
     if config.data.source != "path" or place in ("", config.data.path):

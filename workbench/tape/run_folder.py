@@ -427,5 +427,6 @@ def nothing_recorded(folder: RunFolder) -> TapeError:
 
 def retrain_command(folder: RunFolder) -> str:
     """Return the command that trains a run that never began, in the same folder."""
-    run, config = typed(folder.path), typed(folder.config)
+    run = typed(folder.path)
+    config = typed(folder.config)
     return f"train it again (workbench train --config {config} --out {run})"

@@ -60,7 +60,8 @@ def row_masks(table: xr.Dataset, indexers: Indexers, method: str | None, toleran
     """
     masks: dict[Hashable, Array] = {}
     for name in sorted(indexers, key=lambda name: name not in _IDS):
-        column, label = table.variables[name], indexers[name]
+        column = table.variables[name]
+        label = indexers[name]
         values = column.values
         mask = masks.setdefault(column.dims[0], np.ones(len(values), bool))
         if isinstance(label, slice):

@@ -41,7 +41,8 @@ class MergeSteps(msgspec.Struct):
 
     def go_back(self, merges: int) -> None:
         if merges < self.first:
-            self.first, self.steps = merges, [self.at_checkpoints.get(merges, 0)]
+            self.first = merges
+            self.steps = [self.at_checkpoints.get(merges, 0)]
         del self.steps[merges - self.first + 1 :]
 
     def recent(self) -> MergeSteps:
@@ -98,7 +99,8 @@ class ScalarWriter:
             yield step, scalars | {tag: sum(values) / len(values) for tag, values in logged.items()}
 
     def _scalars(self, record: Record) -> Iterator[tuple[int, dict[str, float]]]:
-        detail, merge_steps = record.detail, self.merge_steps
+        detail = record.detail
+        merge_steps = self.merge_steps
         if record.kind == Kind.STEP_ENDED:
             yield record.global_step if record.global_step >= 0 else record.step, _step_scalars(record)
         elif record.kind == Kind.MERGED:

@@ -28,7 +28,8 @@ class CustomLoader:
     """Counterpart of `workbench.datasets.DataLoader` for examples in memory, or a function (seed, learner, n)."""
 
     def __init__(self, config: RunConfig) -> None:
-        self._config, self._part = config, read_part(config.data.own)
+        self._config = config
+        self._part = read_part(config.data.own)
         self._source = partial(function_of("data", self._part), **self._part.options)
         self._examples = ExampleBatches(config, self._source()) if names_examples(config.data.own) else None
 

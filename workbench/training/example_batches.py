@@ -44,7 +44,8 @@ class ExampleBatches:
 
     def validation_batches(self) -> list[Any]:
         """Return ``eval_batches`` batches of ``eval_batch`` examples, which repeat only if too few are held out."""
-        batches, rows = self._config.eval_batches, self._config.eval_batch
+        batches = self._config.eval_batches
+        rows = self._config.eval_batch
         places = np.arange(batches * rows) % self._held_out
         return [self._at(batch_places) for batch_places in places.reshape(batches, rows)]
 
@@ -60,7 +61,8 @@ class ExampleBatches:
         return batch_of(self._examples, [permute(int(place), self._count, SPLIT_KEY) for place in places])
 
     def _check(self) -> None:
-        config, count = self._config, self._count
+        config = self._config
+        count = self._count
         if config.data.shards != "iid" or config.data.sampling == "random":
             key = "data.sampling" if config.data.shards == "iid" else "data.shards"
             line = f"examples in memory are shuffled and dealt to all learners; leave out {key}"

@@ -60,7 +60,8 @@ class PendingGradient:
             }
 
     def clear(self) -> None:
-        self.tensors, self._tokens = {}, 0
+        self.tensors = {}
+        self._tokens = 0
 
     def leaves(self) -> list[Any]:
         """Return the arrays that a checkpoint keeps in place of a learner's opt_state."""
@@ -70,14 +71,16 @@ class PendingGradient:
         """Take a result of `leaves`; `ValueError` for that of another model."""
         self.clear()
         if leaves:
-            self.tensors, self._tokens = dict(zip(self._names, leaves[:-1], strict=True)), int(leaves[-1][0])
+            self.tensors = dict(zip(self._names, leaves[:-1], strict=True))
+            self._tokens = int(leaves[-1][0])
 
 
 class SyncerOptimizer:
     """The inner optimiser with its clipping and schedule, as a `workbench.algorithms.merging.InnerStep` on the CPU."""
 
     def __init__(self, config: RunConfig, fragmentation: Fragmentation) -> None:
-        self._config, self._layout = config, fragmentation.layout(0)
+        self._config = config
+        self._layout = fragmentation.layout(0)
         self._schedule: Any = None
         self._cached_refusals: list[LogEntry] = []
         kinds = {whole_name(spec.name): spec.kind for spec in fragmentation.tensors}
@@ -113,7 +116,8 @@ class SyncerOptimizer:
         rate_scale: float,
         time_s: float | None = None,
     ) -> tuple[np.ndarray, list[np.ndarray]]:
-        params, grads = unflatten(theta, self._layout), unflatten(gradient, self._layout)
+        params = unflatten(theta, self._layout)
+        grads = unflatten(gradient, self._layout)
         with jax.default_device(call_setup().host_device):
             if self._schedule is None:  # a custom part may touch a device, which must not happen before a fork
                 with LogCollector():  # the horizon may need a trial batch

@@ -60,7 +60,8 @@ class JaxTrainer:
         self._schedule = schedule_of(inner, program.horizon, self._traits)
         self._records_rate = numerics_of(program.config.model).records_learning_rate
         self._records_rate &= uses_learning_rate(inner, self._traits)
-        self._program, self._learner = program, learner
+        self._program = program
+        self._learner = learner
         self._sharded = mesh_of(program.config.inner.mesh) is not None
         self.in_host_memory = self._devices.in_host_memory
         self.params: dict[str, Any] = {}

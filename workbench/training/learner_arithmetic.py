@@ -211,7 +211,8 @@ class LearnerArithmetic:
         For a checkpoint ``captured`` names the copies that belong to it, by fragment and own step; the bases, and the
         copies of `keep_due`, are kept too then. `LookupError` if one of them is not kept.
         """
-        params, opt_state = self.trainer.held_params(), self.trainer.opt_state()
+        params = self.trainer.held_params()
+        opt_state = self.trainer.opt_state()
         if captured is None:
             return StateReferences(params, opt_state, {}, {})
         opt_state = [*opt_state, *self._gradient.leaves()]

@@ -23,7 +23,8 @@ class LentArray:
     def __array__(self, dtype: Any = None, copy: bool | None = None) -> np.ndarray:
         with self._lock:
             if self._to_host is not None:
-                self._array, self._to_host = self._to_host(self._array), None
+                self._array = self._to_host(self._array)
+                self._to_host = None
         return np.array(self._array, dtype, copy=copy)
 
 

@@ -51,7 +51,8 @@ def check_memory(program: TrainingProgram, learners: int, in_one_process: bool =
     """
     if not learners:
         return
-    config, budget = program.config, _MemoryBudget(program, learners, in_one_process)
+    config = program.config
+    budget = _MemoryBudget(program, learners, in_one_process)
     shortage = budget.shortage(config)
     if shortage is None:
         return

@@ -21,14 +21,17 @@ POLICIES = ("keep_matmuls", "keep_attention", "full")
 
 def smaller_steps(config: RunConfig) -> list[Changes]:
     """Return changes that keep a step's sequences, each with less memory and more time than the one before."""
-    model, inner, ladder = config.model, config.inner, list[Changes]()
+    model = config.model
+    inner = config.inner
+    ladder = list[Changes]()
     if not model.own and model.remat:
         ladder += [{"model.remat_policy": policy} for policy in POLICIES[POLICIES.index(model.remat_policy) + 1 :]]
     elif not model.own:
         ladder += [{"model.remat": True} | ({} if model.remat_policy == "full" else {"model.remat_policy": "full"})]
     if config.data.own:  # its function decides the size of a batch
         return ladder
-    least_kept, per_device = ladder[-1] if ladder else {}, inner.batch // parse_mesh(inner.mesh).get(DATA, 1)
+    least_kept = ladder[-1] if ladder else {}
+    per_device = inner.batch // parse_mesh(inner.mesh).get(DATA, 1)
     for parts in range(2, per_device + 1):
         if per_device % parts == 0:
             changes = {"inner.batch": inner.batch // parts, "inner.accumulation": inner.accumulation * parts}

@@ -39,7 +39,8 @@ def mesh_of(text: str) -> Mesh | None:
 
 @lru_cache(maxsize=8)
 def _lay_mesh(text: str, call_devices: tuple[Any, ...]) -> Mesh | None:
-    axes, size = parse_mesh(text), size_of(text)
+    axes = parse_mesh(text)
+    size = size_of(text)
     if size == 1:
         return None
     reserve(text)
@@ -86,7 +87,8 @@ def mean_over_shards(mesh: Mesh, function: Callable[[Any, Any, Any], Any]) -> Ca
     def on_shard(params: Any, batch: Any, frozen: Any) -> Any:
         return jax.lax.pmean(function(params, batch, frozen), DATA)
 
-    whole, manual = PartitionSpec(), {name for name, size in mesh.shape.items() if name == DATA or size == 1}
+    whole = PartitionSpec()
+    manual = {name for name, size in mesh.shape.items() if name == DATA or size == 1}
     in_specs = (whole, PartitionSpec(None, DATA), whole)
     # With check_vma, JAX would add its own sum to the gradient of the params.
     return jax.shard_map(on_shard, mesh=mesh, in_specs=in_specs, out_specs=whole, axis_names=manual, check_vma=False)

@@ -142,7 +142,8 @@ class HostWorker:
     def _put_shards(self, place: int, shards: list[np.ndarray]) -> jax.Array:
         _, shard_of = self._layout(place, self._number)
         on_devices = [jax.device_put(shards[shard], device) for device, shard in shard_of.items()]
-        shape, sharding = self._opt_state_shapes[place], self._opt_state_shardings[place]
+        shape = self._opt_state_shapes[place]
+        sharding = self._opt_state_shardings[place]
         return jax.make_array_from_single_device_arrays(shape, sharding, on_devices)
 
     def _put_parameters(self, parameters: Mapping[str, np.ndarray]) -> None:
@@ -187,7 +188,8 @@ class MultiHostProgram(TrainingProgram):
         self, config: RunConfig, corpus: Corpus, hosts: int, send: Callable[[Mapping[int, HostCommand]], None]
     ) -> None:
         super().__init__(config, corpus)
-        self._others, self._send = range(1, hosts), send
+        self._others = range(1, hosts)
+        self._send = send
         self._gathering = threading.Lock()  # all hosts must begin their collectives in one order
         self._digests: dict[str, int] = {}  # of the parameters that the hosts have got since the last step
         send({host: InitHosts(host, hosts) for host in self._others})
@@ -196,7 +198,8 @@ class MultiHostProgram(TrainingProgram):
 
     def _together(self, parameters: Parameters, opt_state: Any, batch: Any, step_inputs: Any) -> Any:
         """Make a step on all hosts (`workbench.training.step.TrainStep.step`)."""
-        worker, unsent = self._worker, self._unsent(parameters)
+        worker = self._worker
+        unsent = self._unsent(parameters)
         leaves = {at: leaf for at, leaf in enumerate(jax.tree.leaves(opt_state)) if leaf is not worker.opt_state[at]}
         batch_leaves = [np.asarray(leaf) for leaf in jax.tree.leaves(batch)]
         position = step_inputs.position if isinstance(step_inputs, OptimizerInputs) else NO_POSITION

@@ -100,7 +100,8 @@ def optimizer_traits(model: ModelConfig, setting: str, tree: str, shapes: ParamS
         if has_choice:
             optimizer, chosen_tree = _choose_form(optimizer, params, _forms_of(model, params), allows_flat=tree == AUTO)
         else:
-            optimizer, chosen_tree = _try_optimizer(optimizer, params).optimizer, ""
+            optimizer = _try_optimizer(optimizer, params).optimizer
+            chosen_tree = ""
         return _read_traits(optimizer, params, chosen_tree)
 
 

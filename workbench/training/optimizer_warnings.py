@@ -100,7 +100,8 @@ def _micro_batch(program: TrainingProgram, n: int) -> Any:
 
 
 def _muon_head_warning(program: TrainingProgram) -> str:
-    config, tensors = program.config, program.fragmentation.tensors
+    config = program.config
+    tensors = program.fragmentation.tensors
     if config.inner.optimizer != "muon" or not config.model.own or any(spec.kind == "head" for spec in tensors):
         return ""
     names = [spec.name for spec in tensors if spec.kind == "matrix" and spec.layer < 0]

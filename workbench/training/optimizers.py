@@ -91,7 +91,8 @@ def muon(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTransformation
 
 def _muon_axes(name: str, shape: tuple[int, ...], kinds: TensorKinds) -> Any:
     """Return the input and output axes of a tensor that Muon orthogonalises, else None."""
-    axes, ndim = optax.contrib.MuonDimensionNumbers, len(shape)
+    axes = optax.contrib.MuonDimensionNumbers
+    ndim = len(shape)
     if name.partition(".")[0] in TABLES if kinds is None else kinds[name] != "matrix":
         return None
     if ndim >= 3 and kinds is not None:

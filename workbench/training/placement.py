@@ -26,7 +26,8 @@ from workbench.protocol.records import label_of, process_of
 from workbench.training.memory_remedies import as_flags, limit_learners
 from workbench.utils.environ import user_environment
 
-AUTO, SHARE = "auto", "share"
+AUTO = "auto"
+SHARE = "share"
 TPU_BOUNDS = {1: "1,1,1", 2: "1,2,1", 4: "2,2,1", 8: "2,4,1"}
 """Shape of the chips that one process can take, by their number."""
 TPU_BOUNDS_BY_NAME = {"TPU8i": TPU_BOUNDS | {2: "2,1,1", 4: "4,1,1"}}
@@ -50,7 +51,8 @@ def available(config: RunConfig) -> AcceleratorGroup:
 
 def check_accelerator(config: RunConfig) -> None:
     """Raise `ConfigError` if ``machine.accelerator`` demands what JAX cannot use here."""
-    wanted, devices = config.machine.accelerator, available(config)
+    wanted = config.machine.accelerator
+    devices = available(config)
     if wanted in ("gpu", TPU) and not (devices and (devices[0].platform == TPU) == (wanted == TPU)):
         reason = why_unused() or why_unlisted() or "this host has none; allowed here: machine.accelerator = auto"
         raise ConfigError(f"machine.accelerator = {wanted}: {reason}", code="conflict", key="machine.accelerator")
@@ -103,10 +105,12 @@ def _needed(config: RunConfig, devices: AcceleratorGroup, hosts: int) -> int:
 
 def listed_group(config: RunConfig, device_slot: int, hosts: int = 1) -> AcceleratorGroup:
     """Return the accelerators that a list in ``machine.devices`` gives a learner; empty without a list."""
-    text, devices = config.machine.devices, available(config)
+    text = config.machine.devices
+    devices = available(config)
     if text in (AUTO, SHARE) or not devices:
         return ()
-    lists, count = parse_cores(text), _needed(config, devices, hosts)
+    lists = parse_cores(text)
+    count = _needed(config, devices, hosts)
     numbers = lists[device_slot % len(lists)]
     odd_shape = devices[0].platform == TPU and len(numbers) not in TPU_BOUNDS
     if len(numbers) < count or numbers[-1] >= len(devices) or odd_shape:
@@ -311,7 +315,8 @@ def placement_line(config: RunConfig, among: AcceleratorGroup = ()) -> str:
     `ConfigError` if the settings ask for what the host cannot give.
     """
     check_accelerator(config)
-    devices, text = available(config), config.machine.devices
+    devices = available(config)
+    text = config.machine.devices
     if not devices:
         idle = "" if text == AUTO else f"machine.devices = {text!r} has no effect: JAX finds no accelerator here"
         return unused_line(config) or idle

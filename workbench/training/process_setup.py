@@ -61,8 +61,11 @@ from workbench.utils.environ import override, user_environment
 
 logger = logging.getLogger(__name__)
 
-LEARNER, PREPARE, EVALUATOR = "learner", "prepare", "evaluator"
-VIRTUAL, REPLAY = "virtual", "replay"
+LEARNER = "learner"
+PREPARE = "prepare"
+EVALUATOR = "evaluator"
+VIRTUAL = "virtual"
+REPLAY = "replay"
 """Roles of a process that computes for all learners: a virtual run or a sweep cell; a replay or a what-if."""
 COMPUTING = (LEARNER, PREPARE, EVALUATOR, VIRTUAL, REPLAY)
 
@@ -226,7 +229,8 @@ def restricted_to(group: AcceleratorGroup) -> dict[str, str]:
     """Return the variables with which a process computes on these accelerators only."""
     if not group or group[0].platform != TPU:
         return selecting(group)
-    port, bounds = TPU_PORT + int(group[0].id), TPU_BOUNDS_BY_NAME.get(group[0].name, TPU_BOUNDS)[len(group)]
+    port = TPU_PORT + int(group[0].id)
+    bounds = TPU_BOUNDS_BY_NAME.get(group[0].name, TPU_BOUNDS)[len(group)]
     return {  # a slice of its own; libtpu knows the bounds under two names, and GKE sets one pair for the whole slice
         **selecting(group),
         "TPU_CHIPS_PER_PROCESS_BOUNDS": bounds,

@@ -340,7 +340,8 @@ def run_header(
     initial = initial_digest(program.initial_weights(config), program.frozen)
     toml = to_toml(config)
     identity = settings_toml(config) + faults["chaos"] + faults["scenario"] + faults.get("under", "")
-    data_manifest, tensors = corpus.manifest, program.fragmentation.tensors
+    data_manifest = corpus.manifest
+    tensors = program.fragmentation.tensors
     return {
         "run_id": f"{digest(identity.encode()):016x}-{initial & 0xFFFFFFFF:08x}",
         "clock": clock,

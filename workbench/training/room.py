@@ -48,7 +48,9 @@ from workbench.training.placement import available, check_cpu_fallback
 from workbench.utils.formatting import byte_size, plural
 from workbench.utils.paths import existing, stored_bytes
 
-MEMORY, DEVICE, DISK = "memory", "memory on each device", "disk space"
+MEMORY = "memory"
+DEVICE = "memory on each device"
+DISK = "disk space"
 RESOURCES = (MEMORY, DEVICE, DISK)
 """Names of the fields of a `Footprint`."""
 UNLIMITED = 1 << 80

@@ -53,20 +53,23 @@ class StagedOptimizer:
     """
 
     def __init__(self, optimizer: Optimizer, stages: list[list[str]], inputs: Any = ZERO) -> None:
-        self._optimizer, self._stages = optimizer, stages
+        self._optimizer = optimizer
+        self._stages = stages
         self._inputs = inputs
 
     def init(self, params: Parameters, position: Any = NO_POSITION) -> Any:
         states = []
         for stage, names in enumerate(self._stages):
-            own, delay = _select(params, names), len(self._stages) - 1 - stage
+            own = _select(params, names)
+            delay = len(self._stages) - 1 - stage
             empty = (optax.tree.zeros_like(own), optax.tree.zeros_like(self._inputs))
             states.append((self._optimizer.init(own, position), (empty,) * delay, jnp.zeros((), jnp.int32)))
         return states
 
     def apply(self, params: Parameters, opt_state: Any, grads: Parameters, inputs: Any) -> Any:
         """Return params and opt_state after each stage has queued its grads, and applied those that are due."""
-        updated, states = dict(params), []
+        updated = dict(params)
+        states = []
         for names, (inner_state, queue, in_flight) in zip(self._stages, opt_state, strict=True):
             delay = len(queue)
             entries = (*queue, (_select(grads, names), inputs))
@@ -77,9 +80,11 @@ class StagedOptimizer:
 
     def drain(self, params: Parameters, opt_state: Any) -> tuple[Parameters, Any]:
         """Return params and opt_state after each stage has applied all grads in flight, the oldest first."""
-        updated, states = dict(params), []
+        updated = dict(params)
+        states = []
         for names, (inner_state, queue, in_flight) in zip(self._stages, opt_state, strict=True):
-            own, drained_state = _select(params, names), inner_state
+            own = _select(params, names)
+            drained_state = inner_state
             for place, entry in enumerate(queue):
                 own, drained_state = self._apply_if(in_flight >= len(queue) - place, own, drained_state, entry)
             updated |= own

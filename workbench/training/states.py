@@ -46,7 +46,8 @@ class StateArrays(NamedTuple):
     def header(self) -> StateHeader:
         sizes = [flat.size for flat in self.parameters]
         moments = [(list(leaf.shape), str(leaf.dtype)) for leaf in self.moments]
-        bases, captured = sorted(self.bases), sorted(self.captured)
+        bases = sorted(self.bases)
+        captured = sorted(self.captured)
         coded = [(p, n, memory.nbytes) for (p, n), memory in sorted(self.coded.items())]
         return StateHeader(sizes, moments, bases, captured, coded or msgspec.UNSET)
 

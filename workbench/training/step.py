@@ -71,7 +71,10 @@ class TrainStep:
     def __init__(
         self, model: ModelConfig, inner: InnerConfig, tensors: tuple[TensorSpec, ...], mesh: Mesh | None = None
     ) -> None:
-        self._model, self._inner, self._tensors, self._mesh = model, inner, tensors, mesh
+        self._model = model
+        self._inner = inner
+        self._tensors = tensors
+        self._mesh = mesh
         self._losses = {XLA: self._loss_with(XLA)}
         self._functions: dict[str, Callable[..., Any]] = {}
         self._statistics = {whole_name(spec.name) for spec in tensors if spec.kind == STATISTIC}

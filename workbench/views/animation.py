@@ -23,7 +23,8 @@ from workbench.views.palette import theme_of
 from workbench.views.sources import FigureSource, known, span_s
 from workbench.views.status import STATES, cell, then_cells
 
-WIDTH, LANES_WIDTH = 640, 1000
+WIDTH = 640
+LANES_WIDTH = 1000
 """Default width of the grid, and of the lanes [pixels]."""
 COLOURS = 128
 DURATION_MAX_S = 20.0
@@ -55,7 +56,9 @@ class GridAnimation:
         theme: str = "light",
         width: int = WIDTH,
     ) -> None:
-        self._tape, self._theme, self._width = _tape(source), theme_of(theme), width
+        self._tape = _tape(source)
+        self._theme = theme_of(theme)
+        self._width = width
         self._name = _name(self._tape)
         self.start_s, self.end_s = _span(self._tape, start_s, end_s)
         length_s = self.end_s - self.start_s
@@ -202,7 +205,8 @@ def _tape(source: FigureSource) -> xr.DataTree:
 
 def _span(tape: xr.DataTree, start_s: float | None, end_s: float | None) -> tuple[float, float]:
     run_span = span_s(tape) or (0.0, 1.0)
-    low, high = run_span[0] if start_s is None else start_s, run_span[1] if end_s is None else end_s
+    low = run_span[0] if start_s is None else start_s
+    high = run_span[1] if end_s is None else end_s
     if not low < high:
         raise ConfigError(f"from {low:g} s to {high:g} s is no time; the run is {run_span[1]:.1f} s long")
     return low, high

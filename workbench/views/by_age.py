@@ -89,18 +89,26 @@ def usefulness(
         Size [pixels]; ``light`` or ``dark``.
     """
     if isinstance(source, xr.Dataset) and "cosine_to_update" in source:
-        data, name, label = source, "cosine_to_update", "cosine to the outer step"
+        data = source
+        name = "cosine_to_update"
+        label = "cosine to the outer step"
     else:
-        data, name, label = dataset(known(source), "usefulness", "age", "cosine"), "cosine", "cosine to the others"
-    age, cosine, style = data["age"].values, data[name].values, FigureStyle.of(width, height, theme)
+        data = dataset(known(source), "usefulness", "age", "cosine")
+        name = "cosine"
+        label = "cosine to the others"
+    age = data["age"].values
+    cosine = data[name].values
+    style = FigureStyle.of(width, height, theme)
     was_merged = np.isfinite(age)
     measured = was_merged & np.isfinite(cosine)
-    age, cosine = age[measured], cosine[measured]
+    age = age[measured]
+    cosine = cosine[measured]
     values = np.unique(age)
     quartiles = np.array([np.quantile(cosine[age == value], (0.25, 0.5, 0.75)) for value in values]).reshape(-1, 3)
     across, ticks = _age_axis(age)
     axes = across, axis("cosine", label, np.append(quartiles, 0.0))
-    (low, median, high), colour = quartiles.T, line_colour(style.theme, 0)
+    low, median, high = quartiles.T
+    colour = line_colour(style.theme, 0)
     boxes = hv.Rectangles((values - 0.1, low, values + 0.1, high), ["age", "cosine", "right", "top"], label="quartiles")
     layers = [
         boxes.opts(color=colour, alpha=0.25, line_alpha=0, show_legend=True, backend="bokeh"),
@@ -127,7 +135,8 @@ def loss_gain(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    gains, style = _compared_gains(source), FigureStyle.of(width, height, theme)
+    gains = _compared_gains(source)
+    style = FigureStyle.of(width, height, theme)
     staleness, difference, low, high, merges = (
         gains[name].values for name in ("staleness", "difference", "low", "high", "merges")
     )

@@ -189,7 +189,8 @@ def why_card(why: Why) -> str:
     return markup.card(f"merge {why.merge}, event {why.event}", "why", [text])
 
 
-KEYS_MAX, NAME_MAX = 2, 44
+KEYS_MAX = 2
+NAME_MAX = 44
 """Most differing settings that make a name, and its greatest length; beyond them a run keeps its own name."""
 DIGEST = re.compile(r"[_@][0-9a-f]{16}\b")
 """End of the folder of a sweep's run, or of the name of custom code."""
@@ -243,9 +244,12 @@ FAULTS_NAMED = 6
 
 
 def tape_card(tape: xr.DataTree) -> str:
-    run, tables = facts(tape, written=True), tables_of(tape)
+    run = facts(tape, written=True)
+    tables = tables_of(tape)
     sign, colour = {FINISHED: ("✓", GREEN), RUNNING: ("▸", SKY)}.get(run["state"], ("‖", ORANGE))
-    merges, wanted, reason = run["merges"], run["merges_wanted"], run["state_reason"]
+    merges = run["merges"]
+    wanted = run["merges_wanted"]
+    reason = run["state_reason"]
     ended = str(run["state"]) + (f" ({reason})" if reason not in ("", "rounds", run["state"]) else "")
     if run["state"] == RUNNING:
         ended = "open: the run goes on, or was cut off"
@@ -259,7 +263,9 @@ def tape_card(tape: xr.DataTree) -> str:
 
 
 def _lines(tape: xr.DataTree, run: dict[str, Any]) -> list[tuple[str, str]]:
-    evaluated, config, injected = validation.report(tape), run["config_last"], fault_effects(tables_of(tape))
+    evaluated = validation.report(tape)
+    config = run["config_last"]
+    injected = fault_effects(tables_of(tape))
     changed = ", ".join(setting_text(key, now) for key, (_, now) in run["changed"].items() if key != "preset")
     rule = f"merge {config['merge']}, outer {config['outer']}, quorum {config['quorum']}, grace {config['grace']}"
     losses = [f"{evaluated[name]:.3f}" for name in ("first", "last") if evaluated.get(name) is not None]
@@ -280,7 +286,8 @@ def _lines(tape: xr.DataTree, run: dict[str, Any]) -> list[tuple[str, str]]:
 
 
 def _learners(tape: xr.DataTree, tables: Tables) -> str:
-    shares, took_part = goodput.report(tape)["by_learner"], participation.report(tape)["by_learner"]
+    shares = goodput.report(tape)["by_learner"]
+    took_part = participation.report(tape)["by_learner"]
     rows = [
         (
             f"L{time['learner']}",

@@ -13,7 +13,8 @@ def checkpoint_ages(status: RunStatus) -> str:
     >>> checkpoint_ages({"checkpoint": local, "mirror": {"checkpoint": 2, "checkpoint_age_s": 64.0}})
     '3: 42 s old, without L1; mirrored 2: 64 s old'
     """
-    local, mirror = status.get("checkpoint"), status.get("mirror")
+    local = status.get("checkpoint")
+    mirror = status.get("mirror")
     if not local:
         return ""
     text = _aged(local["number"], local["age_s"])

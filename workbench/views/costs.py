@@ -37,7 +37,8 @@ def loss_against_costs(
     """
     if missing := [name for name in COLUMNS if name not in curves]:
         raise ConfigError(f"the curves lack the columns {', '.join(missing)}; expected {', '.join(COLUMNS)}")
-    style, methods = FigureStyle.of(width, height, theme, HEIGHT), list(curves["method"].unique())
+    style = FigureStyle.of(width, height, theme, HEIGHT)
+    methods = list(curves["method"].unique())
     curves = curves.assign(megabytes=(curves["bytes_sent"] + curves.get("bytes_down", 0)) / MEGABYTE)
     bytes_label = "sent up and down [MB]" if "bytes_down" in curves else "sent by all learners [MB]"
     panels = []
@@ -65,10 +66,12 @@ def _layers(
     style: FigureStyle,
 ) -> Iterator[hv.Element]:
     for number, method in enumerate(methods):
-        curve, colour = means[means["method"] == method], line_colour(style.theme, number)
+        curve = means[means["method"] == method]
+        colour = line_colour(style.theme, number)
         if curve.empty:
             continue
-        costs, losses = curve[column].to_numpy(), curve["val_loss"].to_numpy()
+        costs = curve[column].to_numpy()
+        losses = curve["val_loss"].to_numpy()
         yield line(costs, losses, axes, method, colour, width=1.5, line_dash=line_dash(style.theme, number))
         last = runs[(runs["method"] == method) & (runs["time_s"] == curve["time_s"].max())]
         mean, low, _ = mean_interval(last["val_loss"].tolist())

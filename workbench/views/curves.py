@@ -95,7 +95,8 @@ def loss(
         for number, (name, (at, values)) in enumerate(curves.items()):
             label = name if len(curves) > 1 else "validation loss"
             layers += _with_mean(at, values, axes, label, style.theme, number, smooth, width=2)
-            points, colour = hv.Scatter((at, values), *dims(*axes)), line_colour(style.theme, number)
+            points = hv.Scatter((at, values), *dims(*axes))
+            colour = line_colour(style.theme, number)
             strength = FAINT if smooth else 1.0
             layers.append(points.opts(color=colour, alpha=strength, size=5, tools=["hover"], backend="bokeh"))
         injected = _on(next(iter(runs.values())), across) if len(runs) == 1 else []
@@ -161,20 +162,25 @@ def norms(
         Size [pixels]; ``light`` or ``dark``.
     """
     check_smooth(smooth)
-    style, run_tables = FigureStyle.of(width, height, theme), tables(source, "norms")
+    style = FigureStyle.of(width, height, theme)
+    run_tables = tables(source, "norms")
     values = run_tables["merges"]["norm"].astype(float)
     finite = np.isfinite(values) & (values > 0)
-    at, values, fragment = merged_s(run_tables)[finite], values[finite], run_tables["merges"]["fragment"][finite]
+    at = merged_s(run_tables)[finite]
+    values = values[finite]
+    fragment = run_tables["merges"]["fragment"][finite]
     across = time_axis(*(span_s(known(source)) or (0.0, 1.0)))
     axes = across, axis("outer_norm", "norm of the outer gradient", values, log=True)
     layers: list[hv.Element] = []
     if len(values):
         kept = min_max(values)
         points = hv.Scatter((at[kept], values[kept], fragment[kept]), *dims(*axes, "fragment"), label="one merge")
-        colour, strength = line_colour(style.theme, 5), FAINT if smooth else 0.5
+        colour = line_colour(style.theme, 5)
+        strength = FAINT if smooth else 0.5
         layers.append(points.opts(color=colour, alpha=strength, size=4, tools=["hover"], backend="bokeh"))
         if smooth:
-            mean, colour = smoothed(values, smooth)[kept], line_colour(style.theme, 0)
+            mean = smoothed(values, smooth)[kept]
+            colour = line_colour(style.theme, 0)
             layers.append(line(at[kept], mean, axes, "moving average", colour))
     title = "Norms of the outer gradients"
     return chart(layers, style, title, axes, marks(known(source)), empty="no merge has a norm")
@@ -194,17 +200,20 @@ def participation(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    style, given = FigureStyle.of(width, height, theme), known(source)
+    style = FigureStyle.of(width, height, theme)
+    given = known(source)
     counts = dataset(given, "participation", *COUNTS)
     if (span := span_s(given)) is not None:
-        across, at = time_axis(*span), merged_s(tables_of(given))  # type: ignore[arg-type]
+        across = time_axis(*span)
+        at = merged_s(tables_of(given))  # type: ignore[arg-type]
     else:
         at = counts["round"].values.astype(float)
         across = axis("rounds", "step of the round", at, room=0.01)
     axes = across, axis("learners", "learners", [0, max(counts.sizes.get("learner", 0), 1)], zero=True, room=0.12)
     layers = []
     for (name, label), width_, number in zip(COUNTS.items(), (5, 2.5, 1.5), (6, 5, 0), strict=True):
-        kept, colour = min_max(counts[name].values), line_colour(style.theme, number)
+        kept = min_max(counts[name].values)
+        colour = line_colour(style.theme, number)
         values = counts[name].values[kept]
         layers.append(line(at[kept], values, axes, label, colour, width=width_, interpolation="steps-post"))
     share = float(counts["of_possible"]) if "of_possible" in counts else float("nan")
@@ -245,9 +254,11 @@ def step_times(
         Size [pixels]; ``light`` or ``dark``.
     """
     check_smooth(smooth)
-    style, given = FigureStyle.of(width, height, theme), known(source)
+    style = FigureStyle.of(width, height, theme)
+    given = known(source)
     steps = (run_tables := tables(given, "step_times"))["steps"]
-    at, took = run_tables.since_began(steps["end_ns"]), (steps["end_ns"] - steps["start_ns"]) * NS * 1e3
+    at = run_tables.since_began(steps["end_ns"])
+    took = (steps["end_ns"] - steps["start_ns"]) * NS * 1e3
     low, high = span_s(given) or (0.0, 1.0)
     edges = np.linspace(low, max(high, low + 1e-9), bins + 1)
     learners = np.unique(steps["learner"]).tolist()
@@ -272,9 +283,11 @@ def behind(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    style, given = FigureStyle.of(width, height, theme), known(source)
+    style = FigureStyle.of(width, height, theme)
+    given = known(source)
     data = dataset(given, "behind", "behind")
-    at, values = data["time_s"].values, data["behind"].values
+    at = data["time_s"].values
+    values = data["behind"].values
     if (span := span_s(given)) is not None:
         at = at + float(tables(given, "behind").since_began(0))
     across = time_axis(*(span or (float(at.min(initial=0.0)), float(at.max(initial=1.0)))))
@@ -307,7 +320,8 @@ def _drawn(
     layers: list[hv.Element] = []
     for number, (name, (at, middle, low, high)) in enumerate(lines.items()):
         if (high > low).any():
-            area, colour = hv.Area((at, low, high), *dims(*axes, "most")), line_colour(theme, number)
+            area = hv.Area((at, low, high), *dims(*axes, "most"))
+            colour = line_colour(theme, number)
             layers.append(area.opts(color=colour, fill_alpha=0.15, line_alpha=0, backend="bokeh"))
         layers += _with_mean(at, middle, axes, name, theme, number, smooth, stairs=stairs)
     return layers
@@ -338,11 +352,13 @@ def waits(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    style, given = FigureStyle.of(width, height, theme), known(source)
+    style = FigureStyle.of(width, height, theme)
+    given = known(source)
     run_tables = tables(given, "waits")
     at, wait = _waits(run_tables)
     low, high = span_s(given) or (0.0, 1.0)
-    times_s, began = np.linspace(low, high, BOUND_SAMPLES), run_tables.span_ns[0]
+    times_s = np.linspace(low, high, BOUND_SAMPLES)
+    began = run_tables.span_ns[0]
     fleet = fleet_of(tables_of(run_tables, config))
     bound = np.array([fleet.bound(time_ns) for time_ns in (began + times_s / NS).astype(np.int64).tolist()])
     holds = np.isfinite(bound)
@@ -350,7 +366,8 @@ def waits(
     layers = []
     if len(wait):
         kept = min_max(wait)
-        at, wait = at[kept], wait[kept]
+        at = at[kept]
+        wait = wait[kept]
         long = wait > np.interp(at, times_s, np.where(holds, bound, np.inf))
         for mask, label, colour in ((~long, "wait", line_colour(style.theme, 5)), (long, "longer than B", VERMILLION)):
             if mask.any():

@@ -44,7 +44,8 @@ def difference_figure(source: xr.Dataset, variable: str, style: FigureStyle) -> 
     if rows:
         layers.append(line(np.array([merges.min(), merges.max()]), np.zeros(2), axes, "", style.theme.text, width=1))
     for number, (row, (at, pairs, intervals)) in enumerate(zip(rows, curves, strict=True)):
-        colour, (mean, low, high) = line_colour(style.theme, number), intervals.T
+        colour = line_colour(style.theme, number)
+        mean, low, high = intervals.T
         label = plain_name(str(row["change"].item()).removeprefix("the ").partition(" (")[0]) if len(rows) > 1 else ""
         if (known := np.isfinite(low)).any():
             band = hv.Area((at[known], low[known], high[known]), *dims(*axes, "upper end"), label=label)

@@ -20,13 +20,20 @@ from workbench.views.palette import VERMILLION, Theme, apply_theme, line_colour,
 from workbench.views.sources import SETTING, EventBand
 
 HEIGHT = 260
-PLAIN_LOW, PLAIN_HIGH = 0.05, 1e4
+PLAIN_LOW = 0.05
+PLAIN_HIGH = 1e4
 """An axis whose largest number lies between these has the usual ticks."""
 NAMES_MAX = 16
 """Most faults with a name; of more only the colour is shown."""
-LINES_MAX, LINE_HEIGHT, LETTER_WIDTH = 3, 12, 6
+LINES_MAX = 3
+LINE_HEIGHT = 12
+LETTER_WIDTH = 6
 """Lines of names above the data; the height of a line and the width of a letter [pixels]."""
-LEFT, RIGHT, NAMES_WIDTH, AROUND, USUAL_WIDTH = 66, 175, 100, 85, 640
+LEFT = 66
+RIGHT = 175
+NAMES_WIDTH = 100
+AROUND = 85
+USUAL_WIDTH = 640
 """Room around the data [pixels], equal for all figures so that their axes align."""
 TIGHT_RIGHT = 24
 TOOLS = ["xpan", "xwheel_zoom", "box_zoom", "reset", "save"]
@@ -82,11 +89,13 @@ def axis(key: str, label: str, values: Any, *, zero: bool = False, log: bool = F
     finite = finite[np.isfinite(finite) & ((finite > 0) | (not log))]
     if not len(finite):
         return AxisSpec(key, label, *((0.1, 10.0) if log else (0.0, 1.0)), log)
-    low, high = float(finite.min()), float(finite.max())
+    low = float(finite.min())
+    high = float(finite.max())
     if log:
         return AxisSpec(key, label, low / (1.2 if high > low else 2.0), high * (1.2 if high > low else 2.0), log)
     if zero:
-        low, high = min(low, 0.0), max(high, 0.0)
+        low = min(low, 0.0)
+        high = max(high, 0.0)
         high = high if high > low else low + 1.0
         return AxisSpec(key, label, low, high + room * (high - low))
     return AxisSpec(key, label, *padded(low, high, room))
@@ -213,7 +222,8 @@ def series_layers(
     series: Series, axes: tuple[AxisSpec, AxisSpec], theme: Theme, dash: str = ""
 ) -> Iterator[hv.Element]:
     """Yield the band of a series, if it has any width, and its line."""
-    colour, dash = line_colour(theme, series.number), dash or line_dash(theme, series.number)
+    colour = line_colour(theme, series.number)
+    dash = dash or line_dash(theme, series.number)
     if (series.high > series.low).any():
         band = hv.Area((series.x, series.low, series.high), *dims(*axes, series.high_name), label=series.label)
         yield band.opts(color=colour, fill_alpha=0.18, line_alpha=0, backend="bokeh")
@@ -234,9 +244,11 @@ def _grounds(
     strength = 0.12 if theme.name == "light" else 0.2
     style = {"color": VERMILLION, "alpha": strength, "line_alpha": 0, "apply_ranges": False, "backend": "bokeh"}
     changed = [band.start_s for band in bands if band.kind == SETTING]
-    through, boxes = [], []
+    through = []
+    boxes = []
     for band in (band for band in bands if band.kind != SETTING):
-        end_s, row = max(band.end_s, band.start_s + least), rows.get(label_of(band.process))
+        end_s = max(band.end_s, band.start_s + least)
+        row = rows.get(label_of(band.process))
         if row is None:
             through.append((band.start_s, end_s, band.name))
         else:
@@ -292,12 +304,15 @@ class ThemeHook:
         if figure.title is not None:
             figure.title.text_font_style = "normal"
         for legend in figure.legend:
-            legend.padding, legend.spacing = 0, 1
+            legend.padding = 0
+            legend.spacing = 1
             if legend in figure.right:
-                legend.location, legend.label_width = "top_left", NAMES_WIDTH
+                legend.location = "top_left"
+                legend.label_width = NAMES_WIDTH
             elif self.tight:
                 legend.background_fill_alpha = 0.6
-        figure.min_border_left, figure.min_border_right = LEFT, TIGHT_RIGHT if self.tight else RIGHT
+        figure.min_border_left = LEFT
+        figure.min_border_right = TIGHT_RIGHT if self.tight else RIGHT
         figure.toolbar.autohide = True
         figure.toolbar.logo = None
         for name in self.names:

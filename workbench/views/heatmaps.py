@@ -45,7 +45,8 @@ def contributions(
     """
     given = known(source)
     data = dataset(given, "participation", "included", "expected")
-    included, expected = data["included"].values, data["expected"].values
+    included = data["included"].values
+    expected = data["expected"].values
     states = np.where(included, np.where(expected, IN, IN_ANYHOW), np.where(expected, LEFT_OUT, ABSENT))
     merges, learners = states.shape
     labels = [f"L{m}" for m in range(learners)]
@@ -71,7 +72,8 @@ def _layer(
     """Return the boxes of one state; those of learners outside the merge are hatched."""
     parts = []
     for row, start, stop, value in boxes:
-        in_state, y = value == state, len(boxes) - 1 - row
+        in_state = value == state
+        y = len(boxes) - 1 - row
         parts += [
             (a, y - 0.42, b, y + 0.42) for a, b in zip(start[in_state].tolist(), stop[in_state].tolist(), strict=True)
         ]
@@ -126,7 +128,8 @@ def staleness(
     if measure == "versions" and "staleness_all" in data:
         inside = data["fate"].values != OPEN
         column = data["staleness_all"]
-    learner, rounds = data["learner"].values[inside], data["round"].values[inside]
+    learner = data["learner"].values[inside]
+    rounds = data["round"].values[inside]
     values, unit = _scaled(column.values[inside].astype(float), DEFINITIONS[measure].unit)
     is_dropped = ~is_merged[inside]
     absences = find_absences(given)

@@ -56,7 +56,9 @@ class _ScriptLoader:
         if force or self._removed or header["session"] != self._session:
             with _compressing(self._shell.display_pub):
                 _load_extension()
-            self._cell, self._session, self._removed = request["metadata"].get("cellId"), header["session"], False
+            self._cell = request["metadata"].get("cellId")
+            self._session = header["session"]
+            self._removed = False
 
     def _before_cell(self, info: Any) -> None:
         metadata = self._shell.kernel.get_parent().get("metadata", {})

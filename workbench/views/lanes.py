@@ -86,7 +86,8 @@ def _step_boxes(run_tables: Tables, window: LaneWindow, inside: Array) -> list[h
         return []
     steps = {name: values[inside] for name, values in run_tables["steps"].items()}
     lane = window.lanes_of(steps["learner"])
-    start, stop = run_tables.since_began(steps["start_ns"]), run_tables.since_began(steps["end_ns"])
+    start = run_tables.since_began(steps["start_ns"])
+    stop = run_tables.since_began(steps["end_ns"])
     injected_s, waited_s = (np.maximum(steps[name], 0) * NS for name in ("injected_ns", "waited_ns"))
     edge = 0.5 if len(lane) <= APART_MAX * window.lanes else 0.0
     colours = [line_colour(window.theme, learner) for learner in steps["learner"].tolist()]
@@ -106,7 +107,8 @@ def _step_boxes(run_tables: Tables, window: LaneWindow, inside: Array) -> list[h
 
 def _step_strip(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
     """Return the share of time in steps for each learner and moment, as an image below the syncer's lane."""
-    steps, edges = run_tables["steps"], np.linspace(window.low, window.high, BINS + 1)
+    steps = run_tables["steps"]
+    edges = np.linspace(window.low, window.high, BINS + 1)
     strip = np.full((window.lanes, BINS), np.nan)
     for row, learner in enumerate(window.learners):
         learner_rows = np.flatnonzero(steps["learner"] == learner)
@@ -135,7 +137,8 @@ def round_layers(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
     """Return thin verticals where rounds opened, unless there are too many, and marks for merges in the
     syncer's lane.
     """
-    events, layers = run_tables["events"], list[hv.Element]()
+    events = run_tables["events"]
+    layers = list[hv.Element]()
     opened, merged = (
         at[(at >= window.low) & (at <= window.high)]
         for at in (
@@ -166,7 +169,8 @@ def fault_layers(injected: Sequence[EventBand], window: LaneWindow) -> tuple[lis
     low = np.array([band.start_s for band in injected])
     high = np.maximum([band.end_s for band in injected], low + window.least_s)
     lane = np.array([window.lane(band.process) for band in injected])
-    theme, names = window.theme, [band.name for band in injected]
+    theme = window.theme
+    names = [band.name for band in injected]
     bands = hv.Rectangles((low, lane - 0.48, high, lane + 0.48, names), KEYS, ["fault"], label="fault")
     plot_options = {"color": VERMILLION, "alpha": 0.3, "line_color": VERMILLION, "line_width": 1, "tools": ["hover"]}
     above: list[hv.Element] = []
@@ -200,8 +204,10 @@ def late_layers(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
     is_dropped &= window.touches(run_tables, start_ns, rows["arrival_ns"]) & window.shows(rows["learner"])
     if not is_dropped.any():
         return []
-    start, stop = run_tables.since_began(start_ns[is_dropped]), run_tables.since_began(rows["arrival_ns"][is_dropped])
-    lane, reasons = window.lanes_of(rows["learner"][is_dropped]), rows["reason"][is_dropped].astype(str)
+    start = run_tables.since_began(start_ns[is_dropped])
+    stop = run_tables.since_began(rows["arrival_ns"][is_dropped])
+    lane = window.lanes_of(rows["learner"][is_dropped])
+    reasons = rows["reason"][is_dropped].astype(str)
     ends = start, lane - HALF, np.maximum(stop, start + window.least_s), lane, reasons
     box = hv.Rectangles(ends, KEYS, ["reason"], label="not merged")
     return [
@@ -244,7 +250,8 @@ def arrow_layers(run_tables: Tables, window: LaneWindow) -> list[hv.Element]:
 
 def contribution_ends(run_tables: Tables) -> Ends:
     """Return contributions, from capture at the learner to merge at the syncer."""
-    rows, merges = run_tables["contributions"], run_tables["merges"]
+    rows = run_tables["contributions"]
+    merges = run_tables["merges"]
     is_merged = (rows["fate"] == MERGED) & (rows["merge"] >= 0) & (rows["captured_ns"] >= 0)
     merged_ns = run_tables["events"]["time_ns"][merges["event"][rows["merge"][is_merged]]]
     return (
@@ -256,14 +263,16 @@ def contribution_ends(run_tables: Tables) -> Ends:
 
 def update_ends(run_tables: Tables) -> Ends:
     """Return updates, from hand-over to the transport to the fold at each learner."""
-    events, merges = run_tables["events"], run_tables["merges"]
+    events = run_tables["events"]
+    merges = run_tables["merges"]
     folds = run_tables.events_of(Kind.UPDATE_FOLDED)
     rows = zip(*(merges[name].tolist() for name in ("fragment", "version", "send_ns")), strict=True)
     sent = {(fragment, version): time_ns for fragment, version, time_ns in rows if time_ns >= 0}
     keys = zip(events["fragment"][folds].tolist(), events["version"][folds].tolist(), strict=True)
     sent_ns = np.array([sent.get(key, -1) for key in keys], np.int64)
     known = sent_ns >= 0
-    folded_ns, learner = events["time_ns"][folds][known], events["process"][folds][known] - FIRST_LEARNER
+    folded_ns = events["time_ns"][folds][known]
+    learner = events["process"][folds][known] - FIRST_LEARNER
     return run_tables.since_began(sent_ns[known]), run_tables.since_began(folded_ns), learner
 
 
@@ -300,7 +309,9 @@ NONE = IdleGaps(np.zeros(0), np.zeros(0), 0.0)
 
 def idle_gaps(run_tables: Tables, window: LaneWindow, least_s: float) -> IdleGaps:
     """Find gaps of at least ``least_s`` without a step of a shown learner, a merge or the start of a fault."""
-    began, steps, events = run_tables.span_ns[0], run_tables["steps"], run_tables["events"]
+    began = run_tables.span_ns[0]
+    steps = run_tables["steps"]
+    events = run_tables["events"]
     is_visible = window.touches(run_tables, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
     marks = events["time_ns"][run_tables.events_of(Kind.MERGED, Kind.FAULT_INJECTED)]
     edges = began + np.round(np.array([window.low, window.high]) / NS).astype(np.int64)
@@ -308,7 +319,8 @@ def idle_gaps(run_tables: Tables, window: LaneWindow, least_s: float) -> IdleGap
     instants = np.concatenate([marks, edges])
     busy = union(np.concatenate([in_steps, np.stack([instants, instants + 1], 1)]))
     busy = np.clip(busy, edges[0], edges[1])
-    start, end = (busy[:-1, 1] - began) * NS, (busy[1:, 0] - began) * NS
+    start = (busy[:-1, 1] - began) * NS
+    end = (busy[1:, 0] - began) * NS
     long = end - start >= least_s
     return IdleGaps(start[long], end[long], KEPT * least_s)
 
@@ -334,7 +346,8 @@ def gap_layers(gaps: IdleGaps, window: LaneWindow) -> list[hv.Element]:
     """Return the gaps, hatched, with their lengths."""
     if not len(gaps.start_s):
         return []
-    low, foot = gaps.shown(gaps.start_s), np.full(len(gaps.start_s), -0.5)
+    low = gaps.shown(gaps.start_s)
+    foot = np.full(len(gaps.start_s), -0.5)
     boxes = hv.Rectangles((low, foot, low + gaps.kept_s, foot + window.lanes), KEYS, label="idle")
     words = [f"{length_s:.1f} s" for length_s in (gaps.end_s - gaps.start_s).tolist()]
     names = hv.Labels((low + gaps.kept_s / 2, foot + 0.2, words), ["time_s", "rows"], "idle")
@@ -407,9 +420,11 @@ def swimlanes(
     more = {}
     if len(gaps.start_s):
         more = {"xticks": ticks(gaps, window)}
-        run_tables, injected = squeezed(run_tables, gaps), placed(injected, gaps.shown)
+        run_tables = squeezed(run_tables, gaps)
+        injected = placed(injected, gaps.shown)
         window = window._replace(high=gaps.shown(high))
-    steps, title = run_tables["steps"], "What each process did"
+    steps = run_tables["steps"]
+    title = "What each process did"
     inside = window.touches(run_tables, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
     if (count := int(np.count_nonzero(inside))) > BOXES_MAX:
         title += f": share of the time in steps ({count:,} of them; boxes in a part with {BOXES_MAX:,})"

@@ -17,7 +17,11 @@ from workbench.views import static
 from workbench.views.palette import QUIET, Theme
 from workbench.views.status import LearnerCell
 
-CELL_WIDTH_MIN, CELL_HEIGHT, GAP, HEAD, FOOT = 148, 78, 8, 34, 10
+CELL_WIDTH_MIN = 148
+CELL_HEIGHT = 78
+GAP = 8
+HEAD = 34
+FOOT = 10
 """Size and margin of a cell, and the room for the title and for the progress bar [pixels]."""
 LETTER_WIDTH = 0.56
 """Mean width of a letter, as a share of the font size."""
@@ -68,7 +72,8 @@ class GridPainter:
     """Draws a frame into a figure; places are pixels from the upper left corner."""
 
     def __init__(self, figure: Figure, theme: Theme) -> None:
-        self._figure, self._theme = figure, theme
+        self._figure = figure
+        self._theme = theme
         self._width, self._height = (round(size) for size in figure.bbox.size)
         to_fraction = Affine2D().scale(1 / self._width, -1 / self._height).translate(0, 1)
         self._transform = to_fraction + figure.transFigure
@@ -86,7 +91,8 @@ class GridPainter:
             self._box(GAP, self._height - FOOT, frame.progress * inner_width, 3, self._theme.text)
 
     def _cell(self, learner: LearnerCell, x: float, y: float, width: float) -> None:
-        room, quiet = width - 18, QUIET[self._theme.name]
+        room = width - 18
+        quiet = QUIET[self._theme.name]
         self._box(x, y, width, CELL_HEIGHT, self._theme.ground, self._theme.faint)
         self._box(x, y, 5, CELL_HEIGHT, learner["colour"])
         self._heading(x + 14, y + 19, learner["label"], room)

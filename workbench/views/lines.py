@@ -28,7 +28,8 @@ def min_max(y: Array, most: int = POINTS_MAX) -> Array:
         return np.arange(count)
     edges = np.linspace(0, count, max(2, (most - 2) // 2) + 1).astype(np.int64)
     values = np.asarray(y, float)
-    low, high = np.where(np.isnan(values), np.inf, values), np.where(np.isnan(values), -np.inf, values)
+    low = np.where(np.isnan(values), np.inf, values)
+    high = np.where(np.isnan(values), -np.inf, values)
     stretch = np.repeat(np.arange(len(edges) - 1), np.diff(edges))
     lowest = np.lexsort((low, stretch))[edges[:-1]]
     highest = np.lexsort((-high, stretch))[edges[:-1]]
@@ -85,7 +86,9 @@ def smoothed(values: Array, smooth: float) -> Array:
     ([2.0, 2.0, 2.0], [0.0, 2.0])
     """
     check_smooth(smooth)
-    mean, weight, means = 0.0, 0.0, []
+    mean = 0.0
+    weight = 0.0
+    means = []
     for value in np.asarray(values, float).tolist():
         if math.isfinite(value):
             weight = smooth * weight + 1

@@ -46,7 +46,8 @@ def status_of(run: Run) -> RunStatus | None:
 
 
 def status_parts(status: RunStatus) -> list[str]:
-    merges, wanted = int(status["merges"]), int(status["rounds"])
+    merges = int(status["merges"])
+    wanted = int(status["rounds"])
     loss = status.get("val_loss")
     lines = [
         ("phase", f"{status['phase'].replace('_', ' ')}, {states.since(status)}"),
@@ -55,7 +56,8 @@ def status_parts(status: RunStatus) -> list[str]:
         ("quorum", _quorum(status)),
         *states.troubles(status),
     ]
-    heads, rows = ("learner", "state", "step", "loss", "behind", "tokens/s", ""), map(_learner, status["learners"])
+    heads = ("learner", "state", "step", "loss", "behind", "tokens/s", "")
+    rows = map(_learner, status["learners"])
     return [
         markup.bar(merges / max(wanted, 1), merges_text(merges, wanted), GREEN),
         markup.facts(lines),

@@ -25,7 +25,9 @@ class RunHeading(NamedTuple):
 
 def heading_of(report: Report) -> RunHeading:
     """Return the heading from a result of `workbench.analysis.reports.overview`."""
-    run, ledger, losses = report["run"], report["ledger"], report["validation"]["curve"]["loss"]
+    run = report["run"]
+    ledger = report["ledger"]
+    losses = report["validation"]["curve"]["loss"]
     last_loss = losses[-1] if losses else None
     accuracy = report["validation"]["accuracy"]
     figures = (
@@ -58,7 +60,8 @@ def heading_of(report: Report) -> RunHeading:
 
 def imported_heading(report: Report) -> RunHeading:
     """Return the heading from a result of `workbench.analysis.reports.imported`."""
-    participation, goodput = quantity("participation_of_possible"), quantity("goodput")
+    participation = quantity("participation_of_possible")
+    goodput = quantity("goodput")
     figures = (
         KeyFigure("between syncs", seconds(report["between_syncs_s"]["median"]), "median"),
         KeyFigure(goodput.label, goodput.text(report["goodput"]), "", goodput.help),
@@ -75,7 +78,8 @@ def _loss_text(loss: float | None, decimals: int) -> str:
 
 
 def _progress(run: Report, losses: Sequence[float | None]) -> str:
-    learners, merges = plural(run["learners_seen"], "learner"), plural(run["merges"], "merge")
+    learners = plural(run["learners_seen"], "learner")
+    merges = plural(run["merges"], "merge")
     if len(losses) < 2:
         return f"{learners} made {merges} in {seconds(run['duration_s'])}"
     return f"{learners} took the loss from {_loss_text(losses[0], 2)} to {_loss_text(losses[-1], 2)} in {merges}"
@@ -92,7 +96,8 @@ def _faults(faults: Sequence[Report]) -> str:
     longest = max(acted, key=lambda row: row.get("merges_missed", 0))
     if not longest.get("merges_missed"):
         return f", through {plural(len(acted), 'fault')}"
-    fault, missed = incident_text.named(longest), plural(longest["merges_missed"], "merge")
+    fault = incident_text.named(longest)
+    missed = plural(longest["merges_missed"], "merge")
     if len(acted) == 1:
         return f". One fault: {fault}, with {missed} missed"
     return f", through {len(acted):,} faults. Longest absence: {fault}, with {missed} missed"

@@ -60,7 +60,8 @@ def loss_of_runs(
     title = plain_name(logged) or "validation loss"
     if x not in runs[name].dims:
         raise ConfigError(f"one {x} is selected, which leaves no curve to draw; wb.views.effect draws such values")
-    points, apart = runs[x].values, tuple(str(dim) for dim in runs[name].dims if dim not in (SEED, x))
+    points = runs[x].values
+    apart = tuple(str(dim) for dim in runs[name].dims if dim not in (SEED, x))
     lines = {}
     for number, (label, cell) in enumerate(by_setting(runs, apart)):
         seeds = np.atleast_2d(cell[name].transpose(..., x).values)
@@ -78,7 +79,8 @@ def loss_of_runs(
     )
     layers: list[hv.Element] = []
     for number, (label, at, curves) in lines.items():
-        colour, dash = number, ""
+        colour = number
+        dash = ""
         if colour_by in apart:
             sizes = [runs.sizes[dim] for dim in apart]
             index = [int(place) for place in np.unravel_index(number, sizes)]
@@ -171,7 +173,8 @@ def _over_setting(
     paired_level: float | None = None,
 ) -> hv.Overlay:
     """Draw seeds, means and 95 % intervals; with ``paired_level``, differences around zero at that coverage."""
-    column, labels = runs[variable], runs[key].values.tolist()
+    column = runs[variable]
+    labels = runs[key].values.tolist()
     settings = [str(dim) for dim in column.dims if dim != SEED]
 
     def interval(seeds: Array) -> tuple[float, float, float]:
@@ -184,7 +187,8 @@ def _over_setting(
         label: cell[variable].transpose(key, ...).values.astype(float).reshape(len(labels), -1) for label, cell in cells
     }
     intervals = {label: np.array([interval(seeds) for seeds in values]) for label, values in series.items()}
-    title, unit = column.attrs.get("long_name", variable), column.attrs.get("units", "1")
+    title = column.attrs.get("long_name", variable)
+    unit = column.attrs.get("units", "1")
     shown = np.concatenate([values.ravel() for values in (*series.values(), *intervals.values())])
     up = axis(
         variable if variable.isidentifier() else "value",
@@ -195,7 +199,8 @@ def _over_setting(
     layers: list[hv.Element] = []
     for number, (label, values) in enumerate(series.items()):
         at = places if are_numbers(labels) else places + SIDE_BY_SIDE * (number - (len(series) - 1) / 2) / len(series)
-        order, colour = np.argsort(at), line_colour(style.theme, number)
+        order = np.argsort(at)
+        colour = line_colour(style.theme, number)
         layers += _marks(at[order], values[order], intervals[label][order], (across, up), label, colour)
         if are_numbers(labels) and paired_level is None:
             layers.append(line(at[order], intervals[label][order, 0], (across, up), label, colour, width=1.5))

@@ -59,7 +59,8 @@ def _sweep_cells(paths: xr.DataArray) -> dict[str, list[LoadedSource]]:
 
 
 def _by_settings(named: Mapping[str, LoadedSource]) -> dict[str, list[LoadedSource]]:
-    names, runs = list(named), list(named.values())
+    names = list(named)
+    runs = list(named.values())
     settings = [settings_of(run) if isinstance(run, xr.DataTree) else None for run in runs]
     varied = naming(differing(settings), methods_of(settings))
     groups: dict[str, list[LoadedSource]] = {}

@@ -15,7 +15,8 @@ from workbench.views.palette import LIGHT, line_colour, line_dash
 if TYPE_CHECKING:
     from workbench.cluster_sim.planning import Plan
 
-WIDTH, HEIGHT = 680, 300
+WIDTH = 680
+HEIGHT = 300
 TICKS_MAX = 10
 LINES_MAX = 14
 """Lines that can be told apart."""
@@ -23,7 +24,8 @@ LINES_MAX = 14
 
 def simulation_card(simulation: xr.Dataset) -> str:
     table = xr.Dataset._repr_html_(simulation)
-    runs, days = int(simulation.seeds.max()), simulation.attrs["days"]
+    runs = int(simulation.seeds.max())
+    days = simulation.attrs["days"]
     caption = f"{runs} runs of {days:g} days for each point; lines are means, bars 95 % intervals"
     if simulation.attrs.get("interrupted"):
         caption += "; interrupted, so that some runs are missing"
@@ -51,10 +53,13 @@ def goodput_figure(simulation: xr.Dataset, marked: Any = None) -> Any:
     import holoviews as hv
 
     hv.renderer("bokeh")
-    goodput, limits = 100 * simulation["goodput"], 100 * simulation["goodput_interval"]
+    goodput = 100 * simulation["goodput"]
+    limits = 100 * simulation["goodput_interval"]
     across = max(goodput.dims, key=lambda name: (name != "method", goodput.sizes[name]), default=None)
     if across is None:
-        goodput, limits, across = goodput.expand_dims("run"), limits.expand_dims("run"), "run"
+        goodput = goodput.expand_dims("run")
+        limits = limits.expand_dims("run")
+        across = "run"
     ticks = [_label(value) for value in (goodput[across].values if across in goodput.coords else [""])]
     x = np.arange(len(ticks))
     others = [name for name in goodput.dims if name != across]

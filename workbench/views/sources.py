@@ -194,7 +194,8 @@ SETTING = "setting"
 def rounds_at(source: LoadedSource, time_s: Array) -> Array:
     """Return the round of the newest merge at each time, -1 before the first."""
     run_tables = tables_of(source)  # type: ignore[arg-type]
-    times, rounds = merged_s(run_tables), run_tables["merges"]["round"]
+    times = merged_s(run_tables)
+    rounds = run_tables["merges"]["round"]
     reached = np.r_[-1, np.maximum.accumulate(rounds)] if len(times) else np.array([-1])
     return np.asarray(reached[np.searchsorted(times, time_s, "right")])
 

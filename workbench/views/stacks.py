@@ -34,7 +34,8 @@ def goodput(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    style, given = FigureStyle.of(width, height, theme), known(source)
+    style = FigureStyle.of(width, height, theme)
+    given = known(source)
     shares = dataset(given, "goodput_over_time", "goodput", "badput", bins=bins)
     edges = np.r_[shares["start_s"].values, shares["end_s"].values[-1:]]
     across = time_axis(float(edges[0]), float(edges[-1])) if len(edges) else time_axis(0.0, 1.0)
@@ -52,7 +53,8 @@ def _stacked(
 
     ``stairs``: ``at`` holds the edges between which a height is level, not its places.
     """
-    floor, layers = np.zeros(len(at) - stairs), []
+    floor = np.zeros(len(at) - stairs)
+    layers = []
     for name, colour, part in parts:
         if not np.nansum(part) > 0:
             continue
@@ -85,7 +87,8 @@ def tokens(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    style, given = FigureStyle.of(width, height, theme), known(source)
+    style = FigureStyle.of(width, height, theme)
+    given = known(source)
     fates = dataset(given, "token_fates", "tokens", "share")
     kept = evenly(fates.sizes["merge"], POINTS)
     at = fates["time_s"].values[kept]
@@ -114,17 +117,24 @@ def traffic(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    style, run_tables = FigureStyle.of(width, height, theme), tables(source, "traffic")
+    style = FigureStyle.of(width, height, theme)
+    run_tables = tables(source, "traffic")
     rows = run_tables["contributions"]
     here = (rows["arrival_ns"] >= 0) & (rows["bytes"] > 0)
     low, high = span_s(known(source)) or (0.0, 1.0)
     edges = np.linspace(low, high if high > low else low + 1.0, bins + 1)
-    at, size, merged = run_tables.since_began(rows["arrival_ns"]), rows["bytes"], rows["fate"] == MERGED
-    label, title = "contributions received", "Contributions on the wire"
+    at = run_tables.since_began(rows["arrival_ns"])
+    size = rows["bytes"]
+    merged = rows["fate"] == MERGED
+    label = "contributions received"
+    title = "Contributions on the wire"
     if run_tables.config.topology != STAR:
         events, size = link_bytes(run_tables)
-        at, here = run_tables.since_began(run_tables.events["time_ns"][events]), size > 0
-        merged, label, title = here, "sent to peers", "Bytes on logical links, emulated"
+        at = run_tables.since_began(run_tables.events["time_ns"][events])
+        here = size > 0
+        merged = here
+        label = "sent to peers"
+        title = "Bytes on logical links, emulated"
     taken, left = (
         np.histogram(at[mask], edges, weights=size[mask])[0] / np.diff(edges)
         for mask in (here & merged, here & ~merged)

@@ -35,7 +35,8 @@ METADATA: dict[str, dict[str, None]] = {
 """Metadata that is left out of each format, so that the same figure gives the same file."""
 PIXELS_PER_INCH = 96
 POINTS_PER_PIXEL = 0.75
-WIDTH, PANEL_WIDTH = 760, 440
+WIDTH = 760
+PANEL_WIDTH = 440
 """Default width of a figure, and of a panel beside others [pixels]."""
 DASHES = {"solid": "-", "dashed": "--", "dotted": ":", "dotdash": "-.", "dashdot": "-."}
 MARKERS = {"triangle": "^", "inverted_triangle": "v", "square": "s", "diamond": "D", "x": "x", "cross": "+"}
@@ -154,7 +155,8 @@ def _draw(panel: Any, ax: Axes, theme: Theme) -> dict[str, Any]:
     layers = _labelled_layers(panel)
     options = _bokeh_options(layers[0][1]) | _bokeh_options(panel)
     labels = list(dict.fromkeys(label for label, _ in layers))
-    legend, elements = {}, []
+    legend = {}
+    elements = []
     for label, layer in layers:
         style = _style(layer, theme.lines[labels.index(label) % len(theme.lines)])
         elements.append(_with_options(layer.clone(link=False), style | _shared(_bokeh_options(layer))))

@@ -106,7 +106,8 @@ def last_merge(status: RunStatus) -> str:
     last = status.get("last_merge")
     if not last:
         return "none yet"
-    ago_s, who = max(0.0, status["elapsed_s"] - last["time_s"]), tape_text.labels(last["learners"]) or "nobody"
+    ago_s = max(0.0, status["elapsed_s"] - last["time_s"])
+    who = tape_text.labels(last["learners"]) or "nobody"
     return f"{ago_s:4.1f} s ago, step {last['round']:,}, fragment {last['fragment']}, of {who}"
 
 
@@ -177,7 +178,8 @@ def losses(learners: Sequence[LearnerProcessStatus]) -> list[float]:
     return [loss for learner in there if (loss := learner.get("loss")) is not None and math.isfinite(loss)]
 
 
-BEHIND, NAMED = 1.0, 2
+BEHIND = 1.0
+NAMED = 2
 """Versions behind the median from which a learner is named; most learners that are named."""
 
 
@@ -362,7 +364,8 @@ def cell(label: str, state: str, step: Any, behind: Any, loss: Any, notes: list[
 
 
 DEAD = ("down", "failed", "lost", "silent")
-DEAD_S, STALLED_S = 10.0, 15.0
+DEAD_S = 10.0
+STALLED_S = 15.0
 """Time without a learner's process, and without a merge, after which it is an alert [s]."""
 WORSE = 1.2
 """Validation loss over the lowest one from which a run diverges."""
@@ -395,7 +398,8 @@ class AlertTracker:
     """Alerts of one run; it remembers since when things have been as they are."""
 
     def __init__(self) -> None:
-        self._merges, self._merged_s = -1, 0.0
+        self._merges = -1
+        self._merged_s = 0.0
         self._lowest = math.inf
         self._gone_s: dict[int, float] = {}
 
@@ -406,7 +410,8 @@ class AlertTracker:
         why: why its last rounds brought no merge, if that is known
         free: space on its disk [bytes]
         """
-        now_s, learners = status["elapsed_s"], status["learners"]
+        now_s = status["elapsed_s"]
+        learners = status["learners"]
         if status.get("began_s") is None or status["phase"] != "running":
             # A run that has merged, and now waits for its syncer or its learners to return, is stalled all the same.
             has_run = status["phase"] == "starting" and self._merges >= 0
@@ -414,7 +419,8 @@ class AlertTracker:
         alerts = [*self._stalled(status, now_s, why), *self._diverging(status), *_health_alerts(status)]
         undiagnosed = _undiagnosed(status)
         for learner in learners:
-            m, state = learner["learner"], state_of(learner)
+            m = learner["learner"]
+            state = state_of(learner)
             if state not in DEAD:
                 self._gone_s.pop(m, None)
             elif now_s - self._gone_s.setdefault(m, now_s) >= DEAD_S:
@@ -430,7 +436,8 @@ class AlertTracker:
 
     def _stalled(self, status: RunStatus, now_s: float, why: str) -> list[Alert]:
         if (done := status["merges"] + status.get("declined", 0)) != self._merges:
-            self._merges, self._merged_s = done, now_s
+            self._merges = done
+            self._merged_s = now_s
         if now_s - self._merged_s < STALLED_S:
             return []
         at_s = self._merged_s - (status.get("began_s") or 0.0)
@@ -475,7 +482,8 @@ def _storage_alerts(status: RunStatus, free: int) -> list[Alert]:
 
 def _checkpoint_alerts(status: RunStatus) -> list[Alert]:
     """Return an alert if the last checkpoint failed, or the newest one, here or in the mirror, is overdue."""
-    checkpoint, mirror = status.get("checkpoint") or {}, status.get("mirror")
+    checkpoint = status.get("checkpoint") or {}
+    mirror = status.get("mirror")
     if checkpoint.get("failed"):
         return [Alert("checkpoint", -1, checkpoint["failed"])]
     if (due_s := checkpoint.get("due_s")) is None:

@@ -213,7 +213,8 @@ def summary_rows(report: Report) -> dict[str, SummaryRow]:
 
 def _training(report: Report) -> Iterator[SummaryRow]:
     validation = report["validation"]
-    losses, accuracy = validation["curve"]["loss"], validation["accuracy"]
+    losses = validation["curve"]["loss"]
+    accuracy = validation["accuracy"]
     first = f"{losses[0]:.3f} → " if len(losses) > 1 else ""
     value = f"{first}{losses[-1]:.3f}" if losses else "–"
     yield SummaryRow("val_loss", value, formatting.short_unit(validation["unit"]))
@@ -260,7 +261,8 @@ def _merge_availability(report: Report) -> SummaryRow:
 
 def availability(rounds: Report) -> str:
     """Return merge availability with the longest wait for a merge, from the report of rounds."""
-    text, waits = percent(rounds["merge_availability"]), rounds["between_merges_s"]
+    text = percent(rounds["merge_availability"])
+    waits = rounds["between_merges_s"]
     if waits["count"]:
         text += f", longest wait for a merge {seconds(waits['max'])}"
     if reason := not_due(rounds):

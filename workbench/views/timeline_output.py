@@ -102,7 +102,8 @@ def _element() -> tuple[str, Markup]:
 
     The tag names the version of the script, since one page may show outputs of several releases.
     """
-    script, css = timeline_script() + (FOLDER / "output.js").read_text(encoding="utf-8"), timeline_css()
+    script = timeline_script() + (FOLDER / "output.js").read_text(encoding="utf-8")
+    css = timeline_css()
     tag = f"wb-timeline-{hashlib.sha256((script + css).encode()).hexdigest()[:8]}"
     return tag, Markup(f'(() => {{\n{script}\ndefineOutput("{tag}", {json.dumps(css)});\n}})();')
 

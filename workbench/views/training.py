@@ -27,7 +27,9 @@ METRICS = {
 """Title and y label of each metric."""
 NOISY = ("train_loss", "grad_norm", "throughput")
 LOGARITHMIC = ("train_loss", "val_loss", "grad_norm")
-HEIGHT, LEGEND_ROW, LEGEND_MARGIN = 260, 22, 80
+HEIGHT = 260
+LEGEND_ROW = 22
+LEGEND_MARGIN = 80
 """Heights of a panel, of a legend entry, and of what surrounds the legend [pixels]."""
 
 

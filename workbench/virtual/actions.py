@@ -77,7 +77,8 @@ def written(world: World, process: VirtualSyncer, order: act.WriteCheckpoint) ->
 
 
 def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
-    kind, learner = type(action), process.learner
+    kind = type(action)
+    learner = process.learner
     if kind is act.Send:
         send_up(world, action)
     elif kind is act.StartStep:
@@ -164,7 +165,8 @@ def _begin_step(world: World, process: VirtualLearner, order: act.StartStep) -> 
 
 def whole_step_ns(world: World, learner: int, order: act.StartStep) -> int:
     """Return the time of a step without faults and deadline, which is in proportion to its sequences."""
-    config, inner = world.config, world.config.inner
+    config = world.config
+    inner = world.config.inner
     batch = inner.batch if config.data.own else order.batch  # a user's batch function has its own size
     sequences = batch * order.accumulation / (inner.batch * inner.accumulation)
     if world.fixed.work == FIXED:
@@ -254,12 +256,14 @@ def send_down(world: World, process: VirtualSyncer, action: act.Send) -> None:
     if is_update:
         learner = connection.learner if connection else -1
         if message.nbytes:
-            message.handle, nbytes = world.arithmetic.differences(message), message.nbytes
+            message.handle = world.arithmetic.differences(message)
+            nbytes = message.nbytes
         else:
             message.handle, nbytes = world.arithmetic.update(message.fragment, message.version, learner)
         nbytes, background_bytes = message.link_bytes or (nbytes, 0)
     elif type(message) is PeerState:
-        message.handle, nbytes = world.arithmetic.share(message.handle), message.nbytes
+        message.handle = world.arithmetic.share(message.handle)
+        nbytes = message.nbytes
     if world.syncer_links and action.channel == BULK:
         world.syncer_links[TO_LEARNER].send(action.connection, message, nbytes)
         return

@@ -210,7 +210,8 @@ class SymbolicBackend(PayloadStore):
         return StepOutput(loss, self.tokens, order.batch, order.accumulation, {})
 
     def publish(self, learner: int, fragment: int) -> None:
-        work, host = self.work[learner], self.host[learner]
+        work = self.work[learner]
+        host = self.host[learner]
         for p in range(self.fragments) if fragment < 0 else (fragment,):
             host[p] = tuple(work[p])
             move = self.published_unsound.add if (learner, p) in self.unsound else self.published_unsound.discard
@@ -287,7 +288,8 @@ class SymbolicBackend(PayloadStore):
         used = [w for handle in order.handles if isinstance(w := self.payloads[handle], SymbolicContribution)]
         self.slots[order.fragment][order.version] = used
         digest = merged_digest(order.fragment, order.version, order.learners)
-        norms, cosines = [w.norm for w in used], [w.cosine if len(used) > 1 else 0.0 for w in used]
+        norms = [w.norm for w in used]
+        cosines = [w.cosine if len(used) > 1 else 0.0 for w in used]
         done = MergeDone(order.round, order.fragment, True, digest, 1, 1.0, norms, cosines, [1] * len(used))
         if self.difference_bytes:
             done.measures = {"update_bytes": self.difference_bytes, "whole_bytes": self.fragment_bytes}

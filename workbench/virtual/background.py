@@ -29,7 +29,8 @@ def goes_in_background(world: World, message: StateCopy | PeerState) -> bool:
 
 def send_in_background(world: World, number: int, message: StateCopy | PeerState, arrive: Arrival) -> bool:
     """Send a state on connection ``number``; return False if it travels like any other message."""
-    network, connection = world.network, world.network.connections.get(number)
+    network = world.network
+    connection = world.network.connections.get(number)
     is_checkpoint = isinstance(message, StateCopy) and message.snapshot
     if connection is None or not goes_in_background(world, message):
         return False
@@ -83,14 +84,22 @@ class _StateInFlight:
         delay_ns: int,
         arrive: Arrival,
     ) -> None:
-        self._world, self._connection, self._direction = world, connection, direction
-        self._transfer, self._message, self._delay_ns, self._arrive = transfer, message, delay_ns, arrive
+        self._world = world
+        self._connection = connection
+        self._direction = direction
+        self._transfer = transfer
+        self._message = message
+        self._delay_ns = delay_ns
+        self._arrive = arrive
         self._left_ns = transfer.takes_ns
 
     def follow(self) -> None:
         """Deliver or lose the state, or else report the progress of a checkpoint's part and look again later."""
-        world, connection, transfer = self._world, self._connection, self._transfer
-        lane, free_at = connection.lanes[self._direction], _free_at(world, connection, self._direction)
+        world = self._world
+        connection = self._connection
+        transfer = self._transfer
+        lane = connection.lanes[self._direction]
+        free_at = _free_at(world, connection, self._direction)
         if transfer not in lane.transfers:
             world.arithmetic.release(self._message.handle)
             return
@@ -135,7 +144,8 @@ def _report_while_busy(world: World, connection: VirtualConnection, direction: i
 
 def report_until(world: World, number: int, direction: int, arrives_at: int, is_state: bool) -> None:
     """Report a payload whose time of arrival is given, as that of one in flight at the fork of a what-if."""
-    connection, interval_ns = world.network.connections.get(number), world.fixed.flow_report_ns
+    connection = world.network.connections.get(number)
+    interval_ns = world.fixed.flow_report_ns
     if connection is not None and world.syncer.machine.state.flags.waits_while_bytes_flow:
         for at in range(world.now + interval_ns, arrives_at, interval_ns):
             world.at(at, report_bytes, (world, connection, direction, is_state))

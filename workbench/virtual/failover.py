@@ -84,7 +84,8 @@ class SimulatedHost:
     """A supervisor with its lease machine."""
 
     def __init__(self, name: str, lease: Lease) -> None:
-        self.name, self.lease = name, lease
+        self.name = name
+        self.lease = lease
         self.world: World | None = None
         self.watch: InvariantChecker
         self.term = 1  # in which it holds the lease, once it has a world
@@ -98,7 +99,8 @@ class FailoverSimulation:
     """One schedule: a run of two or three learners, a holder, two standbys, and troubles for whoever holds."""
 
     def __init__(self, seed: int, lease_of: Callable[..., Lease] = Lease) -> None:
-        self.seed, self.rng = seed, random.Random(f"failover {seed}")
+        self.seed = seed
+        self.rng = random.Random(f"failover {seed}")
         self.config = self._draw_config()
         self.now = self.outage_until = 0.0
         self.log: list[StoredEntry] = []
@@ -172,7 +174,8 @@ class FailoverSimulation:
     def _begin(self, host: SimulatedHost) -> None:
         ledger = SymbolicBackend(self.config.fragments)
         host.watch = InvariantChecker(self.config.learners, ledger)
-        at_ns, learner = int(self.rng.uniform(0.2, 1.5) * SECOND), self.rng.randrange(self.config.learners)
+        at_ns = int(self.rng.uniform(0.2, 1.5) * SECOND)
+        learner = self.rng.randrange(self.config.learners)
         kills = (Fault(kind="kill", at_ns=at_ns, learner=learner, for_ns=SECOND // 10),)
         host.world = World(self.config, ledger, FaultPlan(kills * (self.rng.random() < 0.3)), observer=host.watch)
 
@@ -185,7 +188,8 @@ class FailoverSimulation:
         self._at(self.now + self.rng.choice((0.0, self.rng.uniform(0, TURN_S))), self._turn, self.hosts[-1])
 
     def _inject(self, fault: HostFault) -> None:
-        host, until = self.log[-1].host, self.now + fault.for_s
+        host = self.log[-1].host
+        until = self.now + fault.for_s
         if fault.kind == "outage":
             self.outage_until = max(self.outage_until, until)
             return
@@ -236,7 +240,8 @@ class FailoverSimulation:
         """Resume from the mirror alone; each learner leaves the former world when it finds the new one."""
         former = next(stored.host for stored in reversed(self.log) if stored.host.world is not None)
         assert former.world is not None
-        contents, fixed = host.lease.contents, former.world.fixed
+        contents = host.lease.contents
+        fixed = former.world.fixed
         history = self.journal[: contents.journal_bytes]
         number = contents.checkpoints[-1]
         if restart.cut_of(history, number) is None:
@@ -248,7 +253,9 @@ class FailoverSimulation:
         delays_s = [self.rng.uniform(0.0, 0.5) for _ in range(self.config.learners)]
         times = SuccessorDurations(self.config.virtual, self.rng.getrandbits(32), delays_s)
         host.world = world = World(self.config, ledger, observer=host.watch, durations=times, history=history)
-        world.now, host.scanned, host.term = int(self.now * SECOND), len(history), former.term + 1
+        world.now = int(self.now * SECOND)
+        host.scanned = len(history)
+        host.term = former.term + 1
         lifecycle.resume_run(world, number)
         for learner, delay_s in enumerate(delays_s):
             self._at(self.now + delay_s, self._move, learner, host)
@@ -261,7 +268,8 @@ class FailoverSimulation:
             _leave(host.world, learner)
             return
         self.serving[learner] = host
-        ended, incarnation = former.world.learners.get(learner), host.world.learners[learner]
+        ended = former.world.learners.get(learner)
+        incarnation = host.world.learners[learner]
         if ended is not None and (ended.alive or ended.machine.state.left):
             unrecorded_steps.carry_over(ended.machine.state, incarnation.machine.state)
             self.earlier_steps[incarnation] = [*self.earlier_steps.get(ended, ()), *_steps_of(former.world, ended)]
@@ -285,7 +293,8 @@ class FailoverSimulation:
 
     def _arrive(self, host: SimulatedHost, request: ReadEntry | CreateEntry) -> None:
         """Carry out a request; one that fails for its host may still be written, even much later."""
-        lease, rng = host.lease, self.rng
+        lease = host.lease
+        rng = self.rng
         reply_at = max(self.now + rng.uniform(0, LATENCY_MAX_S), host.suspended_until)
         if self.now < max(self.outage_until, host.cut_off_until):
             if isinstance(request, CreateEntry) and rng.random() < 0.2:
@@ -311,7 +320,8 @@ class FailoverSimulation:
             return False
         if request.number > len(self.log):
             broken("a gap in the log", (request.number, len(self.log)))
-        entry, last = request.entry, self.log[-1].entry if self.log else None
+        entry = request.entry
+        last = self.log[-1].entry if self.log else None
         if last is not None:
             self._check_succession(last, entry, is_late)
         if host.world is not None:

@@ -102,7 +102,8 @@ class JaxBackend(PayloadStore):
         self.fragmentation = program.fragmentation
         self.layouts: Sequence[FragmentLayout] = self.fragmentation.layouts()
         self.initial = program.initial_weights(config)
-        count, sizes = slots_needed(config.anchor, config.anchors_kept), self.fragmentation.sizes
+        count = slots_needed(config.anchor, config.anchors_kept)
+        sizes = self.fragmentation.sizes
         mapped = mapped_slots(slots, sizes, count, OUTER_VECTORS) if slots is not None else None
         memory = RuleMemory(None if slots is None else RunFolder(slots.parent).memory)
         self._seed = config.seed
@@ -237,7 +238,8 @@ class JaxBackend(PayloadStore):
 
     def differences(self, message: Update) -> int:
         """See `Backend.differences`; a what-if lacks those from before its checkpoint, and passes on their result."""
-        p, payload = message.fragment, None
+        p = message.fragment
+        payload = None
         if self.config.topology != ALL_GATHER or self.repeats_merges:
             payload = payload_for(
                 self._differences, p, message.base_version, message.version, message.nbytes, message.without
@@ -246,7 +248,8 @@ class JaxBackend(PayloadStore):
 
     def decode_update(self, learner: int, message: Update) -> bool:
         """See `Backend.decode_update`: each learner decodes on its own base, as a real one does."""
-        payload, executor = self.payloads[message.handle], self.learners.get(learner)
+        payload = self.payloads[message.handle]
+        executor = self.learners.get(learner)
         if payload.dtype == np.float32:  # the version is in place of its differences
             return True
         if executor is None or (base := executor.base(message.fragment)) is None:

@@ -183,7 +183,8 @@ def resume_run(
     ``rest`` is the rest of the fault plan, for a new world; a world that lost its processes still has it.
     ``unusable`` checkpoints are recorded with their reasons. Raises `LookupError` if there is no such checkpoint.
     """
-    cut, recovery = None, world.recovery()
+    cut = None
+    recovery = world.recovery()
     if checkpoint is not None:
         cut = with_passed_over(restart.chosen_cut(recovery.cuts, checkpoint), unusable or {})
         if cut is None:
@@ -253,7 +254,8 @@ def carry_out(world: World, action: Any) -> None:
             asked = AddRequested(SCENARIO) if fault.kind == "add" else RemoveRequested(fault.learner, SCENARIO)
             world.give(world.syncer, asked)
         case supervisor_events.CloseJournal():
-            world.syncer.alive, world.supervisor.syncer.state = False, "done"
+            world.syncer.alive = False
+            world.supervisor.syncer.state = "done"
             world.dispatch(supervisor_events.ProcessEnded(world.supervisor.syncer, world.syncer.incarnation, "exit 0"))
         case supervisor_events.StopSyncer(reason=reason):
             world.give(world.syncer, StopRequested(reason))

@@ -112,13 +112,15 @@ class Network:
         return min((limit for limit in limits if limit > 0.0), default=0.0)
 
 
-STEP_S_MIN, STEP_S_MAX = 1e-6, 1e5
+STEP_S_MIN = 1e-6
+STEP_S_MAX = 1e5
 _STEPS = 1
 _DELAYS = 2
 
 
 COMMIT_NS = 100_000
-COPY_NS, WRITE_NS = 5_000_000, 20_000_000
+COPY_NS = 5_000_000
+WRITE_NS = 20_000_000
 
 
 class Durations:
@@ -275,7 +277,8 @@ def _trace_line(line: str, where: str) -> tuple[int, float]:
     """Return learner (-1 for none) and duration [s] of one line."""
     try:
         *named, last = line.split(",")
-        learner, seconds = (int(named[0]) if named else -1), float(last)
+        learner = int(named[0]) if named else -1
+        seconds = float(last)
         if len(named) > 1 or (named and learner < 0):
             raise ValueError(line)
     except ValueError as error:

@@ -94,7 +94,8 @@ class EvaluationHistory:
         """Evaluate at the start, at intervals of `spacing`, and at the end (``last``)."""
         world = self._world
         state = world.syncer.machine.state
-        every, merges = world.config.eval_every, state.merges
+        every = world.config.eval_every
+        merges = state.merges
         due = last or not merges % max(spacing(merges, every), 1) or merges == world.config.rounds
         if state.declined:
             due = last or is_evaluation_due(state.rounds_done, self._evaluated_round, every)
@@ -103,7 +104,8 @@ class EvaluationHistory:
         scores = world.arithmetic.evaluate()
         if scores is None:
             return
-        self.evaluated_at, self._evaluated_round = merges, state.rounds_done
+        self.evaluated_at = merges
+        self._evaluated_round = state.rounds_done
         self.last_loss = scores.loss
         tokens = sum(size * merged for size, merged in zip(self._sizes, self.merged_tokens, strict=True))
         detail: Detail = {"versions": list(state.versions), "seconds": 0.0}

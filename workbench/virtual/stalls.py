@@ -29,13 +29,16 @@ class StallDetector:
 
     def has_stalled(self) -> bool:
         """Return whether no further merge is to be expected; call it regularly."""
-        world, config = self._world, self._world.config
+        world = self._world
+        config = self._world.config
         state = world.syncer.machine.state
         if config.until.seconds and state.began:  # the budget ends it, and the wait is part of its result
             return False
         if state.rounds_done != self._merges:
-            self._merges, self._since_ns = state.rounds_done, world.now
-            self._recoveries, self._period_s = 0, 0.0
+            self._merges = state.rounds_done
+            self._since_ns = world.now
+            self._recoveries = 0
+            self._period_s = 0.0
             return False
         self._period_s = max(self._period_s, self._longest_period_s())
         self._recovery_ns = max([self._recovery_ns, *self._planned_recoveries_ns()])
@@ -50,7 +53,8 @@ class StallDetector:
 
     def _longest_period_s(self) -> float:
         """Return the time of H steps of the slowest learner and of one exchange over the slowest link."""
-        world, config = self._world, self._world.config
+        world = self._world
+        config = self._world.config
         virtual = config.virtual
         step_ns = max((process.step_end - process.step_start for process in world.learners.values()), default=0)
         faults = [acting.fault for learner in world.learners for acting in world.supervisor.injector.acting.of(learner)]

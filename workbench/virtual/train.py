@@ -167,7 +167,9 @@ class RunFailed(RunLost):
 
     def __init__(self, run: TrainedRun, outcome: str, cause: str) -> None:
         super().__init__(run, outcome, cause)
-        self.run, self.outcome, self.cause = run, outcome, cause
+        self.run = run
+        self.outcome = outcome
+        self.cause = cause
 
     def __str__(self) -> str:
         return f"{self.outcome} at merge {self.run.merges}: {self.cause}"
@@ -233,7 +235,8 @@ class TapeWriter:
 
     def watch_opt_states(self, has_merged: bool) -> None:
         """Warn of each joiner that gets no opt_state; ``has_merged`` if the run has merges from before a resume."""
-        self._fresh_opt_states, self._has_merged = FreshOptStates(), has_merged
+        self._fresh_opt_states = FreshOptStates()
+        self._has_merged = has_merged
 
     def _opt_state_notice(self, record: Record) -> str:
         self._has_merged = self._has_merged or record.kind == Kind.MERGED

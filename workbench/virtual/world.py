@@ -283,7 +283,8 @@ class World:
     def journal_records(self, records: list[Record]) -> None:
         """Write records after the input that they follow from, in one write."""
         if self.journal is not None:
-            inputs, self.inputs = self.inputs, []
+            inputs = self.inputs
+            self.inputs = []
             self.journal(inputs + input_log.rows_with(records, self.noted), records)
         self.records.extend(records)
         for record in records:
@@ -312,7 +313,8 @@ class World:
     def use_up(self, where: ActiveFaults | Corruptions) -> None:
         """Report faults that have acted on their last message."""
         if where.used_up:
-            numbers, where.used_up = where.used_up, []
+            numbers = where.used_up
+            where.used_up = []
             for number in numbers:
                 self.dispatch(supervisor_events.FaultEnded(number, "used_up"))
 

@@ -29,7 +29,8 @@ def _parser() -> argparse.ArgumentParser:
 
 def _check(results: Results, side: Side, out: Path, on: str) -> bool:
     """Print a stored run beside the same run of today; return whether their digits are equal."""
-    stored, again = results.stored(side)[0], train_again(results, side, out, on)
+    stored = results.stored(side)[0]
+    again = train_again(results, side, out, on)
     print(f"{side.name}: " + ", ".join(f"{name} {stored[name]} -> {again.get(name)}" for name in COMPARED))
     return all(stored[name] == again.get(name) for name in COMPARED)
 

@@ -33,7 +33,8 @@ def rules(results: Results, picture: Picture) -> Section:
     gaps = {pair: gap(results, with_rule(pair[0], "rda"), with_rule(*pair)) for pair in pairs}
 
     def row(learners: int, rule: str) -> list[str]:
-        rda, difference = with_rule(learners, "rda"), gaps[learners, rule]
+        rda = with_rule(learners, "rda")
+        difference = gaps[learners, rule]
         tuned = "; ".join(tuned_values(results, side) for side in (rda, with_rule(learners, rule)))
         return [f"{learners}", f"{loss(results, rda)}", f"`{rule}`", f"{difference}", difference.verdict, tuned]
 

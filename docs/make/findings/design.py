@@ -19,9 +19,12 @@ from docs.make.findings.sides import (
     Side,
 )
 
-PAPER, ELASTIC = "decoupled_paper", "elastic_data_parallel"
-RATES, RATES_AND_MOMENTUM = (INNER, OUTER), (INNER, OUTER, MOMENTUM)
-LARGE_BATCH, SMALL_BATCH = 4096, 1024
+PAPER = "decoupled_paper"
+ELASTIC = "elastic_data_parallel"
+RATES = (INNER, OUTER)
+RATES_AND_MOMENTUM = (INNER, OUTER, MOMENTUM)
+LARGE_BATCH = 4096
+SMALL_BATCH = 1024
 """Tokens a step, beyond and near the model's critical batch size."""
 STEPS = 384
 LENGTHS = (96, STEPS, 1536)
@@ -76,7 +79,8 @@ TOKEN_SCALE = [healthy(1, steps) for steps in sorted((48, 192, 768, *LENGTHS))]
 
 LARGER_MODEL = {"model.layers": 4, "model.width": 96, "model.mlp": 272}
 PAPERS_SYNC = {"sync_interval": 24, "fragments": 24}
-LARGER_STEPS, LARGER_BATCH = 2 * STEPS, LARGE_BATCH // 2
+LARGER_STEPS = 2 * STEPS
+LARGER_BATCH = LARGE_BATCH // 2
 """The rule for the batch: keep the tokens of a run and the tokens between two syncs, so twice the H halves it."""
 
 
@@ -110,7 +114,8 @@ def with_images(learners: int) -> Side:
 
 # Scavenging
 
-SCAVENGING_LEARNERS, SCAVENGING_BATCH = 4, 2048
+SCAVENGING_LEARNERS = 4
+SCAVENGING_BATCH = 2048
 SCAVENGED = (0, 1, 3)
 """Further learners, as multiples of those that stay."""
 LIMITED_LINKS = {"transfer_steps": 1.0, "state_limit_s": 600.0, "heartbeat_limit_s": 90.0}
@@ -180,7 +185,8 @@ def at_papers_pace(waiting: str) -> Side:
 
 # Staleness: a small batch, at which two further learners are worth much
 
-STALE_LEARNERS, STALE_STEPS = 4, 768
+STALE_LEARNERS = 4
+STALE_STEPS = 768
 STALENESS = (0, 1, 2, 4, 8)
 
 
@@ -217,7 +223,8 @@ def lagging(lag: str, max_staleness: int) -> Side:
 FOLDS = ("overwrite", "delay_corrected")
 ROUND_STEPS = (0.1, 1.7)
 """Times from a PULL to its UPDATE [steps]."""
-FOLD_LEARNERS, FOLD_BATCH = 4, 1024
+FOLD_LEARNERS = 4
+FOLD_BATCH = 1024
 
 
 def folding(fold: str, round_steps: float, is_larger: bool) -> Side:
@@ -237,8 +244,12 @@ def folding(fold: str, round_steps: float, is_larger: bool) -> Side:
 
 # Neighbouring methods
 
-NEIGHBOUR_LEARNERS, NEIGHBOUR_BATCH, NEIGHBOUR_STEPS = 4, 2048, 288
-CALM, SLOW_LINKS, KILLS = "calm data centre", "slow links", "failures"
+NEIGHBOUR_LEARNERS = 4
+NEIGHBOUR_BATCH = 2048
+NEIGHBOUR_STEPS = 288
+CALM = "calm data centre"
+SLOW_LINKS = "slow links"
+KILLS = "failures"
 LINKS: Mapping[str, Mapping[str, Any]] = {
     CALM: {"virtual.bandwidth": 1e8},
     SLOW_LINKS: {"virtual.bandwidth": 4e5, "virtual.delay_s": 0.02},

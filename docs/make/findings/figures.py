@@ -14,10 +14,13 @@ from matplotlib.figure import Figure
 from docs.make.findings.estimates import Estimate
 from docs.make.findings.sides import PARITY
 
-WIDTH, ROW = 760, 26
+WIDTH = 760
+ROW = 26
 """Width of a figure, and height of a row of `differences` [pixels]."""
 PIXELS_PER_INCH = 96
-TEXT, GRID, FRAME = "#24292f", "#e7eaee", "#9aa4af"
+TEXT = "#24292f"
+GRID = "#e7eaee"
+FRAME = "#9aa4af"
 LINES = ("#0072B2", "#E69F00")
 """Blue and orange of Okabe and Ito, as in the workbench's own figures."""
 STYLE: Any = {

@@ -29,7 +29,8 @@ from docs.make.findings.results import Results
 from docs.make.findings.section import Claim, Picture, Section, if_lower, if_no_cost
 from docs.make.findings.sides import CURVE_POINTS, STEP_S, Side
 
-ELASTIC, DECOUPLED = "elastic data parallel", f"Decoupled DiLoCo, M = {LEARNERS}"
+ELASTIC = "elastic data parallel"
+DECOUPLED = f"Decoupled DiLoCo, M = {LEARNERS}"
 
 
 def gap_at_equal_time(results: Results, steps: int, batch: int = LARGE_BATCH) -> Gap:
@@ -94,7 +95,8 @@ def failures(results: Results, picture: Picture) -> Section:
     cases += [(STEPS, SMALL_BATCH)] * results.has(failure_sides(STEPS, SMALL_BATCH))
     head = ["tokens a step", "time [steps]", "goodput of each", ELASTIC, "Decoupled DiLoCo", "difference", "verdict"]
     cost, tuned_cost = (gap(results, side, healthy(LEARNERS)) for side in (UNTIL_ALL_TOKENS_UNTUNED, UNTIL_ALL_TOKENS))
-    costs, same_rates = [cost, tuned_cost], ""
+    costs = [cost, tuned_cost]
+    same_rates = ""
     healthy_alike = bf16_tuned_as(*CODECS[3])
     if results.of(healthy_alike) and results.best(healthy_alike) == results.best(UNTIL_ALL_TOKENS):
         costs.append(gap(results, UNTIL_ALL_TOKENS, healthy_alike))

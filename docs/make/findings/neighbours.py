@@ -34,7 +34,8 @@ def curves_of(results: Results) -> pd.DataFrame:
     rows = []
     for scenario in LINKS:
         for method in NEIGHBOURS:
-            side, label = neighbour(method, scenario), label_of(method)
+            side = neighbour(method, scenario)
+            label = label_of(method)
             point_s = side.steps * side.step_s / CURVE_POINTS
             for seed, result in zip(side.seeds, results.of(side), strict=True):
                 for point, val_loss in enumerate(result.get("curve", ())):
@@ -59,7 +60,8 @@ def methods(results: Results, picture: Picture) -> Section:
     shares = {method: token_share(results, neighbour(method, KILLS)) for method in NEIGHBOURS}
     waiting = [shares[method] for method in others]
     slow_shares = [token_share(results, neighbour(method, SLOW_LINKS)) for method in others]
-    bandwidth, step_s = LINKS[SLOW_LINKS]["virtual.bandwidth"], neighbour(REFERENCE, CALM).step_s
+    bandwidth = LINKS[SLOW_LINKS]["virtual.bandwidth"]
+    step_s = neighbour(REFERENCE, CALM).step_s
     differences = {label_of(method): [difference.difference for difference in gaps[method]] for method in others}
     chart = figures.differences(differences, list(LINKS), f"validation loss minus that of {REFERENCE} [nats]")
     paragraphs = [

@@ -51,7 +51,8 @@ def _as_typed(settings: Mapping[str, Any]) -> str:
 
 def _comparison(results: Results, model: Model) -> list[str]:
     """Return the baseline's loss and the cells under `COMPARISON_HEAD`."""
-    baseline, decoupled = model(1), model(LEARNERS)
+    baseline = model(1)
+    decoupled = model(LEARNERS)
     difference = gap(results, decoupled, baseline)
     return [
         f"{loss(results, baseline)}",
@@ -63,7 +64,8 @@ def _comparison(results: Results, model: Model) -> list[str]:
 
 
 def second_size(results: Results, picture: Picture) -> Section:
-    baseline, decoupled = larger(1), larger(LEARNERS)
+    baseline = larger(1)
+    decoupled = larger(LEARNERS)
     params = param_count(results, decoupled)
     difference = gap(results, decoupled, baseline)
 
@@ -127,7 +129,8 @@ norm over all of them.""",
 
 
 def images(results: Results, picture: Picture) -> Section:
-    baseline, decoupled = with_images(1), with_images(LEARNERS)
+    baseline = with_images(1)
+    decoupled = with_images(LEARNERS)
     difference = gap(results, decoupled, baseline)
     baseline_accuracy, accuracy = (values_of(results, side, "accuracy") for side in (baseline, decoupled))
     points = Estimate.of(accuracy - baseline_accuracy)

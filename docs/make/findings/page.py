@@ -32,7 +32,8 @@ from docs.make.findings.sides import OUTAGE_SEEDS, PARAMS, PARITY, SEEDS, TUNING
 
 DOCS = Path(__file__).parents[2]
 CURVES = DOCS.parent / "data" / "method-curves.csv"
-LINE, NO_BREAK = 120, "\N{NO-BREAK SPACE}"
+LINE = 120
+NO_BREAK = "\N{NO-BREAK SPACE}"
 SECTIONS: Mapping[Callable[[Results, Picture], Section], str] = {
     main_study.failures: "main",
     other_models.second_size: "second-size",

@@ -94,7 +94,8 @@ class Results:
 
     def stored(self, side: Side) -> list[Result]:
         """Return the same as `of`, but also outdated results."""
-        best, runs = self.best(side), self.runs(side)
+        best = self.best(side)
+        runs = self.runs(side)
         keys = [] if best is None else [run_key(best, seed) for seed in side.seeds]
         return [runs[key] for key in keys] if runs.keys() >= set(keys) else []
 

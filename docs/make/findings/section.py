@@ -33,7 +33,9 @@ class Section(NamedTuple):
         return "".join(letter for letter in self.title.lower().replace(" ", "-") if letter.isalnum() or letter == "-")
 
 
-HOLDS, DIFFERS, INCONCLUSIVE = "**holds**", "**differs**", "inconclusive"
+HOLDS = "**holds**"
+DIFFERS = "**differs**"
+INCONCLUSIVE = "inconclusive"
 
 
 def if_lower(gap: Gap) -> str:

@@ -11,7 +11,10 @@ import workbench as wb
 
 STUDY = "paper/failures"
 """The study whose model, corpus and timing all sides have; each side is an arm of its own in it."""
-INNER, OUTER, MOMENTUM, THRESHOLD = "inner.learning_rate", "outer_learning_rate", "outer_momentum", "trigger.threshold"
+INNER = "inner.learning_rate"
+OUTER = "outer_learning_rate"
+MOMENTUM = "outer_momentum"
+THRESHOLD = "trigger.threshold"
 DATA_PARALLEL = "data_parallel"
 TUNING_SEED = 100
 """Seed on which the stored sides were tuned."""
@@ -28,7 +31,9 @@ MICRO_BATCH_MAX = 32
 """Sequences at a time; more would leave the processor's cache."""
 STEP_S = wb.Cluster().step_s
 CURVE_POINTS = 8
-MTBF_STEPS, FAULT_STEPS, SLOW_FACTOR = 160, 20, 3.0
+MTBF_STEPS = 160
+FAULT_STEPS = 20
+SLOW_FACTOR = 3.0
 """Numbers of the stored ``kills``: mean time between two of a kind on a learner, their length, the slow-down."""
 
 _DEFAULTS = wb.RunConfig()

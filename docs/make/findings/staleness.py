@@ -45,7 +45,8 @@ papers on asynchronous methods.""",
 
 def far_learners(results: Results, picture: Picture) -> Section:
     def row(lag: str) -> list[str]:
-        dropping, merging = lagging(lag, 0), lagging(lag, 1)
+        dropping = lagging(lag, 0)
+        merging = lagging(lag, 1)
         difference = gap(results, merging, dropping)
         return [
             lag,

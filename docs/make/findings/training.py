@@ -116,9 +116,11 @@ def result_of(side: Side, run: xr.Dataset) -> Result:
     if not math.isfinite(loss := run["val_loss"].item()):
         return {"val_loss": None}
     tape = wb.open_tape(run["run"].item())
-    contributions, efficiency = tape.wb.staleness(), tape.wb.efficiency()
+    contributions = tape.wb.staleness()
+    efficiency = tape.wb.efficiency()
     staleness = contributions["versions"].values[contributions["lag"].notnull()]  # of the merged ones
-    merges, sent = int(run["merges"]), [int(run["bytes"]), max(0, int(run["bytes_down"]) - _initial_bytes(tape))]
+    merges = int(run["merges"])
+    sent = [int(run["bytes"]), max(0, int(run["bytes_down"]) - _initial_bytes(tape))]
     result = {
         "val_loss": round(loss, 5),
         "tokens": int(run["tokens"]),

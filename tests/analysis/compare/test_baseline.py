@@ -29,7 +29,8 @@ STEP_TOKENS = 3 * 2 * 16
 def bare_losses(program: TrainingProgram, count: int) -> list[float]:
     """Losses of a loop of steps, without learner, syncer or merge."""
     parameters = all_tensors(initial_weights(program.config), program.fragmentation)
-    state, losses = program.fresh_state(parameters), []
+    state = program.fresh_state(parameters)
+    losses = []
     for n in range(1, count + 1):
         rate = np.float32(schedule_of(program.config.inner, program.horizon)(n - 1))
         parameters, state, loss, _ = program.step(parameters, state, program.batch(0, n), rate)
@@ -67,9 +68,11 @@ def test_the_joint_batch_of_a_baseline_does_not_confound_a_verdict(runs: tuple[P
 
 
 def test_a_baseline_steps_on_the_batches_of_all_learners(runs: tuple[Path, Path]) -> None:
-    config, own = recorded(wb.open_tape(runs[0])), recorded(wb.open_tape(runs[1]))
+    config = recorded(wb.open_tape(runs[0]))
+    own = recorded(wb.open_tape(runs[1]))
     corpus = open_text(config.data)
-    apart, joint = TrainingProgram(config, corpus), TrainingProgram(own, corpus)
+    apart = TrainingProgram(config, corpus)
+    joint = TrainingProgram(own, corpus)
     for n in (1, 7):
         assert np.array_equal(joint.batch(0, n), np.concatenate([apart.batch(learner, n) for learner in range(3)]))
 

@@ -33,7 +33,8 @@ def paths(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
 
 
 def test_a_comparison_sets_the_best_against_the_runner_up_as_a_verdict_does(paths: list[Path]) -> None:
-    answer, comparison = wb.verdict(paths), wb.compare(*paths)
+    answer = wb.verdict(paths)
+    comparison = wb.compare(*paths)
     assert answer.between == ("mean", "rda") and comparison.contest[:2] == (1, 2)
     assert comparison.contest.difference[:3] == pytest.approx((answer.difference, answer.low, answer.high))
     assert [caveat.code for caveat in answer.caveats] == ["too_short", "within_seed_noise", "coarse_curves", "untuned"]

@@ -24,7 +24,8 @@ from workbench.protocol.records import Kind, Record
 
 def records(last: float, digest: int = 0) -> list[Record]:
     """Two merges and three evaluations."""
-    first_merge, two = merged(0, 1.5, 1, (0,)), merged(6, 2.5, 2, (0,))
+    first_merge = merged(0, 1.5, 1, (0,))
+    two = merged(6, 2.5, 2, (0,))
     fields = {name: getattr(two, name) for name in Record.__struct_fields__}
     two = Record(**{**fields, "digest": digest})
     return [
@@ -165,7 +166,8 @@ def imported(folder: Path, lines: list[dict[str, Any]]) -> Path:
 
 
 def test_an_import_has_unknown_settings_and_no_first_divergence(tmp_path: Path) -> None:
-    a, b = run(tmp_path / "a", 2.0), run(tmp_path / "b", 3.0, CONFIG.set(quorum=2), digest=5)
+    a = run(tmp_path / "a", 2.0)
+    b = run(tmp_path / "b", 3.0, CONFIG.set(quorum=2), digest=5)
     theirs = imported(tmp_path / "theirs", events())
     comparison = wb.compare(a, theirs)
     assert (comparison.settings, comparison.unknown, comparison.first_divergence) == ({}, [1], None)
@@ -182,7 +184,8 @@ def test_an_import_has_unknown_settings_and_no_first_divergence(tmp_path: Path) 
 
 
 def test_two_imported_runs_have_no_first_divergence(tmp_path: Path) -> None:
-    first, other = imported(tmp_path / "one", events()), imported(tmp_path / "other", events()[:-4])
+    first = imported(tmp_path / "one", events())
+    other = imported(tmp_path / "other", events()[:-4])
     comparison = wb.compare(first, other)
     assert (comparison.settings, comparison.unknown, [row["n"] for row in comparison.groups]) == ({}, [0, 1], [1, 1])
     assert_mentions(comparison.why_none, "both runs", "imports")

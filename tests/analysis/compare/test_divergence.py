@@ -41,7 +41,8 @@ def test_a_run_is_not_divergent_from_itself(tape: xr.DataTree, tmp_path: Path) -
 
 def test_the_first_event_that_programs_read_otherwise_is_named(tape: xr.DataTree, tmp_path: Path) -> None:
     steps = [i for i, r in enumerate(RECORDS) if r.kind == Kind.STEP_ENDED]
-    late, early = steps[-1], steps[len(steps) // 2]
+    late = steps[-1]
+    early = steps[len(steps) // 2]
     changed = list(RECORDS)
     for at in (late, early):
         changed[at] = altered(RECORDS[at], value=7.5)

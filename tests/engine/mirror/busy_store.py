@@ -20,7 +20,9 @@ class BusyStore(ThreadingHTTPServer):
 
     def __init__(self, port, share, seed):
         super().__init__(("127.0.0.1", 0), Forwarder)
-        self.store_port, self.share, self.rng = port, share, random.Random(seed)
+        self.store_port = port
+        self.share = share
+        self.rng = random.Random(seed)
         self.answers = Counter()
 
     def handle_error(self, request, client_address):

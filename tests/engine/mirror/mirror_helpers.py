@@ -85,7 +85,8 @@ class MirroredRun:
     """A tiny run of two learners; leaving the context ends all its processes."""
 
     def __init__(self, place: Path, url: str, lease_s: float, **settings: Any) -> None:
-        self.place, self.url = place, url
+        self.place = place
+        self.url = url
         self.config = place / "config.toml"
         self.config.write_text(to_toml(tiny(**{"learners": 2, "recovery": "peer", "quorum": 2, **settings})))
         self.primary = Host(place, "primary", "--config", str(self.config), "--mirror", url, "--lease", str(lease_s))

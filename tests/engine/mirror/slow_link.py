@@ -15,8 +15,11 @@ class SlowLink:
     """The link; new connections go to ``target_port`` and the next, which may be changed while it runs."""
 
     def __init__(self, bytes_per_s):
-        self.bytes_per_s, self.target_port, self.address = bytes_per_s, 0, ""
-        self.up, self.down = threading.Lock(), threading.Lock()
+        self.bytes_per_s = bytes_per_s
+        self.target_port = 0
+        self.address = ""
+        self.up = threading.Lock()
+        self.down = threading.Lock()
 
     def carry(self, source, sink, direction):
         with suppress(OSError):
@@ -34,7 +37,8 @@ class Port(ThreadingTCPServer):
 
     def __init__(self, port, link, offset):
         super().__init__(("127.0.0.1", port), Relay)
-        self.link, self.offset = link, offset
+        self.link = link
+        self.offset = offset
 
 
 class Relay(BaseRequestHandler):

@@ -44,7 +44,8 @@ def has_taken_over(host):
 
 @pytest.fixture(scope="module")
 def story(store, tmp_path_factory):
-    place, url = tmp_path_factory.mktemp("failover"), store.url("twice")
+    place = tmp_path_factory.mktemp("failover")
+    url = store.url("twice")
     with MirroredRun(place, url, LEASE_S, snapshot_every=CHECKPOINT_EVERY, heartbeat_limit_s=60.0) as run:
         run.start_learners()
         until_checkpoint(run.primary)
@@ -169,7 +170,8 @@ def test_a_store_that_is_down_for_a_minute_stops_no_training_and_causes_no_failo
         before = run.primary.status()
         store.stop()
         until(lambda: run.primary.mirror()["lag_s"] > 60, "the lag is a minute")
-        during, journal_bytes = run.primary.status(), (run.primary.folder / "journal").stat().st_size
+        during = run.primary.status()
+        journal_bytes = (run.primary.folder / "journal").stat().st_size
         store.start()
         until(lambda: not troubles(run.primary.status()), "the mirror has caught up")
         until(lambda: run.primary.mirror()["checkpoint"] > before["mirror"]["checkpoint"] + 3, "checkpoints follow")

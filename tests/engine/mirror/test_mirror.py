@@ -107,7 +107,8 @@ def test_open_tape_and_inspect_read_a_mirror(store, stopped, final, capsys):
 def test_a_partly_uploaded_checkpoint_is_not_resumed_from_and_a_failed_upload_is_repeated(
     stopped, tmp_path, monkeypatch
 ):
-    write, failing = Bucket.write, threading.Event()
+    write = Bucket.write
+    failing = threading.Event()
 
     def flaky(self, key, content):
         if failing.is_set() and "/L1/" in key:
@@ -152,7 +153,9 @@ def test_a_damaged_checkpoint_is_not_downloaded(lost, tmp_path, damage, capsys):
 
 
 def test_a_resume_that_the_store_interrupts_keeps_what_has_arrived(lost, stopped, tmp_path, monkeypatch):
-    read, keys, failing = Bucket.read, [], True
+    read = Bucket.read
+    keys = []
+    failing = True
 
     def flaky(self, key, *span):
         if failing and "/syncer/" in key:

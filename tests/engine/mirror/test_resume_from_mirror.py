@@ -37,7 +37,9 @@ def crashes(v, w, state, *, ctx):
 @pytest.mark.timeout(900)
 def test_a_crashing_rule_is_replaced_in_a_resume_from_the_mirror(tmp_path):
     (tmp_path / "rule.py").write_text(RULE)
-    mirror, first, second = tmp_path / "mirror", tmp_path / "first", tmp_path / "second"
+    mirror = tmp_path / "mirror"
+    first = tmp_path / "first"
+    second = tmp_path / "second"
     config = tiny(2, rounds=30, lead=3)
     run = wb.launch(config, first, merge=f"{tmp_path / 'rule.py'}:crashes", mirror=mirror)
     planted = plant(first / "logs", tmp_path / "elsewhere")
@@ -62,7 +64,8 @@ def test_a_crashing_rule_is_replaced_in_a_resume_from_the_mirror(tmp_path):
 @pytest.mark.timeout(900)
 def test_a_run_that_is_lost_with_its_disk_resumes_from_a_timed_checkpoint(tmp_path):
     with object_store(tmp_path) as store:
-        url, first = store.url("lost"), tmp_path / "first"
+        url = store.url("lost")
+        first = tmp_path / "first"
         run = wb.launch(tiny(2, **{"machine.autosave_s": 2.0}), first, mirror=url, lease_s=2.0)
         run.await_control()
         until(lambda: (run.status()["mirror"]["checkpoint"] or 0) >= 2, "a timed checkpoint is mirrored")

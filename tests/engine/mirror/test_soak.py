@@ -30,11 +30,16 @@ from workbench.protocol.records import Kind
 from workbench.replay.machines import rerun_machines
 
 LENGTH_S = 60 * float(os.environ.get("WORKBENCH_SOAK_MINUTES", "60"))
-LEARNERS, SLOW_LEARNER = 3, 2
-LEASE_S, STEP_S, SAMPLE_S = 30.0, 0.25, 10.0
+LEARNERS = 3
+SLOW_LEARNER = 2
+LEASE_S = 30.0
+STEP_S = 0.25
+SAMPLE_S = 10.0
 BYTES_PER_S = 40e3
-BUSY_SHARE, OUTAGE_S = 0.05, 20.0
-KILL_EVERY_S, OUTAGE_EVERY_S = 200.0, 420.0
+BUSY_SHARE = 0.05
+OUTAGE_S = 20.0
+KILL_EVERY_S = 200.0
+OUTAGE_EVERY_S = 420.0
 WATCHED_FROM_S = 600.0
 """Shortest life of a process whose memory is judged [s]."""
 GROWTH_MAX = 1.1
@@ -54,8 +59,12 @@ class Soak:
     """Injects faults into a run, and samples the private memory of its processes [MB]."""
 
     def __init__(self, run, proxy, link):
-        self.run, self.proxy, self.link, self.host = run, proxy, link, run.primary
-        self.rng, self.began = random.Random(0), time.monotonic()
+        self.run = run
+        self.proxy = proxy
+        self.link = link
+        self.host = run.primary
+        self.rng = random.Random(0)
+        self.began = time.monotonic()
         self.memory = defaultdict(list)
         self.kills = 0
 

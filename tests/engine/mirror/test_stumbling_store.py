@@ -42,7 +42,8 @@ class S3(BaseHTTPRequestHandler):
             self.wfile.write(body)
 
     def handle_any(self):
-        objects, key = self.server.objects, self.path.removeprefix("/runs/")
+        objects = self.server.objects
+        key = self.path.removeprefix("/runs/")
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.requests[self.command, key.rpartition("/")[2]] += 1
         if statuses := next((left for name, left in self.server.errors.items() if key.endswith(name)), None):
@@ -83,7 +84,10 @@ def server(real_processes, monkeypatch):
     backoff = {"init_backoff": timedelta(milliseconds=1), "max_backoff": timedelta(milliseconds=2)}
     monkeypatch.setitem(buckets.BULK_RETRIES, "backoff", backoff)
     with ThreadingHTTPServer(("127.0.0.1", 0), S3) as server:
-        server.objects, server.errors, server.requests, server.closing = {}, {}, Counter(), threading.Event()
+        server.objects = {}
+        server.errors = {}
+        server.requests = Counter()
+        server.closing = threading.Event()
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         with only_aws(s3_environment(server.server_port, "key", "secret")):
             yield server
@@ -132,7 +136,8 @@ def test_a_repeated_transfer_keeps_the_finished_files(server, source, tmp_path):
 
 def test_the_log_is_read_in_pieces_with_the_short_timeout(server, monkeypatch):
     monkeypatch.setattr(buckets, "SMALL_BYTES", 1000)
-    log, segment = MirrorLog(Bucket(URL)), os.urandom(3500)
+    log = MirrorLog(Bucket(URL))
+    segment = os.urandom(3500)
     assert log.create(0, ENTRY, segment)
     assert log.read(0) == (ENTRY, segment)
     assert server.requests["GET", "0000000000"] == 4
@@ -154,7 +159,8 @@ def test_a_folder_made_in_a_console_is_free(server):
 
 
 def test_a_folder_mirror_is_on_the_disk_before_the_log_names_it(source, tmp_path, monkeypatch):
-    mirror, synced = tmp_path / "mirror", {}
+    mirror = tmp_path / "mirror"
+    synced = {}
     entry = mirror / "log" / "0000000000"
     monkeypatch.setattr(buckets, "sync_to_disk", lambda path: synced.setdefault(path.stat().st_ino, entry.exists()))
     bucket = Bucket(mirror, create=True)

@@ -107,7 +107,8 @@ def test_steps_have_cores_that_nothing_else_uses(tmp_path: Path) -> None:
         learner = status["learners"][0]["pid"]
         seen = {pid: cores_by_thread(pid) for pid in status["processes"]}
         run.stop()
-    step, beside = set(place_of(config, 0)), set(beside_steps(config))
+    step = set(place_of(config, 0))
+    beside = set(beside_steps(config))
     assert step.isdisjoint(beside)
     for pid, threads in seen.items():
         for name, tid, cores in threads:

@@ -64,7 +64,8 @@ class Supervisor:
     def start(self, managed: ManagedProcess) -> None:
         if not managed.alive:
             self.lines.append(Line())
-            managed.alive, managed.link = True, self.lines[-1]
+            managed.alive = True
+            managed.link = self.lines[-1]
 
     def send_to_syncer(self, message: dict[str, Any]) -> None:
         self.messages.append(message)

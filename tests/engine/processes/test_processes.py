@@ -48,7 +48,8 @@ def test_the_first_learners_wait_for_each_other_but_for_none_that_is_late_or_ove
         driver.learners[m].state = state
     driver.machine = Supervisor(3, 0)
     driver.machine.injector.late = {m: Fault("late", 0, m) for m in late}
-    driver.config, driver.timers = RunConfig(learners=3), scheduler()
+    driver.config = RunConfig(learners=3)
+    driver.timers = scheduler()
     line = StartBarrier(driver)
     line.ready(driver.learners[2])
     assert line.away == goes
@@ -57,7 +58,9 @@ def test_the_first_learners_wait_for_each_other_but_for_none_that_is_late_or_ove
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs unnamed semaphores and Linux's thread ids")
 def test_a_thread_exists_until_its_thread_local_data_are_destroyed() -> None:
-    libc, key, semaphore = ctypes.CDLL(None), ctypes.c_uint(), (ctypes.c_long * 8)()
+    libc = ctypes.CDLL(None)
+    key = ctypes.c_uint()
+    semaphore = (ctypes.c_long * 8)()
     assert libc.sem_init(semaphore, 0, 0) == 0
     assert libc.pthread_key_create(ctypes.byref(key), libc.sem_wait) == 0  # a destructor that waits for this test
     thread = threading.Thread(target=libc.pthread_setspecific, args=(key, semaphore), daemon=True)

@@ -28,7 +28,8 @@ from workbench.engine.transport.syncer_end import SyncerWire
 
 
 def test_keys_are_kept_private(tmp_path: Path) -> None:
-    keys, path = make_keys(), tmp_path / "key"
+    keys = make_keys()
+    path = tmp_path / "key"
     write_keys(path, keys)
     assert os.stat(path).st_mode & 0o777 == 0o600
     assert read_keys(path) == keys
@@ -120,7 +121,8 @@ def test_every_process_has_a_pair_of_its_own_in_a_private_folder(tmp_path: Path)
     assert make_key_folder(folder, 2) == ["syncer", "learner-0", "learner-1"]
     assert os.stat(folder).st_mode & 0o777 == 0o700
     assert {os.stat(path).st_mode & 0o777 for path in folder.iterdir()} == {0o600}
-    server, clients = server_keys(folder), [client_keys(folder, m) for m in range(2)]
+    server = server_keys(folder)
+    clients = [client_keys(folder, m) for m in range(2)]
     assert server.clients == {client.own.public for client in clients}
     assert {client.server for client in clients} == {server.own.public}
     assert len({server.own.secret, *(client.own.secret for client in clients)}) == 3

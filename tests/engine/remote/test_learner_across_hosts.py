@@ -24,7 +24,8 @@ LATER = NamedTimeout("connect_limit_s", 60.0)
 
 def test_hosts_agree_on_settings_and_versions_before_anything_starts(port: int, tmp_path: Path) -> None:
     make_key_folder(tmp_path / "keys", 1)
-    keys, address = client_keys(tmp_path / "keys", 0), f"tcp://127.0.0.1:{port}"
+    keys = client_keys(tmp_path / "keys", 0)
+    address = f"tcp://127.0.0.1:{port}"
     claims = host_claims(tiny(), 0, 3)
 
     def agreed(number: int, **other: str) -> None:
@@ -33,7 +34,8 @@ def test_hosts_agree_on_settings_and_versions_before_anything_starts(port: int, 
 
     first = LeaderHost(3, address, keys, claims)
     with ThreadPoolExecutor() as others:
-        gathered, agreement = others.submit(first.gather, LATER), others.submit(agreed, 1)
+        gathered = others.submit(first.gather, LATER)
+        agreement = others.submit(agreed, 1)
         for key, name, value in (("inner.rate", "inner.learning_rate", "0.5"), ("jaxlib", "jaxlib", "0.1")):
             with pytest.raises(
                 ConfigError, match=f"{name} = {value} at host 2, {claims[key]} at host 0; type the same"
@@ -93,7 +95,8 @@ def test_a_learner_is_lost_with_one_of_its_hosts_and_the_others_train_on(port: i
     over = ("--coordinator", f"tcp://127.0.0.1:{port}", "--host")
     try:
         hand.learner(1, "alone")
-        first, second = hand.learner(0, "first", *over, "0/2"), hand.learner(0, "second", *over, "1/2")
+        first = hand.learner(0, "first", *over, "0/2")
+        second = hand.learner(0, "second", *over, "1/2")
         hand.stepping(0, 1)
         hand.run.snapshot()  # takes the opt_state from both hosts
         name = socket.gethostname()

@@ -80,7 +80,8 @@ def played(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Played]:
     try:
         statuses = [hand.run.status()]
         others = strangers(hand)
-        first, killed = hand.learner(0, "first"), hand.learner(1, "killed")
+        first = hand.learner(0, "first")
+        killed = hand.learner(1, "killed")
         hand.stepping(0, 1)
         hand.stepping(1, 1)
         hand.merged(5)
@@ -88,7 +89,8 @@ def played(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Played]:
         refused, growth = garbage(hand)
         killed.kill()
         until(lambda: hand.state(1)["state"] == "lost", "the killed learner is lost")
-        again, second = hand.learner(1, "again"), hand.learner(0, "second")
+        again = hand.learner(1, "again")
+        second = hand.learner(0, "second")
         hand.stepping(1, 2)
         hand.stepping(0, 2)
         ends = {"first": first.ended(), **{name: command.ended() for name, command in others.items()}}
@@ -346,7 +348,8 @@ def test_a_learner_whose_syncer_is_gone_for_good_trains_on_and_ends(tmp_path: Pa
     try:
         learner = hand.learner(0, "alone", "--patience", "3", "--json")
         hand.stepping(0, 1)
-        supervisor_pid, syncer_pid = address_of(hand.run_path).pid, hand.run.status()["syncer"]["pid"]
+        supervisor_pid = address_of(hand.run_path).pid
+        syncer_pid = hand.run.status()["syncer"]["pid"]
         os.kill(supervisor_pid, signal.SIGSTOP)  # it must not restart the syncer, nor the syncer see it gone
         for pid in (syncer_pid, supervisor_pid):
             os.kill(pid, signal.SIGKILL)

@@ -44,7 +44,8 @@ def changed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
         facts["stderr"] = printed.getvalue()
         assert hand.state(1)["state"] == "never seen"
         stranger = hand._start("third", "learner", "--connect", hand.address, "--learner", "2")
-        facts["code"], facts["line"] = stranger.ended(), stranger.last
+        facts["code"] = stranger.ended()
+        facts["line"] = stranger.last
         second = hand.learner(1, "second")
         hand.stepping(1, 1)
         journal = Journal(hand.run_path)

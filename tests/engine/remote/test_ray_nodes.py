@@ -103,7 +103,8 @@ def test_a_node_that_differs(name: str, remedy: str) -> None:
 
 def test_a_text_travels_unless_it_is_large(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (tmp_path / "poems" / "old").mkdir(parents=True)
-    first, two = tmp_path / "poems" / "one.txt", tmp_path / "poems" / "old" / "two.txt"
+    first = tmp_path / "poems" / "one.txt"
+    two = tmp_path / "poems" / "old" / "two.txt"
     first.write_text("a" * 100)
     two.write_text("b" * 100)
 

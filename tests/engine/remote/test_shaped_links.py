@@ -72,12 +72,14 @@ def join_over_a_narrow_link(namespaces, folder, state_s, peers, values):
 
 def transfer_of(records, learners):
     """Check that the first peer's state was adopted and nobody was lost; return the three times [s] and the merges."""
-    (asked,), (sent,) = of_kind(records, Kind.STATE_ASKED), of_kind(records, Kind.STATE_SENT)
+    (asked,) = of_kind(records, Kind.STATE_ASKED)
+    (sent,) = of_kind(records, Kind.STATE_SENT)
     (adopted,) = [record for record in of_kind(records, Kind.STATE_ADOPTED) if record.reason == "peer"]
     assert (adopted.process, adopted.peer) == (process_of(learners - 1), asked.peer)
     assert len(of_kind(records, Kind.LEARNER_JOINED)) == learners
     merges = [record for record in of_kind(records, Kind.MERGED) if asked.time_ns < record.time_ns < adopted.time_ns]
-    up_s, down_s = (sent.time_ns - asked.time_ns) / SECOND, (adopted.time_ns - sent.time_ns) / SECOND
+    up_s = (sent.time_ns - asked.time_ns) / SECOND
+    down_s = (adopted.time_ns - sent.time_ns) / SECOND
     print(f"{sent.detail['bytes']} bytes: up {up_s:.1f} s, down {down_s:.1f} s, {len(merges)} merges meanwhile")
     return up_s, down_s, merges
 
@@ -115,7 +117,8 @@ def test_first_weights_and_a_fragment_of_a_single_chunk_outlast_the_default_limi
     finally:
         hand.close()
     records = records_of(hand.run_path)
-    (joined,), merged = of_kind(records, Kind.LEARNER_JOINED), of_kind(records, Kind.MERGED)[0]
+    (joined,) = of_kind(records, Kind.LEARNER_JOINED)
+    merged = of_kind(records, Kind.MERGED)[0]
     assert merged.time_ns - joined.time_ns > 2 * fragment_s * SECOND
     assert [record.version for record in of_kind(records, Kind.UPDATE_SENT)].count(0) == 1
     assert hand.replay()["bit_exact"]

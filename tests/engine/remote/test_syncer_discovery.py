@@ -163,7 +163,8 @@ def test_version_differences_and_a_replaced_learner_are_reported(
     ],
 )
 def test_a_mismatched_setting_is_named_with_both_values_and_a_remedy(key: str, value: object) -> None:
-    here, there = claims_of(tiny()), claims_of(tiny().set({key: value}))
+    here = claims_of(tiny())
+    there = claims_of(tiny().set({key: value}))
     line = first_difference(here, there)
     assert line.startswith(f"{documented_key(key)} = {value} at the learner, {here[key]} at the syncer")
     assert line.endswith(f"--set {documented_key(key)}={here[key]}")
@@ -191,7 +192,8 @@ def test_a_learner_that_does_not_know_a_newer_setting_is_refused_only_where_that
 
 
 def test_an_update_codec_must_be_the_same_on_both_sides_though_the_default_is_not_claimed() -> None:
-    whole, compressed = claims_of(tiny()), claims_of(tiny(update_codec="bf16"))
+    whole = claims_of(tiny())
+    compressed = claims_of(tiny(update_codec="bf16"))
     assert "update_codec" not in whole
     assert first_difference(compressed, whole).endswith("--set update_codec=bf16")
     assert first_difference(whole, compressed).endswith("--set update_codec=f32")

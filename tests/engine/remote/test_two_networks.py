@@ -14,7 +14,8 @@ from tests.engine.multihost_helpers import ByHand
 from tests.engine.real_runs import NOTICES_SILENCE, of_kind, records_of, until
 from workbench.protocol.records import Kind, process_of
 
-NEAR, FAR = "10.213.77.1", "10.213.77.2"
+NEAR = "10.213.77.1"
+FAR = "10.213.77.2"
 """Addresses of the two hosts; they exist only between them."""
 
 
@@ -56,7 +57,8 @@ def test_a_run_between_two_hosts_outlives_a_cut_link(hosts: tuple[str, str], tmp
     here, there = (["ip", "netns", "exec", name] for name in hosts)
     hand = ByHand(tmp_path, listen=f"tcp://{NEAR}:5601", within=here, lead=12, **NOTICES_SILENCE)
     try:
-        stays, goes = hand.learner(0, "stays", within=here), hand.learner(1, "goes", within=there)
+        stays = hand.learner(0, "stays", within=here)
+        goes = hand.learner(1, "goes", within=there)
         hand.stepping(0, 1)
         hand.stepping(1, 1)
         ip("-n", hosts[0], "link", "set", "cable", "down")

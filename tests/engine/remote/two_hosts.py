@@ -44,7 +44,8 @@ def lead(leader, checkpoints):
     program = MultiHostProgram(CONFIG, open_text(CONFIG.data), 2, send)
     program.warm_up()
     report = {"warm_up": sent_bytes()}
-    learner, weights = LearnerArithmetic(CONFIG, 0, program, program.fragmentation), initial_weights(CONFIG)
+    learner = LearnerArithmetic(CONFIG, 0, program, program.fragmentation)
+    weights = initial_weights(CONFIG)
     learner.load(weights)
     for fragment, flat in enumerate(weights):
         learner.fold(fragment, flat, 0, "overwrite", 0.0, None)
@@ -67,7 +68,8 @@ def lead(leader, checkpoints):
 
 
 def main():
-    number, address = int(sys.argv[1]), sys.argv[2]
+    number = int(sys.argv[1])
+    address = sys.argv[2]
     if number:
         follower = FollowerHost(0, 1, 2, address, None)
         follower.agree({"--learner": "0"}, LIMIT)

@@ -58,7 +58,9 @@ def test_no_bit_depends_on_the_thread_of_a_check(tmp_path: Path, monkeypatch: py
 
 @pytest.mark.parametrize("codec", ["f32", "bf16", "int4"])
 def test_two_checks_run_at_a_time(merger: MergeThread, codec: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    payload, check_now, both = encode(0, VALUES, THETA, codec), merger.check_now, threading.Barrier(2, timeout=GUARD_S)
+    payload = encode(0, VALUES, THETA, codec)
+    check_now = merger.check_now
+    both = threading.Barrier(2, timeout=GUARD_S)
     expected = check_now(header(9, payload, codec), payload)
 
     def meeting(*arguments: Any) -> Any:
@@ -83,7 +85,8 @@ def test_small_fragments_and_custom_codecs_are_checked_at_once(
 def test_a_version_stays_until_its_checks_have_ended(
     merger: MergeThread, replacing: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    check_now, awaited = merger.check_now, threading.Event()
+    check_now = merger.check_now
+    awaited = threading.Event()
     expected = check_now(header(1), VALUES)
     order = Merge(1, 0, 1, [1], [1], [1.0], [0], SETTINGS, False)
     if replacing == "commit":

@@ -26,7 +26,9 @@ from workbench.protocol.actions import Merge
 from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Fragment
 
-SIZE, FRAGMENTS, LEARNERS = 2000, 3, 2
+SIZE = 2000
+FRAGMENTS = 3
+LEARNERS = 2
 SETTINGS = {"merge": "rda", "outer": "nesterov", "outer_rate": 0.5, "outer_momentum": 0.5, "anchor": "current"}
 
 
@@ -94,7 +96,8 @@ def merged(folder: Path, count: int) -> tuple[list[Any], list[int]]:
             look = mergers.check_payload(sent, theta)
             if look is not None:
                 looked[handle] = look
-        looks, merges = (version + 1) * len(handles), (version + 1) * FRAGMENTS
+        looks = (version + 1) * len(handles)
+        merges = (version + 1) * FRAGMENTS
         until(partial(have, looks, merges - FRAGMENTS), "all are looked at")
         for p in range(FRAGMENTS):
             own = [handles[p, m] for m in range(LEARNERS)]

@@ -101,7 +101,8 @@ def test_a_journal_without_room_holds_everything_back_until_there_is_some(
     monkeypatch.setattr(syncer_driver, "STORAGE_RETRY_S", 0.0)
     messages: list[str] = []
     driver, wire = made(tmp_path, messages)
-    append, tries = driver.journal.append, 0
+    append = driver.journal.append
+    tries = 0
 
     def full(items: Any) -> int:
         nonlocal tries
@@ -151,13 +152,15 @@ def test_a_payload_that_the_wire_could_not_take_does_not_fit(tmp_path: Path) -> 
     assert look is not None and not look.fits and look.finite
 
 
-GOOD, BAD = PayloadCheck(True, True, 2.0, None), PayloadCheck(False, True, 0.0, None)
+GOOD = PayloadCheck(True, True, 2.0, None)
+BAD = PayloadCheck(False, True, 0.0, None)
 
 
 def test_a_pending_payload_holds_back_only_its_own_connection() -> None:
     passed: list[tuple[int, Any, PayloadCheck]] = []
     inbox = Inbox(lambda *came: passed.append(came))
-    first, second = SimpleNamespace(handle=7), SimpleNamespace(handle=8)
+    first = SimpleNamespace(handle=7)
+    second = SimpleNamespace(handle=8)
     inbox.put(1, "before")
     inbox.put(1, first, None)
     inbox.put(1, second, None)

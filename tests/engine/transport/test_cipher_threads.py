@@ -36,8 +36,10 @@ def greet(syncer: SyncerWire, wire: LearnerWire, learner: int) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads Linux's /proc")
 def test_no_two_learners_share_a_cipher_thread() -> None:
-    own, client = make_keys(), make_keys()
-    server_keys, client_keys = ServerKeys(own, frozenset([client.public])), ClientKeys(client, own.public)
+    own = make_keys()
+    client = make_keys()
+    server_keys = ServerKeys(own, frozenset([client.public]))
+    client_keys = ClientKeys(client, own.public)
     with ExitStack() as stack:
         syncer = SyncerWire(RUN, SIZES, listen="tcp://127.0.0.1:0", keys=server_keys, learners=LEARNERS)
         stack.enter_context(closing(syncer))

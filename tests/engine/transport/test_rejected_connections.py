@@ -11,7 +11,8 @@ from workbench.engine.transport.syncer_end import LOG_EVERY_S, MEANINGS, FailedH
 
 
 def test_the_first_refusal_is_reported_at_once_the_next_later_and_together() -> None:
-    log, refused = RefusalLog(), Counter({"key": 1})
+    log = RefusalLog()
+    refused = Counter({"key": 1})
     last = "a key, from 10.0.0.7"
     assert_mentions(log.line(refused, last, 0.0), "refused", f" 1 {MEANINGS['key']}", last)
     refused["key"] += 1000

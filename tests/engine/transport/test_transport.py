@@ -60,8 +60,10 @@ def test_payloads_arrive_whole_in_both_directions(transport: str, p: int) -> Non
         assert both.learner.send(number, BULK, fragment(p), values(p))
         assert both.send_update(number, p, 1, values(p, 1))
         until(lambda: both.turn().up and both.down and both.handed)
-        (_, up), (_, down) = both.up[0], both.down[0]
-        came, back = both.syncer.payload(up.handle), both.learner.payload(down.handle)
+        _, up = both.up[0]
+        _, down = both.down[0]
+        came = both.syncer.payload(up.handle)
+        back = both.learner.payload(down.handle)
         np.testing.assert_array_equal(came, values(p))
         np.testing.assert_array_equal(back, values(p, 1))
         assert came.dtype == back.dtype == np.float32 and not came.flags.writeable and not back.flags.writeable
@@ -222,7 +224,8 @@ def test_a_slow_learner_gets_nothing_rather_than_torn_data() -> None:
 def test_a_full_channel_does_not_block(transport: str) -> None:
     with pair(transport) as both:
         number = both.connect()
-        sent, large = 0, values(LARGE)
+        sent = 0
+        large = values(LARGE)
         while both.syncer.send(number, BULK, update(LARGE, sent), large):
             sent += 1
             assert sent < 2000

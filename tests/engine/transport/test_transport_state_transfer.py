@@ -78,11 +78,9 @@ def send_up(both: Pair, number: int, data: np.ndarray) -> None:
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_records_arrive_once_with_the_inputs_that_led_to_them(transport: str) -> None:
-    data, record, noted = (
-        state_of(1),
-        Record(Kind.STATE_LEFT, process_of(LEARNER), 1, 7, 0),
-        LoggedInput(7, 0, b"input"),
-    )
+    data = state_of(1)
+    record = Record(Kind.STATE_LEFT, process_of(LEARNER), 1, 7, 0)
+    noted = LoggedInput(7, 0, b"input")
     copy = msgspec.structs.replace(copy_of(data), records=[record], inputs=[noted])
     with pair(transport) as both:
         number = both.connect()
@@ -239,8 +237,10 @@ def test_a_cancelled_state_stops_flowing_and_the_next_one_arrives() -> None:
 @pytest.mark.parametrize(("is_checkpoint", "share"), [(False, 0.5), (True, 0.0)])
 @pytest.mark.parametrize("fragment_bytes", [PIECE_BYTES // 8, 3 * PIECE_BYTES])
 def test_a_peers_state_gets_half_of_a_channel_that_fragments_would_fill(is_checkpoint, share, fragment_bytes) -> None:
-    queue, sent_bytes = SendQueue(1000), Counter()
-    state, payload = np.zeros(40 * PIECE_BYTES, np.uint8), np.zeros(fragment_bytes, np.uint8)
+    queue = SendQueue(1000)
+    sent_bytes = Counter()
+    state = np.zeros(40 * PIECE_BYTES, np.uint8)
+    payload = np.zeros(fragment_bytes, np.uint8)
     queue.put_state(QueuedState((b"",), Chunked(0, state.nbytes), StagedBuffer(state), 1, is_checkpoint))
     for transfer in range(1, 500):
         queue.put(QueuedFrame((b"",), Chunked(transfer, fragment_bytes), StagedBuffer(payload)))

@@ -34,7 +34,8 @@ from workbench.protocol.records import Kind, Record, process_of
 SIZES = [1000, 7, 2_500_001]
 LARGE = 2
 RUN = "run-of-the-tests"
-LEARNER, PROCESS = 3, 7
+LEARNER = 3
+PROCESS = 7
 HANG_S = 60.0
 TRANSPORTS = ("mapped", "tcp", "curve")
 
@@ -59,7 +60,8 @@ class Pair:
             self.committed = mapped_slots(file, SIZES, 2, 0)
             self.syncer = SyncerWire(RUN, SIZES, folder=folder.path, committed=file)
         else:
-            own, client = make_keys(), make_keys()
+            own = make_keys()
+            client = make_keys()
             curve = transport == "curve"
             self.client = ClientKeys(client, own.public) if curve else None
             keys = ServerKeys(own, frozenset([client.public])) if curve else None
@@ -103,8 +105,10 @@ class Pair:
     def send_update(self, number: int, p: int, version: int, theta: np.ndarray) -> bool:
         """Commit a version of a fragment, and send it."""
         if self.committed:
-            slots, slot = self.committed[p], version % 2
-            slots.theta[slot], slots.header[slot, VERSION] = theta, version + 1
+            slots = self.committed[p]
+            slot = version % 2
+            slots.theta[slot] = theta
+            slots.header[slot, VERSION] = version + 1
         return self.syncer.send(number, BULK, update(p, version), theta)
 
     def connect(self) -> int:

@@ -19,10 +19,14 @@ from torch.utils.data import DataLoader, IterableDataset
 import workbench_loop as wl
 
 FORM, *WORDS = sys.argv[1:]
-EXAMPLES, BATCH, EPOCHS, STEPS = 40, 4, 3, 15
+EXAMPLES = 40
+BATCH = 4
+EPOCHS = 3
+STEPS = 15
 PATIENCE = 1
 if "long" in WORDS:
-    EPOCHS, PATIENCE = 9, 3
+    EPOCHS = 9
+    PATIENCE = 3
 ROWS = [{"labels": index} for index in range(EXAMPLES)]
 if "sequences" in WORDS:
     ROWS = [{"input_ids": torch.arange(5), **row} for row in ROWS]
@@ -35,7 +39,8 @@ class Model(nn.Module):
 
     def __init__(self):
         super().__init__()
-        self.hidden, self.head = nn.Linear(4, 8), nn.Linear(8, 1)
+        self.hidden = nn.Linear(4, 8)
+        self.head = nn.Linear(8, 1)
         self.register_buffer("balance", torch.zeros(8))
         self.register_buffer("passes", torch.tensor(0))
         self.examples = []
@@ -109,7 +114,8 @@ def epoch_loop():
 
 def step_loop():
     scheduler = lr_scheduler.ExponentialLR(optimizer, 0.9)
-    average, counts = torch.optim.swa_utils.AveragedModel(model), {"updates": 0}
+    average = torch.optim.swa_utils.AveragedModel(model)
+    counts = {"updates": 0}
     learner = wl.join(
         model, None if "no_optimizer" in WORDS else optimizer, scheduler=scheduler, carry=[average, counts]
     )
@@ -140,7 +146,8 @@ def by_hand():
 def accelerate_loop():
     from accelerate import Accelerator
 
-    accelerator, loader = Accelerator(cpu=True, gradient_accumulation_steps=ACCUMULATION), new_loader()
+    accelerator = Accelerator(cpu=True, gradient_accumulation_steps=ACCUMULATION)
+    loader = new_loader()
     scheduler = lr_scheduler.LinearLR(optimizer, 1.0, 0.1, EPOCHS * -(-len(loader) // ACCUMULATION))
     wrapped, stepper, loader, scheduler = accelerator.prepare(model, optimizer, loader, scheduler)
     learner = wl.join(wrapped, stepper, scheduler=scheduler)

@@ -59,7 +59,9 @@ def train_step(model, *optimizers):
 
 def begin_step(state, global_step, rate_scale, steps_made=0):
     progress = LoopProgress(CopyPlan())
-    progress.global_step, progress.rate_scale, progress.steps_made = global_step, rate_scale, steps_made
+    progress.global_step = global_step
+    progress.rate_scale = rate_scale
+    progress.steps_made = steps_made
     state.move_schedules(progress)
 
 
@@ -90,7 +92,8 @@ def check_writes_are_in_place():
     model = new_model()
     model.register_parameter("temperature", nn.Parameter(torch.tensor(1.0)))
     state = TorchState(model, torch.optim.SGD(model.parameters()), None, None)
-    expected, address = model[0].weight.detach().clone(), model[0].weight.data_ptr()
+    expected = model[0].weight.detach().clone()
+    address = model[0].weight.data_ptr()
     expected[2:5] = 7
     state.write("0.weight", slice(2, 5), np.full((3, 4), 7, np.float32))
     state.write("temperature", ALL_ROWS, np.array(3, np.float32))
@@ -128,7 +131,9 @@ def check_a_new_optimizer_goes_on_as_its_peer():
         lambda params: [UnusualOptimizer(params)],
     )
     for make in makers:
-        peer, joiner, untouched = new_model(), new_model(), new_model()
+        peer = new_model()
+        joiner = new_model()
+        untouched = new_model()
         optimizers = {model: make(list(model.parameters())) for model in (peer, joiner, untouched)}
         peer_state, joiner_state = (TorchState(model, optimizers[model], None, None) for model in (peer, joiner))
         for _ in range(3):
@@ -163,7 +168,8 @@ def check_schedulers_follow_the_global_step():
     torch_schedule.REMEMBERED_STEPS = 8
     for make, plan in itertools.product(SCHEDULERS, (CopyPlan(FIRST_REVISION), CopyPlan(cadences=[1]))):
         plain = torch.optim.AdamW(new_model().parameters(), lr=0.1)
-        scheduler, expected = make(plain), []
+        scheduler = make(plain)
+        expected = []
         for _ in range(40):
             expected.append((plain.param_groups[0]["lr"], plain.param_groups[0]["betas"]))
             plain.step()
@@ -186,7 +192,8 @@ def check_schedulers_follow_the_global_step():
 
 
 def check_a_learning_rate_tensor_is_set_in_place():
-    model, learning_rate = new_model(), torch.tensor(0.5)
+    model = new_model()
+    learning_rate = torch.tensor(0.5)
     optimizer = torch.optim.AdamW(model.parameters(), lr=learning_rate)
     state = TorchState(model, optimizer, lr_scheduler.ExponentialLR(optimizer, 0.5), None, CopyPlan(cadences=[1]))
     for step in (3, 1, 2):
@@ -253,13 +260,15 @@ def check_fresh_data_has_another_order_for_each_seed_and_the_same_in_a_joiner():
 
 def check_a_scheduler_that_waits_out_an_overflow_has_its_rates_alone_also_in_a_joiner():
     def joined():
-        model, scaler = new_model(), torch.amp.GradScaler("cpu")
+        model = new_model()
+        scaler = torch.amp.GradScaler("cpu")
         optimizer = torch.optim.SGD(model.parameters(), lr=1.0)
         scheduler = lr_scheduler.ExponentialLR(optimizer, 0.5)
         return TorchState(model, optimizer, scheduler, scaler, plan), scheduler, scaler
 
     plan = CopyPlan(learners=2, cadences=[1])
-    (state, scheduler, scaler), progress = joined(), LoopProgress(plan)
+    state, scheduler, scaler = joined()
+    progress = LoopProgress(plan)
     scaler.scale(torch.ones(()))
     for overflows in (True, True, False, True, False):
         if overflows:

@@ -171,7 +171,8 @@ def test_a_copy_older_than_the_last_reset_brings_nothing_back(rules: int, kept: 
     n = alone.contribute(2).step
     alone.hears(alone.update(1, t=2))
     alone.step()
-    alone.state.settings.fold, alone.state.rules = "delay_corrected", rules
+    alone.state.settings.fold = "delay_corrected"
+    alone.state.rules = rules
     alone.step()
     alone.hears(alone.update(2, t=4, last_merged=2, last_merged_step=n))
     alone.step()

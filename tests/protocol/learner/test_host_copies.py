@@ -35,7 +35,9 @@ def test_the_fragments_of_the_oldest_open_rounds_are_copied_before_a_step():
 
 def test_a_copied_fragment_is_captured_at_once_and_any_other_at_the_boundary():
     alone = Alone(script=SCRIPT, **SHAPE).healed()
-    (near,), (far,), n = fragments_of(alone, 1), fragments_of(alone, 4), alone.state.n
+    (near,) = fragments_of(alone, 1)
+    (far,) = fragments_of(alone, 4)
+    n = alone.state.n
     alone.hears(alone.pull(1, near))
     alone.hears(alone.pull(4, far))
     assert [(order.fragment, order.step) for order in alone.did(act.Capture)] == [(near, n)]
@@ -79,7 +81,8 @@ def test_a_method_that_waits_for_all_reads_a_script_once_in_a_period(reads):
 @pytest.fixture
 def reads(monkeypatch):
     """Fragments that are read out of each script, by learner and local step; none may be read during a step."""
-    fragments, handle = {}, LearnerMachine.handle
+    fragments = {}
+    handle = LearnerMachine.handle
 
     def watched(machine, now, event):
         state = machine.state

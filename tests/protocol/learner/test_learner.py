@@ -81,7 +81,9 @@ def test_a_second_welcome_of_an_incarnation_changes_nothing() -> None:
 
 def test_a_learner_with_state_ignores_the_first_numbers() -> None:
     alone = Alone().healed(steps=3)
-    n, seq, base = alone.state.n, alone.state.seq, list(alone.state.base)
+    n = alone.state.n
+    seq = alone.state.seq
+    base = list(alone.state.base)
     alone.hears(alone.welcome(2, first_step=99, first_seq=99, rejoin=True))
     assert (alone.state.n, alone.state.seq, alone.state.base, alone.state.incarnation) == (n, seq, base, 2)
     assert len(alone.did(Adopt)) == 1, "it keeps parameters, moments and base"

@@ -198,7 +198,8 @@ def test_an_incomplete_fragment_may_be_asked_for_again() -> None:
     talk = pulled()
     puppet = talk.puppets[0]
     fragment = puppet.fragment(T)
-    lost, fragment.records = fragment.records, []
+    lost = fragment.records
+    fragment.records = []
     talk.says(0, fragment)
     assert dropped(talk) == [(0, "records")]
     puppet.unsent = [*lost, *puppet.unsent]

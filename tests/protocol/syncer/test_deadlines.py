@@ -43,7 +43,8 @@ def test_a_machine_woken_late_moves_all_its_times_by_the_gap() -> None:
     talk.step(0, MS, g=2)
     talk.step(1, MS, g=2)
     round_ = talk.round(T)
-    wake, before = talk.machine.wake_at, (round_.quorum_at, talk.member(0).last_heard, talk.member(2).metadata_at)
+    wake = talk.machine.wake_at
+    before = (round_.quorum_at, talk.member(0).last_heard, talk.member(2).metadata_at)
     talk.now = wake + 5 * SECOND
     talk.give(ev.Woken())
     (stopped,) = talk.of(Kind.SELF_STOPPED)
@@ -58,7 +59,8 @@ def test_every_time_that_the_syncer_holds_moves() -> None:
     talk.step(0, MS, g=2)
     talk.step(1, MS, g=2)
     talk.state.sync_since[0] = 11
-    until, asked = talk.round(T).pull_until, dict(talk.member(0).asked)
+    until = talk.round(T).pull_until
+    asked = dict(talk.member(0).asked)
     sent = talk.round(T).pulls[0].sent_at
     gap = 3 * SECOND
     talk.now = talk.machine.wake_at + gap

@@ -29,7 +29,8 @@ def test_adaptive_window_reads_the_averages_and_the_policy() -> None:
     state = talk.state
     for member in state.members.values():
         member.step_ema = float(SECOND)
-    state.xi_quorum, state.xi_sync = 0.1 * SECOND, 0.4 * SECOND
+    state.xi_quorum = 0.1 * SECOND
+    state.xi_sync = 0.4 * SECOND
     assert admission.adaptive_grace(state) == SECOND
     state.book.policy.grace_cap_steps = 5.0
     assert admission.adaptive_grace(state) == int(1.2 * SECOND)
@@ -80,7 +81,8 @@ def test_xi_step_is_the_median_over_progressing_learners() -> None:
 
 def test_averages_take_the_first_sample_whole_and_an_eighth_of_the_next() -> None:
     talk = begun()
-    state, member = talk.state, talk.member(0)
+    state = talk.state
+    member = talk.member(0)
     state.xi_quorum_known = state.xi_sync_known = False
     state.sample_quorum(800)
     state.sample_sync(80)
@@ -128,9 +130,11 @@ def test_a_step_is_a_sample_once() -> None:
 
 def test_pull_limit_is_four_averages_at_least_the_least_never_above_the_heartbeat_limit() -> None:
     talk = begun(pull_limit_min_s=0.25, heartbeat_limit_s=2.0)
-    state, members = talk.state, list(talk.state.members.values())
+    state = talk.state
+    members = list(talk.state.members.values())
     assert admission.pull_limit_ns(state, members) == int(0.25 * SECOND)
-    members[0].pull_ema, members[1].pull_ema = 0.01 * SECOND, 0.1 * SECOND
+    members[0].pull_ema = 0.01 * SECOND
+    members[1].pull_ema = 0.1 * SECOND
     assert admission.pull_limit_ns(state, members) == int(0.4 * SECOND), "the largest over those pulled"
     assert admission.pull_limit_ns(state, members[:1]) == int(0.25 * SECOND)
     members[0].pull_ema = 3.0 * SECOND

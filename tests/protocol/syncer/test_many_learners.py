@@ -20,7 +20,8 @@ from workbench.virtual.world import World
 
 
 def journal_of(seed):
-    schedule, journal = draw(seed), []
+    schedule = draw(seed)
+    journal = []
     world, _ = fuzzer.build(schedule, journal=lambda *written: journal.append(msgspec.msgpack.encode(written)))
     assert fuzzer.play(world, schedule) == ""
     return journal

@@ -83,7 +83,8 @@ def test_a_rejoin_keeps_base_and_counters_a_new_process_holds_nothing() -> None:
 def test_own_steps_and_records_go_on_where_the_journal_ends() -> None:
     talk = begun()
     talk.step(0, count=4)
-    seq, n = talk.puppets[0].seq, talk.puppets[0].n
+    seq = talk.puppets[0].seq
+    n = talk.puppets[0].n
     talk.puppets[0].count_step()  # made, and lost with its process: no record of it exists
     talk.join(0, number=2)
     welcome = talk.to(0, msg.Welcome)[-1]
@@ -115,7 +116,8 @@ def test_messages_and_records_of_a_zombie_are_refused() -> None:
     talk = begun()
     zombie = talk.puppets[0]
     talk.join(0, number=2)
-    before, seq = len(talk.records), talk.member(0).known_seq
+    before = len(talk.records)
+    seq = talk.member(0).known_seq
     zombie.count_step()
     talk.give(ev.Received(zombie.connection, zombie.metadata()))
     talk.give(ev.Received(zombie.connection, zombie.heartbeat()))

@@ -35,12 +35,14 @@ def test_versions_contributions_numbers_and_rounds_go_on() -> None:
     before.fold(1)
     before.step(1, MS, g=3)
     talk = before.restarted()
-    old, new = before.state, talk.state
+    old = before.state
+    new = talk.state
     assert (new.versions, new.version_rounds, new.merges) == ([1], [2], 1)
     assert (sorted(new.rounds), new.next_t, new.next_p, new.closed_below) == ([4], old.next_t, old.next_p, 4)
     assert new.incarnation == old.incarnation + 1 and new.began
     for m in (0, 1):
-        was, now = old.members[m], new.members[m]
+        was = old.members[m]
+        now = new.members[m]
         assert (now.last_merged, now.last_merged_step) == (was.last_merged, was.last_merged_step)
         assert (now.known_seq, now.last_step, now.incarnation) == (was.known_seq, was.last_step, was.incarnation)
         assert not now.connected
@@ -181,7 +183,8 @@ def test_adaptive_grace_works_at_once() -> None:
             before.fold(m, p)
     talk = before.restarted()
     for m in (0, 1):
-        was, now = before.member(m), talk.member(m)
+        was = before.member(m)
+        now = talk.member(m)
         assert (now.recent, now.median_ns, now.step_ema) == (was.recent, was.median_ns, was.step_ema) != ([], 0, -1.0)
     assert talk.state.xi_quorum == before.state.xi_quorum == pytest.approx(30 * MS)
     assert 0 < talk.state.xi_sync <= before.state.xi_sync

@@ -56,7 +56,8 @@ def test_the_others_get_the_room_that_the_overlap_leaves() -> None:
     talk = begun(learners=3, quorum=2, period=12, fragments=12, overlap=6, grace="adaptive")
     t = min(talk.state.rounds)
     for member in talk.state.members.values():
-        member.pull_ema, member.step_ema = 10.0 * MS, 100.0 * MS
+        member.pull_ema = 10.0 * MS
+        member.step_ema = 100.0 * MS
     talk.member(2).pull_ema = 400.0 * MS
     for learner in (0, 1, 2):
         talk.step(learner, MS, g=t)

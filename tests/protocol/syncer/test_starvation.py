@@ -94,7 +94,8 @@ def test_a_merge_ends_the_count() -> None:
     talk.give(ev.SettingsRequested({"quorum": 1}, "test"))
     assert talk.member(1).rounds_missed == LIMIT - 1
     talk = begun(period=PERIOD, quorum=2)
-    talk.member(1).rounds_missed, talk.member(1).missed_why = LIMIT - 1, {"no_steps": LIMIT - 1}
+    talk.member(1).rounds_missed = LIMIT - 1
+    talk.member(1).missed_why = {"no_steps": LIMIT - 1}
     round_with(talk, (0, 1))
     assert talk.member(1).rounds_missed == 0 and not talk.of(Kind.LEARNER_STARVED)
 

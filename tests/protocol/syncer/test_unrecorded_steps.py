@@ -62,7 +62,8 @@ def test_steps_of_other_processes_of_the_learner_are_not_subtracted():
 
 @pytest.mark.parametrize("key", ["first_number", "steps_made", "tokens_made"])
 def test_the_wire_refuses_a_report_that_is_no_number(key):
-    join, peer = Puppet(0, 1, 1).join(), Peer(learner=0, process_number=1)
+    join = Puppet(0, 1, 1).join()
+    peer = Peer(learner=0, process_number=1)
     check_learner_message(msgspec.structs.replace(join, identity=report(1, 2)), peer, [4])
     with pytest.raises(FrameError):
         check_learner_message(msgspec.structs.replace(join, identity=report(1, 2) | {key: "2"}), peer, [4])

@@ -115,7 +115,8 @@ def test_a_hand_over_on_another_connection_is_nothing() -> None:
 def test_an_update_names_the_addressees_last_contribution() -> None:
     talk = merged_once(begun())
     n = talk.puppets[0].n
-    mine, other = talk.to(0, msg.Update)[-1], talk.to(1, msg.Update)[-1]
+    mine = talk.to(0, msg.Update)[-1]
+    other = talk.to(1, msg.Update)[-1]
     assert (mine.version, mine.round, mine.last_merged, mine.last_merged_step) == (1, T, 1, n)
     assert (other.version, other.last_merged, other.last_merged_step) == (1, -1, -1)
 

@@ -14,7 +14,8 @@ from tests.engine.multihost_helpers import ByHand
 from tests.engine.real_runs import Journal, until
 
 ARCHIVE = Path(__file__).with_name("standalone_parent.tar.xz")
-LEARNERS, VICTIM = 2, 1
+LEARNERS = 2
+VICTIM = 1
 
 
 def train(place: Path) -> Path:

@@ -31,7 +31,8 @@ def test_without_a_change_the_parent_comes_out_bit_for_bit(faulty: ParentRun, tm
     result = wb.what_if(parent.path, out=tmp_path / "same")
     assert (result.kind, result.branch_event, result.seeds) == ("arithmetic", None, 1)
     assert (result.unlike, result.to_json()["bit_exact"], result.to_json()["changed"]) == (0, True, False)
-    there, here = read_journal(parent.path / "journal"), read_journal(tmp_path / "same" / "journal")
+    there = read_journal(parent.path / "journal")
+    here = read_journal(tmp_path / "same" / "journal")
     assert here.records == there.records
     assert here.inputs == there.inputs
     assert result.parent == result.children[0]
@@ -165,7 +166,8 @@ def test_arithmetic_from_a_round_on_shares_what_is_before_and_keeps_the_schedule
     name: str, faulty: ParentRun, tmp_path: Path
 ) -> None:
     result = wb.what_if(faulty.tape, FROM[name], from_round=16, out=tmp_path / "child")
-    there, here = faulty.run.records, result.tape.wb.records()
+    there = faulty.run.records
+    here = result.tape.wb.records()
     at = result.branch_event
     assert (result.kind, result.asked, result.drawn, result.used, result.seeds) == (
         "arithmetic",

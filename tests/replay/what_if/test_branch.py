@@ -83,7 +83,8 @@ def test_a_branch_links_its_past_and_outlives_its_parent(eventful, tmp_path):
 
     rebuilt = shutil.copytree(branch.path, tmp_path / "rebuilt")
     rebuild_tape(rebuilt)
-    linked, expected = wb.open_tape(branch.path), wb.open_tape(rebuilt)
+    linked = wb.open_tape(branch.path)
+    expected = wb.open_tape(rebuilt)
     assert linked.attrs["journal_head"] == expected.attrs["journal_head"]
     assert linked.wb.records() == expected.wb.records()
     for name in expected.children:  # the codes of words differ, since a branch keeps its parent's vocabulary
@@ -100,7 +101,8 @@ def test_a_branch_links_its_past_and_outlives_its_parent(eventful, tmp_path):
 def test_the_tail_yields_the_durations_that_the_whole_tape_has_for_it(eventful):
     tail = read_parent(eventful, after_merges=36)
     assert tail.omitted > len(tail.records) / 2
-    part, whole = measure(tail).by_epoch[-1], measure(read_parent(eventful)).by_epoch[-1]
+    part = measure(tail).by_epoch[-1]
+    whole = measure(read_parent(eventful)).by_epoch[-1]
     for kind in ("step", "up", "down", "update", "merge", "start"):
         assert part.tables[kind] and part.tables[kind].items() <= whole.tables[kind].items(), kind
 

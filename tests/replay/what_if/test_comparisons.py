@@ -19,7 +19,8 @@ PASTED = '```toml\n[[fault]]\nkind = "kill"\nlearner =\u00a01\nat_merge = 8\ndow
 
 @pytest.fixture(scope="module")
 def runs(corpus_path, tmp_path_factory):
-    folder, config = tmp_path_factory.mktemp("family"), config_of(corpus_path, rounds=20, eval_every=4)
+    folder = tmp_path_factory.mktemp("family")
+    config = config_of(corpus_path, rounds=20, eval_every=4)
     (folder / "kill.toml").write_text(PASTED, encoding="utf-8")
     tapes = {
         "calm": wb.train_virtual(config, folder / "calm").tape,
@@ -76,7 +77,8 @@ def test_a_pasted_scenario_is_read_again_from_the_tape(runs):
 @pytest.mark.parametrize("axis", AXES)
 def test_no_difference_is_told_up_to_the_fork(runs, axis):
     pair = [runs["killed"], runs["spared"]]
-    evaluations, compared = pair[0].wb.efficiency(), curves(pair, ["a", "b"], axis)
+    evaluations = pair[0].wb.efficiency()
+    compared = curves(pair, ["a", "b"], axis)
     before = compared[axis].values <= evaluations[axis].values[evaluations["merges"].values == 8]
     assert common_merges(*pair) >= 8 and before.sum() > 2
     assert compared["shared"].values[1, before].all() and not compared["told"].values[1, before].any()

@@ -20,7 +20,8 @@ BANDWIDTHS = ((1e6, 5e6), (0.0, 0.0), (5e4, 4e5), (2.5e5, 0.0))
 
 class UnequalLinks(Durations):
     def __init__(self, jitter_ns):
-        self._jitter_ns, self._rng = jitter_ns, Random(0)
+        self._jitter_ns = jitter_ns
+        self._rng = Random(0)
 
     def message_ns(self, learner, direction, message, count):
         return LATENCIES_NS[learner] + int(self._jitter_ns * self._rng.expovariate(1))
@@ -31,7 +32,8 @@ class UnequalLinks(Durations):
 
 def traffic(learner, direction, jitter_ns=0):
     network = Network(UnequalLinks(jitter_ns), loss=0.0, bandwidth=0.0, seed=0)
-    number, messages = network.open(learner, 1).number, []
+    number = network.open(learner, 1).number
+    messages = []
     for sent_ns in range(0, 40_000 * MS, 200 * MS):
         for channel, nbytes in ((CONTROL, 256), (BULK, 20_000)):
             arrived_ns = network.delivery_at(sent_ns, number, direction, channel, nbytes)

@@ -50,7 +50,8 @@ def real(tmp_path_factory):
 
 
 def codes(parent, measured, settings=(), added=(), without=(), time_s=0.0):
-    changes, faults = changes_of(parent.config, dict(settings)), ChildFaults.of(parent, without, {}, added)
+    changes = changes_of(parent.config, dict(settings))
+    faults = ChildFaults.of(parent, without, {}, added)
     return [caveat.code for caveat in assumptions(measured, parent.config, changes, faults, time_s)]
 
 
@@ -146,7 +147,8 @@ def test_the_tail_of_a_tape_gives_its_durations_as_plain_data(name, request):
     tail = tail_of(parent, 3 * len(parent.inputs) // 4)
     pickled = pickle.dumps(measure(tail, [sent for sent in posted(parent) if sent.time_ns >= tail.inputs[0].time_ns]))
     assert b"workbench.protocol" not in pickled and b"xarray" not in pickled
-    part, whole = pickle.loads(pickled).by_epoch[0], measure(parent).by_epoch[0]
+    part = pickle.loads(pickled).by_epoch[0]
+    whole = measure(parent).by_epoch[0]
     assert len(part.tables["step"]) == sum(r.kind == Kind.STEP_ENDED for r in tail.records)
     for key in part.tables["step"].keys() - whole.first_steps.keys():
         assert 0 <= whole.tables["step"][key] - part.tables["step"][key] <= whole.tables["pause"][key]

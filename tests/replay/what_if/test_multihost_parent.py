@@ -50,7 +50,8 @@ def test_simulated_again_from_the_start_everybody_comes_and_goes_as_then(tmp_pat
     assert result.calibration is not None
     print(f"{result.calibration.text()}; merges {result.calibration.merges}; drawn {result.drawn}")
     assert not {"start", "adopt"} & result.drawn.keys(), "the tape has them, under the numbers of its own processes"
-    here, there = result.tape.wb.records(), parent.wb.records()
+    here = result.tape.wb.records()
+    there = parent.wb.records()
     came, comes = ([r for r in made if r.kind == Kind.LEARNER_JOINED] for made in (there, here))
     assert [r.peer for r in comes] == [r.peer for r in came]
     assert max(abs(a.time_ns - b.time_ns) for a, b in zip(came, comes, strict=True)) < SLACK_NS
@@ -65,7 +66,8 @@ def test_simulated_again_from_the_start_everybody_comes_and_goes_as_then(tmp_pat
 def test_another_quorum_waits_for_the_one_that_was_down(parent: xr.DataTree, tmp_path: Path) -> None:
     result = wb.what_if(parent, quorum=LEARNERS, out=tmp_path / "child")
     assert result.kind == "schedule"
-    here, there = result.tape.wb.records(), parent.wb.records()
+    here = result.tape.wb.records()
+    there = parent.wb.records()
     without = [
         sum(r.kind == Kind.MERGED and len(r.detail["learners"]) < LEARNERS for r in made) for made in (here, there)
     ]
@@ -80,7 +82,8 @@ def test_another_quorum_waits_for_the_one_that_was_down(parent: xr.DataTree, tmp
 def test_had_the_process_not_been_killed_it_would_have_gone_on(parent: xr.DataTree, tmp_path: Path) -> None:
     result = wb.what_if(parent, without=[f"end:{VICTIM}"], out=tmp_path / "child")
     assert result.kind == "schedule" and result.without[0].startswith(f"end of L{VICTIM}'s process at ")
-    there, here = parent.wb.records(), result.tape.wb.records()
+    there = parent.wb.records()
+    here = result.tape.wb.records()
     assert there[result.branch_event].kind == Kind.LEARNER_LOST
     assert there[result.branch_event].peer == process_of(VICTIM)
     assert [r.peer for r in here if r.kind == Kind.LEARNER_JOINED].count(process_of(VICTIM)) == 1

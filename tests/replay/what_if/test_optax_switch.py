@@ -60,7 +60,8 @@ def test_a_switch_equals_one_to_the_same_optimiser_as_a_custom_part(name, with_a
 
 
 def test_an_option_that_changes_the_form_of_the_state_starts_it_afresh():
-    theta, delta = np.zeros(2, np.float32), np.ones(2, np.float32)
+    theta = np.zeros(2, np.float32)
+    delta = np.ones(2, np.float32)
     plain, with_momentum = (read_part(f"optax(name='sgd', rate=1.0, more='{more}')") for more in ("", "momentum=0.5"))
     _, memory = apply_outer(plain, theta, delta, b"")
     steps = []
@@ -74,7 +75,8 @@ def test_a_state_that_grows_in_each_update_is_an_error():
     def growing():
         return optax.GradientTransformation(lambda params: (), lambda grads, state, params: (grads, (grads,)))
 
-    part, zeros = read_part(RunConfig(outer=growing).outer), np.zeros(2, np.float32)
+    part = read_part(RunConfig(outer=growing).outer)
+    zeros = np.zeros(2, np.float32)
     _, memory = apply_outer(part, zeros, zeros, b"")
     with pytest.raises(RuleFailed):
         apply_outer(part, zeros, zeros, memory)

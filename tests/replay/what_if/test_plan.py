@@ -48,7 +48,8 @@ def test_a_fault_after_the_end_is_refused(quiet, tmp_path):
 
 def test_on_another_device_the_answer_is_set_against_a_recomputed_parent(quiet, tmp_path, monkeypatch):
     assert wb.what_if(quiet.path, outer_rate=0.500001, out=tmp_path / "here").exact
-    here, dispatch = environment.fingerprint(), JaxTrainer._dispatch
+    here = environment.fingerprint()
+    dispatch = JaxTrainer._dispatch
     monkeypatch.setattr(environment, "fingerprint", lambda: here | {"device_kind": "NVIDIA H100"})
     monkeypatch.setattr(
         JaxTrainer, "_dispatch", lambda self, n, g, scale, *rest: dispatch(self, n, g, 1.01 * scale, *rest)

@@ -51,7 +51,8 @@ def test_without_a_change_the_parent_comes_out_bit_for_bit(parent: xr.DataTree, 
 def test_another_merge_rule_keeps_the_schedule(parent: xr.DataTree, tmp_path: Path) -> None:
     result = wb.what_if(parent, merge="mean", out=tmp_path / "mean")
     assert result.kind == "arithmetic"
-    there, here = parent.wb.records(), result.tape.wb.records()
+    there = parent.wb.records()
+    here = result.tape.wb.records()
     assert [(r.kind, r.process, r.seq, r.time_ns) for r in there] == [
         (r.kind, r.process, r.seq, r.time_ns) for r in here
     ]

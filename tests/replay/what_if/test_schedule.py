@@ -100,7 +100,8 @@ def test_resimulation_gives_the_merges_of_a_virtual_parent(
 ) -> None:
     parent: ParentRun = request.getfixturevalue(name)
     result = wb.what_if(parent.tape, resimulate=True, out=tmp_path / "child")
-    there, here = merges_of(parent.run.records), merges_of(result.tape.wb.records())
+    there = merges_of(parent.run.records)
+    here = merges_of(result.tape.wb.records())
     assert len(there) == len(here)
     alike = np.mean([a.detail["learners"] == b.detail["learners"] for a, b in zip(there, here, strict=True)])
     gaps = [np.diff([r.time_ns for r in made]) for made in (there, here)]
@@ -189,7 +190,8 @@ def test_a_fault_that_is_added_at_a_round_or_a_merge_shares_what_is_before(
     records = check(result, quiet, replay=False)
     at = next(i for i, r in enumerate(records) if r.kind == Kind.FAULT_INJECTED)
     before = records[:at]
-    opened, merges = max(r.round for r in before), len(merges_of(before))
+    opened = max(r.round for r in before)
+    merges = len(merges_of(before))
     assert opened >= trigger.get("at_round", 0) and merges >= trigger.get("at_merge", 0)
     assert result.shared_events > 0.2 * len(quiet.run.records)
     assert opened <= trigger.get("at_round", opened) and merges <= trigger.get("at_merge", merges)

@@ -76,7 +76,8 @@ def test_a_branch_with_a_buffer_in_use_is_a_run_like_any_other(far: ParentRun, t
 
 
 def test_ages_weights_and_cosines_agree_with_a_recomputation(far: ParentRun) -> None:
-    recorded, recomputed = far.tape.wb.usefulness(), wb.geometry(far.path)
+    recorded = far.tape.wb.usefulness()
+    recomputed = wb.geometry(far.path)
     cells = recorded["merge"].values, recorded["learner"].values
     assert recorded["age"].groupby("learner").median().values.tolist() == [0, 0, 1]
     for name in ("age", "weight", "norm"):

@@ -218,7 +218,8 @@ def test_an_empty_tape_has_a_causal_index_without_events() -> None:
 
 def test_arrows_are_direct_steps_the_nearest_first_and_none_twice() -> None:
     run = run_of(7)
-    event, deep = len(run.records) // 2, 3
+    event = len(run.records) // 2
+    deep = 3
     arrows = list(run.order.arrows(event, deep))
     direct = {(link.event, event, link.how) for link in run.order.direct_causes(event)}
     direct |= {(event, link.event, link.how) for link in run.order.direct_effects(event)}

@@ -32,7 +32,8 @@ COVERED = {"returns", "restart", "resume", "SYNCER_STARTED_BACK", "PROCESS_ENDED
 
 def run_schedule(seed, path, at_restart=lambda folder, records: None, kept=0):
     """Play a random schedule into a journal, with the histories of its checkpoints; return folder and records."""
-    schedule, folder = draw(seed), RunFolder(path)
+    schedule = draw(seed)
+    folder = RunFolder(path)
     folder.snapshots.mkdir(parents=True)
 
     def append(inputs, records):
@@ -52,7 +53,8 @@ def run_schedule(seed, path, at_restart=lambda folder, records: None, kept=0):
 
     with JournalWriter(folder.journal, {"run_id": str(seed), "config": to_toml(schedule.run_config())}) as journal:
         world, _ = build(schedule, append)
-        write_arrays, world.arithmetic.write_checkpoint = world.arithmetic.write_checkpoint, write_checkpoint
+        write_arrays = world.arithmetic.write_checkpoint
+        world.arithmetic.write_checkpoint = write_checkpoint
         assert not play(world, schedule)
     return folder, world.records
 
@@ -192,7 +194,8 @@ def test_a_history_is_made_from_the_whole_journal_if_no_checkpoint_has_one(folde
 @pytest.mark.parametrize("goes_on", [False, True])
 def test_a_checkpoint_of_records_that_the_journal_has_lost_is_foreign(goes_on: bool, folder: RunFolder) -> None:
     *_, before, newest = list_checkpoints(folder.snapshots)
-    size, place = folder.journal.stat().st_size, history_file.journal_offset(folder, newest)
+    size = folder.journal.stat().st_size
+    place = history_file.journal_offset(folder, newest)
     os.truncate(folder.journal, place - 1)
     with JournalWriter(folder.journal) as journal:
         while goes_on and journal.offset < size:

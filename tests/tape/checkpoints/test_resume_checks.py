@@ -183,7 +183,8 @@ def test_a_checkpoint_that_is_asked_for_and_is_not_there_changes_nothing(real: P
 
 
 def test_slots_of_another_size_make_way_for_the_checkpoint(virtual: Path, other: Path, tmp_path: Path) -> None:
-    run, messages = tmp_path / "run", list[str]()
+    run = tmp_path / "run"
+    messages = list[str]()
     shutil.copytree(virtual, run)
     shutil.copyfile(RunFolder(other).slots, RunFolder(run).slots)
     cut = choose_checkpoint(resumable(run), None)

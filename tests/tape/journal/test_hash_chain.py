@@ -29,7 +29,8 @@ def head_of(frames):
 @pytest.fixture(scope="module")
 def recorded(tmp_path_factory):
     """A run that two recorders wrote in turn, and the head after each."""
-    folder, heads = tmp_path_factory.mktemp("chain"), []
+    folder = tmp_path_factory.mktemp("chain")
+    heads = []
     records = simulated()[:60]
     for part in (records[:30], records[30:]):
         with JournalWriter(folder / "journal", {"run_id": "r"}) as journal:

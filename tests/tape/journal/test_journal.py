@@ -42,7 +42,8 @@ def test_records_come_back(tmp_path_factory: pytest.TempPathFactory, records: li
 
 
 def test_inputs_keep_their_place(tmp_path: Path) -> None:
-    first, second = Input(3, 0, 5, b"a"), Input(0, 1, 6, b"\xff" * 100)
+    first = Input(3, 0, 5, b"a")
+    second = Input(0, 1, 6, b"\xff" * 100)
     journal_of(tmp_path / "journal", [step(1), first, step(2), step(3), second], [step(4)])
     contents = read_journal(tmp_path / "journal")
     assert contents.inputs == [first, second] and contents.positions == [1, 3]
@@ -168,7 +169,8 @@ def test_tailing_sees_each_record_once(tmp_path: Path) -> None:
         for record in records:
             journal.append([record])
             contents = read_journal(path, offset)
-            seen, offset = seen + contents.records, contents.offset
+            seen = seen + contents.records
+            offset = contents.offset
     assert seen == records
 
 
@@ -176,7 +178,8 @@ def test_reading_in_slices(tmp_path: Path) -> None:
     path = tmp_path / "journal"
     big: list[Record | Input] = [step(3, reason="y" * 5000)]
     journal_of(path, [step(1)], [step(2)], big, [step(4)])
-    seqs, offset = [], 0
+    seqs = []
+    offset = 0
     for _ in range(10):
         contents = read_journal(path, offset, limit_bytes=200)
         seqs += [r.seq for r in contents.records]

@@ -15,7 +15,8 @@ from workbench.tape.store.arrays import TableBuffer
 from workbench.tape.store.columns import StoredColumn, read
 from workbench.tape.store.repository import _put
 
-ROWS, WIDTH = 2500, 11
+ROWS = 2500
+WIDTH = 11
 KEYS: list[Any] = [
     slice(None),
     slice(5, 5),
@@ -35,7 +36,9 @@ KEYS: list[Any] = [
 @pytest.fixture(scope="module")
 def stored() -> dict[str, tuple[StoredColumn, Any]]:
     """Each column of the merges beside zarr's own array; a chunk of one was never written."""
-    group, rng, store = GROUPS["merges"], np.random.default_rng(0), MemoryStore()
+    group = GROUPS["merges"]
+    rng = np.random.default_rng(0)
+    store = MemoryStore()
     table = TableBuffer(group)
     table.chunk = 1024
     table.widen(WIDTH)
@@ -67,7 +70,8 @@ def test_rows_are_those_that_zarr_reads(stored: dict[str, tuple[StoredColumn, An
 
 
 def test_both_axes_are_indexed_each_by_itself(stored: dict[str, tuple[StoredColumn, Any]]) -> None:
-    rows, across = np.array([2, 2400, 2]), np.array([10, 0])
+    rows = np.array([2, 2400, 2])
+    across = np.array([10, 0])
     column, array = next(pair for pair in stored.values() if len(pair[0].shape) == 2)
     np.testing.assert_array_equal(column[rows, across], np.asarray(array[...])[np.ix_(rows, across)])
     np.testing.assert_array_equal(column[7, slice(8, 99)], np.asarray(array[...])[7, 8:])

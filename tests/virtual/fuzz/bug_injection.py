@@ -29,7 +29,8 @@ def planted(module: ModuleType, line: str, instead: str) -> Iterator[None]:
         raise AssertionError(f"{module.__name__} holds this line {source.count(line)} times, expected once: {line!r}")
     changed: dict[str, Any] = {"__name__": module.__name__, "__file__": module.__file__}
     exec(compile(source.replace(line, instead), module.__file__ or "", "exec"), changed)
-    own, other = _functions(vars(module), module.__name__), _functions(changed, module.__name__)
+    own = _functions(vars(module), module.__name__)
+    other = _functions(changed, module.__name__)
     before: dict[str, CodeType] = {name: function.__code__ for name, function in own.items()}
     for name, function in own.items():
         function.__code__ = other[name].__code__

@@ -14,7 +14,8 @@ from workbench.virtual.fuzz.random_schedules import ROUNDS, draw, draw_in_regime
 pytestmark = pytest.mark.timeout(1800)
 """A hang guard."""
 
-SCHEDULES, MANY = 400, 4000
+SCHEDULES = 400
+MANY = 4000
 
 REGRESSIONS = {
     7: "the syncer heard the clock of a message whose records were lost",
@@ -99,7 +100,8 @@ def test_a_schedule_is_its_line() -> None:
 
 
 def test_the_same_seed_gives_the_same_records() -> None:
-    first, second = fuzzer.build(draw(3))[0], fuzzer.build(draw(3))[0]
+    first = fuzzer.build(draw(3))[0]
+    second = fuzzer.build(draw(3))[0]
     first.run()
     second.run()
     assert first.records == second.records

@@ -59,8 +59,10 @@ BUGS = {
 
 def narrow_schedule(seed):
     """Return a random schedule in which, for some time, a fragment takes 2 to 8 s on every link."""
-    schedule, rng = draw(seed), random.Random(f"narrow {seed}")
-    learners, from_ns = schedule.config["learners"], SECOND
+    schedule = draw(seed)
+    rng = random.Random(f"narrow {seed}")
+    learners = schedule.config["learners"]
+    from_ns = SECOND
     narrow = [
         Fault("bandwidth", from_ns, m, 30 * SECOND, bytes_per_s=rng.choice((500.0, 2000.0))) for m in range(learners)
     ]

@@ -31,7 +31,8 @@ def geometric_median(v: np.ndarray, w: np.ndarray, state: Any) -> np.ndarray:
         away = squares / largest @ shares
         distances = np.sqrt(np.maximum(away - shares @ away / 2, CLOSE**2))
         after = 1 / distances / np.sum(1 / distances)
-        change, shares = np.abs(after - shares).max(), after
+        change = np.abs(after - shares).max()
+        shares = after
         if change <= CLOSE:
             break
     return np.add.reduce([np.float32(share) * row for share, row in zip(shares, v, strict=True)])

@@ -27,7 +27,8 @@ def rda_reference(v: ArrayLike, w: ArrayLike) -> np.ndarray:
     >>> rda_reference([[2, 0], [0, 4]], [1, 1]).round(3)  # length 3, halfway between the two directions
     array([2.121, 2.121])
     """
-    v, w = np.asarray(v, np.float64), np.asarray(w, np.float64)
+    v = np.asarray(v, np.float64)
+    w = np.asarray(w, np.float64)
     shares = w / w.sum()
     norms = np.linalg.norm(v, axis=1)
     unit_vectors = np.divide(v, norms[:, None], out=np.zeros_like(v), where=norms[:, None] > 0)

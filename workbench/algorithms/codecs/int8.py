@@ -19,7 +19,8 @@ def int8(*, block: int = 64, feedback: bool = True) -> Any:
         return scales.tobytes() + steps.astype(np.int8).tobytes()
 
     def decode(data: np.ndarray, blocks: int) -> np.ndarray:
-        scales, steps = data[: 4 * blocks].view(np.float32), data[4 * blocks :].view(np.int8)
+        scales = data[: 4 * blocks].view(np.float32)
+        steps = data[4 * blocks :].view(np.int8)
         return steps.reshape(blocks, block) * scales[:, None]
 
     return in_blocks(block, (4, block), encode, decode, feedback=feedback)

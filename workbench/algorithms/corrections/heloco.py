@@ -40,7 +40,8 @@ def heloco(
     # the paper's momentum is a moving average of outer gradients, optax's their decayed sum
     momenta = ctx.unflatten((1 - ctx.momentum_decay) * ctx.momentum.astype(np.float64))
     for name, delta in tensors.items():
-        norm, momentum_norm = float(np.linalg.norm(delta)), float(np.linalg.norm(momenta[name]))
+        norm = float(np.linalg.norm(delta))
+        momentum_norm = float(np.linalg.norm(momenta[name]))
         if min(norm, momentum_norm) < EPS:
             continue
         heading = momenta[name] / momentum_norm

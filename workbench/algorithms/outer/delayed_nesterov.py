@@ -25,9 +25,12 @@ def delayed_nesterov(
     if every < 1 or not 0 <= spread * every <= 1:
         raise ValueError(f"every = {every}, spread = {spread}; allowed: every from 1, spread from 0 to 1 / every")
     speed, summed, count = (np.zeros_like(delta), np.zeros_like(delta), 0) if state is None else state
-    summed, count = summed + delta, count + 1
+    summed = summed + delta
+    count = count + 1
     share = spread
     if count == every:
         speed = momentum * speed + summed / every
-        summed, count, share = np.zeros_like(delta), 0, 1 - spread * (every - 1)
+        summed = np.zeros_like(delta)
+        count = 0
+        share = 1 - spread * (every - 1)
     return theta - rate * (share * momentum * speed + delta / every), (speed, summed, count)

@@ -11,7 +11,8 @@ from workbench.algorithms.jit import kernel
 @kernel
 def _step(theta, direction, factor, momentum, rate, decay, theta_out, momentum_out):  # type: ignore[no-untyped-def]
     unity = np.float32(1)
-    of_gradient, of_momentum = unity + unity - decay, (decay + decay - unity) * (unity - decay)
+    of_gradient = unity + unity - decay
+    of_momentum = (decay + decay - unity) * (unity - decay)
     for j in range(len(theta)):
         d = factor * direction[j]
         b = decay * momentum[j] + d
@@ -26,7 +27,9 @@ def apply(step: OuterStep) -> None:
     Theta is that point, so Theta = Theta - eta ((2 - mu) Delta + (2 mu - 1) m). The state is b = m / (1 - mu), as in
     `nesterov`.
     """
-    factor, decay, rate = np.float32(step.gradient.factor), np.float32(step.momentum), np.float32(step.rate)
+    factor = np.float32(step.gradient.factor)
+    decay = np.float32(step.momentum)
+    rate = np.float32(step.rate)
     _step(step.theta, step.gradient.direction, factor, step.state[0], rate, decay, step.theta_out, step.state_out[0])
 
 

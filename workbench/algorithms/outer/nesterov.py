@@ -22,7 +22,9 @@ def apply(step: OuterStep) -> None:
 
     This is the form of optax.sgd, as in DiLoCo (arXiv 2311.08105).
     """
-    factor, decay, rate = np.float32(step.gradient.factor), np.float32(step.momentum), np.float32(step.rate)
+    factor = np.float32(step.gradient.factor)
+    decay = np.float32(step.momentum)
+    rate = np.float32(step.rate)
     _step(step.theta, step.gradient.direction, factor, step.state[0], rate, decay, step.theta_out, step.state_out[0])
 
 

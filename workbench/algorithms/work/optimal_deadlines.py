@@ -55,7 +55,8 @@ def planned_depths(learners: int, layers: int, rounds: int, mean_depth: float) -
     # Where a probability is too small for a float, the slope would stop growing.
     log_slopes = np.maximum.accumulate(_log_slopes(grid, learners, layers))
     log_rounds = np.log(np.arange(1, rounds + 1))
-    low, high = log_slopes[0] - log_rounds[-1], log_slopes[-1]
+    low = log_slopes[0] - log_rounds[-1]
+    high = log_slopes[-1]
     for _ in range(BISECTIONS):
         middle = (low + high) / 2
         depths = np.interp(middle + log_rounds, log_slopes, grid)

@@ -90,7 +90,8 @@ def _split(devices: tuple[Device, ...], layers: int, stages: int) -> tuple[int, 
     """Return the layers by device with the fastest slowest stage, on at most so many devices; None if none fits."""
     for limit in sorted({count / device.speed for device in devices for count in range(1, layers + 1)}):
         room = [int(min(limit * device.speed + 1e-9, device.layers_max)) for device in devices]
-        split, left = [0] * len(devices), layers
+        split = [0] * len(devices)
+        left = layers
         for index in sorted(range(len(devices)), key=lambda index: -room[index])[:stages]:
             split[index] = min(room[index], left)
             left -= split[index]

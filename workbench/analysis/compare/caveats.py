@@ -78,7 +78,8 @@ def in_order(*caveats: Caveat) -> tuple[Caveat, ...]:
 def caveats_of(sweep: xr.Dataset, variable: str, key: str, values: Mapping[str, Any]) -> tuple[Caveat, ...]:
     """Return the caveats of how a sweep varies the setting ``key``, for two of its ``values`` by name."""
     if stored_keys := renamed_settings(sweep):
-        sweep, key = sweep.rename(stored_keys), stored_keys.get(key, key)
+        sweep = sweep.rename(stored_keys)
+        key = stored_keys.get(key, key)
     sides = {name: sweep.sel({key: value}) for name, value in values.items()}
     caveats = [*no_effect(sides, variable, key), *_confounded(sides, key)]
     if variable in OF_LOSS and key in LEARNING_RATES:

@@ -63,7 +63,8 @@ from workbench.errors import ConfigError
 from workbench.protocol.records import Kind, label_of
 from workbench.utils.caveat import NOT_COMPARABLE, Caveat
 
-RUNS_MIN, RUNS_MAX = 2, 26
+RUNS_MIN = 2
+RUNS_MAX = 26
 """Fewest and most runs of a comparison; each is named by a letter."""
 REACHED = ("tokens_processed", "tokens_merged", "time_s", "merges")
 """Costs of reaching a loss."""
@@ -347,13 +348,15 @@ def _facts(tape: xr.DataTree, label: str, tapes: Sequence[xr.DataTree], labels: 
 
 
 def _faults(tables: Tables) -> list[dict[str, Any]]:
-    events, injected = tables.events, tables.events_of(Kind.FAULT_INJECTED)
+    events = tables.events
+    injected = tables.events_of(Kind.FAULT_INJECTED)
     places = zip(events["peer"][injected].tolist(), tables.since_began(events["time_ns"][injected]), strict=True)
     return [{"process": label_of(peer), "time_s": round(float(time_s), 2)} for peer, time_s in places]
 
 
 def _reached(tapes: Sequence[xr.DataTree], losses: Sequence[float]) -> list[dict[str, Any]]:
-    efficiencies, rows = efficiencies_of(tapes) if losses else [], list[dict[str, Any]]()
+    efficiencies = efficiencies_of(tapes) if losses else []
+    rows = list[dict[str, Any]]()
     for loss in losses:
         took = {of: [first_reach(run["loss"], run[of], loss) for run in efficiencies] for of in REACHED}
         row = {of: [or_none(reach) for reach in runs] for of, runs in took.items()}
@@ -418,6 +421,7 @@ def common_points(axes: Sequence[Array]) -> Array:
     """Return the points of any run that lie between the first and the last of every run, ascending."""
     if not all(len(points) for points in axes):
         return np.empty(0)
-    low, high = max(points.min() for points in axes), min(points.max() for points in axes)
+    low = max(points.min() for points in axes)
+    high = min(points.max() for points in axes)
     every = np.unique(np.concatenate([np.asarray(points, float) for points in axes]))
     return every[(every >= low) & (every <= high)]

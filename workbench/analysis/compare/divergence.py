@@ -187,7 +187,8 @@ def related(a: xr.DataTree, b: xr.DataTree) -> bool:
 
 
 def _of_programs(a: list[Record], b: list[Record]) -> Divergence | None:
-    programs, other = _programs(a), _programs(b)
+    programs = _programs(a)
+    other = _programs(b)
     places = [
         place
         for process in sorted({*programs, *other})

@@ -162,7 +162,8 @@ def _state_basis(judge: Judge, gaps: Sequence[Gap], wording: Wording) -> str:
 def _state_seeds(judge: Judge, gaps: Sequence[Gap]) -> str:
     if not gaps:
         return ""
-    fewest, most = min(gap.seeds for gap in gaps), max(gap.seeds for gap in gaps)
+    fewest = min(gap.seeds for gap in gaps)
+    most = max(gap.seeds for gap in gaps)
     if most == 1:
         return ONE_SEED
     count = f"{most}" if fewest == most else f"{fewest} to {most}"

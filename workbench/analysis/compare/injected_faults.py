@@ -25,7 +25,8 @@ ADDED = "faults.added"
 """Key of the faults beyond the plan: injected on request, or added by a what-if."""
 WHAT_IF_SEED = "what-if seed"
 """Key that only what-ifs have."""
-SAME_TIME_S, SAME_PLANNED_TIME_S = 0.001, 0.5
+SAME_TIME_S = 0.001
+SAME_PLANNED_TIME_S = 0.5
 """Largest offset of one fault in two runs [s]: of one seed, and of two seeds, whose supervisors each had a delay."""
 
 Settings = dict[str, Any]
@@ -64,15 +65,19 @@ class InjectedFault(NamedTuple):
 
 def injected_faults(tables: Tables, scenario: str = "") -> list[InjectedFault]:
     """Return the faults of a tape in order, without those that came due while nothing ran."""
-    events, faults = tables.events, list[InjectedFault]()
+    events = tables.events
+    faults = list[InjectedFault]()
     planned = parse_toml(scenario, "scenario").get("fault", [])
     for event, detail in tables.details_of(Kind.FAULT_INJECTED).items():
-        kind, time_ns = str(events["reason"][event]), int(events["time_ns"][event])
+        kind = str(events["reason"][event])
+        time_ns = int(events["time_ns"][event])
         if detail.get("skipped") or kind not in FAULTS:
             continue
-        peer, for_s = int(events["peer"][event]), float(np.nan_to_num(events["value"][event]))
+        peer = int(events["peer"][event])
+        for_s = float(np.nan_to_num(events["value"][event]))
         record = Record(Kind.FAULT_INJECTED, 0, 0, 0, time_ns, peer=peer, value=for_s, reason=kind, detail=detail)
-        fault, is_planned = injected_fault(record), "planned" in detail
+        fault = injected_fault(record)
+        is_planned = "planned" in detail
         trigger = _trigger(tables, planned, fault, event, is_planned)
         number = detail.get("fault", len(faults) + 1)
         faults.append(InjectedFault(fault, tables.since_began(time_ns), number, acted(detail), is_planned, trigger))
@@ -83,7 +88,8 @@ def _trigger(
     tables: Tables, planned: Sequence[Mapping[str, Any]], fault: Fault, event: int, is_planned: bool
 ) -> int | None:
     """Return the table of a scenario whose round or merge set a fault off; None if there is none."""
-    merges, delays = tables["merges"]["event"], {}
+    merges = tables["merges"]["event"]
+    delays = {}
     for index, table in enumerate(planned):
         if (table["kind"], table.get("learner", -1)) != (fault.kind, fault.learner) or "at_s" in table:
             continue
@@ -119,7 +125,8 @@ class _RunFaults(NamedTuple):
 
     @classmethod
     def of(cls, tape: xr.DataTree) -> _RunFaults:
-        tables, plan = tables_of(tape), tape.attrs.get("faults") or {}
+        tables = tables_of(tape)
+        plan = tape.attrs.get("faults") or {}
         drawn = ("faults",) if plan.get("chaos") else ()  # these follow from the seed and the length of the run
         return cls(
             run_id=str(tape.attrs.get("run_id")),
@@ -213,7 +220,8 @@ def _with_lists(keys: Settings, lists: Settings) -> Settings:
 
 def _differences(run: _RunFaults, other: _RunFaults) -> tuple[list[str], list[InjectedFault]]:
     """Return the names of the faults that only the other run had, and the faults that only this what-if had."""
-    is_child, left_out = run.is_child_of(other), run.lineage.get("without", [])
+    is_child = run.is_child_of(other)
+    left_out = run.lineage.get("without", [])
     unmatched = [fault for fault in other.faults if not (is_child and fault.name.stored in left_out)]
     added = []
     for fault in run.faults:

@@ -65,7 +65,10 @@ def observations(
     tapes: Sequence[xr.DataTree], group: Sequence[int], seeds: Sequence[Any]
 ) -> tuple[list[int], list[int], list[int]]:
     """Return the runs of a group with different seeds, further ones of the same seeds, and bit-identical copies."""
-    kept, repeats, copies, known = dict[Any, int](), list[int](), list[int](), set[int]()
+    kept = dict[Any, int]()
+    repeats = list[int]()
+    copies = list[int]()
+    known = set[int]()
     for number in group:
         merges = np.ascontiguousarray(tapes[number]["merges"].dataset["digest"].values)
         result = digest(merges) if len(merges) else -1 - number
@@ -90,7 +93,8 @@ def group_rows(
     for group in groups:
         paired = group != groups[0] and in_pairs([seeds[i] for i in group], [seeds[i] for i in groups[0]])
         order = [sorted(runs, key=lambda i: str(seeds[i])) if paired else runs for runs in (group, groups[0])]
-        intervals, method = {}, "none"
+        intervals = {}
+        method = "none"
         for name in figures[0]:
             mine, first = ([figures[i][name] for i in runs] for runs in order)
             intervals[name] = {**_three(mean_interval(mine, LEVEL) if None not in mine else ()), "difference": None}
@@ -161,7 +165,8 @@ def _in_force(asked: dict[str, Any], tape: xr.DataTree) -> dict[str, Any]:
     """Return the configuration with the changes that no rollback undid, and the round from which each acted."""
     if tape.attrs.get("rows", {}).get("settings") == 0:
         return asked
-    rows, events = tape["settings"].dataset, tape["events"].dataset
+    rows = tape["settings"].dataset
+    events = tape["events"].dataset
     if asked["work"] != FIXED:  # what a policy sets is a result, which differs between the seeds of one configuration
         rows = rows.isel(setting=rows["who"].values != POLICY_AUTHOR)
     opened = np.flatnonzero(events["kind"].values == int(Kind.ROUND_OPENED))
@@ -320,7 +325,8 @@ def _is_resized(tape: xr.DataTree, run: dict[str, Any]) -> bool:
     if run["work"] == FIXED:
         return False
     tables = tables_of(tape)
-    steps, inner = tables["steps"], tables.config.inner
+    steps = tables["steps"]
+    inner = tables.config.inner
     return bool((steps["batch"] * steps["accumulation"] != inner.batch * inner.accumulation).any())
 
 
@@ -369,7 +375,9 @@ def cautions(settings: Sequence[dict[str, Any] | None], held_equal: dict[str, di
     Outer gradients of merge rules differ in length, so that one outer rate does not suit all. Of one learner they are
     the same under every rule.
     """
-    runs, rates, messages = [run for run in settings if run is not None], dict[str, set[str]](), []
+    runs = [run for run in settings if run is not None]
+    rates = dict[str, set[str]]()
+    messages = []
     several = [run for run in runs if run["learners"] > 1]
     for run in several:
         if idle_beside("outer_rate", run, ""):

@@ -30,7 +30,8 @@ def named_judge(comparison: Comparison, names: Sequence[str]) -> Judge:
 def comparison_finding(comparison: Comparison, names: Sequence[str]) -> Finding:
     """Return which runs are ahead and by how much, given a name for each; the runs of a group may share theirs."""
     judge = named_judge(comparison, names)
-    groups, sides = comparison.groups, list(judge.sides.values())
+    groups = comparison.groups
+    sides = list(judge.sides.values())
     is_sound = dict(comparison.caveats).keys().isdisjoint({"failed_seeds", *NOT_COMPARABLE})
     losses = [run.value for side in sides for run in side.counted]
     if len(groups) == 2 and (conditions := _conditions(comparison)):
@@ -62,7 +63,8 @@ def _conditions(comparison: Comparison) -> tuple[str, str] | None:
         return None
     faults = {key: settings.pop(key)[:2] for key in (WITHOUT, ADDED) if key in settings}
     new = {key: [name for name in after or () if name not in (before or ())] for key, (before, after) in faults.items()}
-    removed, added = new.get(WITHOUT, []), new.get(ADDED, [])
+    removed = new.get(WITHOUT, [])
+    added = new.get(ADDED, [])
     expected = len(parent["faults"]) - len(removed) + len(added)  # a run may have ended before a fault
     if not all(new.values()) or any(
         (run["parent"], len(run["faults"])) != (parent["label"], expected) for run in children

@@ -50,7 +50,8 @@ def bound_s(config: RunConfig, longest_s: Sequence[float], grace_cap_s: float, p
     """
     if len(longest_s) < config.quorum:
         return math.inf
-    slowest, steps = sorted(longest_s)[config.quorum - 1], math.ceil(config.period / config.fragments)
+    slowest = sorted(longest_s)[config.quorum - 1]
+    steps = math.ceil(config.period / config.fragments)
     return (steps + config.overlap + 2) * slowest + grace_cap_s + pull_limit_s + SLACK_S
 
 
@@ -98,7 +99,8 @@ def gaps(tables: Tables) -> MergeGaps:
     began, closed = tables.span_ns
     merged = tables.events["time_ns"][np.r_[tables.events_of(Kind.MERGED), declined_rounds(tables)]]
     edges = np.unique(np.clip(np.r_[began, merged, closed], began, closed))
-    long, fleet = np.flatnonzero(np.diff(edges) * NS > shortest_bound_s(tables.config)), fleet_of(tables)
+    long = np.flatnonzero(np.diff(edges) * NS > shortest_bound_s(tables.config))
+    fleet = fleet_of(tables)
     due = spans.EMPTY if not len(long) else np.concatenate([fleet.due(edges[i], edges[i + 1]) for i in long])
     start, end = due.T
     bound = np.array([fleet.bound(time) for time in start.tolist()], float)
@@ -109,7 +111,8 @@ class FleetActivity:
     """Data that the gaps of one run are judged by; see `fleet_of`."""
 
     def __init__(self, tables: Tables) -> None:
-        self.tables, steps = tables, tables["steps"]
+        self.tables = tables
+        steps = tables["steps"]
         rows = [tables.steps_of(learner, by="end_ns") for learner in range(tables.learners)]
         took = (steps["end_ns"] - steps["start_ns"]) * NS
         self.steps = [
@@ -122,7 +125,8 @@ class FleetActivity:
     @cached_property
     def progress(self) -> list[tuple[Array, Array]]:
         """Times and the largest g so far of each learner; after a step g is one more than in its schedule."""
-        events, every = self.tables.events, self.tables.events_of(Kind.STEP_ENDED, Kind.UPDATE_FOLDED)
+        events = self.tables.events
+        every = self.tables.events_of(Kind.STEP_ENDED, Kind.UPDATE_FOLDED)
         after = events["global_step"][every] + (events["kind"][every] == Kind.STEP_ENDED)
         return [
             (events["time_ns"][every[learner_rows]], np.maximum.accumulate(after[learner_rows]))
@@ -136,22 +140,26 @@ class FleetActivity:
     @cached_property
     def flights(self) -> Array:
         """Rounds in flight, (flight, 3): the round, since when and until when [ns]."""
-        events, opens = self.tables.events, (Kind.ROUND_OPENED, Kind.ROUND_RESTARTED)
+        events = self.tables.events
+        opens = (Kind.ROUND_OPENED, Kind.ROUND_RESTARTED)
         transitions = self.tables.events_of(*opens, Kind.MERGE_COMMITTED, Kind.ROUND_SKIPPED, Kind.ROUND_ABORTED)
         transitions = transitions[np.argsort(events["round"][transitions], kind="stable")]
-        round_, since = events["round"][transitions].astype(np.int64), events["time_ns"][transitions]
+        round_ = events["round"][transitions].astype(np.int64)
+        since = events["time_ns"][transitions]
         until = np.where(np.diff(round_, append=-1) == 0, np.r_[since[1:], FOREVER][: len(since)], FOREVER)
         return np.stack([round_, since, until], 1)[np.isin(events["kind"][transitions], opens)]
 
     @cached_property
     def pulls(self) -> list[tuple[Array, Array]]:
         """Times of answers, and the moving average of pull times, of each learner."""
-        events, times = self.tables.events, self.tables.events["time_ns"]
+        events = self.tables.events
+        times = self.tables.events["time_ns"]
         sent = self.tables.events_of(Kind.PULL_SENT)
         answers = self.tables.events_of(Kind.FRAGMENT_ARRIVED, Kind.FRAGMENT_DROPPED, Kind.REFUSAL_ARRIVED)
         keys, wanted = ([events[name][at] for name in ("round", "peer")] for at in (sent, answers))
         pull = last_before(keys, sent, wanted, answers)
-        answers, sent = answers[pull >= 0], sent[pull[pull >= 0]]
+        answers = answers[pull >= 0]
+        sent = sent[pull[pull >= 0]]
         took = (times[answers] - times[sent]) * NS
         return [
             (times[answers[learner_rows]], _moving_average(took[learner_rows]))
@@ -162,7 +170,8 @@ class FleetActivity:
         """Return the stretches of [start, end) in which K clean learners have g >= t - 1."""
         round_, since, until = self.flights[(self.flights[:, 1] < end) & (self.flights[:, 2] > start)].T
         changes = [time for time, _ in self.policy]
-        edges, pieces = np.unique(np.clip(np.r_[start, since, until, changes, end], start, end)), [spans.EMPTY]
+        edges = np.unique(np.clip(np.r_[start, since, until, changes, end], start, end))
+        pieces = [spans.EMPTY]
         for low, high in pairwise(edges.tolist()):
             flying = round_[(since <= low) & (until > low)]
             if len(flying):
@@ -182,7 +191,8 @@ class FleetActivity:
     def bound(self, time_ns: int) -> float:
         """Return B at a time; from a fault on with the values before it."""
         config = self._config_at(time_ns)
-        longest, typical = [], []
+        longest = []
+        typical = []
         for clean, (ended, took) in zip(self.clean, self.steps, strict=True):
             if not spans.inside(clean, time_ns):
                 continue
@@ -216,7 +226,8 @@ fleet_of = once(FleetActivity)
 
 
 def _clean(tables: Tables, steps: list[tuple[Array, Array]]) -> list[Array]:
-    out, result = _quarantines(tables), []
+    out = _quarantines(tables)
+    result = []
     for learner, (presence, (ended, took)) in enumerate(zip(presences(tables), steps, strict=True)):
         clean = spans.subtract(presence.expected, out.get(learner, spans.EMPTY))
         if tables.config.lead is None and len(ended):
@@ -234,7 +245,8 @@ def _quarantines(tables: Tables) -> dict[int, Array]:
     for event, detail in tables.details_of(Kind.SETTING_CHANGED).items():
         out = detail.get("values", {}).get("quarantined")
         if out is not None:
-            learner, time_ns = learner_of(int(tables.events["peer"][event])), int(tables.events["time_ns"][event])
+            learner = learner_of(int(tables.events["peer"][event]))
+            time_ns = int(tables.events["time_ns"][event])
             before = spans.clip(quarantines.get(learner, spans.EMPTY), spans.NEVER, time_ns)
             quarantines[learner] = spans.union([*before.tolist(), (time_ns, tables.span_ns[1] if out else time_ns)])
     return quarantines
@@ -245,7 +257,8 @@ def _policies(tables: Tables) -> list[tuple[int, RunConfig]]:
     keys = ("quorum", "grace", "grace_s", "grace_gamma", "grace_cap_steps", "pull_limit_min_s")
     changes = tables.details_of(Kind.SETTING_CHANGED)
     checkpoints = {rollback.event: rollback.checkpoint_event for rollback in tables.rollbacks} if changes else {}
-    config, by_event = tables.config, dict[int, RunConfig]()
+    config = tables.config
+    by_event = dict[int, RunConfig]()
     for event in sorted([*changes, *checkpoints]):
         if event in checkpoints:
             earlier = [then for since, then in by_event.items() if since < checkpoints[event]]
@@ -272,7 +285,8 @@ def self_stops(tables: Tables) -> Array:
 
 def _spans_before(tables: Tables, kind: Kind) -> Array:
     """Return the spans of events that record their own length at their end [ns]."""
-    events, at = tables.events, tables.events_of(kind)
+    events = tables.events
+    at = tables.events_of(kind)
     end = events["time_ns"][at]
     return spans.union(np.stack([end - (events["value"][at] / NS).astype(np.int64), end], 1))
 
@@ -284,13 +298,16 @@ def fault_waits(tables: Tables) -> list[dict[str, Any]]:
     between two merges around it, without suspensions of the syncer; None without two such merges. ``bound_s`` is B at
     its start, ``learner`` -1 for the syncer.
     """
-    injected, stopped, rows = faults(tables), self_stops(tables), []
+    injected = faults(tables)
+    stopped = self_stops(tables)
+    rows = []
     merged = np.sort(tables.events["time_ns"][tables.events_of(Kind.MERGED)])
     fleet = fleet_of(tables)
     for i in np.argsort(injected.start_ns, kind="stable").tolist():
         start = int(injected.start_ns[i])
         end = int(min(injected.end_ns[i], max(tables.span_ns[1], start)))
-        first, last = int(np.searchsorted(merged, start, "right")) - 1, int(np.searchsorted(merged, end))
+        first = int(np.searchsorted(merged, start, "right")) - 1
+        last = int(np.searchsorted(merged, end))
         edges = merged[max(first, 0) : last + 1]
         between = np.diff(edges) - spans.covered(stopped, edges[:-1], edges[1:])
         rows.append(

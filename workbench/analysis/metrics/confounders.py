@@ -41,7 +41,8 @@ def during(
 
     A fault stands for the changes of membership of its target.
     """
-    low_s, high_s = max(low_ns, at_ns - WINDOW_NS) * NS, min(high_ns, at_ns + WINDOW_NS) * NS
+    low_s = max(low_ns, at_ns - WINDOW_NS) * NS
+    high_s = min(high_ns, at_ns + WINDOW_NS) * NS
     acting = [fault for fault in injected if fault.end_s > low_s and fault.start_s < high_s]
     targets = {fault.process for fault in acting}
     names = [f"{fault.what.removesuffix('_syncer')} {label_of(fault.process)}" for fault in acting]

@@ -158,8 +158,10 @@ def report(source: TableSource) -> dict[str, Any]:
     ``down`` of `payload_bytes`, for any topology.
     """
     tables = tables_of(source)
-    config, steps = tables.config, tables["steps"]
-    has_merges, is_assigned = len(tables["merges"]["event"]) > 0, config.work != FIXED and len(steps["event"]) > 0
+    config = tables.config
+    steps = tables["steps"]
+    has_merges = len(tables["merges"]["event"]) > 0
+    is_assigned = config.work != FIXED and len(steps["event"]) > 0
     progress = _by_event(tables, Kind.STEP_ENDED, "progress")[1] if is_assigned else []
     sequences = steps["batch"] * steps["accumulation"] if is_assigned else np.zeros(0, int)
     has_consensus = has_merges and has_rows(config.topology)

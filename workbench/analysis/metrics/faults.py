@@ -144,15 +144,21 @@ class _Injection(NamedTuple):
 
 
 def _faults(tables: Tables) -> list[_Injection]:
-    events, details, known = tables.events, tables.details_of(Kind.FAULT_INJECTED), ends(tables)
-    injected, upcoming = list[_Injection](), dict[int, int]()
+    events = tables.events
+    details = tables.details_of(Kind.FAULT_INJECTED)
+    known = ends(tables)
+    injected = list[_Injection]()
+    upcoming = dict[int, int]()
     for event in reversed(tables.events_of(Kind.FAULT_INJECTED).tolist()):
-        process, start, detail = int(events["peer"][event]), int(events["time_ns"][event]), details.get(event, {})
+        process = int(events["peer"][event])
+        start = int(events["time_ns"][event])
+        detail = details.get(event, {})
         until = known.get(detail.get("fault", -1), int(detail.get("until_ns", start)))
         ended = _signs(tables, process, Kind.PROCESS_ENDED)
         left = ended[(ended > event) & (events["reason"][ended] == LEFT)]
         left_ns = int(events["time_ns"][left].min(initial=tables.span_ns[1]))
-        next_ns, kind = upcoming.get(process, ENDLESS_NS), str(events["reason"][event])
+        next_ns = upcoming.get(process, ENDLESS_NS)
+        kind = str(events["reason"][event])
         injected.append(_Injection(event, kind, process, start, until, detail, next_ns, left_ns))
         if acted(detail):
             upcoming[process] = start - EARLY_NS
@@ -162,8 +168,10 @@ def _faults(tables: Tables) -> list[_Injection]:
 @once
 def _signs(tables: Tables, process: int, *kinds: Kind) -> Array:
     """Return the events of the given kinds that concern a process; of dropped fragments those that were refused."""
-    events, matches = tables.events, tables.events_of(*kinds)
-    kind, reason = events["kind"][matches], events["reason"][matches].astype(str)
+    events = tables.events
+    matches = tables.events_of(*kinds)
+    kind = events["kind"][matches]
+    reason = events["reason"][matches].astype(str)
     own = np.isin(kind, (Kind.SELF_STOPPED, Kind.SYNCER_STARTED))  # the syncer's name no peer
     counts = (kind != Kind.FRAGMENT_DROPPED) | np.isin(reason, REFUSED)
     return matches[counts & (own | (events["peer"][matches] == process))]
@@ -183,7 +191,8 @@ def _first_ns(tables: Tables, fault: _Injection, *kinds: Kind) -> int | None:
 
 
 def _effect(tables: Tables, fault: _Injection) -> dict[str, Any]:
-    learner, endless = learner_of(fault.process), not 0 <= fault.until_ns < ENDLESS_NS
+    learner = learner_of(fault.process)
+    endless = not 0 <= fault.until_ns < ENDLESS_NS
     row: dict[str, Any] = {
         "time_s": tables.since_began(fault.start_ns),
         "kind": fault.kind,
@@ -217,12 +226,15 @@ def _of_syncer(tables: Tables, fault: _Injection) -> dict[str, Any]:
 
 def _of_learner(tables: Tables, fault: _Injection, learner: int, over: int) -> dict[str, Any]:
     """Return the recovery of a learner from a fault that was over at a time [ns]."""
-    events, steps, since = tables.events, tables["steps"], -1
+    events = tables.events
+    steps = tables["steps"]
+    since = -1
     phases = {"noticed": _first_ns(tables, fault, *_SIGNS)}
     if fault.kind in NUMBER_KINDS:
         over = max(over, phases["noticed"] or 0)
     if fault.kind in DEADLY or _first(tables, fault, Kind.PROCESS_ENDED) is not None:
-        joined, started = _first(tables, fault, Kind.LEARNER_JOINED), _first_ns(tables, fault, Kind.PROCESS_STARTED)
+        joined = _first(tables, fault, Kind.LEARNER_JOINED)
+        started = _first_ns(tables, fault, Kind.PROCESS_STARTED)
         since = events.count if joined is None else joined
         if joined is not None:
             over = int(events["time_ns"][joined])
@@ -244,7 +256,8 @@ def _of_learner(tables: Tables, fault: _Injection, learner: int, over: int) -> d
 @once
 def _steps(tables: Tables, learner: int) -> tuple[Array, Array, Array, Array]:
     """Return a learner's steps in journal order: rows in /steps, events, ends so far [ns]; and where a loss was NaN."""
-    rows, steps = tables.steps_of(learner, by="event"), tables["steps"]
+    rows = tables.steps_of(learner, by="event")
+    steps = tables["steps"]
     nonfinite = np.flatnonzero(nonfinite_steps(tables)[rows])
     return rows, steps["event"][rows], np.maximum.accumulate(steps["end_ns"][rows]), nonfinite
 
@@ -265,7 +278,9 @@ def _missed(tables: Tables, fault: _Injection, learner: int, over: int, is_resta
     A merge may still hold what it had sent before the fault. So it is back only if it is in the next merges, one for
     each fragment, at least half as often as before the fault. A process that ``is_restarted`` has sent nothing before.
     """
-    merged, included, window = tables.merged_ns, tables["merges"]["included"], max(1, tables.fragments)
+    merged = tables.merged_ns
+    included = tables["merges"]["included"]
+    window = max(1, tables.fragments)
     has = included[:, learner] == 1 if learner < included.shape[1] else np.zeros(len(merged), bool)
     since, end, first = np.searchsorted(merged, [fault.start_ns, fault.next_ns, over]).tolist()
     before = has[max(0, since - 2 * window) : since]

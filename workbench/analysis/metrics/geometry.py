@@ -21,9 +21,12 @@ def geometry_of(tables: Tables) -> dict[str, Array]:
     the mean resultant length of the directions v / ||v||, NaN where the rule averages none (and on tapes made before it
     was recorded); ``resultant_orthogonal`` is what that would be if the directions were orthogonal.
     """
-    merges, inside = tables["merges"], tables.merged_rows
+    merges = tables["merges"]
+    inside = tables.merged_rows
     rows = {name: tables["contributions"][name][inside] for name in ("merge", "learner", "weight", "norm", "cosine")}
-    merge, learner, weight = rows["merge"], rows["learner"], rows["weight"]
+    merge = rows["merge"]
+    learner = rows["learner"]
+    weight = rows["weight"]
     shape = (len(merges["event"]), max(tables.learners, int(learner.max(initial=-1)) + 1))
 
     def total(values: Array) -> Array:
@@ -60,8 +63,10 @@ def _shares(merge: Array, weight: Array) -> Array:
 
 def _resultants(tables: Tables) -> Array:
     """Return the mean resultant length of each merge, (merge,); NaN where none is recorded."""
-    events, row = tables["merges"]["event"], np.dtype([("event", np.int64), ("resultant", float)])
-    recorded, resultants = np.fromiter(tables.details_with(Kind.MERGED, "resultant"), row), np.full(len(events), np.nan)
+    events = tables["merges"]["event"]
+    row = np.dtype([("event", np.int64), ("resultant", float)])
+    recorded = np.fromiter(tables.details_with(Kind.MERGED, "resultant"), row)
+    resultants = np.full(len(events), np.nan)
     resultants[np.searchsorted(events, recorded["event"])] = recorded["resultant"]
     return resultants
 
@@ -75,7 +80,8 @@ def cancelled(tables: Tables) -> dict[str, Any]:
 
     ``merges`` have a known resultant length, of which ``least`` is the smallest (None without any).
     """
-    resultants, rows = _resultants(tables), tables.merged_rows
+    resultants = _resultants(tables)
+    rows = tables.merged_rows
     merge, weight = (tables.sliced["contributions"][name][rows] for name in ("merge", "weight"))
     orthogonal = np.sqrt(np.bincount(merge, _shares(merge, weight) ** 2, len(resultants)))
     known = np.flatnonzero(~np.isnan(resultants))
@@ -144,7 +150,8 @@ def against_m(data: xr.Dataset, names: tuple[str, ...]) -> xr.Dataset:
     m = data["m"].values
     several = np.unique(m[m > 0])
     for name in names:
-        values, text = data[name].values, f"{data[name].attrs['long_name']}, mean over merges of M contributions"
+        values = data[name].values
+        text = f"{data[name].attrs['long_name']}, mean over merges of M contributions"
         groups = [values[(m == number) & ~np.isnan(values)] for number in several]
         means = np.array([group.mean() if len(group) else np.nan for group in groups], float)
         data[f"{name}_of"] = variable("contributors", means, text)

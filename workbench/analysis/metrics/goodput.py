@@ -104,7 +104,8 @@ def shares_within(tables: Tables, windows: Sequence[tuple[int, int]]) -> list[Ti
     spent = np.zeros((len(windows), tables.learners, 1 + len(CAUSES)))
     for learner, presence in enumerate(presences(tables)):
         low, high = _allocated(presence, tables.span_ns[0])
-        steps, stopped = _steps_of(tables, learner), faults(tables).spans(process_of(learner), STOPS)
+        steps = _steps_of(tables, learner)
+        stopped = faults(tables).spans(process_of(learner), STOPS)
         learner_adoptions = adopted[tables.events["process"][adopted] == process_of(learner)]
         gaps = _gap_causes(tables, presence, steps, learner_adoptions, stopped)
         for number, window in enumerate(windows):
@@ -126,7 +127,8 @@ def _steps_of(tables: Tables, learner: int) -> dict[str, Array]:
     A step begins (``begin_ns``) not before the end of the previous one; the first starts at 0. ``before_ns`` is the
     part of its waiting that fits into the gap before it.
     """
-    rows, names = tables.steps_of(learner), ("event", "start_ns", "end_ns", "injected_ns", "waited_ns")
+    rows = tables.steps_of(learner)
+    names = ("event", "start_ns", "end_ns", "injected_ns", "waited_ns")
     learner_steps = {name: tables["steps"][name][rows] for name in names}
     gone_back = rolled_back_steps(tables)[rows]
     ended = np.maximum.accumulate(learner_steps["end_ns"])
@@ -158,7 +160,8 @@ def _in_steps(window: tuple[Any, Any], steps: dict[str, Array], stopped: Array) 
     waited = np.minimum((np.maximum(steps["waited_ns"], 0) - steps["before_ns"]) * share, inside - injected)
     frozen = np.clip(spans.covered(stopped, low, high) - injected, 0, inside - injected - waited)
     net = inside - injected - waited - frozen
-    lost, nonfinite = net * steps["gone_back"], net * steps["nonfinite"]
+    lost = net * steps["gone_back"]
+    nonfinite = net * steps["nonfinite"]
     return {
         "useful": net - lost - nonfinite,
         "injected": injected,
@@ -173,7 +176,8 @@ def _of_learner(
     window: tuple[int, int], steps: dict[str, Array], gaps: dict[str, Array], stopped: Array
 ) -> list[float]:
     """Return useful time and badput by cause of one learner, which add up to the length of the window."""
-    inside, start = _in_steps(window, steps, stopped), steps["begin_ns"]
+    inside = _in_steps(window, steps, stopped)
+    start = steps["begin_ns"]
     parts = dict.fromkeys(CAUSES, 0.0) | {name: float(spent.sum()) for name, spent in inside.items()}
     rest = spans.subtract(spans.union([window]), spans.union(np.stack([start, steps["end_ns"]], 1)))
     gaps = gaps | {"waiting": spans.union(np.stack([start - steps["before_ns"], start], 1))}
@@ -221,12 +225,14 @@ def uptime_of(tables: Tables) -> float:
     That is inside a completed step, or within two of its median steps after one.
     """
     began, closed = tables.span_ns
-    steps, reached = tables["steps"], [spans.EMPTY]
+    steps = tables["steps"]
+    reached = [spans.EMPTY]
     if closed <= began:
         return float("nan")
     for learner in np.unique(steps["learner"]).tolist():
         is_learner = steps["learner"] == learner
-        start, end = steps["start_ns"][is_learner], steps["end_ns"][is_learner]
+        start = steps["start_ns"][is_learner]
+        end = steps["end_ns"][is_learner]
         reached.append(np.stack([start, end + int(2 * np.median(end - start))], 1))
     return spans.length(spans.clip(spans.union(np.concatenate(reached)), began, closed)) / (closed - began)
 
@@ -236,9 +242,11 @@ def useful_over_time(tables: Tables, bins: int) -> Array:
 
     An outage counts as nothing, as does the time before the learner came.
     """
-    edges, useful_ns = tables.edges_ns(bins).astype(np.int64), np.zeros((tables.learners, bins))
+    edges = tables.edges_ns(bins).astype(np.int64)
+    useful_ns = np.zeros((tables.learners, bins))
     for learner in range(tables.learners):
-        steps, stopped = _steps_of(tables, learner), faults(tables).spans(process_of(learner), STOPS)
+        steps = _steps_of(tables, learner)
+        stopped = faults(tables).spans(process_of(learner), STOPS)
         first, last = (tables.bin_of(bins, steps[name]) for name in ("begin_ns", "end_ns"))
         row = np.repeat(np.arange(len(first)), last - first + 1)  # a step once for each bin that it meets
         at = first[row] + np.arange(len(row)) - np.searchsorted(row, row)
@@ -324,7 +332,8 @@ def report(source: TableSource) -> dict[str, Any]:
     ``over_time`` holds useful time over the length of each part of the run between ``edges_s``.
     """
     tables = tables_of(source)
-    shares, over_time = time_shares(tables), useful_over_time(tables, BINS)
+    shares = time_shares(tables)
+    over_time = useful_over_time(tables, BINS)
     began, closed = tables.span_ns
     return {
         "duration_s": (closed - began) * NS,

@@ -51,7 +51,9 @@ class _EventRow(NamedTuple):
 
 def _events(tables: Tables, *kinds: Kind) -> list[_EventRow]:
     """Return the events of some kinds, in journal order."""
-    events, at, details = tables.events, tables.events_of(*kinds), tables.details_of(*kinds)
+    events = tables.events
+    at = tables.events_of(*kinds)
+    details = tables.details_of(*kinds)
     times_s = tables.since_began(events["time_ns"][at]).tolist()
     columns = (events[name][at].tolist() for name in _EventRow._fields[2:-1])
     rows = zip(at.tolist(), times_s, *columns, strict=True)
@@ -160,7 +162,8 @@ def own_ends(tables: Tables) -> list[dict[str, Any]]:
     for event in _events(tables, Kind.FAULT_INJECTED):
         if event.reason in DEADLY:
             injected.setdefault(event.peer, []).append(event.time_ns)
-    closed, rows = tables.span_ns[1], []
+    closed = tables.span_ns[1]
+    rows = []
     for event in _events(tables, Kind.PROCESS_ENDED):
         by_fault = any(0 <= event.time_ns - at_ns < FAULT_SHOWS_NS for at_ns in injected.get(event.peer, ()))
         if event.reason != "exit 0" and event.time_ns < closed and not by_fault:
@@ -250,7 +253,8 @@ def settings_changed(tables: Tables) -> list[dict[str, Any]]:
 
 def refused(tables: Tables) -> list[dict[str, Any]]:
     """Return refused contributions (how often by reason) and the number of flags in merges, by learner."""
-    events, reasons = tables.events, dict[int, Counter[str]]()
+    events = tables.events
+    reasons = dict[int, Counter[str]]()
     dropped = tables.events_of(Kind.FRAGMENT_DROPPED)
     for peer, reason in zip(events["peer"][dropped].tolist(), events["reason"][dropped].tolist(), strict=True):
         if reason in POISON:

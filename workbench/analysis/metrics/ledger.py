@@ -25,7 +25,8 @@ def ledger_of(tables: Tables) -> Ledger:
 
 def fates_at_merges(tables: Tables) -> dict[str, Array]:
     """Return the run totals ``tokens_*`` just after every merge, with its ``round`` and ``event``."""
-    history, merges = ledger_history(tables.sliced, tables.details.of, tables.learners, tables.sizes), tables["merges"]
+    history = ledger_history(tables.sliced, tables.details.of, tables.learners, tables.sizes)
+    merges = tables["merges"]
     totals = [history.at(event) for event in merges["event"].tolist()]
     fates = {name: np.array([total[name] for total in totals]) for name in history.ledger.totals()}
     return {"round": merges["round"], "event": merges["event"], **fates}
@@ -43,7 +44,8 @@ def token_fates(source: TableSource) -> xr.Dataset:
     tables = tables_of(source)
     fates = fates_at_merges(tables)
     names = [name for name in fates if name.startswith("tokens_") and name != "tokens_processed"]
-    tokens, processed = np.stack([fates[name] for name in names], 1), fates["tokens_processed"].astype(float)
+    tokens = np.stack([fates[name] for name in names], 1)
+    processed = fates["tokens_processed"].astype(float)
     with np.errstate(invalid="ignore"):
         share = tokens / np.where(processed > 0, processed, np.nan)[:, None]
     return xr.Dataset(
@@ -111,9 +113,12 @@ def report(source: TableSource) -> dict[str, Any]:
     the most tokens first.
     """
     tables = tables_of(source)
-    ledger, fault, sizes = ledger_of(tables), "", tables.sizes
+    ledger = ledger_of(tables)
+    fault = ""
+    sizes = tables.sizes
     totals = {name.removeprefix("tokens_"): value for name, value in ledger.totals().items()}
-    processed, accounted = totals.pop("processed"), math.fsum(totals.values())
+    processed = totals.pop("processed")
+    accounted = math.fsum(totals.values())
     try:
         ledger.check()
     except LedgerError as error:
@@ -150,9 +155,12 @@ def by_learner(ledger: Ledger) -> list[dict[str, Any]]:
 
     A row has ``learner``, ``processed``, ``fates``, which add up to it, and ``merged_share``.
     """
-    rows, sizes, total_size = [], ledger.sizes, sum(ledger.sizes)
+    rows = []
+    sizes = ledger.sizes
+    total_size = sum(ledger.sizes)
     for learner in range(ledger.learners):
-        books, processed = [ledger.books(learner, p) for p in range(len(sizes))], float(ledger.processed(learner))
+        books = [ledger.books(learner, p) for p in range(len(sizes))]
+        processed = float(ledger.processed(learner))
         fates = {
             fate: float(sum(book[fate] * size / total_size for book, size in zip(books, sizes, strict=True)))
             for fate in (*CLOSED_FATES, LOCAL)

@@ -63,7 +63,8 @@ class GoodputTracker:
         self.began_s = float("inf")
 
     def note(self, record: Record) -> None:
-        at_s, learner = record.time_ns / 1e9, record.process - FIRST_LEARNER
+        at_s = record.time_ns / 1e9
+        learner = record.process - FIRST_LEARNER
         self.began_s = min(self.began_s, at_s)
         if learner >= 0:
             self._heard_s[learner] = max(self._heard_s.get(learner, 0.0), at_s)
@@ -114,7 +115,8 @@ def _work_within(steps: Iterable[StepSpan], since_s: float, until_s: float) -> t
 
 def _step(record: Record, before_s: float) -> StepSpan:
     """Return a step; ``before_s`` is the end of the one before it, and waiting fills the gap between them."""
-    start_s, end_s = record.detail["start_ns"] / 1e9, record.detail["end_ns"] / 1e9
+    start_s = record.detail["start_ns"] / 1e9
+    end_s = record.detail["end_ns"] / 1e9
     injected_s = max(0, int(record.detail.get("injected_ns", 0))) / 1e9
     waited_s = max(0, int(record.detail.get("waited_ns", 0))) / 1e9
     waited_s = max(0.0, waited_s - max(0.0, start_s - before_s))

@@ -73,7 +73,8 @@ class Participation:
 @once
 def participation_of(tables: Tables) -> Participation:
     """Return the participation in every merge; contributions of unexpected learners do not count."""
-    merges, there = tables["merges"], presences(tables)
+    merges = tables["merges"]
+    there = presences(tables)
     included = np.zeros((len(merges["event"]), len(there)), bool)
     known = merges["included"][:, : len(there)]
     included[:, : known.shape[1]] = known == 1
@@ -92,7 +93,8 @@ def windows(tables: Tables) -> tuple[Array, Array]:
 
     It was first opened in its epoch; the time of the merge counts if that is not recorded.
     """
-    merges, merged = tables["merges"], tables.merged_ns
+    merges = tables["merges"]
+    merged = tables.merged_ns
     return (
         first_opened_ns(tables, merges["epoch"], merges["round"], merged),
         np.where(merges["commit_ns"] >= 0, merges["commit_ns"], merged),
@@ -109,10 +111,12 @@ def first_opened_ns(tables: Tables, epochs: Array, rounds: Array, unknown_ns: Ar
     return at_rows(events["time_ns"][opened], first, unknown_ns)
 
 
-INCLUDED, UNEXPECTED_BUT_INCLUDED = "included", "included_unexpected"
+INCLUDED = "included"
+UNEXPECTED_BUT_INCLUDED = "included_unexpected"
 ABSENCES = ("down", "fault", "disconnected", "healing")
 """Reasons why a learner was not expected: no process; under an injected fault; no connection; not healed yet."""
-UNANSWERED, UNKNOWN = "unanswered", "unknown"
+UNANSWERED = "unanswered"
+UNKNOWN = "unknown"
 Key = tuple[int, int, int]
 """(epoch, round, learner)."""
 ABSENCES_AT_ONCE = 2048
@@ -161,9 +165,12 @@ def _reasons(tables: Tables, rounds: Array) -> dict[Key, str]:
 
 def _words(tables: Tables, kind: Kind, rounds: Array) -> dict[Key, str]:
     """Return the reason of the last record of a kind for each learner and each of some rounds."""
-    events, at = tables.events, tables.events.of_rounds(kind, rounds)
+    events = tables.events
+    at = tables.events.of_rounds(kind, rounds)
     at = at[events["reason"][at] != "duplicate"]
-    epoch, round_, learner = events["epoch"][at], events["round"][at], events["peer"][at] - FIRST_LEARNER
+    epoch = events["epoch"][at]
+    round_ = events["round"][at]
+    learner = events["peer"][at] - FIRST_LEARNER
     keys = zip(epoch.tolist(), round_.tolist(), learner.tolist(), strict=True)
     return dict(zip(keys, events["reason"][at].tolist(), strict=True))
 
@@ -287,7 +294,8 @@ def report(source: TableSource) -> dict[str, Any]:
 
 def _of_learner(learner: int, standing_counts: Mapping[str, int], masks: Participation) -> dict[str, Any]:
     not_expected = {reason: standing_counts[reason] for reason in ABSENCES if reason in standing_counts}
-    left_out, known = Counter[str](), (INCLUDED, UNEXPECTED_BUT_INCLUDED, *ABSENCES)
+    left_out = Counter[str]()
+    known = (INCLUDED, UNEXPECTED_BUT_INCLUDED, *ABSENCES)
     for reason, count in standing_counts.items():
         if reason not in known:
             left_out[cause_of(reason)] += count

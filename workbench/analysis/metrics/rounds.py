@@ -51,7 +51,9 @@ def rounds_of(tables: Tables) -> dict[str, Array]:
     are on the syncer's clock, NaN where a state was not reached. ``outcome`` is an index into `OUTCOMES`; ``included``
     counts learners.
     """
-    count, start, columns = len(tables.events.of_kind(Kind.ROUND_OPENED)), 0, dict[str, Array]()
+    count = len(tables.events.of_kind(Kind.ROUND_OPENED))
+    start = 0
+    columns = dict[str, Array]()
     for opened in tables.events.parts_of(Kind.ROUND_OPENED):
         part = _rounds_opened(tables, opened)
         columns = columns or {name: np.empty(count, values.dtype) for name, values in part.items()}
@@ -63,8 +65,10 @@ def rounds_of(tables: Tables) -> dict[str, Array]:
 
 def _rounds_opened(tables: Tables, opened: Array) -> dict[str, Array]:
     """Return the rows of `rounds_of` for some events that opened a round."""
-    events, merges = tables.events, tables.sliced["merges"]
-    wanted, end = [events[name][opened] for name in ("epoch", "round", "fragment")], events.count
+    events = tables.events
+    merges = tables.sliced["merges"]
+    wanted = [events[name][opened] for name in ("epoch", "round", "fragment")]
+    end = events.count
 
     def last(kind: Kind) -> Array:
         """Return the last event of a kind of each round, -1 for none."""
@@ -175,7 +179,8 @@ def report(source: TableSource) -> dict[str, Any]:
     columns = rounds_of(tables)
     merged = columns["outcome"] == MERGED
     durations = {name.removesuffix("_s"): columns[name][merged] for name in DURATIONS}
-    quorums, times = len(tables.events_of(Kind.QUORUM_REACHED)), np.sort(tables.since_began(tables.merged_ns))
+    quorums = len(tables.events_of(Kind.QUORUM_REACHED))
+    times = np.sort(tables.since_began(tables.merged_ns))
     waits = np.diff(times)
     return {
         "opened": len(columns["round"]),

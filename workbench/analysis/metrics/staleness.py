@@ -74,11 +74,14 @@ def staleness_of(tables: Tables) -> dict[str, Array]:
     clock; ``lag``: merge - capture [s], across clocks, of merged ones only. ``staleness_all`` is ``versions`` for all,
     whether ``merged`` or not.
     """
-    contributions, merges = tables["contributions"], tables["merges"]
-    base, captured_ns = contributions["base_version"], contributions["captured_ns"]
+    contributions = tables["contributions"]
+    merges = tables["merges"]
+    base = contributions["base_version"]
+    captured_ns = contributions["captured_ns"]
     merge = np.where(contributions["fate"] == MERGED, contributions["merge"], -1)
     captured = np.where(captured_ns >= 0, captured_ns, np.nan)
-    keys, wanted = [merges["fragment"], merges["version"]], [contributions["fragment"], base]
+    keys = [merges["fragment"], merges["version"]]
+    wanted = [contributions["fragment"], base]
     origin = last_before(keys, merges["event"], wanted, contributions["event"])
     versions = measure_staleness(tables, np.arange(len(base)))
     return {
@@ -162,7 +165,8 @@ def contribution_means(tables: Tables) -> dict[str, float]:
 
 def _folded_ns(tables: Tables, captured: Array) -> Array:
     """Return when each contribution's base was folded, on the learner's clock, the last time before the capture."""
-    contributions, events = tables["contributions"], tables.events
+    contributions = tables["contributions"]
+    events = tables.events
     folds = tables.events_of(Kind.UPDATE_FOLDED)
     keys = [events["process"][folds], events["fragment"][folds], events["version"][folds]]
     wanted = [contributions["learner"] + FIRST_LEARNER, contributions["fragment"], contributions["base_version"]]
@@ -201,7 +205,8 @@ def _resets(tables: Tables, process: int) -> tuple[Array, Array]:
 
     The first is -1, for the beginning of the run.
     """
-    events, fragments = tables.events, len(tables.sizes)
+    events = tables.events
+    fragments = len(tables.sizes)
     joins = events.of(Kind.LEARNER_JOINED)
     joins = joins[(events["peer"][joins] == process) & (events["reason"][joins] == NEW_PROCESS)]
     resets = dict.fromkeys([-1, *joins.tolist()], [0 if process == SYNCER else NO_VERSION] * fragments)
@@ -223,11 +228,13 @@ def _trace_versions(
 
     ``changes`` are the columns event, fragment and version of its merges or folds from the event ``start`` on.
     """
-    events, (resets, reset_versions) = tables.events, _resets(tables, process)
+    events = tables.events
+    resets, reset_versions = _resets(tables, process)
     kind = Kind.MERGED if process == SYNCER else Kind.UPDATE_FOLDED
     reset = np.maximum(np.searchsorted(resets, at, "right") - 1, 0)
     for p in range(len(tables.sizes)):
-        earlier, is_own = events.last(kind, start, process=process, fragment=p), changes["fragment"] == p
+        earlier = events.last(kind, start, process=process, fragment=p)
+        is_own = changes["fragment"] == p
         changed = np.r_[earlier, changes["event"][is_own]]
         versions = np.r_[events["version"][earlier] if earlier >= 0 else NO_VERSION, changes["version"][is_own]]
         last = np.maximum(np.searchsorted(changed, at, "right") - 1, 0)
@@ -241,7 +248,8 @@ def periods_of(tables: Tables, period: int) -> dict[str, Array]:
     """
     events = tables.events
     folds = tables.events_of(Kind.UPDATE_FOLDED)
-    process, fragment = events["process"][folds], events["fragment"][folds]
+    process = events["process"][folds]
+    fragment = events["fragment"][folds]
     previous = last_before([process, fragment], folds, [process, fragment], folds)
     counts = (previous >= 0) & (events["base_version"][folds] >= 0)
     step = events["step"][folds]
@@ -344,7 +352,8 @@ def staleness_by_learner_and_fragment(source: TableSource) -> xr.Dataset:
         other variables of `staleness`; ``count`` (measure, learner, fragment) of values.
     """
     tables = tables_of(source)
-    rows, sizes = tables.merged_rows, {"learner": tables.learners, "fragment": tables.fragments}
+    rows = tables.merged_rows
+    sizes = {"learner": tables.learners, "fragment": tables.fragments}
     learner, fragment = (tables["contributions"][name][rows].astype(np.int64) for name in sizes)
     coords = {name: np.arange(size) for name, size in sizes.items()}
     return _spreads(tables, learner * sizes["fragment"] + fragment, sizes, coords)
@@ -372,7 +381,9 @@ def staleness_over_time(source: TableSource, bins: int = 20) -> xr.Dataset:
 
 def _spreads(tables: Tables, group: Array, sizes: Mapping[str, int], coords: Mapping[str, Any]) -> xr.Dataset:
     """Return the spread of each measure in groups of merged contributions, numbered over dimensions of these sizes."""
-    columns, rows, shape = staleness_of(tables), tables.merged_rows, tuple(sizes.values())
+    columns = staleness_of(tables)
+    rows = tables.merged_rows
+    shape = tuple(sizes.values())
     by_measure = {name: grouped_spread(columns[name][rows], group, math.prod(shape)) for name in METRICS}
     data = {}
     for measure, spreads in by_measure.items():
@@ -395,7 +406,8 @@ def report(source: TableSource) -> dict[str, Any]:
     `staleness_by_learner`.
     """
     tables = tables_of(source)
-    columns, merged = staleness_of(tables), tables["contributions"]["fate"] == MERGED
+    columns = staleness_of(tables)
+    merged = tables["contributions"]["fate"] == MERGED
     late = np.where(participation_of(tables).reachable, behind_of(tables)[1], np.nan)
 
     def spreads(where: Array) -> dict[str, Any]:
@@ -424,12 +436,14 @@ def report(source: TableSource) -> dict[str, Any]:
 
 
 def _periods(tables: Tables, period: int) -> list[dict[str, Any]]:
-    periods, rows = periods_of(tables, period), []
+    periods = periods_of(tables, period)
+    rows = []
     low, high = (part * period for part in UNUSUAL)
     for learner in range(tables.learners):
         steps = periods["steps"][periods["learner"] == learner]
         stats = spread(steps)
         unusual = bool(stats["count"] and not low <= stats["median"] <= high)
-        below, above = int((steps < low).sum()), int((steps > high).sum())
+        below = int((steps < low).sum())
+        above = int((steps > high).sum())
         rows.append({"learner": learner, **stats, "below": below, "above": above, "unusual": unusual})
     return rows

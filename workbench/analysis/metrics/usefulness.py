@@ -151,10 +151,8 @@ def gains_within_merges(worth: xr.Dataset) -> xr.Dataset:
     table = []
     for versions in np.unique(staleness[staleness > 0]):
         stale_merges, stale_gains = mean_by_merge(versions)
-        stale, fresh = (
-            stale_gains[np.isin(stale_merges, fresh_merges)],
-            fresh_gains[np.isin(fresh_merges, stale_merges)],
-        )
+        stale = stale_gains[np.isin(stale_merges, fresh_merges)]
+        fresh = fresh_gains[np.isin(fresh_merges, stale_merges)]
         if len(stale):
             table.append((versions, len(stale), stale.mean(), fresh.mean(), *mean_interval((stale - fresh).tolist())))
     levels, counts, *columns = np.array(table, float).reshape(-1, 2 + len(_COMPARED)).T
@@ -199,7 +197,8 @@ def _with_gains(
     check_measurable(source)
     tables = tables_of(source)
     recorded = _recorded(tables)
-    merge_of, staleness = recorded["merge"].values, recorded["staleness"].values
+    merge_of = recorded["merge"].values
+    staleness = recorded["staleness"].values
     mixed = np.intersect1d(merge_of[staleness == 0], merge_of[staleness > 0])
     merges = _sampled(len(tables["merges"]["event"]), sample, mixed)
     if only_mixed:
@@ -231,7 +230,8 @@ def _sampled(total: int, sample: int | None, preferred: Array) -> Array:
 def _recorded(tables: Tables) -> xr.Dataset:
     """Return what the tape itself holds of each merged contribution."""
     staleness = {name: column[tables.merged_rows] for name, column in staleness_of(tables).items()}
-    geometry, cells = geometry_of(tables), (staleness["merge"], staleness["learner"])
+    geometry = geometry_of(tables)
+    cells = (staleness["merge"], staleness["learner"])
     details = tables.details_of(Kind.MERGED)
     scales = np.array([details.get(event, {}).get("scale", 1.0) for event in geometry["event"].tolist()], float)
     columns = {

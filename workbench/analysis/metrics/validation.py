@@ -73,7 +73,8 @@ def merges_done(tables: Tables) -> Array:
 
 def merges_behind(tables: Tables) -> Array:
     """Return the number of rows of /merges up to the weights of each evaluation, (eval,); 0 for the initial weights."""
-    evals, merges = tables["evals"], tables["merges"]
+    evals = tables["evals"]
+    merges = tables["merges"]
     if not merges["epoch"].any():
         return np.clip(evals["merges"], 0, len(merges["event"]))
     done = merges_done(tables)
@@ -105,7 +106,8 @@ def measured(tables: Tables) -> dict[str, Array]:
 
     ``behind`` counts the rows of /merges up to the evaluated weights. Weights that were rolled back are left out.
     """
-    evals, behind = tables["evals"], merges_behind(tables)
+    evals = tables["evals"]
+    behind = merges_behind(tables)
     columns = {"loss": evals["loss"], "tokens_merged": evals["tokens"], "merges": evals["merges"], "behind": behind}
     is_kept = has_kept_weights(evals, tables)
     return {name: values[is_kept] for name, values in columns.items()}
@@ -113,7 +115,8 @@ def measured(tables: Tables) -> dict[str, Array]:
 
 def costs_at_merges(tables: Tables) -> dict[str, Array]:
     """Return the tokens processed, rounds opened and bytes sent up to each row of /merges, (merge,)."""
-    opened, merges = tables.events_of(Kind.ROUND_OPENED), tables["merges"]["event"]
+    opened = tables.events_of(Kind.ROUND_OPENED)
+    merges = tables["merges"]["event"]
     _, first = np.unique(tables.events["round"][opened], return_index=True)
     return {
         "tokens_processed": processed_at_merges(tables),
@@ -127,7 +130,8 @@ def efficiency_of(tables: Tables, evaluations: dict[str, Array] | None = None) -
 
     `MEANINGS` says up to when costs count.
     """
-    evaluations, costs = evaluations or measured(tables), costs_at_merges(tables)
+    evaluations = evaluations or measured(tables)
+    costs = costs_at_merges(tables)
     evaluations = evaluations | {name: np.r_[0, cost][evaluations["behind"]] for name, cost in costs.items()}
     evaluations["time_s"] = evaluated_s(tables, evaluations["behind"])
     return {name: evaluations[name] for name in ("loss", *AXES)}
@@ -135,7 +139,8 @@ def efficiency_of(tables: Tables, evaluations: dict[str, Array] | None = None) -
 
 def axis_at(tables: Tables, axis: str, time_s: Array) -> Array:
     """Return where times [s from the start of training] lie on one of `AXES`, interpolated between merges."""
-    curve, done = efficiency_of(tables), merges_done(tables)
+    curve = efficiency_of(tables)
+    done = merges_done(tables)
     if axis == "tokens_merged":  # only evaluations record it
         order = np.argsort(curve["merges"], kind="stable")
         at_merges = np.interp(done, np.r_[0, curve["merges"][order]], np.r_[0, curve[axis][order]])
@@ -175,7 +180,8 @@ def common_merges(run: xr.DataTree, other: xr.DataTree) -> int:
 
     -1 means that not even these are equal, or that the validation sets differ.
     """
-    start, measured_on = run.attrs.get("initial_digest"), yardstick(run)
+    start = run.attrs.get("initial_digest")
+    measured_on = yardstick(run)
     if not start or start != other.attrs.get("initial_digest") or _tensors(run) != _tensors(other):
         return -1
     if measured_on is None or measured_on != yardstick(other):
@@ -194,7 +200,8 @@ def curve_of(tables: Tables) -> dict[str, Array]:
 
     ``tokens`` are merged ones; see `MEANINGS` for the others.
     """
-    columns, evals = efficiency_of(tables), tables["evals"]
+    columns = efficiency_of(tables)
+    evals = tables["evals"]
     right = accuracies(evals, tables)[has_kept_weights(evals, tables)]
     return {
         "loss": columns["loss"],
@@ -272,7 +279,8 @@ def skipped_evaluations(source: TableSource) -> list[int]:
     One that came late counts, if it came before the next was due. An open tape may still get those after its last.
     """
     tables = tables_of(source)
-    every, evaluated = tables.config.eval_every, np.sort(measured(tables)["merges"])
+    every = tables.config.eval_every
+    evaluated = np.sort(measured(tables)["merges"])
     if not every or not len(evaluated) or not has_payloads(source):
         return []
     merges = tables["merges"]["event"]
@@ -341,7 +349,8 @@ def report(source: TableSource, *, losses: Sequence[float] = ()) -> dict[str, An
     ``time_s`` counts to the newest merge in the evaluated weights. ``yardstick`` is the validation set
     (`workbench.datasets.ValidationSet`), None if it is not known. ``skipped`` is of `skipped_evaluations`.
     """
-    tables, measured_on = tables_of(source), yardstick(source)
+    tables = tables_of(source)
+    measured_on = yardstick(source)
     curve = curve_of(tables)
     val_losses = curve["loss"].tolist()
     asked = list(losses) or _passed(LADDER, val_losses) or _passed(TENTHS, val_losses)
@@ -462,7 +471,8 @@ def efficiency_ratio(
     names, tapes = zip(*sides[0], *sides[1], strict=True)
     curves = [TokenCurve.of(columns, of) for columns in efficiencies_of(tapes)]
     reached = [first_reach(curve.loss, curve.tokens, loss) for curve in curves]
-    a, b = tuple(reached[: len(sides[0])]), tuple(reached[len(sides[0]) :])
+    a = tuple(reached[: len(sides[0])])
+    b = tuple(reached[len(sides[0]) :])
     if any(map(math.isnan, reached)) or min(reached) <= 0:
         never = tuple(name for name, took in zip(names, reached, strict=True) if math.isnan(took))
         return EfficiencyRatio(math.nan, math.nan, math.nan, loss, of, "none", level, a, b, never)
@@ -474,14 +484,16 @@ def efficiency_ratio(
         logger.warning("no ratio, since the evaluations around this loss lie too far apart; %s", advice)
     else:
         ratio = costs.ratio(level)
-    least, back = _possible(a, b), _possible(b, a)
+    least = _possible(a, b)
+    back = _possible(b, a)
     most = 1 / back if back else math.inf
     return EfficiencyRatio(ratio.middle, ratio.low, ratio.high, loss, of, ratio.method, level, a, b, (), least, most)
 
 
 def _possible(a: Sequence[Reach], b: Sequence[Reach]) -> float:
     """Return the smallest ratio of geometric means that the brackets allow."""
-    begins, ends = [reach.after for reach in a], [reach.by for reach in b]
+    begins = [reach.after for reach in a]
+    ends = [reach.by for reach in b]
     if min(begins) <= 0:
         return 0.0
     return math.exp(sum(map(math.log, begins)) / len(a) - sum(map(math.log, ends)) / len(b))

@@ -54,7 +54,8 @@ def curves_of(records: Sequence[RunRecord], layout: RunLayout, reach: Sequence[f
 def _passed(losses: Sequence[Array]) -> list[float]:
     """Return the round losses that some run came down to."""
     finite = np.concatenate([[], *(loss[np.isfinite(loss)] for loss in losses)])
-    low, high = finite.min(initial=math.inf), finite.max(initial=-math.inf)
+    low = finite.min(initial=math.inf)
+    high = finite.max(initial=-math.inf)
     return [target for target in sorted({*LADDER, *TENTHS}, reverse=True) if low <= target < high]
 
 

@@ -276,7 +276,8 @@ def _incomparable(records: Sequence[RunRecord]) -> list[str]:
 
 def texts_of(record: RunRecord, place: SweepPlace | None, varied: Iterable[str]) -> dict[str, str]:
     """Return the `TEXTS` of a run that do not depend on other runs; ``varied`` are the settings that differ."""
-    settings, tuned = record.settings, place.tuned if place else []
+    settings = record.settings
+    tuned = place.tuned if place else []
     idle = [note for key in varied for note in idle_notes(settings, [key], settings["clock"])] if settings else []
     return {
         "outcome": record.outcome,

@@ -17,7 +17,8 @@ from workbench.config.keys import COMMAND, METHOD
 from workbench.config.placeholders import STEPS
 from workbench.errors import ConfigError
 
-SEED, RUN = "seed", "run"
+SEED = "seed"
+RUN = "run"
 SWEPT = "swept_keys"
 """Attribute of runs from the folders of a sweep: the keys that it varied, with spaces between."""
 DERIVED = ("rounds", "eval_every", "first_round", "snapshot_every", "inner.horizon", STEPS, "inner.rate", "outer_rate")
@@ -166,5 +167,6 @@ def _grid(rows: Sequence[Row], values: Mapping[str, list[Any]], dependent: Seque
 def _column(key: str, rows: Sequence[Row]) -> Array:
     """Return the label of each run's value; NaN or "" where it is unknown."""
     known = labels_of(key, [row[key] for row in rows if key in row])
-    labels, unknown = iter(known), math.nan if are_numbers(known) else ""
+    labels = iter(known)
+    unknown = math.nan if are_numbers(known) else ""
     return np.array([next(labels) if key in row else unknown for row in rows])

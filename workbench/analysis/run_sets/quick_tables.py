@@ -40,7 +40,9 @@ class _ColumnReader:
     """Columns of one tape by path, each read once."""
 
     def __init__(self, store: Any, attrs: Mapping[str, Any], path: Path) -> None:
-        self._store, self._rows, self._path = store, attrs["rows"], path
+        self._store = store
+        self._rows = attrs["rows"]
+        self._path = path
         self._words = np.array([*attrs["words"], ""], object)
         self.arrays: dict[str, Array] = {}
 
@@ -55,13 +57,15 @@ class _StoredTable(Mapping[str, Array]):
     """Columns of one group, as `workbench.analysis.tables.tables_of` gives them."""
 
     def __init__(self, reader: _ColumnReader, name: str) -> None:
-        self._reader, self._name = reader, name
+        self._reader = reader
+        self._name = name
         specs = [group for group in schema.GROUPS.values() if group.where == name]
         self._stored = [variable.name for group in specs for variable in group.variables]
         self._names = ["event", "detail"] if name == "details" else self._stored
 
     def __getitem__(self, name: str) -> Array:
-        path, arrays = f"{self._name}/{name}", self._reader.arrays
+        path = f"{self._name}/{name}"
+        arrays = self._reader.arrays
         if path == "details/detail" and path not in arrays:
             arrays[path] = LazyDetails(self, self["data"].tobytes())  # type: ignore[assignment]
         if path not in arrays and name in self._stored:
@@ -90,7 +94,8 @@ def quick_tables(path: Path) -> tuple[xr.DataTree, Tables] | None:
             return None
     if folder.journal.exists() and not _is_of_journal(attrs, folder):
         return None
-    root, reader = xr.DataTree(xr.Dataset(attrs=attrs)), _ColumnReader(store, attrs, folder.tape)
+    root = xr.DataTree(xr.Dataset(attrs=attrs))
+    reader = _ColumnReader(store, attrs, folder.tape)
     reader.fetch([f"{table}/{name}" for table, names in USUAL.items() for name in names.split()])
     return root, Tables({name: _StoredTable(reader, name) for name in GROUPS}, fragment_sizes(root), config_of(root))
 

@@ -90,7 +90,8 @@ def _is_running(path: Path) -> bool:
 
 
 def _of_open_tape(tape: xr.DataTree) -> RunRecord:
-    record, path = record_of(tape), run_files.folder_of(tape)
+    record = record_of(tape)
+    path = run_files.folder_of(tape)
     is_running = record.outcome == CUT_OFF and path is not None and _is_running(path)
     # A closed tape whose journal is written again: the recorder of a resume has not committed yet.
     is_resumed = record.outcome == STOPPED and tape.attrs.get("closed") and path is not None and being_written(path)

@@ -96,7 +96,8 @@ def record_of(tape: xr.DataTree, tables: Tables | None = None) -> RunRecord:
         exclusions="\n".join(list_exclusions(tables)),
     )
     if (settings := settings_of(tape, tables.config, tables)) is not None:
-        config, steps = tables.config, int(tables["steps"]["g"].max(initial=0))
+        config = tables.config
+        steps = int(tables["steps"]["g"].max(initial=0))
         settings[CHAOS] = settings.pop("faults.chaos")
         record = record._replace(
             settings=settings,
@@ -110,8 +111,11 @@ def record_of(tape: xr.DataTree, tables: Tables | None = None) -> RunRecord:
 
 def _ending(tape: xr.DataTree, tables: Tables, numbers: dict[str, Any]) -> tuple[str, str]:
     """Return the outcome of a run, and the reason unless it finished."""
-    reason, merges = tables.end_reason, numbers["merges"]
-    first, last, imported = numbers["val_loss_first"], numbers["val_loss_last"], tape.attrs.get("imported") or {}
+    reason = tables.end_reason
+    merges = numbers["merges"]
+    first = numbers["val_loss_first"]
+    last = numbers["val_loss_last"]
+    imported = tape.attrs.get("imported") or {}
     if reason in FAILED:
         return reason, f"{reason} at merge {merges}"
     if steps := imported.get("nonfinite_since"):

@@ -40,7 +40,8 @@ def still_falling(tokens: Array, loss: Array) -> str:
     'the loss fell by 25 % in the last quarter of the tokens'
     """
     known = np.isfinite(tokens) & np.isfinite(loss) & (loss > 0)
-    tokens, loss = tokens[known], loss[known]
+    tokens = tokens[known]
+    loss = loss[known]
     if not len(tokens) or not ((tokens >= tokens[-1] / 2) & (tokens <= 0.75 * tokens[-1])).any():
         return ""
     fall = 1 - loss[-1] / loss_at(0.75 * tokens[-1:], tokens, loss).item()

@@ -67,7 +67,9 @@ def read_failures(
 
 def _log(name: str, failures: RawFailures, nodes: int | None, days: float | None) -> FailureLog:
     """Check the caller's numbers against the log, and let its times start at 0."""
-    start, end, seen = failures.start_s, failures.end_s, failures.seen
+    start = failures.start_s
+    end = failures.end_s
+    seen = failures.seen
     first, last = failures.covers
     span = (last - first) / DAY_S
     if nodes is not None and nodes < seen:

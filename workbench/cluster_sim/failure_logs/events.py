@@ -58,7 +58,8 @@ def failures_of_table(file: Path, text: str, unit: str | None) -> RawFailures:
     table = table[table[column_of["node"]].notna()]  # a line of blanks names none
     if unit is None and set(columns) >= IN_DAYS:
         unit = "d"
-    nodes, repeated = table[column_of["node"]].astype(str).to_numpy(), table.astype(str).duplicated().to_numpy()
+    nodes = table[column_of["node"]].astype(str).to_numpy()
+    repeated = table.astype(str).duplicated().to_numpy()
     counts = NONE | {"rows": len(table), "repeated": int(repeated.sum())}
     if column_of["start"] is not None:
         times = start = seconds(file.name, table[column_of["start"]], unit)
@@ -68,7 +69,8 @@ def failures_of_table(file: Path, text: str, unit: str | None) -> RawFailures:
             raise ConfigError(f"{file.name}: row {row} ends before it starts; expected: start, then end")
         counts["without_start"] = int(np.isnan(start).sum())
         working = states[table.index].isin(WELL).to_numpy()
-        counts["ignored"], start = int(working.sum()), np.where(working, np.nan, start)
+        counts["ignored"] = int(working.sum())
+        start = np.where(working, np.nan, start)
     else:
         times = seconds(file.name, table[column_of["time"]], unit)
         start, end = _matched(file.name, table[column_of["event"]], nodes, np.where(repeated, np.nan, times), counts)
@@ -105,7 +107,8 @@ def _ends_of_polls(nodes: Array, times: Array) -> Array:
 
 def _in_pairs(nodes: Array, down: Array) -> bool:
     """Return whether, in the order of time, each up has a down of its own, and a node that ends up has none left."""
-    open_faults, is_down = Counter[str](), {}
+    open_faults = Counter[str]()
+    is_down = {}
     for node, goes_down in zip(nodes.tolist(), down.tolist(), strict=True):
         open_faults[node] += 1 if goes_down else -1
         is_down[node] = goes_down
@@ -121,7 +124,8 @@ def _matched(name: str, events: pd.Series, nodes: Array, times: Array, counts: d
     states, which may be repeated.
     """
     words = events.map(_state).to_numpy()
-    down, unknown = np.isin(words, list(DOWN)), ~np.isin(words, list(DOWN | UP | WELL))
+    down = np.isin(words, list(DOWN))
+    unknown = ~np.isin(words, list(DOWN | UP | WELL))
     if not down.any():
         there = ", ".join(sorted(set(words[unknown]))[:5])
         raise ConfigError(

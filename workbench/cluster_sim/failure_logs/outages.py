@@ -28,7 +28,9 @@ class RawFailures(NamedTuple):
 
 def joined_outages(failures: RawFailures) -> RawFailures:
     """Join the failures of a node that overlap or touch, such as SLURM's DRAIN and then DOWN."""
-    node, start, end = failures.node, failures.start_s, failures.end_s.copy()
+    node = failures.node
+    start = failures.start_s
+    end = failures.end_s.copy()
     kept: list[int] = []
     for row in np.lexsort((start, node)).tolist():
         if kept and node[row] == node[kept[-1]] and start[row] <= np.fmax(end[kept[-1]], start[kept[-1]]):

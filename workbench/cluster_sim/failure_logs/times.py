@@ -32,7 +32,8 @@ def seconds(name: str, column: pd.Series, unit: str | None) -> Array:
     column = column.mask(column.astype(str).str.strip().str.lower().isin(UNKNOWN))
     is_date = pd.api.types.is_datetime64_any_dtype(column)
     numbers = pd.Series(np.nan, column.index) if is_date else pd.to_numeric(column, errors="coerce")
-    given, times_s = column.notna(), pd.Series(np.nan, column.index)
+    given = column.notna()
+    times_s = pd.Series(np.nan, column.index)
     if numbers.notna().any():
         if (given & numbers.isna()).any():
             raise _two_spellings(name, column, numbers.notna(), given & numbers.isna())

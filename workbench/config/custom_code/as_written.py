@@ -169,7 +169,8 @@ class _SourceCapture:
 
     def _expression(self, value: Any, name: str, user: str) -> str:
         """Return an expression for what model files keep at their top level: configs, partials and initializers."""
-        module, label = getattr(value, "__module__", None), getattr(value, "__name__", "")
+        module = getattr(value, "__module__", None)
+        label = getattr(value, "__name__", "")
         if module == self._root.__module__ and label != name and self._root.__globals__.get(label) is value:
             self._add(label, value, user)
             return label

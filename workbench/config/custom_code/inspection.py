@@ -76,7 +76,8 @@ def lambda_node(function: FunctionType) -> ast.Lambda:
     tree = ast.parse("".join(inspect.findsource(code)[0]))
     nodes = [node for node in ast.walk(tree) if isinstance(node, ast.Lambda) and node.lineno == code.co_firstlineno]
     for node in reversed(nodes):
-        first, last = (node.body.lineno, node.body.col_offset), (node.end_lineno or 0, node.end_col_offset or 0)
+        first = (node.body.lineno, node.body.col_offset)
+        last = (node.end_lineno or 0, node.end_col_offset or 0)
         if len(nodes) == 1 or (starts and all(first <= start < last for start in starts)):
             return node
     raise ConfigError(f"the source of the lambda in line {code.co_firstlineno} cannot be read; write it with def")

@@ -25,7 +25,8 @@ def call_of(value: Any, expression: Callable[[Any], str]) -> str | None:
     """Return the call that rebuilds a partial, an initializer of JAX or a plain dataclass; None for anything else."""
     maker: Any = type(value)
     if type(value) is partial:
-        positional, keywords = [value.func, *value.args], dict(value.keywords)
+        positional = [value.func, *value.args]
+        keywords = dict(value.keywords)
     elif isinstance(value, FunctionType) and value.__globals__.get("__name__") == "jax._src.nn.initializers":
         maker = value.__globals__[value.__qualname__.partition(".")[0]]
         held = {name: parameter.default for name, parameter in inspect.signature(value).parameters.items()}
@@ -33,13 +34,15 @@ def call_of(value: Any, expression: Callable[[Any], str]) -> str | None:
         names = inspect.signature(maker).parameters
         if names.keys() - held.keys():
             return None
-        positional, keywords = [], {name: held[name] for name in names}
+        positional = []
+        keywords = {name: held[name] for name in names}
     elif dataclasses.is_dataclass(type(value)) and not hasattr(value, "__post_init__"):  # that would act twice
         fields = {field.name: field for field in dataclasses.fields(value)}
         if not all(field.init for field in fields.values()) or getattr(value, "__dict__", {}).keys() - fields.keys():
             return None
         changed = (name for name, field in fields.items() if getattr(value, name) is not field.default)
-        positional, keywords = [], {name: getattr(value, name) for name in changed}
+        positional = []
+        keywords = {name: getattr(value, name) for name in changed}
     else:
         return None
     arguments = [*map(expression, positional), *(f"{name}={expression(item)}" for name, item in keywords.items())]
@@ -48,7 +51,8 @@ def call_of(value: Any, expression: Callable[[Any], str]) -> str | None:
 
 def home_of(value: Any) -> tuple[str, str] | None:
     """Return the module and name by which another process can import a value."""
-    module, name = getattr(value, "__module__", None), getattr(value, "__name__", None)
+    module = getattr(value, "__module__", None)
+    name = getattr(value, "__name__", None)
     if not isinstance(module, str) or not isinstance(name, str) or module == "__main__" or not name.isidentifier():
         return None
     if getattr(sys.modules.get(module), name, None) is not value:
@@ -73,7 +77,8 @@ def _public_module(module: str, name: str) -> str:
 
 def members_of(value: Any) -> Iterator[Any]:
     """Yield a value and all that its lists, tuples and dicts hold, each of these only once."""
-    pending, seen = [iter([value])], set()
+    pending = [iter([value])]
+    seen = set()
     while pending:
         for member in pending.pop():
             yield member

@@ -91,7 +91,8 @@ class _ObjectWriter(ModuleWriter):
 
     @contextmanager
     def _inside(self, entry: tuple[str, str] | None) -> Iterator[None]:
-        outer, self._entry = self._entry, entry
+        outer = self._entry
+        self._entry = entry
         try:
             yield
         finally:

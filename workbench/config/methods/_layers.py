@@ -37,7 +37,8 @@ def layers_of(base: Mapping[str, Any], file: Mapping[str, Any], typed: Mapping[s
     a short file that is of another method. The values of any other file count as typed.
     """
     if is_whole(typed):
-        file, typed = {**file, **typed}, {}
+        file = {**file, **typed}
+        typed = {}
     if is_whole(file):
         described = {key: value for key, value in file.items() if key != METHOD}
         is_switch = METHOD in file and file[METHOD] != described_settings(base, described)[1].name

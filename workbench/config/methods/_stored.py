@@ -34,7 +34,8 @@ def split_chosen_method(flat: Mapping[str, Any]) -> tuple[dict[str, Any], Chosen
     if not entries:
         return settings, None
 
-    name, fixed_period = DEFAULT_METHOD, False
+    name = DEFAULT_METHOD
+    fixed_period = False
     replaced: dict[str, Any] = {}
     overrides: dict[str, dict[str, Any]] = {}
     counts: dict[str, MergeCount] = {}

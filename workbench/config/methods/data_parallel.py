@@ -25,7 +25,8 @@ def is_joint(values: Mapping[str, Any]) -> bool:
 
 def joint_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings of one process that trains on the sequences of all learners."""
-    learners, global_batch = values["learners"], values["global_batch"]
+    learners = values["learners"]
+    global_batch = values["global_batch"]
     joint = {"learners": 1, "data.streams": learners * values["data.streams"]}
     if values.get("script.command"):
         return joint | {BATCH_SCALE: learners * values[BATCH_SCALE]}
@@ -47,7 +48,9 @@ def joint_settings(values: Mapping[str, Any]) -> dict[str, Any]:
 
 def separate_settings(values: Mapping[str, Any]) -> dict[str, Any]:
     """Undo `joint_settings`: return settings with a learner for each stream of the joint batch."""
-    streams, joint_batch, global_batch = values["data.streams"], values["inner.batch"], values["global_batch"]
+    streams = values["data.streams"]
+    joint_batch = values["inner.batch"]
+    global_batch = values["global_batch"]
     if values.get("script.command"):
         separate = {"learners": streams, "data.streams": 1, "virtual.step_s": values["virtual.step_s"]}
         return separate | {BATCH_SCALE: values[BATCH_SCALE] / streams}

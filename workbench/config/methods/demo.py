@@ -12,7 +12,8 @@ from workbench.errors import ConfigError
 
 def check_chunks(merge: str, codec: str) -> None:
     """Raise `ConfigError` if the mean over senders would look for them in other chunks than the codec's."""
-    rule, coder = read_part(merge), read_part(codec)
+    rule = read_part(merge)
+    coder = read_part(codec)
     if (rule.name, coder.name) == ("sender_mean", "dct_topk") and rule.options["chunk"] != coder.options["chunk"]:
         line = f"merge.chunk = {rule.options['chunk']}, but codec.chunk = {coder.options['chunk']}"
         raise ConfigError(f"{line}; set both to the same", code="conflict", key="merge")

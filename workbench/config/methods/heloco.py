@@ -14,7 +14,8 @@ from workbench.errors import ConfigError
 
 def _check(values: Mapping[str, Any], learners: int) -> None:
     if is_built_in(values["correct"], "heloco") and values["outer"] not in WITH_MOMENTUM:
-        outer, allowed = read_part(values["outer"]).name, " or ".join(WITH_MOMENTUM)
+        outer = read_part(values["outer"]).name
+        allowed = " or ".join(WITH_MOMENTUM)
         line = f"correct = heloco needs the momentum of outer = {allowed}, not {outer}"
         raise ConfigError(line, code="conflict", key="correct")
 

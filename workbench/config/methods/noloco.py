@@ -32,7 +32,8 @@ def check_stable(values: Mapping[str, Any], learners: int) -> None:
     if isinstance(values["outer_rate"], str):  # the range is that of a constant learning rate
         return
     momentum = values["outer_momentum"] if values["outer"] == "heavy_ball" else 0.0
-    gamma, limit = options["pull"] * values["outer_rate"], pull_limit(momentum, learners)
+    gamma = options["pull"] * values["outer_rate"]
+    limit = pull_limit(momentum, learners)
     if not 0 < gamma < limit:
         raise ConfigError(
             f"NoLoCo is unstable at topology.pull x outer_learning_rate = {gamma:g} with outer_momentum = "

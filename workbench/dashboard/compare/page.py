@@ -59,7 +59,8 @@ def make(session: Session) -> Any:
         intro = html("<h2>Compare runs</h2><p>Tick two or more; the others are compared with the first.</p>")
         table = runs_card(session, browser, session.site.folders.names(), asked)
         return style.page(session.header("compare"), style.card(intro), table, browser)
-    names, site = asked[:RUNS_MAX], session.site
+    names = asked[:RUNS_MAX]
+    site = session.site
     paths = [site.folders.path(name) for name in names]
     return opening(
         session,
@@ -81,8 +82,11 @@ class _CompareView:
     """One tab's view of several runs."""
 
     def __init__(self, session: Session, linked: LinkedRuns, theme: str) -> None:
-        self._session, self._linked, self._theme = session, linked, theme
-        self._curves, self._story = CurveGrid(session, theme), style.pane("")
+        self._session = session
+        self._linked = linked
+        self._theme = theme
+        self._curves = CurveGrid(session, theme)
+        self._story = style.pane("")
         self._browser = Browser(commands=COMMANDS, image_name="comparison", share_token=session.share_token)
         self._browser.on_message = self._on_message
         axis = session.address.axis if session.address.axis in AXES else AXES[0]
@@ -90,7 +94,8 @@ class _CompareView:
         self._figures = FigureCard(session, [self._axis])
 
     def parts(self) -> list[Any]:
-        linked, session = self._linked, self._session
+        linked = self._linked
+        session = self._session
         self._show(self._axis.value)
         self._curves.show(_by_label(session, linked))
         return [

@@ -46,7 +46,8 @@ class LinkedRuns:
     """
 
     def __init__(self, names: Sequence[str], recordings: Sequence[Recording]) -> None:
-        self.names, self.recordings = list(names), list(recordings)
+        self.names = list(names)
+        self.recordings = list(recordings)
         self.comparison: Comparison = compare(*(recording.tape for recording in recordings))
         self.titles = names_of(self.comparison, self.names)
         self.labels = _distinct(self.titles, self.comparison.settings.get("seed"), self.names)
@@ -85,7 +86,8 @@ def _distinct(titles: Sequence[str], seeds: Sequence[Any] | None, names: Sequenc
     labels = list(titles)
     folders = [DIGEST.sub("", name.rpartition("/")[2]) for name in names]
     for details in ([f"seed {seed}" for seed in seeds or ()], folders):
-        counts, pairs = Counter(labels), Counter(zip(labels, details, strict=False))
+        counts = Counter(labels)
+        pairs = Counter(zip(labels, details, strict=False))
         for at, detail in enumerate(details):
             if counts[labels[at]] > pairs[labels[at], detail]:
                 labels[at] = f"{labels[at]}, {detail}"
@@ -109,7 +111,8 @@ def story_html(linked: LinkedRuns, session: Session) -> str:
 def _place_html(linked: LinkedRuns, session: Session) -> str:
     """Return links that open each run at the place of the common axis that the address names."""
     axes = [recording.timeline(session.address.axis) for recording in linked.recordings]
-    low, high = min(axis.low for axis in axes), max(axis.high for axis in axes)
+    low = min(axis.low for axis in axes)
+    high = max(axis.high for axis in axes)
     value = low + session.address.at / 1000 * (high - low)
     links = (
         html('<a href="{}">{}</a>', session.link(REPLAY, name, axis.event_at(axis.part_of(value))), label)
@@ -142,7 +145,8 @@ def _parts_at(linked: LinkedRuns, session: Session, number: int) -> str:
 
 
 def settings_html(linked: LinkedRuns) -> str:
-    head, rows = html("<h2>Settings that differ</h2>"), []
+    head = html("<h2>Settings that differ</h2>")
+    rows = []
     for key, values in linked.comparison.settings.items():
         texts = setting_texts(key, values)  # a long one may be broken anywhere, like a path
         cells = (table_cell(text, "long") if len(text) > WHOLE_MAX else text for text in texts)

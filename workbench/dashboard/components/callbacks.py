@@ -90,7 +90,8 @@ class KernelHost:
 
     def connect(self, output: Any) -> None:
         """Note a message from ``output``, a Panel object in the cell, and run the waiting callbacks."""
-        self._loop, self._output = asyncio.get_running_loop(), output
+        self._loop = asyncio.get_running_loop()
+        self._output = output
         self._heard_s = time.monotonic()
         while self._waiting:
             self._start(self._waiting.pop(0))
@@ -128,7 +129,9 @@ class KernelHost:
 
 class _KernelTimer:
     def __init__(self, host: KernelHost, callback: Callback, period_s: float) -> None:
-        self._host, self._callback, self._period_s = host, callback, period_s
+        self._host = host
+        self._callback = callback
+        self._period_s = period_s
         self._stopped = False
         host.soon(self._tick)
 

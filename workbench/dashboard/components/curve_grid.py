@@ -80,7 +80,8 @@ class CurveGrid:
 
     def show(self, runs: Any) -> None:
         """Draw these runs, given as for ``training_curves``."""
-        self._runs, self._outdated = runs, True
+        self._runs = runs
+        self._outdated = True
         self._session.host.soon(self._draw)
 
     def on_message(self, message: dict[str, Any]) -> bool:

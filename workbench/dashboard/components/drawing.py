@@ -17,7 +17,9 @@ class BackgroundDrawing:
     """Calls ``place`` with each result, or shows its refusal in the pane ``status``; skips requests that are outrun."""
 
     def __init__(self, session: Session, place: Callable[[Any], None], status: Any) -> None:
-        self._session, self._place, self._status = session, place, status
+        self._session = session
+        self._place = place
+        self._status = status
         self._newest: Future[Any] | None = None
 
     def request(self, draw: Callable[..., Any], *arguments: Any) -> None:

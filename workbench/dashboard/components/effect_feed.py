@@ -23,7 +23,10 @@ class EffectFeed:
     """Keeps the ``effects`` of a timeline up to date, also with the questions of other tabs about the run."""
 
     def __init__(self, session: Session, run: Path, timeline: Timeline) -> None:
-        self._session, self._run, self._timeline, self._queue = session, run, timeline, session.site.effects
+        self._session = session
+        self._run = run
+        self._timeline = timeline
+        self._queue = session.site.effects
         self._awaited: list[EffectQuestion] = []
         self._shown: tuple[EffectQuestion, str] | None = None
         self._answers: dict[str, EffectTrack] = {}
@@ -93,12 +96,14 @@ class EffectFeed:
 
     def _keep_answer(self, question: EffectQuestion) -> None:
         """Keep the finding of a closed question, unless it was interrupted with fewer pairs than the known one has."""
-        known, finding = self._answers.get(question.incident), question.finding
+        known = self._answers.get(question.incident)
+        finding = question.finding
         if finding is not None and finding.pairs >= min(known["pairs"] if known else 1, PAIRS):
             self._answers[question.incident] = effect_track(finding)
 
     def _track(self, question: EffectQuestion) -> EffectTrack:
-        is_open, finding = question in self._awaited, question.finding
+        is_open = question in self._awaited
+        finding = question.finding
         track = self._answers.get(question.incident, {"incident": question.incident})
         if finding is not None and is_open:
             track = effect_track(msgspec.structs.replace(finding, band=question.band or finding.band))

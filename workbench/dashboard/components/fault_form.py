@@ -29,7 +29,8 @@ class StormForm:
     """
 
     def __init__(self, watcher: RunWatcher, session: Session) -> None:
-        self._watcher, self._session = watcher, session
+        self._watcher = watcher
+        self._session = session
         storm = watcher.storm_thread.storm
         stops = [str(rate) for rate in range(RATE_MAX + 1)]
         self._rate = Dial(label="faults per minute", stops=stops, styles={"max-width": "720px"})
@@ -49,7 +50,8 @@ class StormForm:
         return pn.Column(self._rate, self._kinds, sizing_mode="stretch_width")
 
     def update(self) -> None:
-        storm_thread, rate = self._watcher.storm_thread, int(self._watcher.storm_thread.storm.rate)
+        storm_thread = self._watcher.storm_thread
+        rate = int(self._watcher.storm_thread.storm.rate)
         state = f"blows, {rate} a minute" if rate else "is calm"
         missed = f", {storm_thread.missed:,} found nobody" if storm_thread.missed else ""
         injected = f"{storm_thread.injected:,} injected{missed}"
@@ -95,9 +97,15 @@ class FaultForm:
         aimed: Callable[[int], None] = lambda _: None,
         at_s: str = "",
     ) -> None:
-        self._send, self._learners, self._aimed = send, tuple(learners), aimed
-        self._kind, self._target, self._off = "kill", min(learners, default=-1), ""
-        self._texts, self.at_s, self._is_planned = dict[str, str](), at_s, bool(at_s)
+        self._send = send
+        self._learners = tuple(learners)
+        self._aimed = aimed
+        self._kind = "kill"
+        self._target = min(learners, default=-1)
+        self._off = ""
+        self._texts = dict[str, str]()
+        self.at_s = at_s
+        self._is_planned = bool(at_s)
         self._meaning = style.pane("")
         self.fields = Fields(action="add" if at_s else "inject")
         self.fields.on_message = self.on_message
@@ -109,17 +117,20 @@ class FaultForm:
     def choose(self, learner: int, off: str = "") -> None:
         """Select another learner; ``off`` is the reason that faults cannot act on it, if there is one."""
         if (learner, off) != (self._target, self._off):
-            self._target, self._off = learner, off
+            self._target = learner
+            self._off = off
             self._show()
 
     def offer(self, learners: Sequence[int], off: str = "") -> None:
         """Offer these targets; the selected one stays, even if it has left."""
         if (tuple(learners), off) != (self._learners, self._off):
-            self._learners, self._off = tuple(learners), off
+            self._learners = tuple(learners)
+            self._off = off
             self._show()
 
     def _show(self) -> None:
-        is_syncer, learners = self._kind in SYNCER_KINDS, sorted({*self._learners, self._target})
+        is_syncer = self._kind in SYNCER_KINDS
+        learners = sorted({*self._learners, self._target})
         targets = ["syncer"] if is_syncer else [f"L{m}" for m in learners]
         self._texts = {key: self._texts.get(key, text) for key, text in usual_numbers(self._kind).items()}
         fields: list[dict[str, Any]] = [
@@ -138,8 +149,10 @@ class FaultForm:
 
     def on_message(self, message: dict[str, Any]) -> None:
         texts = {key: str(text) for key, text in dict(message.get("values", {})).items()}
-        kind, target = texts.pop("fault", self._kind), texts.pop("of", "")
-        self.at_s, self._texts = texts.pop("at_s", self.at_s), texts
+        kind = texts.pop("fault", self._kind)
+        target = texts.pop("of", "")
+        self.at_s = texts.pop("at_s", self.at_s)
+        self._texts = texts
         learner = int(target[1:]) if target[1:].isdecimal() else self._target
         if kind != self._kind and kind in KINDS:
             self._kind = kind

@@ -111,7 +111,8 @@ def typed(texts: FieldTexts) -> tuple[dict[str, Any], dict[str, str]]:
     >>> typed({"quorum": "2", "grace_gamma": "3"})
     ({'quorum': 2}, {'grace_gamma': 'allowed: 0 to 1'})
     """
-    values, problems = {}, {}
+    values = {}
+    problems = {}
     for key, text in texts.items():
         try:
             values[key] = parse(key, text)

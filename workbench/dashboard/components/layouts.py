@@ -40,9 +40,11 @@ class LaneChoice(msgspec.Struct, frozen=True):
         self, message: Mapping[str, Any], learners: Sequence[int], behind: Mapping[int, float]
     ) -> LaneChoice:
         """Return the choice after one of its buttons was pressed; ``behind``: versions that each learner is late."""
-        what, learner = str(message.get("how", "")), str(message.get("learner", ""))
+        what = str(message.get("how", ""))
+        learner = str(message.get("learner", ""))
         if what in ("pinned", "hidden") and learner.isdecimal() and int(learner) in learners:
-            chosen, m = getattr(self, what), int(learner)
+            chosen = getattr(self, what)
+            m = int(learner)
             turned = tuple(n for n in chosen if n != m) if m in chosen else (*chosen, m)
             return msgspec.structs.replace(self, **{what: turned})
         ways: dict[str, dict[str, Any]] = {

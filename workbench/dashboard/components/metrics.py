@@ -20,7 +20,8 @@ def metric_cards_at(moment: Moment, tokens: dict[str, float] | None) -> str:
     """Return the metric cards at a moment of a tape; ``tokens`` is None while they are being counted."""
     learners = [learner for learner in moment.learners if learner.expected]
     loss = [learner.loss for learner in learners if learner.connected and learner.loss == learner.loss]
-    alive, reachable = sum(learner.alive for learner in learners), sum(learner.connected for learner in learners)
+    alive = sum(learner.alive for learner in learners)
+    reachable = sum(learner.connected for learner in learners)
     validation = moment.validation
     quorum = moment.settings.get("quorum")
     cards = [
@@ -48,7 +49,8 @@ def metric_cards_at(moment: Moment, tokens: dict[str, float] | None) -> str:
 def _share(tokens: dict[str, float] | None) -> str:
     if tokens is None:
         return style.metric_card(MERGED_SHARE.label, "…", "counting tokens", COUNTING)
-    processed, merged = tokens.get("tokens_processed", 0.0), tokens.get("tokens_merged", 0.0)
+    processed = tokens.get("tokens_processed", 0.0)
+    merged = tokens.get("tokens_merged", 0.0)
     return style.metric_card(
         MERGED_SHARE.label, f"{merged / processed:.0%}" if processed else "–", "of tokens processed", SHARE
     )

@@ -169,7 +169,8 @@ def header_html(
     badges_html = join(html('<span class="badge">{}</span>', badge) for badge in badges if badge)
     title = html('<h1 class="unseen">{}</h1>', current) if current else ""
     if name and name != current:
-        title, badges_html = html('<div class="run-title"><h1>{}</h1>{}</div>', name, badges_html), html("")
+        title = html('<div class="run-title"><h1>{}</h1>{}</div>', name, badges_html)
+        badges_html = html("")
     tools = [
         do("commands", "⋯", "commands", rank="quiet"),
         do("theme", "◐", "dark or light", rank="quiet"),

@@ -23,7 +23,8 @@ class Tabs:
     def __init__(
         self, contents: Mapping[str, Any], chosen: str = "", on_change: Callable[[str], Any] = lambda name: None
     ) -> None:
-        self.contents, self.on_change = dict(contents), on_change
+        self.contents = dict(contents)
+        self.on_change = on_change
         self.chosen = chosen if chosen in self.contents else ""
         self._row = style.pane("")
         self._body = pn.Column(sizing_mode="stretch_width", margin=(style.SPACE, 0, 0, 0))

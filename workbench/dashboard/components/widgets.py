@@ -35,7 +35,8 @@ class Component(pn.custom.JSComponent):
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         if cls.scripts:
-            cls._esm, cls._stylesheets = script(*cls.scripts), [WIDGET_SHEET, sheet(cls.scripts[-1])]
+            cls._esm = script(*cls.scripts)
+            cls._stylesheets = [WIDGET_SHEET, sheet(cls.scripts[-1])]
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**{"sizing_mode": "stretch_width", **options})
@@ -190,7 +191,8 @@ class DescribedFigure:
     """
 
     def __init__(self, which: str, **options: Any) -> None:
-        self._which, self.tabled = which, False
+        self._which = which
+        self.tabled = False
         self._shown: tuple[str, Any] = "", None
         self.plot = pn.pane.Bokeh(None, sizing_mode="stretch_width", margin=0, **options)
         self.pane = style.pane("")
@@ -199,7 +201,8 @@ class DescribedFigure:
         self._shown = sentence, figure
         if self.plot.object is not figure:
             self.plot.object = figure
-        name, table = f"table: the numbers of the {self._which}", ""
+        name = f"table: the numbers of the {self._which}"
+        table = ""
         press = style.do("table", "table", name, rank="quiet", pressed=self.tabled, which=self._which)
         if self.tabled and figure is not None:
             table = style.region(f"numbers of the {self._which}", figure_table_html(figure), "scrolled")

@@ -166,8 +166,12 @@ class ControlCommand:
         stages: Sequence[EffectStage],
         inverse: Callable[[], ControlCommand] | None = None,
     ) -> None:
-        self.what, self.request, self.inverse = what, request, inverse
-        self._left, self.stage_texts, self.done = list(stages), list[str](), False
+        self.what = what
+        self.request = request
+        self.inverse = inverse
+        self._left = list(stages)
+        self.stage_texts = list[str]()
+        self.done = False
         self.number = self.syncers = -1
         self.requested = time.strftime("%H:%M:%S")
         self.acknowledged = self.refused = self._unseen = self._newest = ""
@@ -259,7 +263,8 @@ class ControlCommand:
         self.stage_texts.append(text)
 
     def _end(self, text: str) -> None:
-        self._left, self.done = [], True
+        self._left = []
+        self.done = True
         self._newest = text
         self.stage_texts.append(text)
 
@@ -306,7 +311,8 @@ class CommandHistory:
 
     def __init__(self) -> None:
         self.kept: list[ControlCommand] = []
-        self._count, self._syncers = 0, -1
+        self._count = 0
+        self._syncers = -1
         self.began_s: float | None = None
         self.round = -1
 
@@ -315,7 +321,8 @@ class CommandHistory:
         return bool(self.kept) and self.kept[-1].age_s < QUICK_S
 
     def add(self, command: ControlCommand) -> None:
-        command.number, self._count = self._count, self._count + 1
+        command.number = self._count
+        self._count = self._count + 1
         command.syncers = self._syncers
         self.kept.append(command)
         passing = [kept for kept in self.kept if not kept.is_in_force]
@@ -339,7 +346,8 @@ class CommandHistory:
         )
         if original is None or original.inverse is None:
             return None
-        inverse, original.inverse = original.inverse(), None
+        inverse = original.inverse()
+        original.inverse = None
         return inverse
 
     def note(self, record: Record) -> None:
@@ -378,7 +386,8 @@ def _numbers(injected: Fault) -> str:
     >>> _numbers(Fault("bandwidth", 0, 1, bytes_per_s=1e6)), _numbers(Fault("kill", 0, 1, for_ns=3_000_000_000))
     ('until healed, 1,000,000 bytes/s', 'down 3 s')
     """
-    keys, for_s = keys_of(injected.kind), injected.for_ns / 1e9
+    keys = keys_of(injected.kind)
+    for_s = injected.for_ns / 1e9
     if injected.kind in ENDING_KINDS:
         length = f"down {for_s:g} s" if for_s else "until revived"
     else:

@@ -107,11 +107,13 @@ class Controls:
     """
 
     def __init__(self, session: Session, watcher: RunWatcher) -> None:
-        self._session, self._watcher = session, watcher
+        self._session = session
+        self._watcher = watcher
         self.learner = 0
         self.on_aim: Callable[[int], None] = self.choose
         self._acts, self._outcome, self._stop, self._roster = (style.pane("") for _ in range(4))
-        self._clicks, self._rule = style.pane(""), style.pane("")
+        self._clicks = style.pane("")
+        self._rule = style.pane("")
         self._fault_form = FaultForm(watcher.targets, self.send, lambda learner: self.on_aim(learner))
         self._settings_form = SettingsForm(watcher.settings, self.send, flatten(watcher.config))
         self._storm = StormForm(watcher, session)
@@ -124,7 +126,9 @@ class Controls:
             if key in watcher.settings
         ]
         self.changes = style.card(html("<h2>Your changes</h2>"), self._clicks)
-        self.side, self.faults, self.settings = style.stack(), style.stack(), style.card()
+        self.side = style.stack()
+        self.faults = style.stack()
+        self.settings = style.card()
         if session.may_control:
             self._lay_out()
         else:
@@ -147,7 +151,8 @@ class Controls:
         """Put a sentence in the place of everything that acts on the run."""
         note = html('<p class="quiet">{}</p>', reason)
         self.side[:] = [self._acts, self._rule, self._outcome, style.pane(note)]
-        self.faults[:], self.settings[:] = [style.card(note)], [style.pane(note)]
+        self.faults[:] = [style.card(note)]
+        self.settings[:] = [style.pane(note)]
 
     def end(self) -> None:
         self._close("The run is over.")

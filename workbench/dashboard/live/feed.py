@@ -28,7 +28,8 @@ from workbench.views.timeline import TimelineData, timeline_data
 from workbench.views.timeline.effects import effect_track
 from workbench.views.timeline.tracks import run_span
 
-WINDOW_S, WINDOW_MERGES = 60.0, 30
+WINDOW_S = 60.0
+WINDOW_MERGES = 30
 """The timeline first shows this time [s], or that of this many merges if it is longer."""
 ROOM = 2.5
 """Length of the window over that of a zoomed view, so that one step of zooming out needs no new data."""
@@ -39,7 +40,8 @@ EXPLAINED_ON_TAPE = 24
 LEAST_S = 1.0
 """Length of the axis before rounds begin [s]."""
 RETRY_S = 5.0
-SUBJECT_S, SUBJECT_ROOM = 90.0, 1.15
+SUBJECT_S = 90.0
+SUBJECT_ROOM = 1.15
 """For so long after an answer [s], the window reaches back to its fault or change, times this factor."""
 
 
@@ -52,28 +54,33 @@ class LiveTimelineFeed:
     """
 
     def __init__(self, session: Session, watcher: RunWatcher) -> None:
-        self._session, self._watcher = session, watcher
+        self._session = session
+        self._watcher = watcher
         self._lanes = choice_in(session.address.lanes)
         self.timeline = Timeline(live=True, can_ask=session.may_control, page_keys=not session.embedded)
         self.timeline.on_message = self.on_message
         self._effects = EffectFeed(session, watcher.run.path.resolve(), self.timeline)
         self._findings_stamp: dict[Path, int] = {}
-        self._subject_s, self._subject_until_s = 0.0, -math.inf
+        self._subject_s = 0.0
+        self._subject_until_s = -math.inf
         self.on_learner: Callable[[int], None] = lambda learner: None
         self.on_moved: Callable[[], None] = lambda: None
         self.problem = ""
         self._logged = ""
-        self._following, self._cursor_s = True, 0.0
+        self._following = True
+        self._cursor_s = 0.0
         self._view: Window | None = None
         self._tape: xr.DataTree | None = None
         self._past: TimelineData | None = None
         self._asked: tuple[Window, float] | None = None
-        self._is_reading, self._failed_at_s = False, -math.inf
+        self._is_reading = False
+        self._failed_at_s = -math.inf
 
     def on_message(self, message: dict[str, Any]) -> None:
         self._effects.on_message(message)
         if _is_time(message.get("subject_s")):
-            self._subject_s, self._subject_until_s = float(message["subject_s"]), time.monotonic() + SUBJECT_S
+            self._subject_s = float(message["subject_s"])
+            self._subject_until_s = time.monotonic() + SUBJECT_S
             self.on_moved()
         if isinstance(learner := message.get("learner"), int):
             self.on_learner(learner)
@@ -94,7 +101,8 @@ class LiveTimelineFeed:
             if "cursor_s" in message:  # the button "now"
                 self._view = None
             elif self._view is not None and self._view[0] < self._kept_from_s():
-                self._following, self._cursor_s = False, self._view[1]
+                self._following = False
+                self._cursor_s = self._view[1]
                 self.timeline.place(self._cursor_s, self._view)
         self.on_moved()
 
@@ -105,7 +113,8 @@ class LiveTimelineFeed:
 
     def arrange(self, lanes: str) -> None:
         """Choose and order the lanes, by the text of an address."""
-        self._lanes, self._asked = choice_in(lanes), None
+        self._lanes = choice_in(lanes)
+        self._asked = None
 
     def update(self, now_s: float) -> None:
         """Send the data up to a time of the run's clock [s]. Call with the watcher's lock held."""
@@ -113,10 +122,12 @@ class LiveTimelineFeed:
         self._update_effects()
         now_s = LEAST_S if history.began_s is None else max(now_s - history.began_s, LEAST_S)
         if self._following or self._view is None:
-            window, explained = (max(self._kept_from_s(), now_s - self._length_s(now_s)), now_s), EXPLAINED_AT_NOW
+            window = (max(self._kept_from_s(), now_s - self._length_s(now_s)), now_s)
+            explained = EXPLAINED_AT_NOW
         elif self._view[0] >= self._kept_from_s():
             start_s, end_s = _with_margins(self._view)
-            window, explained = (max(start_s, self._kept_from_s()), min(end_s, now_s)), MERGES_MAX
+            window = (max(start_s, self._kept_from_s()), min(end_s, now_s))
+            explained = MERGES_MAX
         else:
             self._show_past(self._view, now_s)
             return
@@ -152,7 +163,8 @@ class LiveTimelineFeed:
 
     def _notes(self) -> Mapping[int, str]:
         """Return the state of each learner with a lane, unless it simply trains."""
-        status, is_running = self._watcher.status, self._watcher.is_running
+        status = self._watcher.status
+        is_running = self._watcher.is_running
         states = {learner["learner"]: state_of(learner) for learner in status["learners"]} if status else {}
         shown = {learner: state for learner, state in states.items() if is_running and state != "training"}
         return {learner: shown.get(learner, "") for learner in self._lanes.rows(range(self._watcher.learners))}
@@ -160,7 +172,8 @@ class LiveTimelineFeed:
     def _show_past(self, view: Window, now_s: float) -> None:
         wanted = view, self._cursor_s
         if wanted != self._asked and not self._is_reading and time.monotonic() > self._failed_at_s + RETRY_S:
-            self._asked, self._is_reading = wanted, True
+            self._asked = wanted
+            self._is_reading = True
             reading = self._session.site.tape_pool.submit(self._read, self._tape, *wanted, list(self._notes()))
             reading.add_done_callback(lambda done: self._session.host.soon(partial(self._on_read, done)))
         if self._past is not None:
@@ -191,15 +204,18 @@ class LiveTimelineFeed:
         )
 
     def _on_read(self, reading: Future[tuple[xr.DataTree, TimelineData]]) -> None:
-        self._is_reading, self.problem = False, ""
+        self._is_reading = False
+        self.problem = ""
         try:
             tape, past = reading.result()
         except (TapeError, ConfigError, OSError) as error:
-            self.problem, self._asked = f"This part of the run cannot be read: {error}", None
+            self.problem = f"This part of the run cannot be read: {error}"
+            self._asked = None
             self._failed_at_s = time.monotonic()
         else:
             if not self._following:
-                self._tape, self._past = tape, past
+                self._tape = tape
+                self._past = past
         self.on_moved()
 
 

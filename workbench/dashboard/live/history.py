@@ -42,10 +42,13 @@ class RunHistory:
         self.began_s: float | None = None
         self.end_s = 0.0
         self.records = self.tokens_processed = 0
-        self.steps, self.overview, self.validation = StepLog(), LossOverview(), ValidationLog()
+        self.steps = StepLog()
+        self.overview = LossOverview()
+        self.validation = ValidationLog()
         self.merges = MergeLog(learners, settings or {})
         self.staleness = StalenessLog()
-        self.faults, self.goodput = FaultSpanTracker(), GoodputTracker()
+        self.faults = FaultSpanTracker()
+        self.goodput = GoodputTracker()
         self.logged = RecentValues()
         self.events: deque[Record] = deque(maxlen=EVENTS_KEPT)
         self.merge_events: deque[Record] = deque(maxlen=EVENTS_KEPT)

@@ -72,7 +72,9 @@ class LossOverview:
         if math.isfinite(loss):
             self._add(int(time_s // self._width_s), time_s, loss, 1.0)
         while len(self._bins) > OVERVIEW_BINS:
-            narrow, self._bins, self._width_s = self._bins, {}, 2 * self._width_s
+            narrow = self._bins
+            self._bins = {}
+            self._width_s = 2 * self._width_s
             for index, sums in narrow.items():
                 self._add(index // 2, *sums)
 

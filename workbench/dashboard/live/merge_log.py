@@ -105,7 +105,8 @@ class MergeLog:
 
     def note(self, record: Record) -> None:
         """Take any record but that of a merge."""
-        kind, learner = record.kind, learner_of(record.peer)
+        kind = record.kind
+        learner = learner_of(record.peer)
         if kind == Kind.FRAGMENT_ARRIVED:
             captured_ns = record.detail.get("captured_ns", -1)
             self._captured_s[learner, record.fragment] = captured_ns / 1e9 if captured_ns >= 0 else math.nan
@@ -147,7 +148,8 @@ class MergeLog:
 
     def add(self, record: Record, faults: Collection[LiveFaultSpan]) -> LiveMerge:
         """Take the record of a merge; ``faults`` are the spans that are open at it."""
-        detail, reasons = record.detail, self._reasons.pop(record.round, {})
+        detail = record.detail
+        reasons = self._reasons.pop(record.round, {})
         learners = tuple(map(int, detail["learners"]))
         absences = tuple(
             Absence(

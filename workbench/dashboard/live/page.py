@@ -72,7 +72,8 @@ CALM_S = 1.0
 """Interval of ticks when nothing was clicked, and always that of the timeline [s]."""
 SHARE_MAX = 0.1
 """Share of one core that the ticks of all live pages may use; expensive ticks come less often."""
-CURVES_EVERY_S, CURVES_AGE_SHARE = 15.0, 0.05
+CURVES_EVERY_S = 15.0
+CURVES_AGE_SHARE = 0.05
 """The curves are drawn from the whole tape, so again only after this time [s] and this share of the run's age."""
 EXPLORE = html("Step through it with <code>run.tape.wb.explore()</code>.")
 
@@ -102,17 +103,22 @@ class LiveView:
     """
 
     def __init__(self, session: Session, watcher: RunWatcher) -> None:
-        self.session, self.watcher = session, watcher
+        self.session = session
+        self.watcher = watcher
         self.ticked: Callable[[], Any] = lambda: None
         self.chose: Callable[[int], Any] = lambda learner: None
         self.heading, self._states, self._status, self._export = (style.pane("") for _ in range(4))
-        self.banner, self.warnings = style.pane("", visible=False), style.pane("", visible=False)
-        self.controls, self.feed = Controls(session, watcher), LiveTimelineFeed(session, watcher)
+        self.banner = style.pane("", visible=False)
+        self.warnings = style.pane("", visible=False)
+        self.controls = Controls(session, watcher)
+        self.feed = LiveTimelineFeed(session, watcher)
         self.controls.on_aim = self.feed.on_learner = self.choose
         self.feed.on_moved = self._refresh
         self.feed.timeline.side = self.controls.side
-        self.curves, self._curves_due_s = CurveGrid(session, several=False), 0.0
-        self.events, self._events_note = EventList(label="events, the newest first"), style.pane("")
+        self.curves = CurveGrid(session, several=False)
+        self._curves_due_s = 0.0
+        self.events = EventList(label="events, the newest first")
+        self._events_note = style.pane("")
         self._listed: list[Record] = []
         self._with_merges = False
         self._layout_note = ""
@@ -181,7 +187,9 @@ class LiveView:
             self._layout_note = style.banner_html(layout.sentence)
 
     def _do(self, message: dict[str, Any]) -> None:
-        what, named, controls = message["do"], str(message.get("learner", "")), self.controls
+        what = message["do"]
+        named = str(message.get("learner", ""))
+        controls = self.controls
         learner = int(named[:9]) if named.isdecimal() else controls.learner
         if what == "undo":
             controls.undo(message.get("number"))
@@ -207,7 +215,8 @@ class LiveView:
         """Show the effect of the user's input without waiting for a tick; these also end with the run."""
 
         def tick() -> None:
-            self._refreshing, self._drawn_s = False, 0.0
+            self._refreshing = False
+            self._drawn_s = 0.0
             with self.session.host.batch():
                 self._tick()
 
@@ -234,19 +243,23 @@ class LiveView:
         if is_last and self.timer is not None:
             self.timer.stop()
             self.timer = None
-        self._ticked_s, self._ticked_states = began_s, states
+        self._ticked_s = began_s
+        self._ticked_states = states
         self._due_s = began_s + (time.thread_time() - used_s) * len(self.session.site.live_pages) / SHARE_MAX
         self.ticked()
 
     def _tick(self) -> None:
-        watcher, note = self.watcher, read_note(self.watcher.run.path)
+        watcher = self.watcher
+        note = read_note(self.watcher.run.path)
         with watcher.lock:
-            silent_s, history = time.monotonic() - watcher.status_at_s, watcher.history
+            silent_s = time.monotonic() - watcher.status_at_s
+            history = watcher.history
             now_s = history.end_s
             if watcher.status is not None and watcher.is_running and watcher.read_share == 1:
                 now_s = max(now_s, watcher.status["elapsed_s"] + min(silent_s, STALE_S))
             if not watcher.is_running and not self._ended:
-                self._ended, self._curves_due_s = True, 0.0
+                self._ended = True
+                self._curves_due_s = 0.0
                 self.controls.end()
             recent = self._recent(now_s)
             self._show_heading(self._show_banners(silent_s), recent, note)
@@ -267,7 +280,8 @@ class LiveView:
             self.browser.notice = alerts_text(alerts)
 
     def _recent(self, now_s: float) -> vitals.RecentMetrics:
-        history, status = self.watcher.history, self.watcher.status
+        history = self.watcher.history
+        status = self.watcher.status
         if status is None or self.watcher.read_share < 1:
             return vitals.RecentMetrics(history.goodput.shares(now_s, None, []))
         shares = history.goodput.shares(now_s, history.began_s, status["learners"])
@@ -275,7 +289,8 @@ class LiveView:
 
     def _show_banners(self, silent_s: float) -> RunBanner:
         """Show what is wrong with the run and the next step, and return its state."""
-        watcher, session = self.watcher, self.session
+        watcher = self.watcher
+        session = self.session
         state = run_banner(watcher, silent_s, session.link(REPLAY, session.address.run), session.link(START))
         if session.embedded and watcher.over:
             state = state._replace(next_step=EXPLORE if state.has_tape else "")
@@ -289,7 +304,9 @@ class LiveView:
         return state
 
     def _show_heading(self, state: RunBanner, recent: vitals.RecentMetrics, note: str) -> None:
-        watcher, status, results = self.watcher, self.watcher.status, self.watcher.final_results
+        watcher = self.watcher
+        status = self.watcher.status
+        results = self.watcher.final_results
         sentence = "" if state.bad or state.next_step else state.message  # else it stands in a banner
         figures = heading_of(results.report).figures if results is not None and results.report else []
         if status is not None and watcher.is_running:
@@ -303,7 +320,8 @@ class LiveView:
 
     def _show_tab(self, recent: vitals.RecentMetrics, now_s: float) -> None:
         """Update the open tab; the others wait until they are opened."""
-        watcher, tab = self.watcher, self.tabs.chosen
+        watcher = self.watcher
+        tab = self.tabs.chosen
         learners = watcher.status["learners"] if watcher.status is not None else []
         cells = [live_cell(row) if watcher.is_running else ended_cell(row) for row in learners]
         self._states.object = vitals.states_html(cells)
@@ -331,7 +349,8 @@ class LiveView:
         merges = history.merge_events if self._with_merges else ()
         newest = sorted([*history.events, *merges], key=lambda record: -record.time_ns)[:EVENTS_KEPT]
         if newest != self._listed:
-            self._listed, origin_s = newest, history.began_s or 0.0
+            self._listed = newest
+            origin_s = history.began_s or 0.0
             self.events.rows = [row_of(-1, record.time_ns / 1e9 - origin_s, record) for record in newest]
         toggle = style.do("merges", "with merges", rank="quiet", pressed=self._with_merges)
         self._events_note.object = html('<div class="dos"><h2 class="grow">Newest events</h2>{}</div>', toggle)

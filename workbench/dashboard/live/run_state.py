@@ -43,7 +43,8 @@ class RunBanner(NamedTuple):
 
 def run_banner(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> RunBanner:
     """Return phase and banner, under the watcher's lock. ``silent_s`` is the time since the last answer [s]."""
-    status, over = watcher.status, watcher.over
+    status = watcher.status
+    over = watcher.over
     if over is not None:
         gone = watcher.final_results is not None and watcher.final_results.state == GONE
         next_step = next_steps_html(watcher.run.path, watcher.final_results, tape, runs)
@@ -85,7 +86,8 @@ def alerts_text(alerts: Sequence[Alert]) -> str:
     )
 
 
-GONE, UNREAD = "gone", "unread"
+GONE = "gone"
+UNREAD = "unread"
 """States of a run whose folder is gone, and of one whose tape cannot be read."""
 
 

@@ -57,7 +57,8 @@ class FaultSpanTracker:
         return sorted([*self._closed, *self.open], key=lambda span: span.start_s)
 
     def note(self, record: Record) -> None:
-        at_s, process = record.time_ns / 1e9, record.peer
+        at_s = record.time_ns / 1e9
+        process = record.peer
         if record.kind == Kind.FAULT_INJECTED and acted(record.detail):
             self._on_injected(record, at_s)
         elif record.kind == Kind.FAULT_ENDED:

@@ -64,7 +64,8 @@ def actions_for(learner: LearnerProcessStatus) -> list[str]:
     >>> actions_for({"state": "running", "connected": True, "healed": True, "acting": ["slow"]})
     ['kill', 'delay', 'heal']
     """
-    state, acting = state_of(learner), learner.get("acting", ())
+    state = state_of(learner)
+    acting = learner.get("acting", ())
     if state in ("removed", "left", "lost"):
         return []
     heal = ["heal"] if any(kind in LASTING_KINDS for kind in acting) else []
@@ -77,7 +78,8 @@ def actions_for(learner: LearnerProcessStatus) -> list[str]:
 
 
 def action_button(name: str, learner: int) -> str:
-    action, text = ACTIONS[name], f"{name} L{learner}"
+    action = ACTIONS[name]
+    text = f"{name} L{learner}"
     return style.do("act", text, f"{text}: {action.meaning}", rank=action.rank, name=name, learner=learner)
 
 
@@ -173,7 +175,9 @@ class SettingSelect:
         settings: Mapping[str, Any],
         send: Callable[[ControlCommand], None],
     ) -> None:
-        self._options_of, self._send, self._settings = options_of, send, settings
+        self._options_of = options_of
+        self._send = send
+        self._settings = settings
         self._pending: ControlCommand | None = None
         self._shown = self._in_force()
         self.widget = select(label, labelled(options_of(settings)), self._shown, 96, self._on_choice)
@@ -193,10 +197,12 @@ class SettingSelect:
 
     def update(self, settings: Mapping[str, Any], revision: int) -> None:
         """Show the settings of a revision, unless the user's choice is still on its way to the run."""
-        self._settings, pending = settings, self._pending
+        self._settings = settings
+        pending = self._pending
         if pending is not None and not pending.refused and not 0 <= pending.revision <= revision:
             return
         if self.widget.value != self._shown:  # in a notebook, a choice reaches `_on_choice` a moment later
             return
-        self._pending, self._shown = None, self._in_force()
+        self._pending = None
+        self._shown = self._in_force()
         self.widget.param.update(options=labelled(self._options_of(settings)), value=self._shown)

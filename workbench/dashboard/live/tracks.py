@@ -36,11 +36,13 @@ from workbench.views.timeline.model import (
 )
 from workbench.views.timeline.staleness import add_staleness
 
-MERGES_MAX, STEPS_MAX = 320, 1600
+MERGES_MAX = 320
+STEPS_MAX = 1600
 """Most merges that are drawn, and most steps that are drawn one by one."""
 LOSS_POINTS = 240
 STALENESS_MARKS_MAX = 640
-BUSY_CELLS, BUSY_BINS_MAX = 3200, 400
+BUSY_CELLS = 3200
+BUSY_BINS_MAX = 400
 """Most bins of all lanes together, and of one lane, where steps are not drawn one by one."""
 MARKED_MERGES_MAX = 160
 """Most merges for which lanes get a mark of each contribution; there is no room for more."""
@@ -71,11 +73,13 @@ def live_tracks(
         Name of the logged value that is shown; by default the first.
     """
     origin_s = history.began_s or 0.0
-    low_s, high_s = window[0] + origin_s, window[1] + origin_s
+    low_s = window[0] + origin_s
+    high_s = window[1] + origin_s
     merges = [merge for merge in history.merges.since(low_s, before=1) if merge.time_s <= high_s]
     groups = _groups(merges)
     drawn = [min(group, key=lambda merge: len(merge.learners)) for group in groups]
-    track, thinned = _merge_track(drawn, origin_s, explained), ""
+    track = _merge_track(drawn, origin_s, explained)
+    thinned = ""
     if len(drawn) < len(merges):
         thinned = thinned_merges_text(len(drawn), len(merges))
         add_groups(
@@ -163,7 +167,8 @@ def explanation(merge: LiveMerge, origin_s: float) -> MergeExplanation:
 
 
 def _cause(span: LiveFaultSpan, origin_s: float) -> str:
-    phrase, time_s = PHRASES.get(span.kind, f"the fault {span.kind} was injected"), span.start_s - origin_s
+    phrase = PHRASES.get(span.kind, f"the fault {span.kind} was injected")
+    time_s = span.start_s - origin_s
     return f"{phrase} at {time_s:.1f} s" if time_s >= 0 else f"{phrase} before training began"
 
 
@@ -213,7 +218,8 @@ def _busy(steps: Array, window: Window, bins: int) -> Array:
 
 
 def _mark_contributions(lane: LearnerLane, history: RunHistory, merges: Sequence[LiveMerge], window: Window) -> None:
-    origin_s, learner = history.began_s or 0.0, lane["learner"]
+    origin_s = history.began_s or 0.0
+    learner = lane["learner"]
     own = [merge for merge in merges if learner in merge.learners]
     merged_s = np.array([merge.time_s for merge in own], float)
     captured_s = np.array([merge.captured_s[merge.learners.index(learner)] for merge in own], float)

@@ -112,13 +112,15 @@ def seconds_left(status: RunStatus, now: RecentMetrics, config: RunConfig) -> fl
 
 def key_figures(status: RunStatus, now: RecentMetrics) -> list[KeyFigure]:
     """Return loss, goodput and merged tokens."""
-    last_losses, validation = losses(status["learners"]), status.get("val_loss")
+    last_losses = losses(status["learners"])
+    validation = status.get("val_loss")
     training = sum(last_losses) / len(last_losses) if last_losses else math.nan
     training_text = f"{training:.3f}" if math.isfinite(training) else "–"
     loss = KeyFigure("training loss", training_text, "no validation yet", HELP["training loss"])
     if validation is not None and status.get("val_merges"):  # the untrained model's loss says nothing about now
         loss = KeyFigure("validation loss", f"{validation:.3f}", f"training {training_text}", HELP["validation loss"])
-    merged, processed = status.get("tokens_merged"), now.tokens_processed
+    merged = status.get("tokens_merged")
+    processed = now.tokens_processed
     share = formatting.percent(merged / processed) if merged is not None and processed else "–"
     return [
         loss,
@@ -129,7 +131,8 @@ def key_figures(status: RunStatus, now: RecentMetrics) -> list[KeyFigure]:
 
 def _goodput_figure(status: RunStatus, now: RecentMetrics) -> KeyFigure:
     """Return the goodput; while learners are silent only its lower bound is known, at which they did nothing."""
-    goodput, unheard = now.shares.goodput, list(now.shares.unheard)
+    goodput = now.shares.goodput
+    unheard = list(now.shares.unheard)
     if goodput is None or not unheard:
         value = "–" if goodput is None else formatting.percent(goodput)
         return KeyFigure("goodput", value, _lost(status, now), HELP["goodput"])
@@ -159,7 +162,8 @@ def read_recent_shares(status: RunStatus) -> list[float | None] | None:
 
 def status_cards(status: RunStatus, now: RecentMetrics) -> str:
     """Return the numbers that the heading has no room for."""
-    merges, tokens_per_s = now.merges, now.shares.tokens_per_s
+    merges = now.merges
+    tokens_per_s = now.shares.tokens_per_s
     throughput = "–" if tokens_per_s is None else f"{tokens_per_s:,.0f}"
     cards = [
         *_merge_cards(merges),
@@ -206,7 +210,8 @@ def _checkpoint_card(checkpoint: CheckpointStatus) -> str:
 
 
 def _mirror_card(status: RunStatus) -> str:
-    mirror, checkpoint = status["mirror"], "no checkpoint yet"
+    mirror = status["mirror"]
+    checkpoint = "no checkpoint yet"
     assert mirror is not None
     if mirror["checkpoint"] is not None:
         age_s = mirror.get("checkpoint_age_s")

@@ -42,7 +42,9 @@ class StormThread:
     """
 
     def __init__(self, storm: Storm, inject: Callable[[StormFault], bool], is_running: Callable[[], bool]) -> None:
-        self.storm, self._inject, self._is_running = storm, inject, is_running
+        self.storm = storm
+        self._inject = inject
+        self._is_running = is_running
         self.injected = self.missed = 0
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
@@ -66,10 +68,12 @@ class StormThread:
         while True:
             with self._lock:
                 if self.storm.rate <= 0 or not self._is_running():
-                    self.storm.rate, self._thread = 0.0, None
+                    self.storm.rate = 0.0
+                    self._thread = None
                     return
                 now_s = time.monotonic()
-                injections, last_s = self.storm.advance(now_s - last_s), now_s
+                injections = self.storm.advance(now_s - last_s)
+                last_s = now_s
             for injection in injections:
                 if self._inject(injection):
                     self.injected += 1
@@ -78,7 +82,8 @@ class StormThread:
             time.sleep(TICK_S)
 
 
-POLL_EVERY_S, CALM_S = 0.2, 0.5
+POLL_EVERY_S = 0.2
+CALM_S = 0.5
 """Interval between polls of the run [s]: just after a click, and otherwise."""
 RETRY_S = 0.5
 WARNINGS_EVERY_S = 10.0
@@ -114,8 +119,10 @@ class RunWatcher:
         self.final_results: FinalResults | None = None
         self.history = self._new_history()
         self.sizes: Sequence[int] = ()
-        self.read_share, self.journal_problem = 0.0, ""
-        self._offset, self._reading = 0, threading.Lock()
+        self.read_share = 0.0
+        self.journal_problem = ""
+        self._offset = 0
+        self._reading = threading.Lock()
         self.commands = CommandHistory()
         self.settings: dict[str, Any] = settings_book_of(self.config).in_force()
         self.storm_thread = StormThread(
@@ -123,7 +130,9 @@ class RunWatcher:
         )
         self.alerts: list[Alert] = []
         self.data_warnings = run._data_warnings()
-        self._alerts, self._on_alert, self._why = AlertTracker(), on_alert, ""
+        self._alerts = AlertTracker()
+        self._on_alert = on_alert
+        self._why = ""
         self._stopping = threading.Event()
         self._threads = [
             threading.Thread(target=work, name=f"{name} {run.path.name}", daemon=True)
@@ -169,12 +178,15 @@ class RunWatcher:
     def send(self, command: ControlCommand) -> None:
         """Send a click to the run and keep the answer; this waits for it."""
         try:
-            answer, refusal = control.ask(self.run.path, command.request), ""
+            answer = control.ask(self.run.path, command.request)
+            refusal = ""
         except ConfigError as error:
-            answer, refusal = {}, str(error)
+            answer = {}
+            refusal = str(error)
         except Exception as error:  # any error must end the waiting of the click
             logging.getLogger(__name__).exception("a click went wrong: %s", command.what)
-            answer, refusal = {}, f"the request failed ({type(error).__name__}); the server's log says where"
+            answer = {}
+            refusal = f"the request failed ({type(error).__name__}); the server's log says where"
         with self.lock:
             if refusal:
                 command.refused = refusal
@@ -222,7 +234,8 @@ class RunWatcher:
         while self.is_running:
             self._read_journal()
             if time.monotonic() - warned_s > WARNINGS_EVERY_S:  # very many files are searched after the run has started
-                self.data_warnings, warned_s = self.run._data_warnings(), time.monotonic()
+                self.data_warnings = self.run._data_warnings()
+                warned_s = time.monotonic()
             if self._stopping.wait(POLL_EVERY_S if self.commands.are_new else CALM_S):
                 return
 
@@ -232,10 +245,12 @@ class RunWatcher:
             try:
                 size = self.run.folder.journal.stat().st_size
                 if size < self._offset:  # a standby has replaced it
-                    self._offset, self.history = 0, self._new_history()
+                    self._offset = 0
+                    self.history = self._new_history()
                 while self._offset < size and not self._stopping.is_set() and self._read_chunk():
                     self.read_share = 1.0 if size - self._offset < CHUNK_BYTES else self._offset / size
-                self.read_share, self.journal_problem = 1.0, ""
+                self.read_share = 1.0
+                self.journal_problem = ""
             except OSError:  # there is none yet, or its folder is gone
                 return
             except TapeError as error:
@@ -249,7 +264,8 @@ class RunWatcher:
         with self.lock:
             for record in contents.records:
                 self.history.note(record)
-        before, self._offset = self._offset, contents.offset
+        before = self._offset
+        self._offset = contents.offset
         return self._offset > before
 
     def _listen(self) -> None:
@@ -266,9 +282,11 @@ class RunWatcher:
 
     def _ask(self) -> None:
         asked_s = time.monotonic()
-        status, free = self.run.status(), shutil.disk_usage(self.run.path).free
+        status = self.run.status()
+        free = shutil.disk_usage(self.run.path).free
         with self.lock:
-            self.status, self.status_at_s = status, time.monotonic()
+            self.status = status
+            self.status_at_s = time.monotonic()
             self.settings = status.get("settings", self.settings)
             self.commands.began_s = self.began_s
             self.commands.on_status(status, asked_s)

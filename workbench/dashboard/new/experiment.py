@@ -103,7 +103,8 @@ class Experiment(NamedTuple):
 
     def overridden(self, texts: FieldTexts) -> dict[str, str]:
         """Return a note for each field that shows another value than the chosen method gives its setting."""
-        method, values = texts.get(METHOD, CUSTOM), flatten(self.config)
+        method = texts.get(METHOD, CUSTOM)
+        values = flatten(self.config)
         if method not in METHODS:
             return {}
         shown = typed({key: texts[key] for key in (*METHODS[method].values, "rounds", "eval_every")})[0]
@@ -256,7 +257,8 @@ def read(texts: FieldTexts, base: RunConfig) -> tuple[Experiment | None, dict[st
         problems[OPTIONS] = str(error)
     if "data.path" in values:
         values["data.source"] = "path" if values["data.path"] else "stdlib"
-    seeds, varied = texts.get("seeds", "1"), _varied(texts, problems)
+    seeds = texts.get("seeds", "1")
+    varied = _varied(texts, problems)
     if not seeds.isdecimal() or len(seeds) > 9 or not 1 <= int(seeds) <= FORM_SEEDS_MAX:
         problems["seeds"] = f"allowed: 1 to {FORM_SEEDS_MAX}"
     elif (runs := int(seeds) * math.prod(map(len, varied.values()))) > RUNS_MAX:
@@ -281,7 +283,8 @@ def read(texts: FieldTexts, base: RunConfig) -> tuple[Experiment | None, dict[st
 def _varied(texts: FieldTexts, problems: dict[str, str]) -> dict[str, list[Any]]:
     varied: dict[str, list[Any]] = {}
     for name in VARY:
-        key, field = texts.get(name, NOTHING), f"values of {name}"
+        key = texts.get(name, NOTHING)
+        field = f"values of {name}"
         if key in varied:
             problems[name] = "this is the first parameter already"
         elif key != NOTHING:

@@ -84,7 +84,8 @@ def make(session: Session) -> Any:
 
 class _NewExperimentView:
     def __init__(self, session: Session) -> None:
-        self.session, self.browser = session, Browser()
+        self.session = session
+        self.browser = Browser()
         self._document: Any = pn.state.curdoc
         self.browser.on_message = self._on_message
         self.form = Fields(action="start", primary=True, more="all settings")
@@ -94,21 +95,24 @@ class _NewExperimentView:
         self.fault_form = FaultForm(range(4), lambda _: self._add(self.fault_form.at_s), at_s="10")
         self.timeline = Timeline(margin=(8, 0, 0, 0))
         self.timeline.on_message = self._pointed
-        self.preview, self.questions = style.pane(""), style.pane("")
+        self.preview = style.pane("")
+        self.questions = style.pane("")
         faults = html('<h2>Faults</h2><p class="quiet">Click into a row, or type. Every run gets them.</p>')
         self.fault_card = style.card(faults, self.fault_form.panel(), self.timeline)
         self.question: Question | None = None
         self.answer = style.pane("", visible=False)
         self.begun: dict[str, str] = {}
         self.faults: list[dict[str, Any]] = []
-        self.base, self.texts = self._begin(), dict[str, str]()
+        self.base = self._begin()
+        self.texts = dict[str, str]()
         self.experiment: Experiment | None = None
         self.study: PaperExperiment | None = None
         self._busy = False
         self._like: tuple[Path, float] | None = None
 
     def _begin(self) -> RunConfig:
-        name, site = self.session.address.run, self.session.site
+        name = self.session.address.run
+        site = self.session.site
         if name in site.all_swept():
             asked = read_sweep(site.swept(name) / SWEEP)
             if not site.trusts_sweep(site.swept(name)):
@@ -130,7 +134,8 @@ class _NewExperimentView:
     def layout(self) -> Any:
         self._fill()
         name = self.session.address.run
-        site, links = self.session.site, []
+        site = self.session.site
+        links = []
         if name in site.all_swept():
             links.append(("its results", self.session.link(STUDY, site.folders.name(site.swept(name)))))
         left = style.column(style.card(html("<h2>Settings</h2>"), self.form, self.upload), self.fault_card, share=6)
@@ -152,7 +157,8 @@ class _NewExperimentView:
         self._draw()
 
     def _offer_studies(self) -> None:
-        self.experiment, self.texts = None, dict(TEXTS)
+        self.experiment = None
+        self.texts = dict(TEXTS)
         self.questions.object = questions_html(self.question)
         self.fault_card.visible = self.upload.visible = False
         self.form.param.update(values=dict(TEXTS), fields=FIELDS, notes={})
@@ -205,7 +211,8 @@ class _NewExperimentView:
 
     async def _compare(self) -> None:
         """Say how long the run will take, if another was like it."""
-        asked, site = self.experiment, self.session.site
+        asked = self.experiment
+        site = self.session.site
         if asked is None or asked.is_sweep:
             return
         paths = map(site.folders.path, await wrap_future(site.tape_pool.submit(site.folders.names)))
@@ -215,7 +222,9 @@ class _NewExperimentView:
 
     def _on_message(self, message: dict[str, Any]) -> None:
         if message.get("do") == "ask" and (question := OFFERED.get(str(message.get("name")))):
-            self.question, self.base, self.begun = question, question.config, dict(question.texts)
+            self.question = question
+            self.base = question.config
+            self.begun = dict(question.texts)
             self.faults = list(question.faults)
             self.study = None
             if question is PAPER_QUESTION:
@@ -285,7 +294,8 @@ class _NewExperimentView:
         """Return the text of the sweep, which names the question while the form still varies what that asks about."""
         if isinstance(experiment, PaperExperiment):
             return spec_toml(experiment.plan.spec)
-        site, question = self.session.site, self.question
+        site = self.session.site
+        question = self.question
         if question is not None and question.is_sweep and self.texts["vary"] == question.texts["vary"]:
             return f"{QUESTION}{question.title}\n{experiment.sweep}"
         if (name := self.session.address.run) in site.all_swept():
@@ -296,9 +306,11 @@ class _NewExperimentView:
 
     async def _start(self) -> None:
         """Start the run and go to its page, or start the sweep and go to its study."""
-        asked, site = self.study or self.experiment, self.session.site
+        asked = self.study or self.experiment
+        site = self.session.site
         assert asked is not None
-        self._busy, self.answer.visible = True, False
+        self._busy = True
+        self.answer.visible = False
         name = self.texts["name"].strip()
         try:
             if isinstance(asked, PaperExperiment):  # before the study's page, which opens the corpus
@@ -322,7 +334,8 @@ def preview_html(experiment: Experiment, like: tuple[Path, float] | None = None)
 
     ``like`` is a run that merged at the same pace, and its merges a second.
     """
-    config, cores = experiment.config, usable_cores()
+    config = experiment.config
+    cores = usable_cores()
     merges = planned_merges(config)
     tokens = merges * config.period // config.fragments * step_tokens(config)
     each = f"{formatting.plural(merges, 'merge')} and about {tokens:,} tokens"
@@ -332,7 +345,8 @@ def preview_html(experiment: Experiment, like: tuple[Path, float] | None = None)
     if config.trigger != ALWAYS:
         each = f"at most {each}"
     if config.until.epochs:  # their length is known once the dataset has been read
-        each, like = f"at most {config.until.epochs:g} epochs", None
+        each = f"at most {config.until.epochs:g} epochs"
+        like = None
     if is_endless(config) and not config.script.command:
         each = "unlimited length"
     if experiment.is_sweep:

@@ -26,7 +26,9 @@ PAPER_QUESTION = Question(
     {},
     {},
 )
-SMALL_MODEL, TUNED, AS_PUBLISHED = "the study's small model", "tune each arm", "keep the study's"
+SMALL_MODEL = "the study's small model"
+TUNED = "tune each arm"
+AS_PUBLISHED = "keep the study's"
 FIELDS: list[dict[str, Any]] = [
     {"key": "study", "choices": list(STUDIES), "wide": True, "about": "experiment of the paper"},
     {"key": "preset", "label": "model", "choices": [SMALL_MODEL, *PRESETS], "wide": True, "about": "model to train"},

@@ -105,7 +105,8 @@ def made(
     build_file, form = FILES[what]
     command = f"export {typed(recording.path)} --format {form}"
     if build_file is report:
-        build_file, command = partial(report, secrets=tokens), f"share {typed(recording.path)}"
+        build_file = partial(report, secrets=tokens)
+        command = f"share {typed(recording.path)}"
     too_large = f"are too much for a page; type workbench {command}"
     if what in OF_ALL_EVENTS and recording.count > EVENTS_MAX:
         raise ConfigError(f"{recording.count:,} events {too_large}")
@@ -154,7 +155,9 @@ class ShareCard:
     """
 
     def __init__(self, session: Session, recording: Recording, browser: Browser) -> None:
-        self._session, self._recording, self._browser = session, recording, browser
+        self._session = session
+        self._recording = recording
+        self._browser = browser
         self._banner = style.pane("", visible=False)
 
     def panel(self) -> Any:

@@ -18,9 +18,12 @@ from workbench.views.timeline.tracks import merge_facts, run_span
 View = tuple[float, float]
 """Start and end of the part that is shown [s from the start of training]."""
 
-WHOLE_UP_TO, MERGES_SHOWN = 130, 80
+WHOLE_UP_TO = 130
+MERGES_SHOWN = 80
 """A run of up to so many merges is first shown whole; of a longer one, about so many."""
-EXPLAINED, EXPLAINED_OF_LONG, LONG_EVENTS = 100, 5, 20_000
+EXPLAINED = 100
+EXPLAINED_OF_LONG = 5
+LONG_EVENTS = 20_000
 """Merges whose reasons come with the data: of a short tape, and of a long one. Others come with the cursor."""
 THINNED_UP_TO = 5
 """Thinned data are made again when their window is more than so many times as wide as the view."""
@@ -59,7 +62,8 @@ class TimelineFeed:
         changes: dict[str, Any] = {"focus": self._focus(at, cursor_s), "cone": at.deep > 0}
         logged = self.logged
         if (at.lanes, at.axis, logged) != self._made_for or not self._holds(view):
-            recording, width_s = self._recording, view[1] - view[0]
+            recording = self._recording
+            width_s = view[1] - view[0]
             self._data = timeline_data(
                 recording.tape,
                 view[0] - width_s,
@@ -77,7 +81,8 @@ class TimelineFeed:
     def _holds(self, view: View) -> bool:
         if self._data is None:
             return False
-        (start_s, end_s), margin_s = self._data["window"], 1e-6
+        start_s, end_s = self._data["window"]
+        margin_s = 1e-6
         is_coarse = (
             self._data["thinned"] or "logged" in self._data or any("busy" in lane for lane in self._data["lanes"])
         )
@@ -86,7 +91,8 @@ class TimelineFeed:
         return start_s - margin_s <= view[0] and view[1] <= end_s + margin_s
 
     def _focus(self, at: PageAddress, cursor_s: float) -> dict[str, Any]:
-        tape, held = self._recording.tape, at.event if at.held < 0 else at.held
+        tape = self._recording.tape
+        held = at.event if at.held < 0 else at.held
         focus: dict[str, Any] = {"cursor_s": cursor_s, "event": at.event, "held": at.held >= 0}
         # The supervisor receives no message of the protocol, so every earlier step would be concurrent with its events.
         is_external = self._recording.record(held).process == SUPERVISOR

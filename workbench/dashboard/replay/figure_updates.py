@@ -39,7 +39,8 @@ class ReplayFigures:
         chosen: Callable[[float, float], None],
         picked: Callable[[str, float], None],
     ) -> None:
-        self._recording, self._callbacks = recording, (chosen, picked)
+        self._recording = recording
+        self._callbacks = (chosen, picked)
         self._cursor: tuple[float, tuple[float, float] | None] = 0.0, None
         self._asked = "", -1, ""
         self._run_figure: Any = None

@@ -49,7 +49,8 @@ CHOICES: dict[str, tuple[str, dict[str, Any], int]] = {
 TAB_OF = {"figure": CURVES, "smooth": CURVES, "show": EVENTS, "held": EVENTS, "low": EVENTS}
 """Tab that shows a field of the address; it is opened for a link or a command that sets the field."""
 VIEW_LEAST_MS = 20
-DEPTH_MAX, SMOOTH_MAX = 6, 99
+DEPTH_MAX = 6
+SMOOTH_MAX = 99
 PLACED = ("event", "held", "learner", "low", "high", "find")
 """Fields of an address that a tape may lack."""
 
@@ -101,8 +102,11 @@ class ReplayView:
     """
 
     def __init__(self, session: Session, recording: Recording, is_running: bool, theme: str) -> None:
-        self.session, self.recording, self.is_running = session, recording, is_running
-        self._host, self._feed = session.host, TimelineFeed(recording)
+        self.session = session
+        self.recording = recording
+        self.is_running = is_running
+        self._host = session.host
+        self._feed = TimelineFeed(recording)
         self.moved: Callable[[], None] = lambda: None
         at = self._checked(session.address)
         implied = (tab for key, tab in TAB_OF.items() if getattr(at, key) != getattr(PageAddress(), key))
@@ -111,17 +115,22 @@ class ReplayView:
         self._view = self._feed.view_around(self._cursor_s, self._width_s)
         if session.address.event < 0 and at.wide < 0 and not is_running and (fault_s := worst_fault_s(recording)):
             self._view = self._feed.view_of(*fault_s)
-        self._outdated, self._must_place, self._busy = True, True, False
+        self._outdated = True
+        self._must_place = True
+        self._busy = False
         self._begun_s: float | None = None
-        self._late, self._noted_event = "", -1
+        self._late = ""
+        self._noted_event = -1
         name = session.address.run.rpartition("/")[2]
         self.browser = Browser(places=EXAMPLE, image_name=name, share_token=session.share_token)
-        self.browser.on_message, self.browser.commands = self._on_message, commands(recording)
+        self.browser.on_message = self._on_message
+        self.browser.commands = commands(recording)
         can_ask = session.may_control and not recording.tape.attrs.get("imported")
         self.timeline = Timeline(can_ask=can_ask, page_keys=not session.embedded, tags=["timeline"])
         self.timeline.on_message = self._on_timeline
         self.effects = EffectFeed(session, recording.path, self.timeline)
-        self._note, self._lane_box = style.pane("", visible=False), style.pane("")
+        self._note = style.pane("", visible=False)
+        self._lane_box = style.pane("")
         self.result = ResultPanel(session, recording, is_running, self.timeline)
         self.search = PatternSearch(session, recording, self.move, at.find)
         self.share = ShareCard(session, recording, self.browser)
@@ -129,7 +138,9 @@ class ReplayView:
         self.tabs = self._make_tabs(theme)
 
     def _make_tabs(self, theme: str) -> Tabs:
-        session, recording, result = self.session, self.recording, self.result
+        session = self.session
+        recording = self.recording
+        result = self.result
         self.selects = selects = {
             key: select(label, options, option(key, self.at), width, partial(self._select, key))
             for key, (label, options, width) in CHOICES.items()
@@ -157,7 +168,8 @@ class ReplayView:
         )
         links += [("clone", self.session.link(NEW, name))] if self.session.may_control else []
         links += [("compare", self.session.link(COMPARE, name))]
-        given, used = self.session.address._asdict(), self.at._asdict()
+        given = self.session.address._asdict()
+        used = self.at._asdict()
         lacking = [f"{key} = {given[key]}" for key in PLACED if given[key] not in ("", -1, used[key])]
         unread = [*self.session.unread, *lacking]
         if unread:  # the address line leaves it out too
@@ -239,7 +251,8 @@ class ReplayView:
             is_usual = abs(end_s - start_s - self._feed.usual_width_s) < 1e-3
             changes["wide"] = -1 if is_usual else round((end_s - start_s) * 1e3)
         if "cursor_s" in message:
-            self._cursor_s, self._must_place = float(message["cursor_s"]), False
+            self._cursor_s = float(message["cursor_s"])
+            self._must_place = False
             snapped = message.get("event")
             changes["event"] = snapped if isinstance(snapped, int) else self.recording.at_time(self._cursor_s)
         if "learner" in message:
@@ -274,7 +287,8 @@ class ReplayView:
             self._do(str(message.get("do")), message)
 
     def _do(self, what: str, message: dict[str, Any]) -> None:
-        at, text = self.at, partial(_text_of, message)
+        at = self.at
+        text = partial(_text_of, message)
         actions: dict[str, Callable[[], Any]] = {
             "act": lambda: self.timeline.act(text("action")),
             "step": lambda: self._step(text("by"), bool(message.get("forward"))),
@@ -331,7 +345,8 @@ class ReplayView:
             self._begun_s = self._cursor_s
             self.show_banner(f"The selection begins at {self._cursor_s:.3f} s; press R where it ends.")
         elif how == "here" and self._begun_s is not None:
-            begun_s, self._begun_s = self._begun_s, None
+            begun_s = self._begun_s
+            self._begun_s = None
             self.at = self.at._replace(tab=EVENTS)
             self.choose_part(*sorted((begun_s, self._cursor_s)))
 
@@ -383,7 +398,8 @@ class ReplayView:
         self._busy = True
         try:
             while self._outdated:
-                at, self._outdated = self.at, False
+                at = self.at
+                self._outdated = False
                 reading = self.session.site.tape_pool.submit(self._read, at, self._cursor_s, self._view)
                 self._show(at, *await wrap_future(reading))
         except TapeError as error:

@@ -54,7 +54,10 @@ LISTED = {
     "everything": tuple(Kind),
 }
 """Kinds in each list of events; of merges, the exclusions have only those without some learner."""
-PAST, FUTURE, BESIDE, NOW = "past", "future", "beside", "now"
+PAST = "past"
+FUTURE = "future"
+BESIDE = "beside"
+NOW = "now"
 
 Ints = np.ndarray[Any, np.dtype[np.int64]]
 
@@ -109,7 +112,8 @@ class Recording:
             tape.name = path.name
         self.tape = tape
         self._tables = tables_of(tape)
-        self._events, self._merges = self._tables.events, self._tables.sliced["merges"]
+        self._events = self._tables.events
+        self._merges = self._tables.sliced["merges"]
         self.count = self._events.count
         if not self.count:
             raise TapeError(f"the tape of {path.name} holds no event yet; wait until its run has begun")
@@ -143,7 +147,8 @@ class Recording:
 
     def record(self, event: int) -> Record:
         """Return an event as it was journaled, with the columns and details that its sentence needs."""
-        values, detail = {name: self._events[name][event].item() for name in COLUMNS}, self._tables.sliced.detail(event)
+        values = {name: self._events[name][event].item() for name in COLUMNS}
+        detail = self._tables.sliced.detail(event)
         if values["kind"] == Kind.MERGED:
             detail = detail | {"learners": np.flatnonzero(self._merges["included"][self.merge_of(event)]).tolist()}
         return Record(**values, reason=str(self._events["reason"][event]), detail=detail)
@@ -205,11 +210,13 @@ class Recording:
         depth: length of the chains of causes and effects that arrows show, at least 1
         """
         held = event if held < 0 else min(held, self.count - 1)
-        past, future = self._index.past(held), self._index.future(held)
+        past = self._index.past(held)
+        future = self._index.future(held)
         rows = [(other, self._relation(other, held, past, future)) for other in self._around(event, show, learner)]
         counts = int(past.sum()), int((self._index.lengths - future).sum())
         beside = max(0, self.count - sum(counts) - 1)
-        merge, untold = self.merge_of(held), str(self.tape.wb.untold.get("why", ""))
+        merge = self.merge_of(held)
+        untold = str(self.tape.wb.untold.get("why", ""))
         why = self.tape.wb.why(merge) if merge >= 0 and not untold else None
         mark = MEANINGS[int(self._marks[event]) if "parent" in self.tape.attrs else RECORDED]
         arrows = self.tape.wb.arrows(held, max(depth, 1))
@@ -225,7 +232,8 @@ class Recording:
 
     def _listed_beside(self, event: int, show: str, learner: int, most: int, forward: bool) -> list[int]:
         """Return the nearest listed events from an event on, or before it, the nearest first."""
-        here, nearest = event // self._events.slice_rows, list[int]()
+        here = event // self._events.slice_rows
+        nearest = list[int]()
         numbers: Iterable[int] = range(here, self._events.slices) if forward else range(here, -1, -1)
         for number in numbers:
             listed = self._listed_in(number, show, learner)
@@ -237,7 +245,8 @@ class Recording:
 
     def _listed_in(self, number: int, show: str, learner: int) -> Ints:
         """Return the listed events of a slice; with a learner, only its own and the merges."""
-        events, start = self._events, number * self._events.slice_rows
+        events = self._events
+        start = number * self._events.slice_rows
         listed = events.of(*LISTED[show], start=start, stop=start + events.slice_rows)
         is_merge = events["kind"][listed] == Kind.MERGED
         is_kept = np.ones(len(listed), bool)
@@ -252,7 +261,8 @@ class Recording:
         return listed[is_kept]
 
     def _relation(self, other: int, event: int, past: Ints, future: Ints) -> str:
-        process, rank = self._index.process[other], self._index.rank(other)
+        process = self._index.process[other]
+        rank = self._index.rank(other)
         if other == event:
             return NOW
         if rank < past[process]:

@@ -74,7 +74,9 @@ class ResultPanel:
     """
 
     def __init__(self, session: Session, recording: Recording, is_running: bool, timeline: Timeline) -> None:
-        self._session, self._recording, self._is_running = session, recording, is_running
+        self._session = session
+        self._recording = recording
+        self._is_running = is_running
         self._timeline = timeline
         self._note = read_note(recording.path)
         waiting = [
@@ -82,7 +84,8 @@ class ResultPanel:
         ]
         self.heading = style.pane(self._heading_html(RunHeading("", READING, waiting)))
         self.story = style.pane(html('<h2>Incidents</h2><p class="quiet">{}</p>', READING))
-        self.sums, self.remedies = style.pane(""), style.pane("")
+        self.sums = style.pane("")
+        self.remedies = style.pane("")
 
     def start(self) -> None:
         """Read the whole run in another thread; awaiting that would hold the document's lock, and so the cursor."""
@@ -97,7 +100,9 @@ class ResultPanel:
             contents = _Contents(heading, style.banner_html(str(error), bad=True))
         with self._session.host.batch():
             self.heading.object = self._heading_html(contents.heading)
-            self.sums.object, self.story.object, self.remedies.object = contents.sums, contents.story, contents.remedies
+            self.sums.object = contents.sums
+            self.story.object = contents.story
+            self.remedies.object = contents.remedies
             self._timeline.merged_shares = contents.merged_shares
 
     def _heading_html(self, heading: RunHeading) -> str:
@@ -105,7 +110,8 @@ class ResultPanel:
         return heading_html(name, heading.state, heading.sentence, heading.figures, self._note, heading.tone)
 
     def _report(self) -> _Contents:
-        tape, asks = self._recording.tape, self._session.may_control
+        tape = self._recording.tape
+        asks = self._session.may_control
         if tape.attrs.get("imported"):
             report = imported(tape)
             return _Contents(imported_heading(report), imported_html(report))

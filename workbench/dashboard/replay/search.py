@@ -37,7 +37,8 @@ def event_of(recording: Recording, text: str) -> int:
     match = _NUMBERED.match(words)
     if match is None:
         raise ConfigError(f"{text[:60]!r} is not a place; type event 120, 12.5 s, round 40, merge 7 or fault 2")
-    kind, number = match[1] or "event", int(match[2])
+    kind = match[1] or "event"
+    number = int(match[2])
     if kind == "round":
         return _opening(recording, number)
     places: Any = range(recording.count)
@@ -86,16 +87,22 @@ class PatternSearch:
     """
 
     def __init__(self, session: Session, recording: Recording, move: Callable[..., None], pattern: str) -> None:
-        self._session, self._recording, self._move = session, recording, move
-        self._pattern, self._event, self._wants_first = "", 0, False
+        self._session = session
+        self._recording = recording
+        self._move = move
+        self._pattern = ""
+        self._event = 0
+        self._wants_first = False
         self._matches: xr.Dataset | None = None
         self.pane = style.pane("", visible=bool(pattern))
 
     def show(self, pattern: str, event: int) -> bool:
         """Show the cursor's place and the pattern; return whether the caller must await `run_search`."""
-        is_new, self._event = pattern != self._pattern, event
+        is_new = pattern != self._pattern
+        self._event = event
         if is_new:
-            self._pattern, self._matches = pattern, None
+            self._pattern = pattern
+            self._matches = None
         self._show_status()
         return is_new and bool(pattern)
 
@@ -141,10 +148,12 @@ class PatternSearch:
 
     def _status_html(self) -> str:
         close = style.do("match", "close", "close: search for nothing", how="clear")
-        head, matches = html("<b>{}</b>", self._pattern.replace(", ", " → ")), self._matches
+        head = html("<b>{}</b>", self._pattern.replace(", ", " → "))
+        matches = self._matches
         if matches is None:
             return html("{} <span class='quiet'>searching …</span> {}", head, close)
-        count, events = int(matches.sizes["match"]), matches["event"].values
+        count = int(matches.sizes["match"])
+        events = matches["event"].values
         if not count:
             return html("{} <span>is nowhere on this tape</span> {}", head, close)
         buttons = style.do("match", "◂ match", "previous match", how="previous")

@@ -47,8 +47,11 @@ class CurvesTab:
     def __init__(
         self, session: Session, recording: Recording, figures: ReplayFigures, theme: str, top: Any, selects: list[Any]
     ) -> None:
-        self._recording, self._figures, self.theme = recording, figures, theme
-        self._grid, self._is_drawn = CurveGrid(session, theme, several=False), False
+        self._recording = recording
+        self._figures = figures
+        self.theme = theme
+        self._grid = CurveGrid(session, theme, several=False)
+        self._is_drawn = False
         described = figures.described
         save = style.pane(
             html('<div class="dos"><span class="quiet">Save these figures</span>{}</div>', take_html("png", "svg"))
@@ -88,12 +91,16 @@ class EventsTab:
         go: Callable[[Any], None],
         choose: Callable[[Any], None],
     ) -> None:
-        self._session, self._recording = session, recording
+        self._session = session
+        self._recording = recording
         self._details: EventDetails | None = None
         self._span_s: tuple[float, float] | None = None
         self._counting = False
-        self._cards, self._inspector, self._selection = style.pane(""), style.pane(""), style.pane(NOTHING)
-        self._grid, self._list = LearnerGrid(), EventList(label="events around the cursor")
+        self._cards = style.pane("")
+        self._inspector = style.pane("")
+        self._selection = style.pane(NOTHING)
+        self._grid = LearnerGrid()
+        self._list = EventList(label="events around the cursor")
         self._grid.on_message = lambda message: choose(message.get("choose", -1))
         self._list.on_message = lambda message: go(message.get("event"))
         listed = style.scrolled(300, self._list)
@@ -104,7 +111,8 @@ class EventsTab:
         self.layout = style.stack(self._cards, style.beside(left, right), style.card(story))
 
     def show(self, at: PageAddress, details: EventDetails) -> None:
-        recording, self._details = self._recording, details
+        recording = self._recording
+        self._details = details
         self._show_cards()
         self._grid.param.update(cells=then_cells(details.moment), chosen=at.learner)
         self._list.rows = [
@@ -154,7 +162,8 @@ def settings_html(recording: Recording) -> str:
         return html('<h2>Settings</h2><p class="quiet">This tape does not hold the settings of its run.</p>{}', origin)
     tables = tables_of(recording.tape)
     config = tables.config
-    base, base_name = starting_point(config), config.preset if config.preset in PRESETS else "default"
+    base = starting_point(config)
+    base_name = config.preset if config.preset in PRESETS else "default"
     if config.script.command:
         text = write_toml({key: value for key, value in flatten(config).items() if not why_ignored(key)})
     rows = [

@@ -44,7 +44,8 @@ KEYS = (
 )
 """Keys that may change; their values are checked when the question is answered."""
 NOTHING = "nothing"
-CURSOR, START = "the cursor", "the start"
+CURSOR = "the cursor"
+START = "the start"
 """Places from which a change may act."""
 POLL_EVERY_MS = 500
 ANSWERS = "Its effect joins the list beside the timeline. To look at one such run step by step, save it."
@@ -60,7 +61,8 @@ class ForkForm:
     def __init__(
         self, session: Session, recording: Recording, ask_effect: Callable[[ProposedChange], Any] | None = None
     ) -> None:
-        self._session, self._recording = session, recording
+        self._session = session
+        self._recording = recording
         self._ask_effect = ask_effect or partial(session.site.effects.ask, recording.path)
         self._event = 0
         self._callback: Any = None
@@ -76,7 +78,8 @@ class ForkForm:
         self.texts = {"change": NOTHING, "to": "", "with": "", "from": CURSOR, "without": NOTHING}
         self.fields = Fields(action="compute", primary=True)
         self.fields.on_message = self.on_message
-        self._where, self._results = style.pane(""), style.pane("")
+        self._where = style.pane("")
+        self._results = style.pane("")
         self._show()
 
     def panel(self, *below: Any) -> Any:
@@ -143,10 +146,12 @@ class ForkForm:
         """Return the questions, and show errors at their fields."""
         self._where.object = html('<p class="quiet">{} {}</p>', self._acts(), ANSWERS)
         try:
-            questions, problems = self.questions(), {}
+            questions = self.questions()
+            problems = {}
         except ConfigError as error:
             field = "to" if self.texts["to"] else "change"
-            questions, problems = [], {"with" if error.key == "with" else field: page_words(str(error))}
+            questions = []
+            problems = {"with" if error.key == "with" else field: page_words(str(error))}
         incomplete = self.texts["change"] != NOTHING and not self.texts["to"].strip()
         self.fields.problems = {} if incomplete else problems
         if is_submitted and not (questions or self.fields.problems):
@@ -155,7 +160,8 @@ class ForkForm:
 
     def _acts(self) -> str:
         """Return the text that says where a change begins to act, or that it has no effect."""
-        round_, opened = self._round(), self._recording.series("round")
+        round_ = self._round()
+        opened = self._recording.series("round")
         if round_ is not None:
             where = "from the start of the run" if round_ < 0 else f"from the round of step {round_:,} on"
             return f"A change acts {where}."
@@ -186,7 +192,8 @@ class ForkForm:
         """Return the questions in the fields, one for each value. Raises ConfigError: the questions are not possible
         from this place.
         """
-        key, round_ = self.texts["change"], self._round()
+        key = self.texts["change"]
+        round_ = self._round()
         without = () if self.texts["without"] == NOTHING else (self.texts["without"],)
         further = self._further_changes()
         if key == NOTHING:

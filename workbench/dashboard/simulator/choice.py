@@ -18,7 +18,8 @@ from workbench.errors import ConfigError
 from workbench.utils.formatting import plural, seconds
 from workbench.views.markup import data_table, html, table_cell
 
-FAILURES_MAX, FAILURES_HARD = 40_000, 1_000_000
+FAILURES_MAX = 40_000
+FAILURES_HARD = 1_000_000
 """Failures above which a run is shortened (long repairs limit that), and above which nothing is simulated."""
 REPAIRS = 3.0
 """Least length of a run, in repair times."""
@@ -58,7 +59,8 @@ def choice_in(text: str) -> tuple[SimulatorInputs, list[str]]:
     >>> choice_in("chips=4096;colour=red")[1]
     ['colour=red']
     """
-    choice, odd = SimulatorInputs(), []
+    choice = SimulatorInputs()
+    odd = []
     for part in filter(None, text.split(";")):
         key, _, value = part.partition("=")
         allowed = {"preset": PRESETS, "method": METHODS.values()}.get(key, [value])
@@ -150,7 +152,8 @@ def _octaves(low: int, high: int, parts: int) -> list[str]:
     return [f"{int(value):,}" for value in [*values, 2**high] if value == int(value)]
 
 
-CHIPS, SLICES = _octaves(8, 24, 8), _octaves(0, 17, 2)
+CHIPS = _octaves(8, 24, 8)
+SLICES = _octaves(0, 17, 2)
 YEARS = [f"{10 ** (k / 20):.2g}" for k in range(-20, 27)]
 TIMES = [
     "10 s",
@@ -193,11 +196,13 @@ class FieldState(NamedTuple):
 
 def shown(case: PlanningCase, choice: SimulatorInputs, learners: int) -> dict[str, FieldState]:
     """Return the fields of a case; ``learners`` is the recommended number, shown until the user chooses one."""
-    cluster, learners = case.cluster, case.own or learners
+    cluster = case.cluster
+    learners = case.own or learners
     chips = [text for text in CHIPS if _plain(text) >= cluster.slice_chips]
     sizes = [text for text in SLICES if _plain(text) <= cluster.chips]
     prefix = "exponential " if isinstance(cluster.repair, ExponentialRepair) else ""
-    repair, times = choice.repair.strip() or repair_text(cluster.repair), [prefix + text for text in TIMES]
+    repair = choice.repair.strip() or repair_text(cluster.repair)
+    times = [prefix + text for text in TIMES]
     tried = [str(m) for m in learners_to_try(cluster.chips)]
     return {
         "chips": _on(f"{cluster.chips:,}", chips, cluster.chips, _plain),
@@ -241,7 +246,8 @@ def codes(choice: SimulatorInputs, case: PlanningCase, learners: int) -> dict[st
     """Return the page's question as code: ``python`` and ``command`` give the same answer; ``train_python`` and
     ``train_command`` train with so many learners under the outages of the cluster.
     """
-    usual, names = PRESETS[choice.preset], ("chips", "mtbi_years", "slice_chips")
+    usual = PRESETS[choice.preset]
+    names = ("chips", "mtbi_years", "slice_chips")
     numbers = {
         name: getattr(case.cluster, name) for name in names if getattr(case.cluster, name) != getattr(usual, name)
     }
@@ -300,7 +306,8 @@ def answer_html(plan: Plan, case: PlanningCase, *, exact: bool, wrong: bool) -> 
 
 
 def table_html(curve: Simulation, knee: int, chosen: int) -> str:
-    learners, values = curve.learners.values.tolist(), curve.goodput.values.tolist()
+    learners = curve.learners.values.tolist()
+    values = curve.goodput.values.tolist()
     goodput = dict(zip(learners, values, strict=True))
     half = [50 * float(high - low) for low, high in curve.goodput_interval.transpose("learners", "limit").values]
     gain = {m: round(100 * (goodput[2 * m] - goodput[m]), 1) + 0.0 for m in learners if 2 * m in goodput}  # no -0.0
@@ -337,7 +344,8 @@ def lost_html(curve: Simulation, learners: int, knee: int) -> str:
 
 def hints(case: PlanningCase, learners: int) -> dict[str, str]:
     cluster = case.cluster
-    daily, most = failures_expected(cluster, 1.0), max(learners_to_try(cluster.chips))
+    daily = failures_expected(cluster, 1.0)
+    most = max(learners_to_try(cluster.chips))
     clear = "; clear the field to follow the answer" if case.own else ""
     often = two_digits(daily) if daily < 10 else f"{daily:,.0f}"
     return {
@@ -352,7 +360,8 @@ def hints(case: PlanningCase, learners: int) -> dict[str, str]:
 def numbers_html(case: PlanningCase) -> str:
     rows = []
     for number in case.cluster.numbers():
-        value, unit = str(number.value), ""
+        value = str(number.value)
+        unit = ""
         if isinstance(number.value, int | float):
             value = f"{number.value:,g}" if number.value < 1e6 else f"{number.value:,.0f}"
             unit = "" if number.unit == "1" else number.unit

@@ -68,7 +68,8 @@ class GoodputFigure:
         plot.xaxis.major_label_overrides = {k: str(m) for k, m in enumerate(tried.tolist())}
         plot.yaxis.ticker = FixedTicker(ticks=[0, 0.25, 0.5, 0.75, 1])
         plot.yaxis.formatter = NumeralTickFormatter(format="0%")
-        plot.title.text_font_size, plot.title.text_font_style = "11pt", "normal"
+        plot.title.text_font_size = "11pt"
+        plot.title.text_font_style = "normal"
         self._points = ColumnDataSource({name: [] for name in COLUMNS})
         self._own = ColumnDataSource({"x": [], "goodput": []})
         self._knee = Span(dimension="height", location=0, line_width=2, line_dash="dashed", visible=False)
@@ -88,7 +89,8 @@ class GoodputFigure:
     def set_theme(self, name: str) -> None:
         theme = theme_of(name)
         apply_theme(self.figure, theme)
-        first, second = theme.lines[0], theme.lines[4]
+        first = theme.lines[0]
+        second = theme.lines[4]
         self._band.glyph.fill_color = self._line.glyph.line_color = self._bars.glyph.line_color = first
         self._dots.glyph.update(fill_color=first, line_color=theme.ground)
         self._ring.glyph.line_color = self._knee.line_color = second
@@ -96,7 +98,8 @@ class GoodputFigure:
 
     def move(self, curve: Simulation, knee: int, own: int) -> None:
         """Show a simulation over ``learners``; mark the recommended number, and the user's (0: none)."""
-        learners, goodput = curve.learners.values, curve.goodput.values
+        learners = curve.learners.values
+        goodput = curve.goodput.values
         low, high = np.clip(curve.goodput_interval.transpose("limit", "learners").values, 0.0, 1.0)
         x = np.log2(learners)
         intervals = zip(goodput, low, high, strict=True)
@@ -123,9 +126,11 @@ class TrainingCard:
     """
 
     def __init__(self, session: Session, browser: Browser) -> None:
-        self._session, self._browser = session, browser
+        self._session = session
+        self._browser = browser
         self._asked: tuple[PlanningCase, int] | None = None
-        self._description, self._answer = style.pane(""), style.pane("", visible=False)
+        self._description = style.pane("")
+        self._answer = style.pane("", visible=False)
         self._button = style.button("Start", self._start, primary=True, margin=(6, 0), width=140, visible=False)
 
     def panel(self) -> Any:
@@ -146,10 +151,12 @@ class TrainingCard:
         if self._asked is None:
             return
         case, learners = self._asked
-        self._button.disabled, self._button.name = True, "starting …"
+        self._button.disabled = True
+        self._button.name = "starting …"
         given = self._session.site.launch_under, case.cluster.set(learners=learners), case.method
         if not await self._session.start(self._browser, self._answer, *given):
-            self._button.disabled, self._button.name = False, "Start"
+            self._button.disabled = False
+            self._button.name = "Start"
 
 
 DIALS = {
@@ -192,13 +199,17 @@ class _SimulatorView:
     """One tab's cluster."""
 
     def __init__(self, session: Session, choice: SimulatorInputs) -> None:
-        self.session, self.choice = session, choice
+        self.session = session
+        self.choice = choice
         self.case: PlanningCase | None = None
         document: Any = pn.state.curdoc
         document.on_session_destroyed(lambda _: self._next())
         self._document = document
-        self._turn, self._sketching, self._rests = 0, False, True
-        self._recommended, self._problems = 1, dict[str, str]()
+        self._turn = 0
+        self._sketching = False
+        self._rests = True
+        self._recommended = 1
+        self._problems = dict[str, str]()
         self._codes: dict[str, str] = {}
         self._shown: tuple[Plan, PlanningCase, bool] | None = None
         self.browser = Browser(commands=COMMANDS, image_name="simulator", share_token=session.share_token)
@@ -290,7 +301,8 @@ class _SimulatorView:
         site = self.session.site
         try:
             while True:
-                turn, case = self._turn, self.case
+                turn = self._turn
+                case = self.case
                 assert case is not None
                 estimate = await wrap_future(
                     site.estimate_pool.submit(sketch, case.cluster, case.learners, case.method)
@@ -329,7 +341,8 @@ class _SimulatorView:
 
     def _show(self, case: PlanningCase, curve: Simulation, *, exact: bool) -> None:
         plan = recommend(case.cluster, curve.sel(learners=learners_to_try(case.cluster.chips)))
-        self._recommended, self._shown = plan.learners, (plan, case, exact)
+        self._recommended = plan.learners
+        self._shown = (plan, case, exact)
         self._update_description()
         self.curve.move(curve, plan.learners, case.own)
         self.table.object = table_html(curve, plan.learners, case.own)

@@ -96,9 +96,11 @@ def _start_buttons(session: Session, browser: Browser, is_first: bool) -> tuple[
         return [], answer
 
     async def start(_: Any) -> None:
-        live.disabled, live.name = True, "starting …"
+        live.disabled = True
+        live.name = "starting …"
         if not await session.start(browser, answer, session.site.launch, session.site.tiny):
-            live.disabled, live.name = False, "Start a live run"
+            live.disabled = False
+            live.name = "Start a live run"
 
     live = style.button("Start a live run", start, primary=is_first, margin=0, width=140)
     new = style.button(

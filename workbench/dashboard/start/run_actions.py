@@ -29,7 +29,9 @@ class RunActions:
     """Buttons beside the filter, and the forms and messages below it."""
 
     def __init__(self, session: Session, table: RunTable, browser: Browser) -> None:
-        self._session, self._table, self._browser = session, table, browser
+        self._session = session
+        self._table = table
+        self._browser = browser
         self._to_delete: list[str] = []
         self._edited = ""
         self._resumed: Any = None
@@ -38,11 +40,13 @@ class RunActions:
         fields = [{"key": "name", "wide": True}, {"key": "note", "wide": True, "hint": "a note, #tags"}]
         self.form = Fields(fields=fields, action="save", visible=False)
         self.form.on_message = self._submitted
-        browser.on_message, table.changed = self._on_message, self._show
+        browser.on_message = self._on_message
+        table.changed = self._show
         self._show()
 
     def _show(self) -> None:
-        selected, may_control = self._table.selected, self._session.may_control
+        selected = self._table.selected
+        may_control = self._session.may_control
         buttons = [style.do("csv", "CSV", "CSV: the listed runs with all their settings")]
         if set(self._table.listed) - set(selected):
             buttons.append(style.do("tick_all", "tick all"))
@@ -65,11 +69,13 @@ class RunActions:
         if selected != [self._edited]:
             self.form.visible = False
         if self._resumed is not None and self._resumed.over:
-            error, self._resumed = self._resumed.error, None
+            error = self._resumed.error
+            self._resumed = None
             style.show_banner(self.message, error or "The resumed run has ended.", bad=bool(error))
 
     def _on_message(self, message: dict[str, Any]) -> None:
-        action, table = message.get("do"), self._table
+        action = message.get("do")
+        table = self._table
         if action == "tag":
             table.filter.param.update(value=str(message.get("tag")), value_input=str(message.get("tag")))
         elif action == "tick":
@@ -86,7 +92,8 @@ class RunActions:
             table.selected.sort(key=lambda name: name != message.get("name"))
             self._show()
         elif action == "cancel":
-            self._to_delete, self.message.visible = [], False
+            self._to_delete = []
+            self.message.visible = False
         elif action == "confirm":
             self._attempt(self._delete)
         elif action in ("edit", "resume", "delete") and table.selected:
@@ -135,7 +142,8 @@ class RunActions:
     async def _resume(self, names: list[str]) -> None:
         from workbench.engine.mirror.supervision import copy_warning, linked_url
 
-        name, site = names[0], self._session.site
+        name = names[0]
+        site = self._session.site
         style.show_banner(self.message, f"Resuming {name}.")
         path = site.folders.path(name)
         mirror_url = linked_url(path)
@@ -160,7 +168,8 @@ class RunActions:
         self.message.param.update(object=style.banner_html(question, join(answers, " "), bad=True), visible=True)
 
     async def _delete(self) -> None:
-        names, self._to_delete = self._to_delete, []
+        names = self._to_delete
+        self._to_delete = []
         paths = [self._session.site.folders.path(name) for name in names]
         for name in names:
             await self._apply(housekeeping.delete, name)

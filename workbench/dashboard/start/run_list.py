@@ -41,7 +41,9 @@ from workbench.tape.reader import TapeSummary, read_summary
 from workbench.tape.run_folder import RunFolder, read_outcome
 from workbench.views.fault_text import describe_faults
 
-RUNNING, STARTING, FINISHED = "● running", "… starting", "✓ finished"
+RUNNING = "● running"
+STARTING = "… starting"
+FINISHED = "✓ finished"
 KEPT_FILE = "runs-2.json"
 """File of cached results. Raise its number when the meaning of a result changes, so that old ones are dropped."""
 KEPT_MAX = 4000
@@ -77,7 +79,8 @@ class RunSummary(NamedTuple):
 
 def summaries(paths: Iterable[Path], for_s: float = math.inf) -> dict[Path, RunSummary]:
     """Return results and settings of runs, as many as can be read in ``for_s`` seconds."""
-    by_path, until_s = dict[Path, RunSummary](), time.monotonic() + for_s
+    by_path = dict[Path, RunSummary]()
+    until_s = time.monotonic() + for_s
     for path in paths:
         if time.monotonic() > until_s:
             break
@@ -92,7 +95,8 @@ def summary(path: Path) -> RunSummary:
     if seen is None:
         return RunSummary(_without_tape(path), 0, wanted, changed_s=changed, settings=settings)
     if seen.imported:
-        wanted, settings = seen.merges, {}
+        wanted = seen.merges
+        settings = {}
     elif seen.changed:
         settings = {**settings, **_changes(path, changed, seen.closed)}
     if settings:

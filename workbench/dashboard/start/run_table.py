@@ -39,7 +39,8 @@ from workbench.utils.formatting import plural
 from workbench.utils.keys.redactor import KeyRedactor
 from workbench.views.markup import html, join
 
-FIRST_S, PART_S = 0.15, 0.5
+FIRST_S = 0.15
+PART_S = 0.5
 """Time for reading runs before the page is shown, and between later additions [s]."""
 GOODPUT_MAX = 40
 """Most runs whose goodput is shown, the newest: it takes reading their whole tape."""
@@ -49,7 +50,8 @@ PAGE_SIZE = 20
 DIFFERS_MAX = 120
 """Most characters of the differing settings in a row; the filter and the CSV file know all."""
 UNREAD = RunSummary("…")
-TEXT, MARKUP = {"type": "plaintext"}, {"type": "html"}
+TEXT = {"type": "plaintext"}
+MARKUP = {"type": "html"}
 COLUMNS: dict[str, tuple[str, dict[str, Any], int]] = {
     "tick": ("✓", MARKUP, 34),
     "run": ("run", {"type": "link", "urlField": "url"}, 150),
@@ -73,7 +75,8 @@ def sparkline(losses: tuple[float, ...]) -> str:
     finite = [(index, loss) for index, loss in enumerate(losses) if math.isfinite(loss)]
     if len(finite) < 2:
         return ""
-    low, high = min(loss for _, loss in finite), max(loss for _, loss in finite)
+    low = min(loss for _, loss in finite)
+    high = max(loss for _, loss in finite)
     points = (
         f"{90 * i / (len(losses) - 1):.0f},{16 - 15 * (loss - low) / (high - low or 1):.1f}" for i, loss in finite
     )
@@ -131,7 +134,8 @@ class RunTable:
         self, session: Session, names: list[str], selected: Sequence[str], folds_studies: bool = False
     ) -> None:
         pn.extension("tabulator")
-        self._session, self._folds_studies = session, folds_studies
+        self._session = session
+        self._folds_studies = folds_studies
         self._folded = self._in_studies(names)
         self.paths: dict[str, Path] = {}
         self._list(sorted(names, key=lambda name: name not in selected))
@@ -178,7 +182,8 @@ class RunTable:
 
     def _list(self, names: list[str]) -> None:
         """Put new runs first and drop those that are gone; the others keep their order."""
-        new, present = {}, set(names)
+        new = {}
+        present = set(names)
         for name in (name for name in names if name not in self.paths):
             with suppress(ConfigError):  # deleted meanwhile
                 new[name] = self._session.site.folders.path(name)
@@ -189,7 +194,8 @@ class RunTable:
         return {name for study in studies for name in study.members}
 
     def _is_outdated(self, name: str) -> bool:
-        run, path = self.summary(name), self.paths[name]
+        run = self.summary(name)
+        path = self.paths[name]
         return self.is_running(name) or run.changed_s != changed_s(path) or run.note != read_note(path)
 
     async def refresh(self) -> None:
@@ -234,7 +240,8 @@ class RunTable:
         return pd.DataFrame([self._row(name, differs[name]) for name in names], columns=[*COLUMNS, "url"], dtype=object)
 
     def _row(self, name: str, differs: str) -> dict[str, Any]:
-        run, goodput = self.summary(name), self._goodput.get(self.paths[name])
+        run = self.summary(name)
+        goodput = self._goodput.get(self.paths[name])
         is_part_way = 0 < run.merges < run.wanted and has_total(run.wanted) and run.state != FINISHED
         progress = f" at {run.merges / run.wanted:.0%}" if is_part_way else ""
         return {

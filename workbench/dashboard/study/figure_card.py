@@ -22,7 +22,8 @@ class FigureCard:
     def __init__(self, session: Session, selects: list[Any]) -> None:
         self._figures = {name: DescribedFigure(name) for name in CAPTIONS}
         self._panels = {name: style.column(figure.plot, figure.pane) for name, figure in self._figures.items()}
-        self._rows, self._refusal = (style.beside(), style.beside()), style.pane("Drawing …")
+        self._rows = (style.beside(), style.beside())
+        self._refusal = style.pane("Drawing …")
         self.drawing = BackgroundDrawing(session, self._place, self._refusal)
         self.card = style.card(style.beside(*selects), self._refusal, *self._rows)
 

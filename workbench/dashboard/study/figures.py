@@ -65,7 +65,8 @@ def study_figures(runs: xr.Dataset, choice: FigureChoice, answer: Finding | None
 
 def comparison_figures(judge: Judge, finding: Finding, choice: FigureChoice) -> dict[str, Any]:
     """Return the ``curves`` of the sides of a comparison, and their ``savings`` if the finding has any."""
-    style, sides = FigureStyle.of(None, HEIGHT, choice.theme), judge.sides.values()
+    style = FigureStyle.of(None, HEIGHT, choice.theme)
+    sides = judge.sides.values()
     tapes = {side.name: [run.tape for run in side.runs] for side in sides}
     (curves,) = training_curves(tapes, x=choice.x, metrics=["val_loss"], height=HEIGHT, theme=choice.theme)
     savings = [curve._replace(position=list(tapes).index(curve.name)) for curve in finding.tokens_saved]
@@ -109,6 +110,7 @@ def _zoom_to_the_end(figure: Any, at: Array, losses: Array, end: float = np.inf)
     start = SKIPPED_SHARE * min(end, float(at.max(initial=0)))
     late = losses[..., at >= start]
     if np.isfinite(late).any() and (spread := float(np.nanmax(late) - np.nanmin(late))):
-        low, high = float(np.nanmin(late)) - 0.05 * spread, float(np.nanmax(late)) + 0.3 * spread
+        low = float(np.nanmin(late)) - 0.05 * spread
+        high = float(np.nanmax(late)) + 0.3 * spread
         figure.y_range.update(start=low, end=high)
         figure.x_range.start = start

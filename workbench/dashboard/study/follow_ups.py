@@ -12,7 +12,8 @@ from workbench.sweeps.sweep import SweepPlan, seeds_of, uncached
 from workbench.sweeps.tuning import searches_of
 from workbench.utils.files import parse_toml, value_text
 
-SEEDS_ADDED_MIN, SEEDS_ADDED_MAX = 2, 5
+SEEDS_ADDED_MIN = 2
+SEEDS_ADDED_MAX = 5
 
 
 class FollowUp(NamedTuple):
@@ -24,7 +25,8 @@ class FollowUp(NamedTuple):
 
 def with_more_seeds(toml: str, plan: SweepPlan, folder: Path) -> FollowUp:
     """Return the sweep in ``folder`` with further seeds after its own. Raises ConfigError: it can have no more."""
-    added, after = min(max(len(plan.seeds), SEEDS_ADDED_MIN), SEEDS_ADDED_MAX), max(plan.seeds) + 1
+    added = min(max(len(plan.seeds), SEEDS_ADDED_MIN), SEEDS_ADDED_MAX)
+    after = max(plan.seeds) + 1
     seeds = seeds_of([*plan.seeds, *range(after, after + added)], 0)
     are_listed = isinstance(parse_toml(toml, "the sweep").get("seeds"), list)
     runs = added * len(plan.cells) // len(plan.seeds)

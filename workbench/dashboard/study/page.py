@@ -54,8 +54,10 @@ VARIABLES = {
     "share of tokens merged": "merged_share",
 }
 AXES = {"tokens": "tokens_processed", "training time": "time_s"}
-ADD_SEEDS, TUNE = "add seeds", "tune"
-RUNS, TRAINING_CURVES = "runs", "training curves"
+ADD_SEEDS = "add seeds"
+TUNE = "tune"
+RUNS = "runs"
+TRAINING_CURVES = "training curves"
 
 
 def make(session: Session) -> Any:
@@ -66,7 +68,8 @@ class StudyView:
     """One study in one tab; it polls while runs are missing."""
 
     def __init__(self, session: Session, study: Study) -> None:
-        self._session, self._study = session, study
+        self._session = session
+        self._study = study
         self._results: StudyResults | None = None
         self._read_state: tuple[Any, ...] | None = None
         self._warnings: list[str] | None = None
@@ -86,7 +89,8 @@ class StudyView:
         axis = select("curves over", AXES, self._choice.x, 150, partial(self._choose, "x"))
         self._figures = FigureCard(session, [self._variable, self._over, self._regime, axis])
         self._figures.card.visible = False
-        self._table, self._curves = style.pane(""), CurveGrid(session)
+        self._table = style.pane("")
+        self._curves = CurveGrid(session)
         self._curves.card.visible = False
         from_tapes = {} if study.is_saved else {TRAINING_CURVES: self._curves.card}
         self._tabs = Tabs({RUNS: style.card(self._table), **from_tapes}, RUNS, self._on_tab)
@@ -153,7 +157,8 @@ class StudyView:
     @property
     def _may_change(self) -> bool:
         """Whether this visitor may train, and the study is a sweep whose file this server can start."""
-        folder, parent = self._study.folder, self._session.site.folders.new_runs
+        folder = self._study.folder
+        parent = self._session.site.folders.new_runs
         is_ours = parent is not None and folder.parent == parent.resolve() and (folder / SWEEP).is_file()
         return self._session.may_control and is_ours
 
@@ -172,7 +177,8 @@ class StudyView:
 
     def _answers_html(self, results: StudyResults, is_running: bool, is_complete: bool) -> str:
         """Return the findings and the buttons; the one that tunes takes the place of the caveat that advises it."""
-        answers, offered = results.answers, self._follow_ups if is_complete and not is_running else {}
+        answers = results.answers
+        offered = self._follow_ups if is_complete and not is_running else {}
         if is_running:  # the progress below them says that seeds are missing
             answers = [answer._replace(caveats=unstated(answer.caveats, "missing_seeds")) for answer in answers]
         row = [style.do(name, follow_up.label) for name, follow_up in offered.items()]
@@ -187,7 +193,8 @@ class StudyView:
 
     def _follow_up(self, name: str) -> None:
         """Add seeds to this study, or tune it as a new one, so that the untuned answer stays."""
-        site, offered = self._session.site, self._follow_ups[name]
+        site = self._session.site
+        offered = self._follow_ups[name]
         try:
             if self._possible_follow_ups().get(name) != offered:
                 raise ConfigError("this study has changed since the page read it; reload the page")
@@ -198,7 +205,9 @@ class StudyView:
         except (ConfigError, OSError) as error:
             style.show_banner(self._refusal, str(error), bad=True)
             return
-        self._refusal.visible, self._read_state, self._follow_ups = False, None, {}
+        self._refusal.visible = False
+        self._read_state = None
+        self._follow_ups = {}
         self._start_polling()
 
     def _heading_html(self, results: StudyResults, is_running: bool, is_complete: bool) -> str:
@@ -237,7 +246,8 @@ class StudyView:
         self._draw()
 
     def _next_steps_html(self) -> str:
-        folder, site = self._study.folder, self._session.site
+        folder = self._study.folder
+        site = self._session.site
         if not self._study.is_sweep:
             return ""
         name = site.folders.name(folder)

@@ -32,7 +32,8 @@ from workbench.utils.caveat import Caveat
 from workbench.utils.finding import Finding
 from workbench.utils.result_table import INCONCLUSIVE, ResultRow, ResultTable
 
-WHAT_IF, RECORDED = "what-if", "as recorded"
+WHAT_IF = "what-if"
+RECORDED = "as recorded"
 PLANS_KEPT = 16
 SAVED_KEPT = 16
 

@@ -68,14 +68,16 @@ def table_html(results: xr.Dataset, link: LinkBuilder = lambda _: "") -> str:
     """Return the validation losses: a row for each combination, its mean, and a column for each seed."""
     loss = results["val_loss"]
     known = loss.values[np.isfinite(loss.values)]
-    low, high = known.min(initial=math.inf), known.max(initial=-math.inf)
+    low = known.min(initial=math.inf)
+    high = known.max(initial=-math.inf)
 
     def linked(text: str, runs: xr.Dataset) -> str:
         address = link(recorded(runs))
         return html('<a href="{}">{}</a>', address, text) if address else text
 
     def cell(run: xr.Dataset) -> str:
-        value, outcome = float(run["val_loss"]), run["outcome"].item()
+        value = float(run["val_loss"])
+        outcome = run["outcome"].item()
         if not math.isfinite(value):
             return html(
                 '<td class="num" title="{}">{}</td>',

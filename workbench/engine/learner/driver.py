@@ -104,7 +104,10 @@ class LearnerDriver:
         step_cores: Sequence[int] = (),
         downloader: PartDownloader | None = None,
     ) -> None:
-        self.machine, self.wire, self.arithmetic, self.origin_ns = machine, wire, arithmetic, origin_ns
+        self.machine = machine
+        self.wire = wire
+        self.arithmetic = arithmetic
+        self.origin_ns = origin_ns
         self.left = ""
         self.has_stepped = False
         self._signal = 0
@@ -244,7 +247,8 @@ class LearnerDriver:
 
     def _report_flows(self) -> None:
         """Tell the machine of a payload that is still arriving, if that is due."""
-        state, now = self.machine.state, self.now()
+        state = self.machine.state
+        now = self.now()
         if now < self._flows_due_at:
             return
         self._flows_due_at = now + state.fixed.flow_report_ns
@@ -274,7 +278,8 @@ class LearnerDriver:
             return
         incoming = self._updates.get(message.handle) if isinstance(message, Update) else None
         self.give(event)
-        trainer, state = self.arithmetic.trainer, self.machine.state
+        trainer = self.arithmetic.trainer
+        state = self.machine.state
         if incoming is None or not isinstance(trainer, ScriptTrainer):
             return
         if len(state.inbox) == 1 and state.settings.fold == "overwrite":  # then it is the next thing written
@@ -529,7 +534,8 @@ def last_as_ordered(
 
     A real step cannot be shortened, so its ``time_factor`` is measured: it may be above the ordered one.
     """
-    computed_ns, slowdown = max(time.monotonic_ns() - began_ns, 1), max(order.slowdown, 1.0)
+    computed_ns = max(time.monotonic_ns() - began_ns, 1)
+    slowdown = max(order.slowdown, 1.0)
 
     def whole() -> float:
         return slowdown * max(slow_factor(), 1.0)

@@ -165,7 +165,8 @@ class LearnerProcess:
             state.identity = identity(self.config)
         self._may_finish = bool(self.config.script.command) and keys is None  # the final weights are on this machine
         corpus = corpus_of(self.config, self.run_folder)
-        faults, program_of = read_plan(self.run_folder).faults, partial(open_program, run=self.run_folder)
+        faults = read_plan(self.run_folder).faults
+        program_of = partial(open_program, run=self.run_folder)
         arithmetic = compiled_arithmetic(self.config, self.learner, corpus, faults, program_of)
         if keys is not None:
             state.identity |= script_identity(arithmetic.program)
@@ -211,7 +212,8 @@ class LearnerProcess:
             self.driver.arithmetic.close()
 
     def _train(self) -> int:
-        driver, state = self.driver, self.driver.machine.state
+        driver = self.driver
+        state = self.driver.machine.state
         self._await_the_others()
         for notice in child.NOTICES:
             signal.signal(notice, lambda number, frame: driver.signalled(number))

@@ -55,8 +55,11 @@ class StateCopier:
         done: Callable[[SerializedState], None],
         failed: Callable[[BaseException], None],
     ) -> None:
-        self._fragmentation, self._is_sound = fragmentation, is_sound
-        self._stage, self._done, self._failed = stage, done, failed
+        self._fragmentation = fragmentation
+        self._is_sound = is_sound
+        self._stage = stage
+        self._done = done
+        self._failed = failed
         self._orders: queue.SimpleQueue[tuple[int, StateReferences]] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
 

@@ -49,7 +49,8 @@ def main(link: ProcessLink[FromMirror, MirrorBeatMessage], arguments: ProcessArg
     try:
         code, line = MirrorProcess(link, folder, settings, arguments["standby"]).run()
     except ConfigError as error:
-        code, line = WRONG, str(error)
+        code = WRONG
+        line = str(error)
     link.send({"done": line, "code": code})
     return 0
 
@@ -64,7 +65,10 @@ class MirrorProcess:
         settings: MirrorSettings,
         standby: bool,
     ) -> None:
-        self._link, self._folder, self._settings, self._standby = link, folder, settings, standby
+        self._link = link
+        self._folder = folder
+        self._settings = settings
+        self._standby = standby
         self._kept = read_config(folder.path).snapshots_kept
         self._orders: MirrorBeatMessage = {"alive": False, "address": "", "instance": ""}
         self._errors = {"log": "", "files": ""}
@@ -105,7 +109,8 @@ class MirrorProcess:
         number, last = log.newest(settings.after)
         # An earlier process of this supervisor may have held the lease. A standby needs every segment in any case.
         if self._standby or last is None or last.holder != settings.holders[-1]:
-            number, last = settings.after, log.entry(settings.after) if settings.after >= 0 else None
+            number = settings.after
+            last = log.entry(settings.after) if settings.after >= 0 else None
             return Lease(settings.holders[-1], settings.lease_s, number, last, self._standby)
         lease = Lease(settings.holders[-1], settings.lease_s, number - 1, None)
         lease.entry_read(time.monotonic(), last)
@@ -121,7 +126,8 @@ class MirrorProcess:
 
     def _turn(self, lease: Lease) -> bool:
         """Carry out at most one operation on the log; return whether there was one."""
-        wanted, backlog = lease.contents, False
+        wanted = lease.contents
+        backlog = False
         if self._standby:
             self._follow(lease)
         elif lease.role == "holding":
@@ -154,13 +160,15 @@ class MirrorProcess:
     def _wanted(self, lease: Lease) -> tuple[MirrorContents, bool]:
         """Return the contents to commit next, and whether that cannot wait for the next renewal."""
         assert lease.last is not None
-        closing, committed = self._orders.get("close"), lease.contents
+        closing = self._orders.get("close")
+        committed = lease.contents
         if not self._folder.journal.exists():
             return msgspec.structs.replace(committed, state="released" if closing else "held"), False
         if self._uploads is None:
             self._uploads = Uploader(self._log.bucket, self._folder, lease.last.term, self._kept)
             self._uploads.skip_committed(committed)
-        uploads, now = self._uploads, time.monotonic()
+        uploads = self._uploads
+        now = time.monotonic()
         if now >= self._scan_at:
             uploads.scan()
             if uploads.caught_up:
@@ -175,9 +183,11 @@ class MirrorProcess:
         state: LeaseState = closing if closing and is_complete and is_committed and not transferring else "held"
         # Learners take the newest checkpoint of the entry that has the address, so a rollback must be read by then.
         if uploads.caught_up:
-            address, instance = self._orders["address"], self._orders["instance"]
+            address = self._orders["address"]
+            instance = self._orders["instance"]
         else:
-            address, instance = committed.address, committed.instance
+            address = committed.address
+            instance = committed.instance
         backlog = uploads.scanned - committed.journal_bytes > (0 if closing else SEGMENT_BYTES)
         return MirrorContents(wanted.journal_bytes, wanted.bundles, address, instance, state), backlog
 
@@ -209,7 +219,8 @@ class MirrorProcess:
             if not job.done():
                 return
             if isinstance(error := job.exception(), StoreError):
-                self._download, self._retry_at = None, time.monotonic() + RETRY_S
+                self._download = None
+                self._retry_at = time.monotonic() + RETRY_S
                 self._note("files", error)
                 return
             job.result()
@@ -224,7 +235,8 @@ class MirrorProcess:
             self._download = goal, self._downloader.submit(self._fetch, lease.contents, won)
 
     def _fetch(self, contents: MirrorContents, won: bool) -> None:
-        bucket, folder = self._log.bucket, self._folder
+        bucket = self._log.bucket
+        folder = self._folder
         if PARTS in contents.bundles:
             bundles.download(bucket, contents.bundles[PARTS], folder.path, self._is_new_part)
         for note in (download_weights if won else download_checkpoint)(bucket, contents, folder):
@@ -263,7 +275,8 @@ class MirrorProcess:
             self._link.send({"report": report})
 
     def _outcome(self) -> tuple[int, str] | None:
-        role, url = self._lease.role if self._lease else "", self._settings.url
+        role = self._lease.role if self._lease else ""
+        url = self._settings.url
         if role == "fenced":
             return LOST, (
                 f"another syncer has taken over {url}, so this one has stopped; the run goes on there: "

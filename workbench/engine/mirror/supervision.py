@@ -34,10 +34,14 @@ logger = logging.getLogger(__name__)
 MIRROR_FILE = "mirror.json"
 FORMAT = 2
 """Format of `MIRROR_FILE`. Format 1 has no number, and does not say which folder wrote it."""
-LEASE_S, LEASE_MIN_S, LEASE_MAX_S = 30.0, 1.0, 3600.0
-BEAT_S, SILENT_S = 0.2, 1.0
+LEASE_S = 30.0
+LEASE_MIN_S = 1.0
+LEASE_MAX_S = 3600.0
+BEAT_S = 0.2
+SILENT_S = 1.0
 """Interval of the supervisor's heartbeats, and the syncer's silence after which they stop [s]."""
-RESTART_S, CRASHES_MAX = 1.0, 5
+RESTART_S = 1.0
+CRASHES_MAX = 5
 HURRY_S = 2.0
 """Time for the last upload after the process that launched the run has died [s]."""
 
@@ -83,7 +87,8 @@ def check_lease(lease_s: float) -> float:
 
 def check_apart(location: str | os.PathLike[str], run: Path) -> None:
     """Refuse a mirror in the run's folder, which is lost with it, and a run in the mirror, which must hold no logs."""
-    folder, resolved = folder_of(mirror_url(location)), run.resolve()
+    folder = folder_of(mirror_url(location))
+    resolved = run.resolve()
     if folder is not None and (folder.is_relative_to(resolved) or resolved.is_relative_to(folder)):
         raise ConfigError(
             f"the mirror {folder} and the run's folder {run} lie within each other; give a mirror on another disk"
@@ -189,7 +194,8 @@ class MirrorCoordinator:
     """
 
     def __init__(self, driver: SupervisorDriver, settings: MirrorSettings) -> None:
-        self._driver, self._url = driver, settings.url
+        self._driver = driver
+        self._url = settings.url
         self.standby = settings.standby
         self.process = ev.ManagedProcess("mirror", "mirror")
         self._report: MirrorReport = {"synced_at": time.monotonic(), "error": "", "checkpoint": None, "term": 0}
@@ -211,7 +217,8 @@ class MirrorCoordinator:
 
     def _beat(self) -> None:
         """Send a heartbeat with the full state, not a delta, so that a restarted mirror process needs nothing else."""
-        driver, ending = self._driver, self._driver.machine.ending
+        driver = self._driver
+        ending = self._driver.machine.ending
         driver.after(BEAT_S, self._beat)
         # A hung syncer must stop the renewals of the lease although its host is up, so that a standby takes over.
         hangs = driver.syncer.state == "running" and driver.status_at_s >= 0

@@ -225,7 +225,9 @@ def main(link: ProcessLink[WrittenMessage, ToWriter], arguments: ProcessArgument
     follower: threading.Thread | None = None
     for message in child.orders(link):
         if "write_snapshot" in message:
-            number, digest, reason = message["write_snapshot"], 0, ""
+            number = message["write_snapshot"]
+            digest = 0
+            reason = ""
             try:
                 digest = write_ordered(folder, message)
                 thin_out(folder, config.snapshots_kept, config.machine.checkpoint_budget_gb)

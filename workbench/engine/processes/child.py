@@ -45,7 +45,8 @@ def fork(main: Callable[[], int], tied: bool = True, kept: int = -1) -> int:
     With ``kept``, the child closes all other file descriptors above stderr. Otherwise it would keep this process's
     locks and connections open for as long as it lives.
     """
-    parent, pid = os.getpid(), os.fork()
+    parent = os.getpid()
+    pid = os.fork()
     if pid == 0:
 
         def entry_point() -> int:

@@ -54,7 +54,8 @@ class DeviceSlots:
     """Initial learner m has slot m; an added learner takes the lowest vacant slot, and keeps it across restarts."""
 
     def __init__(self, config: RunConfig, learners: Sequence[ManagedProcess]) -> None:
-        self._config, self._learners = config, learners
+        self._config = config
+        self._learners = learners
         self._slots = {learner: learner for learner in range(config.learners)}
 
     def of(self, learner: int) -> int:

@@ -34,7 +34,9 @@ class EvaluationBacklog:
     def __init__(
         self, read_weights: Callable[[list[int]], list[np.ndarray] | None], model_bytes: int, clock: Callable[[], float]
     ) -> None:
-        self._read_weights, self._model_bytes, self._clock = read_weights, model_bytes, clock
+        self._read_weights = read_weights
+        self._model_bytes = model_bytes
+        self._clock = clock
         self._waiting: deque[WaitingEvaluation] = deque()
         self._changed = threading.Condition()
         self._is_closed = False

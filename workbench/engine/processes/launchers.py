@@ -111,7 +111,8 @@ def _read_corpus(run: Path, sender: Connection, parent: int) -> None:
         config = read_config(run)
         if config.script.command:
             return
-        data, corpus = config.data, open_text(config.data, run)
+        data = config.data
+        corpus = open_text(config.data, run)
         if corpus.train.size + corpus.heldout.size <= DIGESTED_BYTES_MAX:
             _ = corpus.train.digests, corpus.heldout.digests  # cached, and pickled with the corpus
         sender.send((data, corpus))
@@ -171,7 +172,8 @@ class LocalLauncher:
         log = str(self.logs / f"{managed.label}.log")
         order = ProcessSpec(managed.role, managed.label, log, cores, environment, arguments)
         with child_end:
-            entry_point, orderly = partial(_live_on, child_end, order), ROLES[managed.role].orderly
+            entry_point = partial(_live_on, child_end, order)
+            orderly = ROLES[managed.role].orderly
             managed.pid = child.fork(entry_point, tied=not orderly, kept=child_end.fileno())
         self._children[managed.pid] = managed
 
@@ -183,7 +185,8 @@ class LocalLauncher:
 
     def hand_over(self, managed: ManagedProcess, successor: ManagedProcess) -> None:
         """Let a process go on in another role: its signals and its end are the successor's."""
-        successor.pid, managed.pid = managed.pid, 0
+        successor.pid = managed.pid
+        managed.pid = 0
         self._children[successor.pid] = successor
 
     def ended(self) -> list[tuple[ManagedProcess, str]]:

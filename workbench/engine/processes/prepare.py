@@ -128,7 +128,8 @@ def put_in_place(run: ResumableRun, cut: CheckpointCut | None, faults: bool = Tr
         arithmetic = mapped_arithmetic(run.folder, run.config, fragmentation)
         for p, version in enumerate(manifest["versions"]):
             arithmetic.install(p, version, part.thetas[p], part.outers[p])
-    history, state = run.history, run.history.recovered(cut).state
+    history = run.history
+    state = run.history.recovered(cut).state
     known = {str(process): seq for process, seq in history.last_seqs.items()}
     numbers = {str(process): number for process, number in history.starts.items()}
     rest = rest_for(run, faults)

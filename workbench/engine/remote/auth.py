@@ -179,7 +179,8 @@ class CurveAuthenticator:
                 parts = self.socket.recv_multipart(zmq.NOBLOCK)
             except zmq.Again:
                 return
-            route, (version, request, domain, address, _, mechanism, *credentials) = parts[:2], parts[2:]
+            route = parts[:2]
+            version, request, domain, address, _, mechanism, *credentials = parts[2:]
             good = (version, domain, mechanism) == (b"1.0", ZAP_DOMAIN, b"CURVE") and {*credentials} & self._allowed
             if not good:
                 self.refused += 1
@@ -204,7 +205,8 @@ def make_key_folder(folder: Path, learners: int) -> list[str]:
     _check_private(folder)
     new_keys = []
     for name in (SYNCER_NAME, *map(learner_name, range(learners))):
-        pair_path, public_path = folder / f"{name}.key", folder / f"{name}.public"
+        pair_path = folder / f"{name}.key"
+        public_path = folder / f"{name}.public"
         if not pair_path.exists():
             write_keys(pair_path, make_keys())
             public_path.unlink(missing_ok=True)  # it belongs to a pair that was deleted

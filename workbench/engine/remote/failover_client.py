@@ -24,7 +24,8 @@ from workbench.utils.logs import NO_PREFIX
 
 logger = logging.getLogger(__name__)
 
-POLL_S, POLL_ORPHANED_S = 5.0, 0.5
+POLL_S = 5.0
+POLL_ORPHANED_S = 0.5
 """Poll interval of the log with a syncer, and without [s]. A syncer that still answers may have been fenced."""
 ASK_S = 5.0
 """Time for one address to answer before the log is consulted again [s]."""
@@ -38,7 +39,8 @@ class MirrorFollower:
     """
 
     def __init__(self, url: str, learner: int, keys: ClientKeys | None) -> None:
-        self._learner, self._keys = learner, keys
+        self._learner = learner
+        self._keys = keys
         try:
             self._log = MirrorLog(Bucket(url, create=True))
             self._log.bucket.children()
@@ -46,7 +48,8 @@ class MirrorFollower:
             # An outage is left to the polling thread, which retries; wrong credentials would never work.
             if not error.transient:
                 raise ConfigError(str(error)) from error
-        self.url, self.error = url, ""
+        self.url = url
+        self.error = ""
         self.joined: LeaseEntry | None = None
         self.watched: LearnerState | None = None
         self._newest: tuple[int, LeaseEntry | None] = (-1, None)
@@ -64,7 +67,8 @@ class MirrorFollower:
         try:
             newest = self._log.newest(self._newest[0])
             # Two threads call this, and the slower one must not put back an older entry.
-            self._newest, self.error = max(newest, self._newest, key=lambda pair: pair[0]), ""
+            self._newest = max(newest, self._newest, key=lambda pair: pair[0])
+            self.error = ""
         except TapeError as error:
             self.error = str(error)
 
@@ -76,7 +80,8 @@ class MirrorFollower:
 
     def has_moved(self) -> bool:
         """Return whether a successor listens that this learner cannot rejoin with its present state and connection."""
-        entry, joined = self._newest[1], self.joined
+        entry = self._newest[1]
+        joined = self.joined
         if entry is None or joined is None or entry.term <= joined.term or not entry.contents.address:
             return False
         if (entry.contents.address, entry.contents.instance) == (joined.contents.address, joined.contents.instance):
@@ -117,7 +122,8 @@ class MirrorFollower:
             address, self._keys, self._learner, NamedTimeout(limit.name, min(ASK_S, limit.seconds))
         )
         finding.agree(claims)
-        finding.limit, self.joined = limit, entry
+        finding.limit = limit
+        self.joined = entry
         return finding
 
     def download_part(self, root: Path) -> tuple[int, dict[str, Any]] | None:

@@ -59,7 +59,8 @@ logger = logging.getLogger(__name__)
 ANSWER_LIMIT_S = 2.0
 ANSWER_LEAST_S = 0.2
 """Least wait for an answer, however short the limit [s]."""
-BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.25, 5.0
+BACKOFF_FIRST_S = 0.25
+BACKOFF_MAX_S = 5.0
 LOG_EVERY_S = 5.0
 HANDSHAKES_MAX = 3
 """Failed handshakes in a row after which waiting is pointless."""
@@ -72,12 +73,15 @@ OTHER_VERSION = "the syncer speaks another version of the wire: use the same rel
 REFUSAL_CHARACTERS_MAX = 1000
 READINGS = 8
 """Samples of the syncer's clock; the one with the shortest round-trip time is used."""
-DATA, WEIGHTS = "data manifest", "initial weights"
+DATA = "data manifest"
+WEIGHTS = "initial weights"
 """Claims that are not keys: digests of the corpus and of the initial weights."""
-CLAIMS_MAX, CLAIM_CHARACTERS_MAX = 256, 2000
+CLAIMS_MAX = 256
+CLAIM_CHARACTERS_MAX = 2000
 TENSOR_CLAIMS = 100
 """Tensors of a script that are claimed in one request."""
-TENSOR, FROZEN = "the script's tensor", "hash of the script's frozen tensors"
+TENSOR = "the script's tensor"
+FROZEN = "hash of the script's frozen tensors"
 
 
 class NoAnswer(OSError):
@@ -196,7 +200,10 @@ class SyncerHandshake:
     """Handshake that retries with exponential back-off until a syncer answers; it sets ``facts`` and ``origin_ns``."""
 
     def __init__(self, address: str, keys: ClientKeys | None, learner: int, limit: NamedTimeout) -> None:
-        self.address, self.keys, self.learner, self.limit = address, keys, learner, limit
+        self.address = address
+        self.keys = keys
+        self.learner = learner
+        self.limit = limit
         self.label = label_of(process_of(learner))
         self.facts: RunInfo
         self.origin_ns = 0
@@ -205,14 +212,17 @@ class SyncerHandshake:
         """Have the syncer compare the claims; `NoAnswer` if none comes in time, `ConfigError` if it refuses."""
         began = time.monotonic()
         until = began + self.limit.seconds
-        logged_at, pause, handshakes = began - LOG_EVERY_S, BACKOFF_FIRST_S, 0
+        logged_at = began - LOG_EVERY_S
+        pause = BACKOFF_FIRST_S
+        handshakes = 0
         while True:
             wait_s = min(ANSWER_LIMIT_S, max(ANSWER_LEAST_S, until - time.monotonic()))
             answer = ask(self.address, self.keys, RunInfoRequest(self.learner, dict(claims)), wait_s)
             if answer.refusal:
                 raise ConfigError(f"refused by the syncer at {self.address}: {answer.refusal}")
             if answer.facts is not None:
-                self.facts, self.origin_ns = answer.facts, answer.origin_ns
+                self.facts = answer.facts
+                self.origin_ns = answer.origin_ns
                 return
             handshakes = handshakes + 1 if answer.trouble == NO_HANDSHAKE else 0
             if handshakes >= HANDSHAKES_MAX:
@@ -310,7 +320,8 @@ def _manifest_digest(rows: Iterable[Mapping[str, Any]]) -> str:
 def first_difference(here: Claims, remote: Claims) -> str:
     """Return a line for the first claim of a learner (``remote``) that differs at the syncer (``here``), else ""."""
     if "period" in remote:  # it has all of the learner's settings
-        here, remote = {**UNSAID, **here}, {**UNSAID, **remote}
+        here = {**UNSAID, **here}
+        remote = {**UNSAID, **remote}
     for key, value in remote.items():
         local_value = here.get(key)
         if local_value == value:

@@ -89,7 +89,8 @@ class FrameReader:
             return message
         if self._unfilled:
             return Ping()
-        order, self._order = self._order, None
+        order = self._order
+        self._order = None
         return order
 
     def _allocate(self, kind: type, description: Any) -> np.ndarray:

@@ -62,8 +62,10 @@ logger = logging.getLogger(__name__)
 VERSIONS = ("jaxlib", "code")
 """Parts of the fingerprint that all hosts of a learner must share."""
 POLL_MS = 250
-LOG_EVERY_S, LOG_SENT_EVERY_S = 5.0, 15.0
-BEAT_MS, SILENCE_MS = 2_000, 20_000
+LOG_EVERY_S = 5.0
+LOG_SENT_EVERY_S = 15.0
+BEAT_MS = 2_000
+SILENCE_MS = 20_000
 """Interval of ZeroMQ's heartbeats, and silence after which a host counts as gone [ms]."""
 STUCK_MS = SILENCE_MS
 """Limit for bytes that TCP cannot deliver [ms]: while a frame is stuck, ZeroMQ neither sends nor times heartbeats."""
@@ -98,7 +100,9 @@ class LeaderHost:
     """
 
     def __init__(self, count: int, address: str, keys: ClientKeys | None, claims: Mapping[str, str]) -> None:
-        self.count, self.address, self._claims = count, address, claims
+        self.count = count
+        self.address = address
+        self._claims = claims
         self.hosts: dict[bytes, HostGreeting] = {}
         # ZeroMQ sockets are not thread-safe, and the training thread sends while the main thread polls.
         self._lock = threading.Lock()
@@ -162,7 +166,8 @@ class LeaderHost:
 
     def _refusal_reason(self, greeting: HostGreeting) -> str:
         for key in sorted({*self._claims, *greeting.claims}):
-            here, remote = self._claims.get(key, "nothing"), greeting.claims.get(key, "nothing")
+            here = self._claims.get(key, "nothing")
+            remote = greeting.claims.get(key, "nothing")
             if here != remote:
                 return (
                     f"{documented_key(key)} = {remote:.200} at host {greeting.number}, {here:.200} at host 0; type the "
@@ -179,7 +184,8 @@ class LeaderHost:
         """
         frames = {identity: frames_of(orders[host.number]) for identity, host in self.hosts.items()}
         due = {identity: next(frames[identity]) for identity in frames}
-        sent_bytes, logged_at = 0, time.monotonic()
+        sent_bytes = 0
+        logged_at = time.monotonic()
         while due:
             taken = [identity for identity, frame in due.items() if self._offer(identity, frame)]
             for identity in taken:
@@ -267,7 +273,9 @@ class FollowerHost:
     """A host that executes the commands of the leader at ``address``."""
 
     def __init__(self, learner: int, number: int, count: int, address: str, keys: ClientKeys | None) -> None:
-        self.number, self.count, self.address = number, count, address
+        self.number = number
+        self.count = count
+        self.address = address
         self.label = f"{label_of(process_of(learner))}, host {number}"
         self._context = make_context()
         self._socket = _socket(self._context, zmq.DEALER)
@@ -311,7 +319,8 @@ class FollowerHost:
         for number in (signal.SIGINT, *NOTICES):
             signal.signal(number, self._interrupt)
         threading.Thread(target=self._work, args=(config,), name="train", daemon=True).start()
-        sent_signal, failed_s = 0, 0.0
+        sent_signal = 0
+        failed_s = 0.0
         while True:
             if self._signal and not sent_signal:
                 sent_signal = self._signal
@@ -360,7 +369,8 @@ class FollowerHost:
 def _socket(context: zmq.Context[Any], kind: int) -> Socket:
     sock = context.socket(kind)
     sock.linger = 0
-    sock.heartbeat_ivl, sock.heartbeat_timeout = BEAT_MS, SILENCE_MS
+    sock.heartbeat_ivl = BEAT_MS
+    sock.heartbeat_timeout = SILENCE_MS
     sock.tcp_maxrt = STUCK_MS
     return sock
 

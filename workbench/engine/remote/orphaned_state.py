@@ -10,7 +10,8 @@ from workbench.algorithms.flat_tensors import tensors_by_name, with_frozen
 from workbench.tape.checkpoints.weights import RunWeights, save_tensors, write_safetensors
 from workbench.training.learner_arithmetic import LearnerArithmetic
 
-PARAMS_FILE, OPT_STATE_FILE = "params.safetensors", "opt_state.safetensors"
+PARAMS_FILE = "params.safetensors"
+OPT_STATE_FILE = "opt_state.safetensors"
 
 
 def save_orphan(arithmetic: LearnerArithmetic, run_id: str, step: int, parent: Path) -> Path:

@@ -81,7 +81,8 @@ class RayLauncher:
     """Launcher for learners on the cluster; their pids mean nothing on this host, so ``pid`` stays 0."""
 
     def __init__(self, driver: SupervisorDriver, elastic: bool) -> None:
-        self._driver, self._log = driver, driver.folder.logs / "ray.log"
+        self._driver = driver
+        self._log = driver.folder.logs / "ray.log"
         self.link: ProcessLink[ToCluster, FromCluster]
         self.link, child_end = pair()
         with child_end:
@@ -160,7 +161,8 @@ class NodeSlot:
         config = config.set({"machine.devices": "auto"})  # Ray has chosen them, and shows this actor no others
         check_accelerator(config)
         variables = process_variables(config, LEARNER, learner, remote=True)
-        self.log, self.logged = run / "learner.log", 0
+        self.log = run / "learner.log"
+        self.logged = 0
         label = label_of(process_of(learner))
         if config.script.command:  # what the script prints travels with the learner's log
             script_log = CopyPlace(label, learner, run).log
@@ -191,7 +193,8 @@ class NodeSlot:
             select.select([self.link], [], [], TURN_S)
         # Polled before the link is read, so that the last messages of a process are passed on before its end.
         code = self.process.poll()
-        news, self.news = self.news, []
+        news = self.news
+        self.news = []
         news.extend({"said": message} for message in self.link.read())
         output = self._new_output()
         if code is not None:
@@ -226,7 +229,9 @@ class RayLearners:
     """
 
     def __init__(self, ray: Any, link: ProcessLink[FromCluster, ToCluster], elastic: bool) -> None:
-        self.ray, self.link, self.elastic = ray, link, elastic
+        self.ray = ray
+        self.link = link
+        self.elastic = elastic
         self.incarnations: dict[int, RayIncarnation] = {}
         self.nodes = alive(ray)
         self.run = Path()
@@ -303,7 +308,8 @@ class RayLearners:
             cause = getattr(error, "cause", None)
             waited = not incarnation.placed and signal.SIGKILL in incarnation.signals
             line = str(cause or ("no place on the Ray cluster" if waited else "its node of the Ray cluster is gone"))
-            messages, output = [{"said": {"failed": line}}, {"ended": "exit 2" if cause else GONE}], b""
+            messages = [{"said": {"failed": line}}, {"ended": "exit 2" if cause else GONE}]
+            output = b""
         incarnation.placed = True
         with open(incarnation.log, "ab", opener=private) as log:
             log.write(output)
@@ -318,11 +324,13 @@ class RayLearners:
         incarnation.answer = incarnation.actor.turn.remote(
             incarnation.messages, incarnation.signals, self._contents(new)
         )
-        incarnation.messages, incarnation.signals = [], []
+        incarnation.messages = []
+        incarnation.signals = []
 
     def _look_for_nodes(self) -> None:
         nodes = alive(self.ray)
-        new, self.nodes = nodes.keys() - self.nodes, {**self.nodes, **nodes}
+        new = nodes.keys() - self.nodes
+        self.nodes = {**self.nodes, **nodes}
         waiting = sum(not incarnation.placed for incarnation in self.incarnations.values())
         for _ in range(len(new) - waiting):
             self.link.send({"joined": True})

@@ -212,7 +212,8 @@ def travelling_corpus(config: RunConfig) -> dict[str, Path]:
     """Return the corpus files to copy to the nodes, by their paths there; none if the corpus is too large."""
     if config.data.source != "path":
         return {}
-    path, files = Path(config.data.path), source_files(config.data)
+    path = Path(config.data.path)
+    files = source_files(config.data)
     if sum(file.stat().st_size for file in files.values()) > TEXT_BYTES_MAX:
         return {}
     place = Path(CORPUS) if os.path.isfile(path) else Path(CORPUS, path.name)
@@ -246,7 +247,9 @@ def check_places(ray: Any, config: RunConfig) -> str:
 
     Waiting learners are pending actors: the demand on which an autoscaler acts.
     """
-    free, present, most = ray.available_resources(), ray.cluster_resources(), capacity(ray)
+    free = ray.available_resources()
+    present = ray.cluster_resources()
+    most = capacity(ray)
     notes = []
     if most is None or all(most.get(name, 0) <= present.get(name, 0) for name in needs_of(config, ray)):
         _check_node_sizes(ray, config)  # no autoscaler will add a node
@@ -289,7 +292,8 @@ def main() -> int:
     toml, sources = json.load(sys.stdin)
     try:
         ray = connected()
-        here, config = facts_here(toml, sources), from_toml(toml)
+        here = facts_here(toml, sources)
+        config = from_toml(toml)
         if travelling_corpus(config):
             del here[DATA]
         waiting = check_places(ray, config)

@@ -90,7 +90,9 @@ LINGER_MS = 5000
 """Most time for the last messages [ms]."""
 
 
-DONE, WRONG, LOST = 0, 2, 3
+DONE = 0
+WRONG = 2
+LOST = 3
 SHOWS_WITHIN_S = 2.0
 """Time after a failed collective within which the host that caused it is detected as gone [s]."""
 
@@ -140,7 +142,9 @@ def main() -> int:
         joining = msgspec.json.decode(file.read(), type=JoinSettings)
     label = label_of(process_of(joining.learner))
     child.name_process(f"wb-{label}")
-    code, left, step = LOST, "", 0
+    code = LOST
+    left = ""
+    step = 0
     try:
         registry.trust(joining.sources)
         take_over(joining.array_folder)
@@ -152,12 +156,14 @@ def main() -> int:
             code, left = joiner.run()
             step = joiner.step
     except ConfigError as error:
-        code, left = WRONG, str(error)
+        code = WRONG
+        left = str(error)
     except KeyboardInterrupt as interrupt:
         code = 128 + (signal.SIGTERM if isinstance(interrupt, Terminated) else signal.SIGINT)
         left = "interrupted before it took part"
     except OSError as error:
-        code, left = LOST, str(error)
+        code = LOST
+        left = str(error)
     except Exception as error:
         if joining.debug:
             traceback.print_exc()
@@ -173,7 +179,8 @@ def compute(joining: JoinSettings) -> tuple[int, str]:
     from workbench.engine.remote.jax_service import start_jax
     from workbench.engine.remote.multihost import FollowerHost, host_claims
 
-    config, where = from_toml(joining.config), (joining.host, joining.hosts, joining.coordinator)
+    config = from_toml(joining.config)
+    where = (joining.host, joining.hosts, joining.coordinator)
     check_cores(config)
     limit = first_limit(config.connect_limit_s, joining.patience_s)
     with closing(FollowerHost(joining.learner, *where, _keys(joining))) as host:
@@ -215,15 +222,18 @@ class StandaloneLearner:
         from workbench.engine.remote.jax_service import start_jax
         from workbench.engine.remote.multihost import LeaderHost, host_claims
 
-        count, address = self.joining.hosts, self.joining.coordinator
+        count = self.joining.hosts
+        address = self.joining.coordinator
         self.hosts = LeaderHost(count, address, self.keys, host_claims(self.config, self.joining.learner, count))
-        code, line = LOST, "it has failed"
+        code = LOST
+        line = "it has failed"
         try:
             self.hosts.gather(self.limit)
             start_jax(0, count, address, self.config.inner.mesh, self.limit)
             code, line = self._take_part()
         except (ConfigError, NoAnswer) as error:
-            code, line = WRONG if isinstance(error, ConfigError) else LOST, str(error)
+            code = WRONG if isinstance(error, ConfigError) else LOST
+            line = str(error)
         except Exception:
             line = self.hosts.poll(SHOWS_WITHIN_S)  # a collective fails when one of its hosts is gone
             if not line:
@@ -286,7 +296,9 @@ class StandaloneLearner:
         from workbench.training.multihost import MultiHostProgram
         from workbench.training.program import TrainingProgram
 
-        config, learner, hosts = self.config, self.joining.learner, self.hosts
+        config = self.config
+        learner = self.joining.learner
+        hosts = self.hosts
         if hosts is None:
             program = self._checked(TrainingProgram(config, corpus))
         else:
@@ -304,7 +316,8 @@ class StandaloneLearner:
         from workbench.engine.learner.process import compiled_arithmetic
         from workbench.training.script.program import ScriptProgram
 
-        config, learner = self.config, self.joining.learner
+        config = self.config
+        learner = self.joining.learner
         folder = Path(self.joining.orphans, self.finding.facts.run_id.partition(".")[0])
         program = ScriptProgram.first_copy(
             config, corpus, config.machine.threads, learner, begins_run=True, source=folder
@@ -337,8 +350,10 @@ class StandaloneLearner:
         self, arithmetic: LearnerArithmetic, claims: dict[str, str], step_cores: Sequence[int], scratch: Path
     ) -> tuple[int, str]:
         """Train for the syncer, and for each that takes over from it; save the state if none is left."""
-        follower, poll_hosts = self.follower, self.hosts.poll if self.hosts is not None else str
-        patience, limit = NamedTimeout("--patience", self.joining.patience_s), self.limit
+        follower = self.follower
+        poll_hosts = self.hosts.poll if self.hosts is not None else str
+        patience = NamedTimeout("--patience", self.joining.patience_s)
+        limit = self.limit
         while True:
             self.driver = driver = self._driver(arithmetic, step_cores, scratch)
             moved = bool if follower is None else follower.has_moved
@@ -350,11 +365,13 @@ class StandaloneLearner:
                 break
             driver.halt()
             logger.info("%s looks for the next syncer through %s", staying.label, follower.url, extra=NO_PREFIX)
-            staying.orphaned, follower.watched = True, None
+            staying.orphaned = True
+            follower.watched = None
             try:
                 self.finding = follower.find(claims, patience, staying.is_interrupted, successor=True)
             except (NoAnswer, ConfigError) as error:
-                code, line = 128 + staying.signal if staying.signal else LOST, str(error)
+                code = 128 + staying.signal if staying.signal else LOST
+                line = str(error)
                 break
             # The successor resumes from its own weights, and this learner joins it as a new process would.
             arithmetic.load(arithmetic.program.initial_weights(self.config))
@@ -377,7 +394,10 @@ class StandaloneLearner:
         from workbench.engine.learner.driver import LearnerDriver
         from workbench.engine.learner.process import identity, script_identity
 
-        config, learner, finding, hosts = self.config, self.joining.learner, self.finding, self.hosts
+        config = self.config
+        learner = self.joining.learner
+        finding = self.finding
+        hosts = self.hosts
         number = max(finding.facts.number, time.time_ns() // 1000)  # rises, whatever the clocks of the machines say
         state = new_state(learner, number, fixed_settings_of(config), learner_settings_of(config))
         state.identity = identity(config) | ({} if hosts is None else {"host": hosts.names})
@@ -433,8 +453,11 @@ class ForegroundLoop:
         poll_hosts: Callable[[], str] = str,
         moved: Callable[[], bool] = bool,
     ) -> None:
-        self.driver, self.address = driver, address
-        self.first_limit, self.patience_s, self.poll_hosts = first_limit, patience_s, poll_hosts
+        self.driver = driver
+        self.address = address
+        self.first_limit = first_limit
+        self.patience_s = patience_s
+        self.poll_hosts = poll_hosts
         self.state = driver.machine.state
         self.label = label_of(process_of(self.state.learner))
         self.signal = 0
@@ -491,8 +514,11 @@ class ForegroundLoop:
             self.away = False
             return ""
         if not self.away:
-            self.away, self.since, self.logged_at = True, now, now - LOG_EVERY_S + AWAY_FOR_S
-        gone_s, why = now - self.since, self.driver.wire.refusal
+            self.away = True
+            self.since = now
+            self.logged_at = now - LOG_EVERY_S + AWAY_FOR_S
+        gone_s = now - self.since
+        why = self.driver.wire.refusal
         reason = f" ({why})" if why else ""
         if not self.incarnation and gone_s >= self.first_limit.seconds:
             return (

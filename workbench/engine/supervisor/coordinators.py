@@ -161,7 +161,8 @@ class CheckpointCoordinator:
     """Link between the syncer's checkpoints and the checkpoint writer, which is started with the first."""
 
     def __init__(self, driver: SupervisorDriver) -> None:
-        self.driver, self.checkpoint_writer = driver, driver.machine.checkpoint_writer
+        self.driver = driver
+        self.checkpoint_writer = driver.machine.checkpoint_writer
         self._orders: dict[int, WriteMessage] = {}
         self._deaths: Counter[int] = Counter()
 
@@ -197,7 +198,8 @@ class StartBarrier:
     def ready(self, managed: ManagedProcess) -> None:
         """Handle a learner that has compiled; after the start limit the others are not waited for."""
         driver = self._driver
-        managed.ready, managed.overdue = True, False
+        managed.ready = True
+        managed.overdue = False
         if self.away:
             self._go((managed,))
         elif not any(self._awaited(learner) for learner in driver.learners):
@@ -212,7 +214,8 @@ class StartBarrier:
         return not (learner.ready or late or learner.state in ("ended", "failed", REMOVED) or not learner.number)
 
     def _go(self, learners: Sequence[ManagedProcess]) -> None:
-        first, self.away = not self.away, True
+        first = not self.away
+        self.away = True
         for learner in learners:
             if first and self._awaited(learner):
                 learner.overdue = True

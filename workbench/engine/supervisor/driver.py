@@ -89,7 +89,9 @@ class SupervisorDriver:
         plan: FaultPlan,
         watch: Callable[[ProcessLink, ManagedProcess | None], None],
     ) -> None:
-        self.folder, self.runtime, self.config = folder, runtime, config
+        self.folder = folder
+        self.runtime = runtime
+        self.config = config
         self.timers = scheduler(time.monotonic)
         self.origin_ns = time.monotonic_ns()
         self.run_id = ""
@@ -105,7 +107,9 @@ class SupervisorDriver:
         self.address = ""
         self.standalone = self.listening is not None and not self.listening.on
         self.machine = machine = Supervisor(config.learners, config.seed, standalone=self.standalone)
-        self.syncer, self.recorder, self.evaluator = machine.syncer, machine.recorder, machine.evaluator
+        self.syncer = machine.syncer
+        self.recorder = machine.recorder
+        self.evaluator = machine.evaluator
         self.learners = machine.learners
         self.device_slots = DeviceSlots(config, self.learners)
         self._memory_claim: Claim | None = None
@@ -257,7 +261,8 @@ class SupervisorDriver:
         return process_variables(self.config, managed.role, device_slot, remote=self.listening is not None, group=group)
 
     def _arguments(self, managed: ManagedProcess) -> ProcessArguments:
-        acting, resumed = self.machine.injector.acting, self.resumed
+        acting = self.machine.injector.acting
+        resumed = self.resumed
         known = acting.learners if managed is self.syncer else [managed.learner]
         starts_with_run = managed.learner >= 0 and not self.start_barrier.away
         return {
@@ -281,7 +286,8 @@ class SupervisorDriver:
         }
 
     def _prepared(self, answer: PreparedMessage) -> None:
-        self.run_id, self.fingerprint = answer["run_id"], answer["prepared"]
+        self.run_id = answer["run_id"]
+        self.fingerprint = answer["prepared"]
         self.skipped_files = answer["skipped_files"]
         self.model_note = answer.get("model_note", "")
         if (resumed := answer.get("resumed")) is not None:
@@ -305,7 +311,8 @@ class SupervisorDriver:
 
     def _continue_from(self, resumed: ResumeInfo) -> None:
         """Continue the run's time, its process numbers and its records after a resume."""
-        self.resumed, self.resumes = resumed, True
+        self.resumed = resumed
+        self.resumes = True
         # The run's clock goes on from its last record, so the downtime counts neither for faults nor on the tape.
         self.origin_ns = time.monotonic_ns() - resumed.time_ns
         self.machine.numbers = {int(process): number for process, number in resumed.numbers.items()}
@@ -338,7 +345,8 @@ class SupervisorDriver:
             self.scripts.finisher_ended(how)
             return
         if managed is self.syncer:
-            answers, self.answers = self.answers, {}
+            answers = self.answers
+            self.answers = {}
             for answer in answers.values():
                 answer({"why_not": "the syncer ended before it answered; ask again"})
         if managed is self.evaluator:
@@ -451,7 +459,8 @@ class SupervisorDriver:
             self.dispatch(ev.RosterChanged(tuple(reply["added"]), tuple(reply["removed"])))
 
     def _syncer_is_up(self, address: str) -> None:
-        first, self.address = not self.address, address
+        first = not self.address
+        self.address = address
         self._listens_since_s = min(self._listens_since_s, time.monotonic())
         if first and self.ray_launcher is not None:  # on other machines they need its address
             self._start_learners()
@@ -484,7 +493,8 @@ class SupervisorDriver:
     def _status(self, status: SyncerStatus) -> None:
         if status["merges"] > self.status.get("merges", 0):
             self.dispatch(ev.ProcessHealthy(self.syncer))
-        self.status, self.status_at_s = status, time.monotonic()
+        self.status = status
+        self.status_at_s = time.monotonic()
         self._note_storage(bool(status.get("storage_full")))
         if status["began"]:
             self.dispatch(ev.PlanBegan())

@@ -59,7 +59,8 @@ VERBS = get_args(ControlVerb)
 
 def main() -> int:
     """Supervise the run folder that is named on the command line."""
-    run, owned = Path(sys.argv[1]).resolve(), "--owned" in sys.argv
+    run = Path(sys.argv[1]).resolve()
+    owned = "--owned" in sys.argv
     child.name_process("wb-supervisor")
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
@@ -74,7 +75,8 @@ def main() -> int:
     except (TapeError, OSError) as error:
         logger.error("%s", error)
         return WRONG
-    code, line = LOST, "the supervisor ended without a message"
+    code = LOST
+    line = "the supervisor ended without a message"
     failures = {}
     try:
         trust_run(run)
@@ -84,9 +86,11 @@ def main() -> int:
             if (checkpoint := supervisor.driver.status.get("checkpoint")) and checkpoint["failed"]:
                 failures[CHECKPOINT_FAILED] = checkpoint["failed"]
     except (ConfigError, TapeError) as error:
-        code, line = WRONG, str(error)
+        code = WRONG
+        line = str(error)
     except OSError as error:
-        code, line = LOST, _error_message(error, run)
+        code = LOST
+        line = _error_message(error, run)
     finally:
         # Before the lock is released: `Run.outcome` takes a free lock without this file for a crash.
         save(run / OUTCOME_FILE, {"code": code, "line": line, **failures})
@@ -150,7 +154,8 @@ class SupervisorProcess:
         """Run until everything has ended; return exit code and last line."""
         try:
             self.driver.begin()
-            ending, mirror = self.driver.machine.ending, self.driver.mirror
+            ending = self.driver.machine.ending
+            mirror = self.driver.mirror
             unwritten = ""
             while not (ending.over and (mirror is None or mirror.is_closed()) and self.driver.scripts.is_finished()):
                 self._turn()
@@ -334,7 +339,8 @@ class RequestHandler:
         return learner
 
     def _learner(self, request: ControlRequest) -> ManagedProcess:
-        target, last = request.get("target"), len(self.driver.learners) - 1
+        target = request.get("target")
+        last = len(self.driver.learners) - 1
         if isinstance(target, bool) or not isinstance(target, int) or not 0 <= target <= last:
             raise RequestRefused(f"target = {target!r}; allowed: a learner 0 to {last}")
         return self.driver.learners[target]

@@ -82,7 +82,8 @@ class ScriptCoordinator:
         if self.finisher.link is not None or not learner.pid:  # its end may be known before its last message
             learner.send({"close": True})
             return
-        self.finisher.link, self.finisher.alive = learner.link, True
+        self.finisher.link = learner.link
+        self.finisher.alive = True
         self._driver.local.hand_over(learner, self.finisher)
         self._driver.ended(learner, "exit 0")
 
@@ -95,7 +96,8 @@ class ScriptCoordinator:
 
     def is_finished(self) -> bool:
         """Return whether nothing is left to do for the script of a run that is over; else see that it is done."""
-        driver, ending = self._driver, self._driver.machine.ending
+        driver = self._driver
+        ending = self._driver.machine.ending
         if not driver.config.script.command or ending.finished not in REACHED or ending.code != DONE or ending.hurry:
             return True
         if not self.is_finishing:

@@ -118,8 +118,13 @@ class SyncerDriver:
         no_room: Callable[[str], None],
         states: StateFolder,
     ) -> None:
-        self.machine, self.wire, self.arithmetic, self.journal, self.book = machine, wire, arithmetic, journal, book
-        self.origin_ns, self.no_room = origin_ns, no_room
+        self.machine = machine
+        self.wire = wire
+        self.arithmetic = arithmetic
+        self.journal = journal
+        self.book = book
+        self.origin_ns = origin_ns
+        self.no_room = no_room
         self.links = LinkFilter(TO_SYNCER, wire)
         self._pacer = SendPacer(self.links.faults)
         self._differences = RecentDifferences()
@@ -135,7 +140,8 @@ class SyncerDriver:
         self._arriving_parts: dict[int, tuple[int, int]] = {}
         self._parts_checked_at = self._flows_due_at = 0
         self.finished = ""
-        self.divergence, self.same_data = DivergenceDetector(), SameDataDetector()
+        self.divergence = DivergenceDetector()
+        self.same_data = SameDataDetector()
         self.committed: list[tuple[int, int]] = []
         self.on_journalled: Callable[[list[Record]], None] | None = None
 
@@ -201,7 +207,8 @@ class SyncerDriver:
 
     def _report_flows(self) -> None:
         """Tell the machine of the payloads that are still arriving, if that is due."""
-        state, now = self.machine.state, self.now()
+        state = self.machine.state
+        now = self.now()
         if now < self._flows_due_at:
             return
         self._flows_due_at = now + state.fixed.flow_report_ns
@@ -211,12 +218,14 @@ class SyncerDriver:
 
     def _report_arriving_parts(self) -> None:
         """Tell the machine whose part of the checkpoint has made progress since the last check."""
-        state, now = self.machine.state, self.now()
+        state = self.machine.state
+        now = self.now()
         if state.snapshot is None or not state.flags.checkpoint_outlasts_late:
             return
         if now - self._parts_checked_at < state.fixed.state_limit_ns // PROGRESS_REPORTS:
             return
-        before, self._parts_checked_at = self._arriving_parts, now
+        before = self._arriving_parts
+        self._parts_checked_at = now
         self._arriving_parts = self.links.arriving_parts(now) | self.wire.arriving_parts()
         for connection, (number, nbytes) in self._arriving_parts.items():
             if (number, nbytes) != before.get(connection):
@@ -300,7 +309,8 @@ class SyncerDriver:
             raise FatalSyncerError(action.reason)
 
     def _commit(self, order: act.Commit) -> None:
-        p, arithmetic = order.fragment, self.arithmetic
+        p = order.fragment
+        arithmetic = self.arithmetic
         self.mergers.commit(p, order.version)
         if arithmetic.has_differences:
             self._differences.add(p, order.version, arithmetic.difference(p), arithmetic.theta(p).nbytes)

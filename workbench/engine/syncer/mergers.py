@@ -222,7 +222,9 @@ class MergeProcesses:
     """
 
     def __init__(self, merger: Merger, count: int, slot_bytes: int, run: Path, runtime: Path) -> None:
-        self._arithmetic, self._slot_bytes, self._runtime = merger.arithmetic, slot_bytes, runtime
+        self._arithmetic = merger.arithmetic
+        self._slot_bytes = slot_bytes
+        self._runtime = runtime
         self._overflow = _overflow_folder(run)
         self._owners: dict[int, ProcessLink[ToMerger, FromMerger]] = {}
         self._copies: dict[int, BlockWriter] = {}
@@ -247,7 +249,8 @@ class MergeProcesses:
 
     def check_payload(self, message: Fragment, payload: Any) -> PayloadCheck | None:
         """Send a contribution to its merge process for checking; `take` returns the result."""
-        handle, size = message.handle, self._slot_bytes
+        handle = message.handle
+        size = self._slot_bytes
         place = self._wire.place(handle)
         if place is None:
             # It came in chunks and is in this process's heap, which the merge process cannot read.

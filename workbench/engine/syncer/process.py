@@ -182,15 +182,20 @@ class SyncerProcess:
     def __init__(
         self, link: ProcessLink[FromSyncer, ToSyncer], folder: RunFolder, runtime: Path, arguments: ProcessArguments
     ) -> None:
-        self.link, self.folder, self.runtime = link, folder, runtime
+        self.link = link
+        self.folder = folder
+        self.runtime = runtime
         self.config: RunConfig = read_config(folder.path)
         limit_calls(self.config.machine.call_limit_s)
         self.cut: CheckpointCut | None = arguments["cut"]
-        header, history = read_header(folder.journal), self._open_journal()
+        header = read_header(folder.journal)
+        history = self._open_journal()
         fragmentation = fragmentation_of_header(header, self.config.fragments)
         self.sizes = fragmentation.sizes
         recovered = self._recovered(history)
-        state, self.uncommitted, self.aborted = recovered.state, recovered.uncommitted, recovered.aborted
+        state = recovered.state
+        self.uncommitted = recovered.uncommitted
+        self.aborted = recovered.aborted
         self.book = history.status
         self.book.merged_tokens = [fragment.tokens for fragment in recovered.fragments]
         clear_states(folder.snapshots)  # left by a syncer that was killed
@@ -332,7 +337,8 @@ class SyncerProcess:
     def _serve(self) -> None:
         """Exchange messages with the supervisor."""
         self.link.flush()
-        asked, self.asked_late = [*self.asked_late, *self.link.read(self.wire.ready())], []
+        asked = [*self.asked_late, *self.link.read(self.wire.ready())]
+        self.asked_late = []
         for message in asked:
             self._answer(message)
         if self.link.closed:
@@ -357,7 +363,8 @@ class SyncerProcess:
             self._report()
 
     def _answer(self, message: ToSyncer) -> None:
-        give, state = self.driver.give, self.driver.machine.state
+        give = self.driver.give
+        state = self.driver.machine.state
         if "records" in message:
             give(ev.RecordsReceived(message["process"], msgspec.convert(message["records"], list[Record])))
             self.link.send({"known": message["process"], "seq": state.known_seq.get(message["process"], 0)})
@@ -440,7 +447,8 @@ class SyncerProcess:
 
         The request is an input like a user's, so runs in virtual time and those of earlier releases replay without it.
         """
-        config, state = self.config, self.driver.machine.state
+        config = self.config
+        state = self.driver.machine.state
         if not state.began or state.ending or state.finished or state.snapshot_wanted or state.snapshot is not None:
             return
         wait_s = autosave_interval_s(config) or math.inf
@@ -508,7 +516,8 @@ class SyncerProcess:
 
         Several merges may lie between two checks.
         """
-        every, state = self.config.eval_every, self.driver.machine.state
+        every = self.config.eval_every
+        state = self.driver.machine.state
         evaluated_round = self.evaluated_at + self.declined_before
         is_due = state.merges != self.evaluated_at and is_evaluation_due(state.rounds_done, evaluated_round, every)
         if is_due or (every and self.evaluate_soon and self.driver.committed):
@@ -517,7 +526,9 @@ class SyncerProcess:
 
     def _ask_evaluation(self) -> None:
         state = self.driver.machine.state
-        self.evaluated_at, self.declined_before, self.evaluate_soon = state.merges, state.declined, False
+        self.evaluated_at = state.merges
+        self.declined_before = state.declined
+        self.evaluate_soon = False
         self.link.send(
             {"evaluate": state.merges, "versions": list(state.versions), "tokens": self.book.tokens_merged()}
         )

@@ -114,7 +114,8 @@ class KeepAliveSchedule:
 
     def begin(self) -> None:
         """Start the schedule after the end of a connection."""
-        self._at, self._pause = time.monotonic(), 0.001
+        self._at = time.monotonic()
+        self._pause = 0.001
 
     @property
     def left_ms(self) -> float:

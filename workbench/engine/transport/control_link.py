@@ -50,7 +50,8 @@ class ProcessLink(Generic[Outgoing, Incoming]):
     def split_reader(self) -> ProcessLink[Outgoing, Incoming]:
         """Return a link that takes over the reading, for another thread; this one must only send from now on."""
         reader: ProcessLink[Outgoing, Incoming] = ProcessLink(self.sock.dup(), self._frame_bytes_max)
-        reader._incoming, self._incoming = self._incoming, bytearray()
+        reader._incoming = self._incoming
+        self._incoming = bytearray()
         return reader
 
     @property

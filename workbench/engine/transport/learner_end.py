@@ -115,7 +115,8 @@ class ConnectionAttempt:
         """Handle a frame about the connection itself; return whether it was one."""
         if kind is FrameKind.OPENED:
             if self.opened(channel, body_of(kind, head)):
-                self.just_opened, self.refusal = True, ""
+                self.just_opened = True
+                self.refusal = ""
         elif kind is FrameKind.REFUSAL:
             self.fail(body_of(kind, head).reason[:REASON_MAX])
         elif kind is FrameKind.GOODBYE:
@@ -132,7 +133,8 @@ class ConnectionAttempt:
         if self._answers[CONTROL] != self._answers[BULK] or answer.connection < 0:
             self.fail("the two channels were answered by different syncers")
             return False
-        self.number, self.committed = answer.connection, answer.committed
+        self.number = answer.connection
+        self.committed = answer.committed
         return True
 
     def part(self, limit_ms: int) -> None:
@@ -241,7 +243,8 @@ class LearnerWire:
 
     def _end(self) -> None:
         """Close the sockets and forget everything about this connection except received payloads."""
-        attempt, self._attempt = self._attempt, None
+        attempt = self._attempt
+        self._attempt = None
         if attempt is None:
             return
         for socket in attempt.waited:
@@ -258,12 +261,14 @@ class LearnerWire:
 
     def opened(self) -> list[int]:
         """Return the numbers of the connections that opened since the last call."""
-        opened, self._opened = self._opened, []
+        opened = self._opened
+        self._opened = []
         return opened
 
     def closed(self) -> list[int]:
         """Return the numbers of the connections that ended since the last call, -1 for one that never opened."""
-        closed, self._closed = self._closed, []
+        closed = self._closed
+        self._closed = []
         return closed
 
     @property
@@ -320,7 +325,8 @@ class LearnerWire:
             raise
         if attempt.handle_frame(kind, part.head, channel):
             if attempt.just_opened:
-                attempt.just_opened, self.refusal = False, ""
+                attempt.just_opened = False
+                self.refusal = ""
                 self._opened.append(attempt.number)
         elif kind is FrameKind.FREE:
             freed = body_of(kind, part.head)

@@ -86,7 +86,9 @@ class LinkFilter:
     """
 
     def __init__(self, direction: int, wire: Any, learner: int = -1) -> None:
-        self.direction, self.wire, self.learner = direction, wire, learner
+        self.direction = direction
+        self.wire = wire
+        self.learner = learner
         self.faults = ActiveFaults()
         self._held: list[_DelayedMessage] = []
         self._order = 0
@@ -172,7 +174,8 @@ class LinkFilter:
 
     def used_up(self) -> list[int]:
         """Return the numbers of the faults that have acted on their last message since the last call."""
-        numbers, self.faults.used_up = self.faults.used_up, []
+        numbers = self.faults.used_up
+        self.faults.used_up = []
         return numbers
 
     def _filter_message(self, now: int, connection: int, message: Any) -> None:

@@ -185,7 +185,8 @@ class Receiver:
         if self._arriving is None and self._state is None:
             return False
         # ZeroMQ shows only whole frames, and on a slow link a chunk takes longer than a time limit.
-        before, self._bytes_at_sample = self._bytes_at_sample, self._stored_bytes + received_bytes(self.fd)
+        before = self._bytes_at_sample
+        self._bytes_at_sample = self._stored_bytes + received_bytes(self.fd)
         return self._bytes_at_sample != before
 
     @property
@@ -215,7 +216,8 @@ class Receiver:
         self._state = IncomingState(message, reference, self._states)
 
     def _take_piece(self, part: ReceivedFrame) -> Any:
-        arriving, chunk = self._state, self._chunk
+        arriving = self._state
+        chunk = self._chunk
         if arriving is None or chunk is None or part.surplus:
             raise FrameError("chunk")
         if not arriving.took(chunk, part.stored):
@@ -262,7 +264,8 @@ class Receiver:
         return message
 
     def _take_chunk(self, part: ReceivedFrame) -> Any:
-        arriving, chunk = self._arriving, self._chunk
+        arriving = self._arriving
+        chunk = self._chunk
         try:
             if arriving is None or chunk is None or part.surplus:
                 raise FrameError("chunk")
@@ -275,7 +278,8 @@ class Receiver:
         return self._whole(arriving)
 
     def _whole(self, arriving: IncomingTransfer) -> Any:
-        message, buffer = arriving.message, arriving.buffer
+        message = arriving.message
+        buffer = arriving.buffer
         message.handle = self._payloads.keep(as_elements(message, buffer), lambda: self._pool.give(buffer))
         return message
 

@@ -158,13 +158,17 @@ def receive(socket: Socket, place: Callable[[bytes, Buffer], memoryview | None])
     if not has_message(socket):
         return None
     first = socket.recv(copy=False)
-    identity, last = b"", first
+    identity = b""
+    last = first
     if socket.type == zmq.ROUTER:
         identity = first.bytes
         if not first.more:
             return ReceivedFrame(identity, b"", None, -1, False)
         last = socket.recv(copy=False)
-    head, body, stored, more = last.buffer, None, -1, last.more
+    head = last.buffer
+    body = None
+    stored = -1
+    more = last.more
     if more:
         space = place(identity, head)
         if space is not None:
@@ -172,7 +176,8 @@ def receive(socket: Socket, place: Callable[[bytes, Buffer], memoryview | None])
             more = bool(socket.getsockopt(zmq.RCVMORE))
         else:
             second = socket.recv(copy=False)
-            body, more = second.buffer, second.more
+            body = second.buffer
+            more = second.more
     surplus = bool(more)
     while more:
         more = socket.recv(copy=False).more
@@ -299,7 +304,8 @@ class WaitSet:
     def close(self) -> None:
         """Close the ends of `wake`."""
         # Invalidated first, so that a later `wake` cannot write to a reused file descriptor.
-        end, self._end = self._end, -1
+        end = self._end
+        self._end = -1
         os.close(end)
         os.close(self._fd)
 

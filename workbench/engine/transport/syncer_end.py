@@ -119,7 +119,8 @@ class FailedHandshakeCounter:
 
         Those refused for their key are not counted here: the list of keys counts them.
         """
-        ended, failed = False, 0
+        ended = False
+        failed = 0
         for event, value in events:
             if event == zmq.EVENT_ACCEPTED:
                 self._begun.append(value)
@@ -252,7 +253,8 @@ class SyncerWire:
         if self._probing.due():
             connections.ask_all()
         connections.pump_all()
-        messages, connections.messages = connections.messages, []
+        messages = connections.messages
+        connections.messages = []
         return messages
 
     def _watch_handshakes(self, readable: set[Any]) -> None:
@@ -272,12 +274,14 @@ class SyncerWire:
 
     def closed(self) -> list[int]:
         """Return the connections found closed since the last call."""
-        closed, self._connections.closed = self._connections.closed, []
+        closed = self._connections.closed
+        self._connections.closed = []
         return closed
 
     def handed(self) -> list[tuple[int, int, int]]:
         """Return connection, fragment and version of the UPDATEs that left this process since the last call."""
-        handed, self._connections.handed = self._connections.handed, []
+        handed = self._connections.handed
+        self._connections.handed = []
         return handed
 
     def peer(self, connection: int) -> Peer:

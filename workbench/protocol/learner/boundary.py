@@ -116,7 +116,8 @@ def _apply_settings(core: LearnerCore) -> None:
     state = core.state
     if state.asked is None:
         return
-    state.settings, state.revision = state.asked, state.asked_revision
+    state.settings = state.asked
+    state.revision = state.asked_revision
     state.asked = None
     core.record(
         Kind.SETTING_APPLIED,
@@ -309,13 +310,15 @@ def _offer(core: LearnerCore, message: PeerState | Begin) -> None:
 
 
 def _forget_offer(core: LearnerCore) -> None:
-    offered, core.state.offered = core.state.offered, None
+    offered = core.state.offered
+    core.state.offered = None
     if isinstance(offered, PeerState):
         core.out.append(Release(offered.handle))
 
 
 def _take_offer(core: LearnerCore) -> None:
-    offered, core.state.offered = core.state.offered, None
+    offered = core.state.offered
+    core.state.offered = None
     if isinstance(offered, PeerState):
         peer_state_came(core, offered)
     elif offered is not None:
@@ -331,7 +334,8 @@ def _adopt(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None) -> No
 def on_adopted(core: LearnerCore, event: Adopted) -> None:
     """Record an adopted state; then handle the first boundary of this process, or check again."""
     state = core.state
-    order, cause = state.adopting, state.adopting_cause
+    order = state.adopting
+    cause = state.adopting_cause
     if order is None:
         return
     state.adopting = state.adopting_cause = None

@@ -18,7 +18,8 @@ from workbench.protocol.settings import LearnerSettings
 
 def update_came(core: LearnerCore, message: Update) -> None:
     """Keep an update until it is folded; the newest replaces a waiting one, older ones are ignored."""
-    state, p = core.state, message.fragment
+    state = core.state
+    p = message.fragment
     if state.parting is not None and message.last_merged_step >= state.parting.step and p in state.parting.left:
         state.parting.left.remove(p)
     # An UPDATE behind a MARKER was sent after the syncer's checkpoint, so it must not touch the learner's, not even g.
@@ -72,7 +73,8 @@ def acknowledge_contributions(core: LearnerCore) -> None:
                 continue
             taken = copy.step == update.last_merged_step and update.last_merged > copy.base_version
             if taken or _cannot_be_taken(core, copy, update):
-                copy.decided, copy.taken = True, taken
+                copy.decided = True
+                copy.taken = taken
                 core.record(
                     Kind.CONTRIBUTION_ACKNOWLEDGED,
                     cause=(SYNCER, update.origin),
@@ -177,7 +179,8 @@ def rule_of(
 
     ``marks`` is the detail of the fold's record, and ``counts_kept_steps`` the flag of the run's rules.
     """
-    rule, marks = settings.fold, marks or {}
+    rule = settings.fold
+    marks = marks or {}
     if base < 0 or anew:
         rule = "overwrite"
     elif rule == "overwrite" and marks.get("carry"):
@@ -247,7 +250,8 @@ def answer_deferred(core: LearnerCore) -> None:
 
 
 def _must_wait(core: LearnerCore, message: Pull) -> bool:
-    state, p = core.state, message.fragment
+    state = core.state
+    p = message.fragment
     is_readable = host_copies.is_readable(state, p) or due_copies.asked_for(state, message) is not None
     if not is_readable and not _why_refuse(core, message):
         return True
@@ -259,7 +263,8 @@ def _must_wait(core: LearnerCore, message: Pull) -> bool:
 
 
 def _answer(core: LearnerCore, message: Pull, deferred_ns: int = 0) -> None:
-    state, p = core.state, message.fragment
+    state = core.state
+    p = message.fragment
     published = state.published  # a step may be in progress, so the counters must be those of the host copy
     copy = CapturedCopy(
         message.round,
@@ -279,7 +284,8 @@ def _answer(core: LearnerCore, message: Pull, deferred_ns: int = 0) -> None:
     if (due := due_copies.asked_for(state, message)) is not None:  # no fold has reset the counters since then
         copy.steps -= copy.step - due.step
         copy.tokens -= copy.total_tokens - due.total_tokens
-        copy.step, copy.total_tokens = due.step, due.total_tokens
+        copy.step = due.step
+        copy.total_tokens = due.total_tokens
     state.captures.setdefault(p, []).append(copy)
     time_s = core.time_for(message.codec)
     if time_s is not None:
@@ -288,7 +294,8 @@ def _answer(core: LearnerCore, message: Pull, deferred_ns: int = 0) -> None:
 
 
 def _why_refuse(core: LearnerCore, message: Pull) -> str:
-    state, p = core.state, message.fragment
+    state = core.state
+    p = message.fragment
     if state.adopting is not None:
         return "no_steps"
     if p in state.inbox:
@@ -330,7 +337,8 @@ def _deferral(copy: CapturedCopy) -> Detail:
 
 def on_captured(core: LearnerCore, event: Captured) -> None:
     """Record a finished capture, then send it; without a syncer it is dropped."""
-    state, p = core.state, event.fragment
+    state = core.state
+    p = event.fragment
     state_copy.note_unsound(core, event.sound)
     copy = next((c for c in state.captures.get(p, ()) if c.round == event.round and not c.sent), None)
     if copy is None or not state.welcomed or event.trouble:

@@ -83,7 +83,9 @@ class JournalledLearner(LearnerMachine):
         super().__init__(state)
         self.made: list[Record] = []
         pending = pending or PendingInputs()
-        self._new, self._kept, self._last = pending.without_record, pending.with_record, pending.last_seq
+        self._new = pending.without_record
+        self._kept = pending.with_record
+        self._last = pending.last_seq
 
     def pending_inputs(self) -> PendingInputs:
         return PendingInputs(self._new, self._kept, self._last)

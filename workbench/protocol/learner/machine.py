@@ -115,7 +115,8 @@ def _bytes_arrived(core: LearnerCore, event: ev.BytesArrived) -> None:
 
 def _keep_alive(core: LearnerCore, is_decoding: bool = False) -> None:
     """Send joins until welcomed, then heartbeats; open another connection when the syncer is silent."""
-    state, now = core.state, core.now
+    state = core.state
+    now = core.now
     if state.left:
         return
     if state.join_again_at != UNSET and now >= state.join_again_at:
@@ -181,7 +182,8 @@ def _of_another_incarnation(core: LearnerCore, message: msg.SyncerMessage) -> No
 
 def _take_early(core: LearnerCore) -> None:
     """Handle updates that came before the WELCOME of their incarnation."""
-    early, core.state.early = core.state.early, {}
+    early = core.state.early
+    core.state.early = {}
     for message in early.values():
         if core.state.welcomed and message.incarnation == core.state.incarnation:
             folding.update_came(core, message)
@@ -249,7 +251,8 @@ def _changed(core: LearnerCore, message: msg.Change) -> None:
     if state_copy.is_behind(state, msg.CONTROL):
         state.asked_behind = (settings, message.revision)
     else:
-        state.asked, state.asked_revision = settings, message.revision
+        state.asked = settings
+        state.asked_revision = message.revision
 
 
 def _noticed(core: LearnerCore, message: msg.Notice) -> None:

@@ -322,7 +322,8 @@ class LearnerCore:
 
     def send(self, kind: Callable[..., Message], bulk: bool = False, **fields: Any) -> None:
         """Send the syncer a message of a kind, with the records that its channel has not carried yet."""
-        s, channel = self.state, BULK if bulk else CONTROL
+        s = self.state
+        channel = BULK if bulk else CONTROL
         identity = {} if kind is Join else {"incarnation": s.incarnation}
         message = kind(learner=s.learner, clock=s.clock, records=s.outbox.take(channel), **identity, **fields)
         self.out.append(Send(s.connection, channel, message))

@@ -229,7 +229,8 @@ def forget_all(core: LearnerCore) -> None:
     for copy in state.copies.values():
         if copy.handle >= 0:
             core.out.append(Release(copy.handle))
-    state.copies, state.wanted = {}, {}
+    state.copies = {}
+    state.wanted = {}
     if state.has_state and state.flags.cancels_abandoned_states:  # the syncer would refuse them at their end
         core.out.append(CancelState(state.connection))
     _give_up(core)
@@ -267,7 +268,8 @@ def on_renewed(core: LearnerCore, digest: int) -> None:
         detail={"fragments": list(range(count))},
     )
     state.spoilt = False
-    state.c_steps, state.c_tokens = [0] * count, [0] * count
+    state.c_steps = [0] * count
+    state.c_tokens = [0] * count
     state.published = PublishedCounters(state.n, [0] * count, [0] * count, state.total_tokens)
     for copies in state.captures.values():
         for copy in copies:

@@ -128,7 +128,8 @@ def pace_step(state: SyncerState, roster: Roster | None = None) -> int:
     It is no more than the g at which learners that a round can pull make it ready. Behind a faster one with a
     reservation they would have ever more steps to make for each round.
     """
-    policy, roster = state.book.policy, roster or Roster(state)
+    policy = state.book.policy
+    roster = roster or Roster(state)
     pacing = roster.ranking(_pacing_step)
     if len(pacing) < policy.quorum:
         return UNSET
@@ -166,7 +167,8 @@ def adaptive_grace(state: SyncerState, roster: Roster | None = None) -> int:
 
 
 def _adaptive_window(state: SyncerState, cap_steps: float, roster: Roster | None) -> float:
-    gamma, step = state.book.policy.grace_gamma, xi_step_ns(state, roster)
+    gamma = state.book.policy.grace_gamma
+    step = xi_step_ns(state, roster)
     return adaptive_window_s(state.fixed.overlap, step, state.xi_quorum, state.xi_sync, gamma, cap_steps)
 
 
@@ -273,7 +275,8 @@ def _cause(core: SyncerCore, round_: Round, learner: int) -> str:
 
 def _remedy(core: SyncerCore, member: Member, cause: str) -> str:
     """Return the settings that would help a learner; for a slow link, a suitable overlap and period."""
-    state, policy = core.state, core.state.book.policy
+    state = core.state
+    policy = core.state.book.policy
     if not state.flags.remedies_measure_link:
         return FIRST_REMEDIES.get(cause, "")
     known = EARLIER_REMEDIES.get(cause, "")

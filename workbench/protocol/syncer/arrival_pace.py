@@ -62,9 +62,11 @@ def advance(core: SyncerCore, round_: Round) -> bool:
     quorum = loop_end.quorum_of(core.state, round_)
     if round_.state >= RoundState.MERGING or not (buffered := core.roster.ranking(_buffered_seq, round_)):
         return False
-    t, p = round_.t, round_.p
+    t = round_.t
+    p = round_.p
     if round_.state == RoundState.OPEN:
-        round_.state, round_.first_ready_at = RoundState.READY, core.now
+        round_.state = RoundState.READY
+        round_.first_ready_at = core.now
         core.record(Kind.ROUND_READY, round=t, fragment=p, peer=process_of(buffered[0][1]))
     if len(buffered) < quorum:
         return False

@@ -331,7 +331,8 @@ def _note_arrival(
     core: SyncerCore, message: msg.Fragment, kind: Kind, reason: str, refused: bool = False, line: str = ""
 ) -> None:
     """Record a fragment; one of another incarnation names no cause, whose number may belong to another record."""
-    member, process = core.state.members.get(message.learner), process_of(message.learner)
+    member = core.state.members.get(message.learner)
+    process = process_of(message.learner)
     in_journal = not refused and member is not None and message.origin <= member.known_seq
     detail = _arrival_detail(message)
     if kind == Kind.FRAGMENT_DROPPED and reason in ("late", "stale") and core.state.flags.records_age_of_drops:

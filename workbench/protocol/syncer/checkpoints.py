@@ -42,7 +42,8 @@ def on_request(core: SyncerCore, event: CheckpointRequested) -> None:
 
 def is_due(core: SyncerCore) -> bool:
     """Return whether a checkpoint is due, by request or by time."""
-    state, fixed = core.state, core.state.fixed
+    state = core.state
+    fixed = core.state.fixed
     if state.snapshot_wanted:
         return True
     if not state.began or state.ending:
@@ -303,7 +304,8 @@ def _over(core: SyncerCore, checkpoint: CheckpointInProgress) -> None:
 
 def expire(core: SyncerCore) -> None:
     """Go on without the learners whose time is over; older rules abandon the checkpoint."""
-    state, checkpoint = core.state, core.state.snapshot
+    state = core.state
+    checkpoint = core.state.snapshot
     if checkpoint is None or checkpoint.writing:
         return
     late = {m: cause for m, (until, cause) in _deadlines(state, checkpoint).items() if core.now >= until}

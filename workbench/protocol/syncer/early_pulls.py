@@ -11,7 +11,8 @@ from workbench.protocol.syncer import admission, late_contributions, loop_end
 from workbench.protocol.syncer.roster import Roster
 from workbench.protocol.syncer.state import Member, Reservation, Round, RoundState, SyncerCore, SyncerState
 
-FAR, SLOW = "far", "slow"
+FAR = "far"
+SLOW = "slow"
 FAR_FACTOR = 2.0
 """Round trip above which a learner is far, as a multiple of the K-th shortest."""
 SLOW_FACTOR = 2.5
@@ -89,14 +90,16 @@ def _near_step_ns(state: SyncerState, member: Member) -> float | None:
 
 def send_due(core: SyncerCore) -> None:
     """Pull each fragment of a lagging learner one round trip before its round is due."""
-    state, roster = core.state, core.roster
+    state = core.state
+    roster = core.roster
     lagging = roster.members(roster.groups(_is_lagging)[True])
     if not lagging or state.ending:
         return
     step_times = roster.ranking(_near_step_ns)
     if len(step_times) < state.book.policy.quorum:
         return
-    pace, step_ns = admission.pace_step(state, roster), step_times[state.book.policy.quorum - 1][0]
+    pace = admission.pace_step(state, roster)
+    step_ns = step_times[state.book.policy.quorum - 1][0]
     due = [next_round(state, p) for p in range(state.fixed.fragments)]
     room_steps = admission.ROOM[state.book.policy.grace](state, roster) / step_ns
     overrun_steps = min(OVERRUN_STEPS, room_steps - MARGIN_STEPS)
@@ -178,7 +181,8 @@ def answer_limit_ns(state: SyncerState, member: Member) -> float:
 
 def send(core: SyncerCore, member: Member, p: int, t: int, min_steps: int = 1) -> None:
     """Ask for fragment ``p`` as soon as the learner has ``min_steps`` steps on top of its current version."""
-    version, codec = core.state.versions[p], core.state.book.merge.codec
+    version = core.state.versions[p]
+    codec = core.state.book.merge.codec
     origin = core.record(
         Kind.PULL_SENT,
         peer=process_of(member.learner),
@@ -202,7 +206,8 @@ def _counts_without_reservation(state: SyncerState, member: Member, round_: Roun
 
 def free_for_quorum(core: SyncerCore) -> None:
     """Cancel the reservations of an open round that has no quorum without their learners: it pulls them itself."""
-    state, roster = core.state, core.roster
+    state = core.state
+    roster = core.roster
     for round_ in state.rounds.values():
         if round_.state >= RoundState.MERGING or not (holders := roster.groups(_is_holder, round_)[True]):
             continue

@@ -47,7 +47,8 @@ def advance(core: SyncerCore) -> None:
     if not state.ending and (reason := budget.reached(state, core.now)):
         saves = state.saves_at_end is True
         if saves:  # the code after a script's loop runs on this machine, and needs a learner's state
-            state.snapshot_wanted, state.save_until = "stop", FOREVER
+            state.snapshot_wanted = "stop"
+            state.save_until = FOREVER
         _begin(core, reason)
         checkpoints.cut_short(core, keeps_parts=state.flags.checkpoint_outlasts_late and not saves)
         if saves:
@@ -81,7 +82,8 @@ def _needs_learners(core: SyncerCore) -> bool:
 
 def _dismiss_learners(core: SyncerCore) -> None:
     state = core.state
-    state.snapshot_wanted, state.save_until = "", UNSET
+    state.snapshot_wanted = ""
+    state.save_until = UNSET
     state.ending_until = core.now + state.fixed.heartbeat_limit_ns
     _await_write(core)
     for member in state.members.values():

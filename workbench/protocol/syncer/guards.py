@@ -20,10 +20,12 @@ from workbench.protocol.syncer.state import Contribution, Member, PullState, Rou
 
 HEALED = "it has replaced its state"
 """Reason for which the guard releases a learner."""
-NORMS_KEPT, NORMS_NEEDED = 8, 3
+NORMS_KEPT = 8
+NORMS_NEEDED = 3
 """Number of norms kept for each learner and fragment (of its last merged contributions), and the least number that
 runs without ``guards_first_norms`` need to judge the next one."""
-COSINE_LEAST, ROUNDS_RUNNING = -0.3, 3
+COSINE_LEAST = -0.3
+ROUNDS_RUNNING = 3
 """Cosine below which a contribution opposes the others, and rounds in a row after which its learner is flagged."""
 OTHERS_NEEDED = 2
 """Least number of others: of two opposed contributions it is unknown which is wrong."""
@@ -241,7 +243,8 @@ def release_renewed(core: SyncerCore, member: Member) -> None:
 
 
 def quarantine_asked(core: SyncerCore, event: QuarantineRequested) -> None:
-    member, label = core.state.members.get(event.learner), label_of(process_of(event.learner))
+    member = core.state.members.get(event.learner)
+    label = label_of(process_of(event.learner))
     why_not = ""
     if member is None:
         why_not = f"{label} has not joined; nothing to quarantine"
@@ -313,7 +316,8 @@ def judge_quorum(core: SyncerCore, late: bool = False) -> None:
     Before rounds begin, this is only recorded when it is ``late`` (`expect_quorum`).
     """
     state = core.state
-    possible, quorum = core.possible(), state.book.policy.quorum
+    possible = core.possible()
+    quorum = state.book.policy.quorum
     if state.ending or not (state.began or state.quorum_lost or late):
         return
     if len(possible) < quorum and not state.quorum_lost:

@@ -27,7 +27,8 @@ def max_age(state: SyncerState) -> int:
 
 def reserve_late(core: SyncerCore, round_: Round, member: Member) -> None:
     """Keep a PULL valid although its round merges without the answer."""
-    state, pull = core.state, round_.pulls[member.learner]
+    state = core.state
+    pull = round_.pulls[member.learner]
     if max_age(state) and pull.base_version == state.versions[round_.p] and not member.quarantined:
         member.reserved[round_.p] = Reservation(round_.t, pull.base_version, round_.settings.codec, pull.sent_at)
 
@@ -46,7 +47,8 @@ def awaiting(member: Member, message: Any) -> Reservation | None:
 
 def requested_codec(state: SyncerState, message: Fragment) -> str:
     """Return the codec in which the syncer still expects this fragment, "" if it does not."""
-    member, round_ = state.members.get(message.learner), state.rounds.get(message.round)
+    member = state.members.get(message.learner)
+    round_ = state.rounds.get(message.round)
     if member is not None and (reservation := awaiting(member, message)):
         return reservation.codec
     return "" if round_ is None else round_.settings.codec

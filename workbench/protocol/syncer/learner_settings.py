@@ -26,7 +26,8 @@ def assignment_of(state: SyncerState, learner: int) -> Assignment:
 
 def values_for(state: SyncerState, member: Member) -> dict[str, Any]:
     """Return the learner settings of one learner for WELCOME and CHANGE."""
-    values, shares = state.book.learner.as_values(), state.shares
+    values = state.book.learner.as_values()
+    shares = state.shares
     if member.learner in state.assignments:
         batch, accumulation, deadline_s, slowdown, _ = assignment_of(state, member.learner)
         timing = {"deadline_ns": int(deadline_s * SECOND), "slowdown": slowdown}

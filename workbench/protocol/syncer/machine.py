@@ -200,7 +200,8 @@ def _dispatch(core: SyncerCore, handler: Callable[[SyncerCore, Any], None], even
 
     Only the events that come once for each learner in a round keep the indexes. So a new kind of event is safe.
     """
-    state, loop_end = core.state, core.state.loop_end
+    state = core.state
+    loop_end = core.state.loop_end
     handler(core, event)
     if isinstance(event, ev.UpdateHandedOff):  # it makes no rule due
         return
@@ -245,7 +246,8 @@ def _timeout_at(state: SyncerState, member: Member) -> int | None:
 
 def _expire(core: SyncerCore) -> None:
     """Handle all expired timeouts: heartbeats, stalls, unanswered pulls, the start limit."""
-    state, now = core.state, core.now
+    state = core.state
+    now = core.now
     for member in core.roster.due(_timeout_at, now):
         if now - member.last_heard >= state.fixed.heartbeat_limit_ns:
             membership.lose(core, member, "heartbeat")

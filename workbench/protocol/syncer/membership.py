@@ -303,7 +303,8 @@ def add_asked(core: SyncerCore, event: AddRequested) -> None:
 
 def remove_asked(core: SyncerCore, event: RemoveRequested) -> None:
     """Remove a learner for good: its unmerged work is lost, and its further messages are refused."""
-    state, learner = core.state, event.learner
+    state = core.state
+    learner = event.learner
     why_not = why_not_remove(state, learner)
     if why_not:
         _refused(core, "remove", event.who, why_not)
@@ -330,7 +331,8 @@ def why_not_remove(state: SyncerState, learner: int) -> str:
     if learner not in expected:
         labels = ", ".join(label_of(process_of(m)) for m in expected)
         return f"there is no {label}; there are {labels}"
-    remaining, quorum = len(expected) - 1, state.book.policy.quorum
+    remaining = len(expected) - 1
+    quorum = state.book.policy.quorum
     if remaining < quorum:
         advice = f"set quorum={remaining} first, or add one" if remaining else "add one first"
         return f"without {label} {remaining} learners are left for quorum = {quorum}; {advice}"

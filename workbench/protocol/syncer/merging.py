@@ -67,7 +67,8 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
         round_.state = RoundState.MERGING
         round_.merge_at = core.now
         round_.kept_bases = late_contributions.bases_to_keep(state, round_.p)
-    round_.merging, round_.weights = learners, weights
+    round_.merging = learners
+    round_.weights = weights
     round_.options = _options(core, round_, used)
     if state.fixed.topology != STAR:
         key = f"topology/{round_.p}"
@@ -111,7 +112,8 @@ def _order_weighed(core: SyncerCore, round_: Round) -> None:
 
 def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> Detail:
     """Return the settings of a merge that its record has only where they act."""
-    state, settings = core.state, round_.settings
+    state = core.state
+    settings = round_.settings
     options: Detail = {} if settings.correct == "none" else {"correct": settings.correct}
     if not state.flags.passes_merge_options:
         return options

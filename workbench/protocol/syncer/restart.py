@@ -240,7 +240,9 @@ def _learner_record(state: SyncerState, record: Record) -> None:
 
 
 def _apply(restoring: RecoveryState, record: Record) -> None:
-    kind, state, uncommitted = record.kind, restoring.state, restoring.uncommitted
+    kind = record.kind
+    state = restoring.state
+    uncommitted = restoring.uncommitted
     if kind in _CHECKPOINT_KINDS and record.process == SYNCER:
         _apply_checkpoint(restoring, record)
         _note_cut(restoring.cuts, record)
@@ -384,7 +386,8 @@ def _reopen(state: SyncerState, record: Record) -> None:
 
 def _apply_merge(state: SyncerState, record: Record) -> None:
     """Handle a merge: versions, contributions, and timings for the averages (all except the send)."""
-    p, detail = record.fragment, record.detail
+    p = record.fragment
+    detail = record.detail
     state.rounds.pop(record.round, None)
     state.versions[p] = record.version
     state.version_rounds[p] = record.round

@@ -115,9 +115,11 @@ class Roster:
 
     def _changes(self, index: _Index, rule: Rule, round_: Round | None, now: int) -> list[tuple[int, Any, Any]]:
         """Bring the results of an index up to date; return the learner, old and new result of each that differs."""
-        state, changes = self._state, []
+        state = self._state
+        changes = []
         for learner in self._touched[index.touches_seen :]:
-            member, before = state.members[learner], index.results[learner]
+            member = state.members[learner]
+            before = index.results[learner]
             after = rule(state, member) if round_ is None else rule(state, member, round_, now)
             if after != before:
                 index.results[learner] = after

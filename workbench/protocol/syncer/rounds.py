@@ -67,7 +67,8 @@ def _has_quorum(core: SyncerCore, round_: Round) -> bool:
     learner to ask. Once K learners have reached the round, every admitted one counts. A learner whose fragment is here
     counts. One that was pulled in its present incarnation and has not sent does not, until its fragment comes.
     """
-    state, standings = core.state, _standings(core, round_)
+    state = core.state
+    standings = _standings(core, round_)
     arrived = len(round_.here) + len(round_.guarded)  # the quorum is about arrival, so refused contributions count
     missing = loop_end.quorum_of(state, round_) - arrived - len(standings[READY])
     if missing <= 0:
@@ -391,7 +392,8 @@ def skip_backlog(core: SyncerCore) -> None:
     ahead = min(admission.pace_step(state, core.roster), loop_end.last_step(state))
     if ahead < state.next_t + state.fixed.period or state.fixed.pace != "steps":
         return
-    first, period = state.next_t, state.fixed.period
+    first = state.next_t
+    period = state.fixed.period
     periods = (ahead - first) // period
     state.next_t = first + periods * period
     core.record(
@@ -416,7 +418,8 @@ def open_rounds(core: SyncerCore) -> bool:
         skip_backlog(core)
         while state.version_rounds[state.next_p] >= state.next_t:  # a restored checkpoint has merged it already
             state.next_t, state.next_p = state.fixed.round_after(state.next_t)
-        t, p = state.next_t, state.next_p
+        t = state.next_t
+        p = state.next_p
         if loop_end.is_last(state, t - state.fixed.period):
             state.renew_closed_below()
             break

@@ -568,7 +568,8 @@ class SyncerCore:
 
     def send(self, member: Member, kind: Callable[..., Message], bulk: bool = False, **fields: Any) -> None:
         """Send a learner a message of a kind; the fields that all messages have are filled in here."""
-        state, acked = self.state, member.known_seq
+        state = self.state
+        acked = member.known_seq
         common = {"acked": acked, "closed_below": state.closed_for(member), "clock": state.clock}
         if state.flags.tells_time and state.began_at != UNSET:
             common["began_ns"] = state.began_at

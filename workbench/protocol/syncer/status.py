@@ -60,7 +60,8 @@ class ThroughputMeter(msgspec.Struct):
     def add(self, now_s: float, nbytes: int) -> None:
         if math.isnan(self._began_s):
             self._began_s = now_s
-        self._bytes, self._last_s = self._left(now_s) + nbytes, now_s
+        self._bytes = self._left(now_s) + nbytes
+        self._last_s = now_s
 
     def per_s(self, now_s: float) -> float:
         """Return the mean of the last `LASTS_S` seconds, or of those since the first bytes."""
@@ -207,7 +208,8 @@ class StatusTracker(msgspec.Struct):
                 self.resumed = self.resumed or record.reason == "resume"
                 if record.reason == "resume":
                     self.resumed_at_s = record.time_ns / 1e9
-                    self.checkpoint_failed, self.checkpoint_notices = "", {}
+                    self.checkpoint_failed = ""
+                    self.checkpoint_notices = {}
             elif record.kind == Kind.ROUNDS_BEGAN and self.began_s is None:
                 self.began_s = record.time_ns / 1e9
             elif record.kind == Kind.SETTING_REFUSED:
@@ -227,7 +229,8 @@ class StatusTracker(msgspec.Struct):
         return self.fresh_opt_states.since_s.get(learner)
 
     def _note_checkpoint(self, record: Record) -> None:
-        number, notice = int(record.value), notice_of(record)
+        number = int(record.value)
+        notice = notice_of(record)
         if notice:
             self.checkpoint_notices = _most_recent(self.checkpoint_notices | {record.seq: notice})
         if record.kind == Kind.SNAPSHOT_RECORDED:
@@ -247,7 +250,8 @@ class StatusTracker(msgspec.Struct):
 
     def checkpoint_status(self, state: SyncerState, now: int, autosave_s: float = 0.0) -> CheckpointStatus:
         """Return how well the run is protected at a time of the syncer's clock [ns] (docs/reference/status.md)."""
-        now_s, number = now / 1e9, state.snapshot_done
+        now_s = now / 1e9
+        number = state.snapshot_done
         running_s = 0.0 if self.began_s is None else max(now_s - self.began_s, 0.0)
         cut_s = self.checkpoint_cuts_s.get(number)
         if state.resumed_from == number >= 0:  # all that the run did between that cut and the resume is rolled back
@@ -284,7 +288,8 @@ class StatusTracker(msgspec.Struct):
         return self.learners.setdefault(learner, LearnerStatus())
 
     def _joined(self, record: Record) -> None:
-        notes, number = self._of(learner_of(record.peer)), int(record.value)
+        notes = self._of(learner_of(record.peer))
+        number = int(record.value)
         notes.starts += number != notes.number
         notes.lost = ""
         notes.number = number
@@ -346,7 +351,8 @@ class StatusTracker(msgspec.Struct):
         }
 
     def _learner(self, state: SyncerState, learner: int, now: int) -> MemberStatus:
-        member, notes = state.members[learner], self._of(learner)
+        member = state.members[learner]
+        notes = self._of(learner)
         total = sum(self.sizes)
         behind = sum(
             size * (version - max(base, 0))

@@ -24,7 +24,8 @@ REPORT = (FIRST_NUMBER, STEPS_MADE, TOKENS_MADE)
 
 def carry_over(former: LearnerState, state: LearnerState) -> None:
     """Let a new incarnation report the work of its process; the ``former`` one makes no more steps."""
-    state.steps_made, state.tokens_made = former.steps_made, former.tokens_made
+    state.steps_made = former.steps_made
+    state.tokens_made = former.tokens_made
     state.identity = state.identity | {
         FIRST_NUMBER: former.identity.get(FIRST_NUMBER, former.process_number),
         STEPS_MADE: former.steps_made,

@@ -56,9 +56,12 @@ class _Children:
     """The runs of an answer, which share one fork."""
 
     def __init__(self, plan: WhatIfPlan, program: Program, paths: list[Path], progress: MergeCallback) -> None:
-        self.program, self.paths, self.progress = program, paths, progress
+        self.program = program
+        self.paths = paths
+        self.progress = progress
         self.fork = reach_fork(plan, program, progress)
-        self.plan, self.parent = self.fork.plan, plan.parent
+        self.plan = self.fork.plan
+        self.parent = plan.parent
         self.kind = plan.kind if self.plan.route == RECOMPUTE else SCHEDULE
         self.side_effects = side_effects_of(self.plan)
         self.used: Counter[str] = Counter()  # durations by kind
@@ -80,7 +83,8 @@ class _Children:
             self.paths.append(path)
 
     def _simulate(self, path: Path, seed: int, is_last: bool) -> None:
-        writer, times = self._writer(path, "virtual", seed), self.fork.durations(self.plan, seed)
+        writer = self._writer(path, "virtual", seed)
+        times = self.fork.durations(self.plan, seed)
         try:
             world = self.fork.world(self.plan, self.program, times, writer.append, is_last)
             run_to_end(world, self.fork.patience_ns, self.progress)
@@ -93,7 +97,8 @@ class _Children:
 
     def _writer(self, path: Path, clock: str, seed: int) -> RunWriter:
         """Return the writer of a new run that has everything up to the fork."""
-        config, checkpoint = self.plan.config, self.plan.checkpoint
+        config = self.plan.config
+        checkpoint = self.plan.checkpoint
         header = header_of(self.parent, config, self.program, clock, self._lineage(seed))
         if any(self.side_effects):  # a comparison executes no part, so it could not find them out
             header["parent"]["side_effects"] = self.side_effects._asdict()
@@ -108,7 +113,9 @@ class _Children:
         return writer
 
     def _lineage(self, seed: int) -> dict[str, Any]:
-        plan, replay, branch = self.plan, self.fork.replay, self.fork.branch
+        plan = self.plan
+        replay = self.fork.replay
+        branch = self.fork.branch
         is_renumbered = self.kind == ARITHMETIC and (bool(plan.faults.removed) or plan.turn is not None)
         recomputed_records = len(replay.records) if replay is not None else 0
         return {
@@ -128,7 +135,8 @@ class _Children:
     @property
     def _fork_event(self) -> int | None:
         """Event of the tape at which the answer leaves it; for a removed fault the event of its injection."""
-        plan, branch = self.plan, self.fork.branch
+        plan = self.plan
+        branch = self.fork.branch
         if plan.route == SIMULATE:
             return 0
         if branch is None:
@@ -138,7 +146,10 @@ class _Children:
 
     def compared(self, seeds: int, recomputed_parent: Path | None) -> WhatIf:
         """Return the written runs beside the recorded parent, or beside a recomputed one."""
-        plan, parent, fork, event = self.plan, self.parent, self.fork, self._fork_event
+        plan = self.plan
+        parent = self.parent
+        fork = self.fork
+        event = self._fork_event
         tapes = [open_tape(path) for path in self.paths]
         baseline = parent.tape if recomputed_parent is None else open_tape(recomputed_parent)
         children = [numbers_of(tape) for tape in tapes]

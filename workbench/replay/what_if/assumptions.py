@@ -66,7 +66,8 @@ def _learning_rates(parent: RunConfig, changes: Changes) -> Iterator[Caveat]:
     config = changes.config
     if "rounds" not in changes.values or not sets_lr_schedule(config) or config.inner.schedule == "constant":
         return
-    kept_steps, steps = horizon_of(config), horizon_of(config.set({"inner.horizon": 0}))
+    kept_steps = horizon_of(config)
+    steps = horizon_of(config.set({"inner.horizon": 0}))
     if steps in (kept_steps, horizon_of(parent.set({"inner.horizon": 0}))):
         return
     effect = "later merges run at the final learning rate" if steps > kept_steps else "the run ends before it does"
@@ -158,7 +159,8 @@ def _chance(measured: MeasuredRun, parent: RunConfig, time_s: float) -> Iterator
 
 def _real_processes(measured: MeasuredRun, changes: Changes, faults: ChildFaults) -> Iterator[Caveat]:
     """Yield what holds in virtual time by definition, but need not hold on hardware."""
-    config, keys = changes.config, changes.values.keys()
+    config = changes.config
+    keys = changes.values.keys()
     changed_faults = [*faults.added, *(removed.fault for removed in faults.removed)]
     shifts_work = bool(config.global_batch) and (faults.is_changed or "learners" in keys)
     if keys & WORK_KEYS or shifts_work or config.work != FIXED:

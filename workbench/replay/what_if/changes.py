@@ -45,7 +45,8 @@ from workbench.replay.what_if.live_changes import RecordedChange, live_changes_o
 from workbench.replay.what_if.parent import SHOWN, ParentRun, RecordedExit, ends_of, ends_without
 from workbench.utils.files import parse_toml
 
-ARITHMETIC, SCHEDULE = "arithmetic", "schedule"
+ARITHMETIC = "arithmetic"
+SCHEDULE = "schedule"
 """Classes of an answer: one exact run on the schedule of the tape, or virtual time from a branch on."""
 
 ARITHMETIC_KEYS = tuple(key for key, setting in SETTINGS.items() if setting.what_if == "exact")
@@ -433,7 +434,8 @@ class ChildFaults:
         cls, parent: ParentRun, without: Sequence[int | str], moved: Mapping[int, float], added: Sequence[Fault]
     ) -> ChildFaults:
         """Sort the faults of a tape; times count from the start of training. `ConfigError` for impossible ones."""
-        injected, began = faults_of(parent), parent.began_ns
+        injected = faults_of(parent)
+        began = parent.began_ns
         live_changes = live_changes_of(parent)
         undone = [change for change in live_changes if any(map(change.is_called, without))]
         removed = chosen(injected, without, live_changes)

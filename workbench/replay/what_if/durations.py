@@ -66,7 +66,9 @@ class RecordedDurations(Durations):
     def __init__(
         self, by_epoch: Sequence[MeasuredDurations], seed: int, *, epoch: int = 0, merge_ratio: float = 1.0
     ) -> None:
-        self.by_epoch, self.seed, self.epoch = by_epoch, seed, epoch
+        self.by_epoch = by_epoch
+        self.seed = seed
+        self.epoch = epoch
         self._merge_ratio = merge_ratio
         self._model: ConfiguredDurations | None = None
         self._starting: set[int] = set()  # learners whose process has made no step yet
@@ -168,7 +170,8 @@ class RecordedDurations(Durations):
 
     def late_ns(self, rounds: Sequence[int]) -> int:
         """Return how late the syncer wakes at the end of a grace window; the median if the tape's round has none."""
-        table, usual = self.measured.tables["late"], self.measured.late_ns
+        table = self.measured.tables["late"]
+        usual = self.measured.late_ns
         return max((table.get((-1, t), usual) for t in rounds), default=0)
 
     def link(self, learner: int, direction: int) -> LinkEstimate:

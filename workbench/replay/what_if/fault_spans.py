@@ -47,9 +47,11 @@ def overlap(spans: list[tuple[int, int]], start: int, stop: int) -> int:
     """Return how much of the time from ``start`` to ``stop`` lies in spans, which may overlap."""
     total = 0
     for a, b in sorted(spans):
-        a, b = max(a, start), min(b, stop)
+        a = max(a, start)
+        b = min(b, stop)
         if b > a:
-            total, start = total + b - a, b
+            total = total + b - a
+            start = b
     return total
 
 

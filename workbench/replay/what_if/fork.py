@@ -56,7 +56,8 @@ def assemble(
 
     If this is the ``alone`` continuation, it may change ``replay`` in place; else it works on copies.
     """
-    numbers, machine = replay.numbers, replay.machine
+    numbers = replay.numbers
+    machine = replay.machine
     if not alone:
         park(numbers)
         replay.versions.park()
@@ -80,8 +81,14 @@ class _WorldBuilder:
         machine: Any,
         journal: Journal | None,
     ) -> None:
-        self.parent, self.replay, self.cut, self.times, self.numbers = parent, replay, cut, times, numbers
-        self.branch, self.now, self.past = cut.branch, cut.branch.time_ns, cut.branch.past_ns
+        self.parent = parent
+        self.replay = replay
+        self.cut = cut
+        self.times = times
+        self.numbers = numbers
+        self.branch = cut.branch
+        self.now = cut.branch.time_ns
+        self.past = cut.branch.past_ns
         self.down = next((s for s in cut.injected if _is_down(s, self.now)), None)  # kill of the syncer that still acts
         self._cuts = spans_of(parent.records, CUTS)
         self._left: dict[tuple, list[Any]] = defaultdict(list)  # messages of learners
@@ -90,7 +97,8 @@ class _WorldBuilder:
         self.world.now = self.now
         self.world.syncer = VirtualSyncer(machine.state, replay.incarnation)
         self.world.dispatch(supervisor_events.ProcessStarted(self.world.supervisor.syncer, replay.incarnation, None))
-        self.world.syncer.machine, self.world.syncer.started = machine, True
+        self.world.syncer.machine = machine
+        self.world.syncer.started = True
         # The world numbers the messages of the branch's answer again when it sends them (`_take_over`).
         pending_sends = sum(isinstance(action, act.Send) for action in self.branch.actions)
         self.world.syncer.sent = replay.number - pending_sends
@@ -125,21 +133,25 @@ class _WorldBuilder:
             elif r.kind == Kind.UPDATE_SENT:
                 self.times.sent[learner_of(r.peer), r.fragment, r.version] += 1
             elif r.kind == Kind.EVALUATED:
-                world.evaluations.evaluated_at, world.evaluations.last_loss = r.steps, r.value
+                world.evaluations.evaluated_at = r.steps
+                world.evaluations.last_loss = r.value
 
     def _links(self) -> None:
         """Add the connections to the present syncer; those that one of the two ends uses are open."""
-        network, members = self.world.network, self.world.syncer.machine.state.members
+        network = self.world.network
+        members = self.world.syncer.machine.state.members
         network.count = self.parent.place.syncer_inputs + self.branch.number - self.parent.first_input
         for number, item in enumerate(self.parent.inputs):
             event = self.parent.decoded(number)
             if not isinstance(event, ev.Received) or not isinstance(event.message, Join):
                 continue
-            asked, connection = event.message, event.connection
+            asked = event.message
+            connection = event.connection
             network.opened = max(network.opened, connection)
             if item.incarnation == self.replay.incarnation:
                 link = network.connections[connection] = Link(connection, asked.learner, asked.process_number)
-                member, present = members.get(asked.learner), self.cut.present.get(asked.learner)
+                member = members.get(asked.learner)
+                present = self.cut.present.get(asked.learner)
                 known = (member and member.connection, present and present.machine.state.connection)
                 link.open = connection in known and self.down is None
                 link.free_at = self.times.measured.free_at(asked.learner, self.now)
@@ -148,7 +160,8 @@ class _WorldBuilder:
 
     def _learner(self, learner: int) -> None:
         """Add a learner's present process, and the next if an event before the branch starts it."""
-        world, incarnations = self.world, self.parent.incarnations.get(learner, [])
+        world = self.world
+        incarnations = self.parent.incarnations.get(learner, [])
         begun = [recorded for recorded in incarnations if recorded.started_ns <= self.past]
         gone = not begun or begun[-1].has_ended(self.past)
         lost_ns = min((loss.at_ns for loss in self.parent.losses if loss.again_ns > self.past), default=FOREVER)
@@ -189,8 +202,10 @@ class _WorldBuilder:
 
     def _alive(self, process: VirtualLearner, present: LearnerAtBranch, incarnation: RecordedIncarnation) -> None:
         """Take a learner's machine over, with the step, adoption and copies in progress and the messages to it."""
-        process.machine, process.started = present.machine, True
-        state, offset = present.machine.state, self.times.measured.offsets[process.learner]
+        process.machine = present.machine
+        process.started = True
+        state = present.machine.state
+        offset = self.times.measured.offsets[process.learner]
         if process.learner in self.numbers.learners and state.n:
             self.numbers.learners[process.learner].publish()
         self._held(state)
@@ -232,7 +247,8 @@ class _WorldBuilder:
 
         What came after the last record of a process that was killed is not on the tape: it comes now.
         """
-        learner, state = process.learner, process.machine.state
+        learner = process.learner
+        state = process.machine.state
         offset = self.times.measured.offsets[learner]
         link = self.world.network.connections.get(state.connection)
         if link is None:
@@ -290,7 +306,8 @@ class _WorldBuilder:
         """Add the end of a connection, and the beginning of one, that the learner has not noticed."""
         state = process.machine.state
         for item in self.parent.inputs_of(process.process, incarnation.number):
-            at, event = item.time_ns, stored(item.data)
+            at = item.time_ns
+            event = stored(item.data)
             if at + offset <= self.past or not isinstance(event, ev.Connected | ev.Disconnected):
                 continue
             link = self.world.network.connections.get(event.connection)
@@ -319,11 +336,13 @@ class _WorldBuilder:
         """Return the delay of a step in progress under a slow-down or a stall."""
         if process.step is None:
             return
-        world, step_ns = self.world, process.step_end - process.step_start
+        world = self.world
+        step_ns = process.step_end - process.step_start
         factor = math.prod(s.fault.factor for s in self.cut.injected if _slows(s, process))
         process.injected_ns = int(step_ns * (factor - 1.0)) if factor > 1.0 else 0
         spans = [(s.time_ns, s.time_ns + s.fault.for_ns) for s in self.cut.injected if _stalls(s, process.learner)]
-        run, stood = step_ns + process.injected_ns, overlap(spans, process.step_start, self.now)
+        run = step_ns + process.injected_ns
+        stood = overlap(spans, process.step_start, self.now)
         process.step_end = max(process.step_start + run + stood, self.now)
         process.token += 1
         if process.stops:
@@ -334,10 +353,12 @@ class _WorldBuilder:
     # supervisor, evaluator, faults
 
     def _foreign(self) -> None:
-        world, state = self.world, self.world.syncer.machine.state
+        world = self.world
+        state = self.world.syncer.machine.state
         for auxiliary, process in ((world.supervisor_records, SUPERVISOR), (world.evaluations.process, EVALUATOR)):
             own = [r for r in self.replay.records if r.process == process]
-            auxiliary.seq, auxiliary.epoch = state.known_seq.get(process, 0), state.epoch
+            auxiliary.seq = state.known_seq.get(process, 0)
+            auxiliary.epoch = state.epoch
             auxiliary.clock = own[-1].clock if own else ()
             auxiliary.incarnation = own[-1].incarnation if own else 1
         kept = {s.event for s in self.cut.injected}
@@ -373,7 +394,8 @@ class _WorldBuilder:
 
     def _syncer(self) -> None:
         """Add the syncer, with what is in progress there, and its pending answer to the input of the branch."""
-        world, process = self.world, self.world.syncer
+        world = self.world
+        process = self.world.syncer
         if self.down is not None:
             process.alive = world.supervisor.syncer.alive = False
             world.at(self.down.time_ns + max(self.down.fault.for_ns, 1), lifecycle.restart_syncer, (world,))
@@ -387,7 +409,8 @@ class _WorldBuilder:
 
     def _take_over(self) -> None:
         """Let the syncer carry out its answer to the input of the branch; its records are in the journal already."""
-        world, process = self.world, self.world.syncer
+        world = self.world
+        process = self.world.syncer
         for action in self.branch.actions:
             if type(action) is not act.Append:
                 virtual.do_for_syncer(world, process, action)
@@ -397,7 +420,8 @@ class _WorldBuilder:
 
     def _merges(self) -> None:
         """Add merges and commits in progress, except those that the branch's answer starts."""
-        world, state = self.world, self.world.syncer.machine.state
+        world = self.world
+        state = self.world.syncer.machine.state
         begun = {a.round for a in self.branch.actions if isinstance(a, act.Merge | act.Commit)}
         for t, round_ in state.rounds.items():
             if t in begun:
@@ -423,7 +447,8 @@ class _WorldBuilder:
         """Add the messages on their way to the syncer, at the time at which they came."""
         world = self.world
         for number in range(self.branch.first_unhandled, len(self.parent.inputs)):
-            item, event = self.parent.inputs[number], self.parent.decoded(number)
+            item = self.parent.inputs[number]
+            event = self.parent.decoded(number)
             if item.incarnation != self.replay.incarnation:
                 break
             if isinstance(event, ev.Received):

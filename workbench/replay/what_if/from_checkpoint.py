@@ -55,7 +55,8 @@ class CheckpointBackend(JaxBackend):
         start: CheckpointStart,
     ) -> None:
         super().__init__(config, program, snapshots)
-        self._stored_checkpoints, self._number = stored, start.number
+        self._stored_checkpoints = stored
+        self._number = start.number
         self._start: CheckpointStart | None = start  # until it is installed
         self._is_written = False
         self._unrestored = {learner_of(process) for process in stored.recorded[start.number].parts if process != SYNCER}
@@ -127,7 +128,8 @@ class CheckpointBackend(JaxBackend):
         if snapshot > self._number:
             super().take_checkpoint(snapshot, versions, previous)
         elif snapshot == self._number and self._start is not None:
-            start, self._start = self._start, None
+            start = self._start
+            self._start = None
             self._install(*start.syncer)
             self._bases = [{v for v in kept if (p, v) in start.bases} for p, kept in enumerate(self._bases)]
             for p, kept in enumerate(self._bases):
@@ -201,7 +203,8 @@ class CheckpointReplay(ScheduleReplay):
         }
         programs = programs._replace(steps=steps)
         assert programs.start is not None
-        self.start, self._changed_at = programs.start, changed_at
+        self.start = programs.start
+        self._changed_at = changed_at
         if max(self.start.skipped, default=-1) - parent.omitted >= changed_at:
             raise lacks("a learner that goes on after the change")
         numbers = CheckpointBackend(config, program, parent.checkpoint_store(), stored, self.start)
@@ -226,7 +229,8 @@ class CheckpointReplay(ScheduleReplay):
     def _encode_waiting_copies(self, process: int, before: int) -> None:
         """Make the payloads of a learner's contributions whose fate was open when its part was taken."""
         copied = self.start.states[process, "snapshot", self.start.number]
-        state, learner = copied.arrays, learner_of(process)
+        state = copied.arrays
+        learner = learner_of(process)
         waiting = {(p, copy.round, copy.n) for p, copies in copied.waiting.items() for copy in copies}
         for event in range(before, -1, -1):
             if not waiting:

@@ -114,7 +114,8 @@ class VersionStore:
         numbers: JaxBackend,
         origin: MachineStates | None = None,
     ) -> None:
-        self.numbers, self.epoch = numbers, origin.syncer.epoch if origin else 0
+        self.numbers = numbers
+        self.epoch = origin.syncer.epoch if origin else 0
         # Versions up to these were made before the records begin, and so are the parent's.
         self._inherited = origin.recovery.state.versions if origin else [0] * len(numbers.initial)
         folds = (s.record for steps in programs.values() for s in steps if s.record.kind == Kind.UPDATE_FOLDED)
@@ -150,7 +151,8 @@ class VersionStore:
 
     def hold_only(self, bases: Mapping[FragmentVersion, np.ndarray], versions: Sequence[int]) -> None:
         """Replace the kept versions by those of a checkpoint: the current ones, and older ``bases`` for folds."""
-        self._thetas, self._eval_params = dict(bases), {}
+        self._thetas = dict(bases)
+        self._eval_params = {}
         for p, version in enumerate(versions):
             self._hold_current(p, version)
 
@@ -171,7 +173,8 @@ class VersionStore:
 
     def merged(self, record: Record) -> None:
         """Note a merge, and whether the parent has the same bits."""
-        name, before = (record.fragment, record.version), (record.fragment, record.version - 1)
+        name = (record.fragment, record.version)
+        before = (record.fragment, record.version - 1)
         there = self._recorded.get((self.epoch, *name))
         self._alike[name] = there is not None and _digests_of(there) == _digests_of(record)
         self._tokens[name] = self._tokens[before] + record.tokens
@@ -234,14 +237,16 @@ class RecomputedLearner:
         first_handle: int,
         past: PastCheck,
     ) -> None:
-        self.process, self.learner = process, learner_of(process)
+        self.process = process
+        self.learner = learner_of(process)
         self._steps = steps
         self._records = records
         self._flags = flags_of(recorded_rules(records))
         self._numbers = numbers
         self._theta = theta
         self._by_revision = settings
-        self._handed_on, self._renumbered = handed_on, renumbered
+        self._handed_on = handed_on
+        self._renumbered = renumbered
         self._past = past
         self._at = 0
         self._first_handle = first_handle
@@ -250,7 +255,8 @@ class RecomputedLearner:
         self._values: dict[int, RecordColumns] = {}
         self.handles: dict[int, int] = {}  # payloads by the seq of the record of their capture
         fragments = numbers.config.fragments
-        self.settings, self.changed = settings[0], settings[0]  # the latter with the added change
+        self.settings = settings[0]
+        self.changed = settings[0]  # the latter with the added change
         self._c_steps = [0] * fragments
         self._c_tokens = [0] * fragments
         self._total = self._n = 0
@@ -304,8 +310,10 @@ class RecomputedLearner:
     def _begin(self, r: Record, counters: dict[str, Any]) -> None:
         """Start a process with these counters."""
         self.settings = self._by_revision[0]
-        self._c_steps, self._c_tokens = list(counters["c_steps"]), list(counters["c_tokens"])
-        self._total, self._copies = counters["total_tokens"], ReplayedCaptures()
+        self._c_steps = list(counters["c_steps"])
+        self._c_tokens = list(counters["c_tokens"])
+        self._total = counters["total_tokens"]
+        self._copies = ReplayedCaptures()
         self._counted.clear()
         self._count(r)
 
@@ -327,7 +335,8 @@ class RecomputedLearner:
         else:
             copied = self._handed_on.states.taken(r)
             assert copied is not None, "the record of a copy stands before that of whoever takes it"
-            digest, lost = copied.digest, adopt_copied(self._numbers.learners[self.learner], r, copied)
+            digest = copied.digest
+            lost = adopt_copied(self._numbers.learners[self.learner], r, copied)
         tokens = sum(self._c_tokens[p] for p in lost)
         for p in lost:
             self._c_steps[p] = self._c_tokens[p] = 0
@@ -341,7 +350,8 @@ class RecomputedLearner:
         assert is_complete, "the checkpoint that the run went back to is on the shelf"
         facts = self._numbers.facts(number, self.learner)
         self._begin(r, facts)
-        self._n, self._restored_due = facts["n"], due_copies_in(facts)
+        self._n = facts["n"]
+        self._restored_due = due_copies_in(facts)
         names = ("round", "step", "base_version", "total_tokens", "decided", "taken")
         for p, copies in facts["captures"].items():
             self._copies[int(p)] = [ReplayedCapture(-1, *(copy[name] for name in names)) for copy in copies]
@@ -384,7 +394,8 @@ class RecomputedLearner:
         return {"value": done.loss, "detail": {"measures": done.measures} if has_metrics else {}}
 
     def on_update_folded(self, step: ProgramStep, r: Record) -> RecordColumns:
-        p, executor = r.fragment, self._numbers.learners[self.learner]
+        p = r.fragment
+        executor = self._numbers.learners[self.learner]
         rule, alpha = rule_of(
             self.settings, r.base_version, int(r.detail.get("anew", 0)), r.detail, self._flags.counts_kept_steps
         )

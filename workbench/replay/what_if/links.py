@@ -76,7 +76,8 @@ def estimate_link(
     # A size close to that of a control message says little about the time of a byte.
     bulk = [s for s in _samples(messages, BULK, faults) if s.nbytes and abs(s.nbytes / control_bytes - 1) > 0.5]
     bulk = [sample for sample in bulk if not sample.is_delayed] or bulk
-    bytes_per_s, spread = fallback_bytes_per_s, 0.0
+    bytes_per_s = fallback_bytes_per_s
+    spread = 0.0
     if bulk:
         bytes_per_s, spread = _bandwidth(bulk, control_ns, control_bytes, is_steady)
     latency_ns = max(0, control_ns - sending_ns(control_bytes, bytes_per_s or 0.0))
@@ -124,7 +125,9 @@ def _quantile(ascending: Sequence[float], share: float) -> float:
 
 def _left_lane_ns(state: TimedMessage, messages: Sequence[TimedMessage], link: LinkEstimate, faults: FaultSpans) -> int:
     """Return when the last byte of a state left, which made way for the payloads that were sent meanwhile."""
-    learner, sent_ns, arrived_ns = state.learner, state.sent_ns, state.arrived_ns
+    learner = state.learner
+    sent_ns = state.sent_ns
+    arrived_ns = state.arrived_ns
     if arrived_ns is None:
         return sent_ns + link.sending_ns(state.nbytes)
     latest_ns = max(arrived_ns - link.latency_ns - faults.added_delay_ns(learner, sent_ns), sent_ns)
@@ -140,7 +143,9 @@ def departures(
     """Yield each message of a link with the time at which its last byte left [ns]."""
     free_ns = [0, 0]
     for message in messages:
-        learner, sent_ns, arrived_ns = message.learner, message.sent_ns, message.arrived_ns
+        learner = message.learner
+        sent_ns = message.sent_ns
+        arrived_ns = message.arrived_ns
         if arrived_ns is None and faults.acted(DISTURBING, learner, sent_ns, sent_ns):
             yield message, sent_ns
             continue

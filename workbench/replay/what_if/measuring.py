@@ -44,7 +44,8 @@ OVERSLEPT = 1.05
 def measure(parent: ParentRun, mail: Sequence[PostedMessage] | None = None) -> MeasuredRun:
     """Measure a parent's time; ``mail`` are the messages that its syncer sent, by default those of `posted`."""
     mail = posted(parent) if mail is None else mail
-    faults, flags = FaultSpans(parent.records), flags_of(recorded_rules(parent.records))
+    faults = FaultSpans(parent.records)
+    flags = flags_of(recorded_rules(parent.records))
     by_epoch = [
         _EpochReader(part, faults, flags).read([sent for sent in mail if sent.epoch == epoch], parent.arrival_times_ns)
         for epoch, part in enumerate(parent.by_epoch)
@@ -99,9 +100,12 @@ class _EpochReader:
 
     def __init__(self, parent: ParentRun, faults: FaultSpans, flags: RuleFlags) -> None:
         self._flags = flags
-        self._parent, self._records, self._faults = parent, parent.records, faults
+        self._parent = parent
+        self._records = parent.records
+        self._faults = faults
         self._measured = MeasuredDurations()
-        self._tables, self._offsets = self._measured.tables, self._measured.offsets
+        self._tables = self._measured.tables
+        self._offsets = self._measured.offsets
         self._times = MessageTimes(parent)
         self._arrivals_ns: dict[tuple[str, int, Hashable], int] = {}  # of messages, by kind, learner and key
         self._works: dict[tuple[int, int], float] = {}  # by learner and local step
@@ -143,7 +147,8 @@ class _EpochReader:
         if self._parent.has_shared_link:
             messages = [message for message in messages if message.channel != BULK]
             configured_bytes_per_s = self._parent.config.virtual.bandwidth
-        by_link, links = _by_link(messages), self._measured.links
+        by_link = _by_link(messages)
+        links = self._measured.links
         estimates = {name: estimate_link(own, self._faults, configured_bytes_per_s) for name, own in by_link.items()}
         for (learner, direction), link in estimates.items():
             reverse = estimates.get((learner, 1 - direction))
@@ -214,7 +219,8 @@ class _EpochReader:
         first_steps: dict[int, int] = {}
         batches: dict[int, int] = defaultdict(lambda: self._parent.config.inner.batch)
         for r in self._records:
-            learner, peer = learner_of(r.process), learner_of(r.peer)
+            learner = learner_of(r.process)
+            peer = learner_of(r.peer)
             if r.kind == Kind.LEARNER_JOINED:
                 numbers[peer] = int(r.value)
             elif r.kind == Kind.SETTING_APPLIED:
@@ -235,7 +241,8 @@ class _EpochReader:
                 boundaries[learner] = r.step, r.time_ns
 
     def _step(self, r: Record, boundary_ns: int) -> None:
-        learner, start_ns = learner_of(r.process), r.detail["start_ns"]
+        learner = learner_of(r.process)
+        start_ns = r.detail["start_ns"]
         stalls = self._faults.of(("stall",), learner)
         pause_ns = max(0, start_ns - boundary_ns - r.detail["waited_ns"] - overlap(stalls, boundary_ns, start_ns))
         computing_ns = max(1, r.time_ns - start_ns - r.detail["injected_ns"] - overlap(stalls, start_ns, r.time_ns))
@@ -244,7 +251,8 @@ class _EpochReader:
 
     def _work(self, step: Record, ordered_batch: int) -> float:
         """Return the factor of a step's sequences and of a work policy on its time, which a simulation applies anew."""
-        config, detail = self._parent.config, step.detail
+        config = self._parent.config
+        detail = step.detail
         factor = detail.get("time_factor", 1.0)
         if not plans_tokens(config):
             return factor
@@ -262,7 +270,8 @@ class _EpochReader:
         number: dict[int, int] = {}
         asked: dict[int, dict[int, int]] = defaultdict(dict)
         for r in sorted(self._records, key=lambda r: r.time_ns):
-            learner, peer = learner_of(r.process), learner_of(r.peer)
+            learner = learner_of(r.process)
+            peer = learner_of(r.peer)
             if r.kind in (Kind.STATE_ADOPTED, Kind.RESTORED, Kind.STEP_ENDED):
                 at[learner] = r.step + 1, r.time_ns
             elif r.kind in (Kind.PROCESS_STARTED, Kind.LEARNER_JOINED):
@@ -361,7 +370,8 @@ class _EpochReader:
             if r.kind == Kind.LEARNER_JOINED:
                 joins[learner_of(r.peer)] = r
             elif r.kind in (Kind.STATE_ADOPTED, Kind.RESTORED) and learner in joins:
-                join, adopted_ns = joins[learner], r.time_ns + self._offsets[learner]
+                join = joins[learner]
+                adopted_ns = r.time_ns + self._offsets[learner]
                 number = int(join.value)
                 if _begins(r):
                     usual_ns = self._control_ns(learner, TO_LEARNER)

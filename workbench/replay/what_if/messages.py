@@ -105,7 +105,8 @@ def messages_in_records(parent: ParentRun, times: MessageTimes) -> Iterator[Time
             arrived_ns = times.metadata.get((learner, r.step))
             yield TimedMessage(learner, TO_SYNCER, CONTROL, r.time_ns, arrived_ns, "meta", r.step, control_bytes([r]))
         elif r.kind in ANSWERS and "buffered_ns" not in r.detail and (answer := record_at(parent, r.cause)):
-            learner, nbytes = learner_of(r.peer), answer.detail.get("bytes", CONTROL_BYTES)
+            learner = learner_of(r.peer)
+            nbytes = answer.detail.get("bytes", CONTROL_BYTES)
             upload = TimedMessage(learner, TO_SYNCER, BULK, answer.time_ns, r.time_ns, "up", r.round, nbytes)
             if answer.kind == Kind.FRAGMENT_CAPTURED and parent.config.topology != STAR:
                 upload = upload._replace(nbytes=0, relayed_bytes=nbytes if is_real else 0)
@@ -119,7 +120,8 @@ def messages_in_mail(
     parent: ParentRun, mail: Sequence[PostedMessage], arrival_times_ns: Mapping[int, int]
 ) -> dict[int, TimedMessage]:
     """Return the syncer's messages other than PULLs by number, with their arrivals on the learners' clocks."""
-    sizes, is_real = fragment_bytes(parent), parent.header.get("clock") == "real"
+    sizes = fragment_bytes(parent)
+    is_real = parent.header.get("clock") == "real"
     joins = (r for r in parent.records if r.kind == Kind.LEARNER_JOINED)
     process_numbers = {(learner_of(r.peer), r.version): int(r.value) for r in joins}
     sendings: Counter[tuple[int, int, int]] = Counter()  # a version may be sent several times
@@ -162,7 +164,8 @@ def clock_offsets(messages: Sequence[TimedMessage]) -> dict[int, int]:
     fastest_ns: tuple[dict[int, int], dict[int, int]] = {}, {}
     for message in messages:
         if message.arrived_ns is not None:
-            by_learner, took_ns = fastest_ns[message.direction], message.arrived_ns - message.sent_ns
+            by_learner = fastest_ns[message.direction]
+            took_ns = message.arrived_ns - message.sent_ns
             by_learner[message.learner] = min(took_ns, by_learner.get(message.learner, took_ns))
     offsets: dict[int, int] = defaultdict(int)
     for learner, up_ns in fastest_ns[TO_SYNCER].items():

@@ -170,7 +170,8 @@ class ParentRun:
         for epoch in range(last + 1):
             events = [i for i, r in enumerate(self.records) if r.epoch == epoch]
             epoch_inputs = [i for i, item in enumerate(self.inputs) if epochs[max(1, item.incarnation) - 1] == epoch]
-            records, inputs = [self.records[i] for i in events], [self.inputs[i] for i in epoch_inputs]
+            records = [self.records[i] for i in events]
+            inputs = [self.inputs[i] for i in epoch_inputs]
             positions = [bisect_left(events, self.positions[i]) for i in epoch_inputs]
             noted = [self.noted[i] for i in epoch_inputs]
             parts.append(ParentRun(self.path, self.tape, self.config, records, inputs, positions, noted))
@@ -257,7 +258,8 @@ def read_parent(
     Raises `TapeError` if there is no tape, or it has no training run or no events.
     """
     tape, path = open_parent(run, path)
-    config, folder = from_toml(tape.attrs["config"]), folder_of(tape)
+    config = from_toml(tape.attrs["config"])
+    folder = folder_of(tape)
     tape_events = tape["events"].dataset.sizes.get("event", 0)
     origin = states_after(RunFolder(folder), config, after_merges) if folder else None
     if origin is not None and origin.place.events >= (events or tape_events):
@@ -276,7 +278,8 @@ def read_parent(
         positions = [*(position for position, _ in origin.requests), *(position - omitted for position in positions)]
     numbers = [i for i, item in enumerate(inputs) if item.process == SYNCER]
     noted = [inputs[i + 1 : j] for i, j in pairwise([*numbers, len(inputs)])]
-    inputs, positions = [inputs[i] for i in numbers], [positions[i] for i in numbers]
+    inputs = [inputs[i] for i in numbers]
+    positions = [positions[i] for i in numbers]
     is_closed = bool(tape.attrs["closed"]) and events is None
     if config.virtual.syncer_bandwidth and tape.attrs.get("clock") == "real":
         config = config.set({SYNCER_BANDWIDTH: 0.0})  # it had no effect, but would have one in a simulated answer
@@ -369,7 +372,9 @@ def incarnations_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
     A resume ends all earlier processes. If it returns to a checkpoint, each learner's next process starts from there.
     """
     by_learner: dict[int, list[RecordedIncarnation]] = {}
-    first, parts, snapshot = 0, set[int](), -1
+    first = 0
+    parts = set[int]()
+    snapshot = -1
     for loss in (*parent.losses, None):
         incarnations = _incarnations_in(parent.records[first : loss.event if loss is not None else None])
         for learner, own in incarnations.items():
@@ -381,7 +386,8 @@ def incarnations_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
                 own[:] = [
                     _ended(incarnation, loss.at_ns) if incarnation.seen_ns < 0 else incarnation for incarnation in own
                 ]
-            first, snapshot = loss.event, loss.snapshot
+            first = loss.event
+            snapshot = loss.snapshot
             parts = {int(m) for m in loss.cut["parts"]} if loss.cut is not None else set()
     return by_learner
 

@@ -166,7 +166,9 @@ def route_of(plan: WhatIfPlan) -> tuple[str, str]:
 
 
 def _choose_route(plan: WhatIfPlan) -> tuple[str, str]:
-    question, changes, faults = plan.question, plan.changes, plan.faults
+    question = plan.question
+    changes = plan.changes
+    faults = plan.faults
     if question.resimulate:
         return SIMULATE, "that was asked for"
     if changes.is_twin:
@@ -201,7 +203,9 @@ class Planner:
     def __init__(
         self, tape: xr.DataTree, path: str, events: int | None = None, expected_checkpoint: int | None = None
     ) -> None:
-        self.tape, self.path, self.events = tape, path, events
+        self.tape = tape
+        self.path = path
+        self.events = events
         self._expected_checkpoint = expected_checkpoint
         self._config = from_toml(tape.attrs["config"])
         self._checkpoints = StoredCheckpoints(tape)
@@ -317,7 +321,8 @@ def _is_before(cut: Record, from_round: int | None, faults: ChildFaults) -> bool
 
 def _changed_at(plan: WhatIfPlan) -> int:
     """Return how many records have the parent's values for certain; 0 without a change, which tests all of them."""
-    parent, values = plan.parent, plan.changes.values
+    parent = plan.parent
+    values = plan.changes.values
     if plan.turn is not None:
         return plan.turn.event
     if not plan.is_changed or not values.keys() <= set(DECISION_KEYS):

@@ -84,10 +84,13 @@ class ScheduleReplay(SyncerRerun):
         programs: Programs | None = None,
     ) -> None:
         super().__init__(config, parent.records, parent.origin, numbers.layouts)
-        self.parent, self.numbers = parent, numbers
+        self.parent = parent
+        self.numbers = numbers
         self._past = past
         self._first_input = parent.first_input
-        self.stop_ns, self.asked, self.renumbered = stop_ns, asked, renumbered or Renumbering()
+        self.stop_ns = stop_ns
+        self.asked = asked
+        self.renumbered = renumbered or Renumbering()
         self.log: list[tuple[list[Input], list[Record]]] = []  # the new journal from the parent's origin on
         self.records = parent.records[: parent.first_event]
         self.sent: list[SentMessage] = []  # all messages of the syncer, for a simulation from a branch
@@ -221,7 +224,8 @@ class ScheduleReplay(SyncerRerun):
         return done
 
     def _take(self, number: int, item: Input) -> BranchPoint | None:
-        start, stop = self.parent.positions[number], self.parent.ends[number]
+        start = self.parent.positions[number]
+        stop = self.parent.ends[number]
         event = self.substituted(self.parent.decoded(number))
         if isinstance(event, ev.MergeDone):
             self._past.merge(range(start, stop), event)
@@ -331,7 +335,8 @@ class ScheduleReplay(SyncerRerun):
 
     def _renewed(self, record: Record) -> list[Record]:
         """Return a learner's record with new values, behind added ones; one without an event stays as it is."""
-        event, key = self._event_of(record), (record.process, record.seq)
+        event = self._event_of(record)
+        key = (record.process, record.seq)
         if event is None:
             return [record]
         if key not in self.renewed:  # a record comes on both channels, but its step must be executed only once

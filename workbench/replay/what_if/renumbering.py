@@ -37,7 +37,8 @@ class InsertedRecords:
     """Places of the records of a change of settings: keys and ``values`` that are asked for at a ``turn``."""
 
     def __init__(self, records: Sequence[Record], turn: ChangePoint, values: Mapping[str, Any]) -> None:
-        self.turn, self.values = turn, dict(values)
+        self.turn = turn
+        self.values = dict(values)
         self.revision = -1  # of the settings before the change; -1 until it is known
         self.settings: LearnerSettings | None = None  # of learners with the change, once they are known
         before = (r.seq for r in reversed(records[: turn.event]) if r.process == SYNCER)
@@ -195,7 +196,8 @@ class Renumbering:
         faults: Iterable[RecordedFault] = (),
         inserted: InsertedRecords | None = None,
     ) -> None:
-        self._records, self.put_in = records, inserted
+        self._records = records
+        self.put_in = inserted
         self.gone: set[tuple[int, int]] = set()
         self._seqs: dict[int, list[int]] = defaultdict(list)
         numbers = {s.number for s in faults}

@@ -270,7 +270,9 @@ def calibrated(parent: Sequence[Record], children: Sequence[xr.DataTree]) -> Cal
     """Compare the merges of children with those of their parent; a merge that only one has counts as different."""
     parent_merges = _merges(parent)
     errors: list[float] = []
-    alike, count, merges = 0, 0, [len(parent_merges)]
+    alike = 0
+    count = 0
+    merges = [len(parent_merges)]
     for tape in children:
         here = _merges(tape.wb.records())
         merges.append(len(here))
@@ -312,7 +314,8 @@ def answering(out: Path) -> Iterator[list[Path]]:
 
     Yields a list to which the caller adds each finished answer. `KeyboardInterrupt` and `StorageFull` name them.
     """
-    existed, complete_runs = out.exists(), list[Path]()
+    existed = out.exists()
+    complete_runs = list[Path]()
     try:
         with sigterm_as_interrupt():
             yield complete_runs
@@ -357,7 +360,8 @@ class RunWriter(TapeWriter):
     """
 
     def __init__(self, out: Path, config: RunConfig, header: dict[str, Any], parent: ParentRun | None = None) -> None:
-        self.folder, shared_bytes = create_run_folder(out, to_toml(config)), 0
+        self.folder = create_run_folder(out, to_toml(config))
+        shared_bytes = 0
         if parent is not None and parent.origin is not None and (source := folder_of(parent.tape)):
             shared_bytes = share_past(parent.tape, RunFolder(source), self.folder, header, parent.origin)
             self._store_parts(parent.records[: parent.first_event])

@@ -78,7 +78,8 @@ class Fork:
         """Return a world that goes on from here. The last one uses the fork up; the others work on copies."""
         if self.replay is None or self.branch is None:
             return _world_from_start(plan, program, times, journal)
-        faults, now = plan.faults, self.branch.time_ns
+        faults = plan.faults
+        now = self.branch.time_ns
         injected = [recorded for recorded in faults.kept if recorded.time_ns < now]
         later = plan_of(faults.kept, faults.added, now - 1, plan.config.learners)
         state = BranchState(self.branch, self.learners, injected, faults.ends, later, faults.undone)
@@ -141,7 +142,8 @@ def _follow_route(
 
 
 def _renumbering(plan: WhatIfPlan) -> Renumbering:
-    parent, inserted = plan.parent, None
+    parent = plan.parent
+    inserted = None
     if plan.turn is not None:
         inserted = InsertedRecords(parent.records, plan.turn, plan.changes.values)
     return Renumbering(parent.records, plan.faults.removed, inserted)
@@ -159,7 +161,9 @@ def _new_backend(plan: WhatIfPlan, program: Program) -> JaxBackend:
 
 
 def _world_from_start(plan: WhatIfPlan, program: Program, times: RecordedDurations, journal: Journal | None) -> World:
-    faults, learners, is_twin = plan.faults, plan.config.learners, plan.changes.is_twin
+    faults = plan.faults
+    learners = plan.config.learners
+    is_twin = plan.changes.is_twin
     planned = plan_of(at_recorded_times(faults.kept) if is_twin else faults.kept, faults.added, -1, learners)
     ends = [end for end in faults.ends if end.learner < learners]
     backend = _new_backend(plan, program)

@@ -130,7 +130,8 @@ def world_of(
     plan: FaultPlan = NO_FAULTS,
 ) -> World:
     """Return a new world with the durations of a tape, which hold the time that a limited bandwidth takes."""
-    config, sizes = numbers.config, numbers.fragmentation.sizes
+    config = numbers.config
+    sizes = numbers.fragmentation.sizes
     identity: Detail = {"fingerprint": dict(fingerprint)}
     if config.virtual.bandwidth:
         config = config.set({"virtual.bandwidth": 0.0})
@@ -158,7 +159,8 @@ def from_start(
     world = world_of(
         numbers, times, journal, fingerprint(model=numbers.config.model), replace(plan, faults=tuple(faults))
     )
-    rules, config = recorded_rules(parent.records), numbers.config
+    rules = recorded_rules(parent.records)
+    config = numbers.config
     if (config.max_staleness, config.early_pull) != (parent.config.max_staleness, parent.config.early_pull):
         rules = with_late_merges(rules)  # under older rules the change would have no effect
     world.syncer.machine.state.rules = NEWEST if is_twin else rules
@@ -180,7 +182,9 @@ def run_to_end(
     ``until`` is called after every event, and leaves the world as it is by returning True.
     Raises `Stopped` if its syncer found an invalid state, or there are no further events.
     """
-    count, merges, merged_at = 0, -1, world.now
+    count = 0
+    merges = -1
+    merged_at = world.now
     while (not world.finished or goes_on(world)) and not world.failed:
         if not world.heap:
             raise Stopped(f"the counterfactual stopped at {world.now / SECOND:.1f} s: there are no further events")
@@ -189,7 +193,8 @@ def run_to_end(
             return
         state = world.syncer.machine.state
         if state.rounds_done != merges:
-            merges, merged_at = state.rounds_done, world.now
+            merges = state.rounds_done
+            merged_at = world.now
         if world.now - merged_at > patience_ns and world.syncer.alive and not (state.ending or goes_on(world)):
             world.give(world.syncer, StopRequested(NO_MERGES))
         count += 1

@@ -47,7 +47,8 @@ def study_spec(name: str) -> SweepSpec:
         raise ConfigError(
             f"there is no file or study {name!r:.80}; allowed: a TOML file, {', '.join(STUDIES)}", code="unknown_word"
         )
-    shared, own = spec_of(FOLDER / "_shared.toml"), read_sweep(FOLDER / f"{name.removeprefix(PREFIX)}.toml")
+    shared = spec_of(FOLDER / "_shared.toml")
+    own = read_sweep(FOLDER / f"{name.removeprefix(PREFIX)}.toml")
     study = own._replace(
         fixed=shared.fixed | own.fixed,
         conditions={**shared.conditions, **own.conditions},

@@ -31,7 +31,8 @@ class EventSet:
     def __init__(self, what: str, index: CausalIndex, starts: Ints, stops: Ints) -> None:
         self.what = what
         self._index = index
-        self.starts, self.stops = starts, np.maximum(starts, stops)
+        self.starts = starts
+        self.stops = np.maximum(starts, stops)
 
     def __len__(self) -> int:
         return int((self.stops - self.starts).sum())
@@ -99,7 +100,9 @@ def as_integer(number: Any, what: str) -> int:
     return int(number)
 
 
-PROGRAM_ORDER, MESSAGE, HEARD = "program order", "message", "heard"
+PROGRAM_ORDER = "program order"
+MESSAGE = "message"
+HEARD = "heard"
 """Relations of two events: same process; a send that the record names; a message that the clock shows."""
 
 
@@ -135,8 +138,11 @@ class CausalIndex:
     """
 
     def __init__(self, events: SlicedEvents) -> None:
-        self.events, self.count = events, events.count
-        self.process, self.seq, self.cause = events["process"], events["seq"], events["cause"]
+        self.events = events
+        self.count = events.count
+        self.process = events["process"]
+        self.seq = events["seq"]
+        self.cause = events["cause"]
         self._clock = events["clock"]
         self.width = max(events.width, *self._clock.shape[1:])
         self._own = [events.of_process(q) for q in range(self.width)]
@@ -180,7 +186,8 @@ class CausalIndex:
 
     def clock_of(self, event: int) -> Ints:
         number, row = divmod(event, self.events.slice_rows)
-        stored, clock = self._clocks_in(number)[row], np.zeros(self.width, np.int64)
+        stored = self._clocks_in(number)[row]
+        clock = np.zeros(self.width, np.int64)
         clock[: len(stored)] = stored
         return clock
 
@@ -201,7 +208,8 @@ class CausalIndex:
         The journal is in causal order, so that place is known to lie on one side of ``event``. The search gallops
         there from slice to slice, and bisects once it has passed the place.
         """
-        own, rows = self._own[q], self.events.slice_rows
+        own = self._own[q]
+        rows = self.events.slice_rows
         low = bisect_left(own.slices, event // rows) if forward else 0
         high = len(own.slices) if forward else bisect_right(own.slices, event // rows)
         stride = 0
@@ -220,17 +228,20 @@ class CausalIndex:
         """Return how many events of a process have a record number up to ``seq``, which an event knows."""
 
         def is_beyond(number: int) -> Callable[[int], Any]:
-            seqs, start = self.seq.part(number), number * self.events.slice_rows
+            seqs = self.seq.part(number)
+            start = number * self.events.slice_rows
             return lambda other: seqs[other - start] > seq
 
         return self._count_until(q, is_beyond, event, forward=False) if q < self.width and seq >= 0 else 0
 
     def count_unaware(self, q: int, event: int) -> int:
         """Return the place of the first event of a process that an event happened before."""
-        p, seq = int(self.process[event]), self.seq[event]
+        p = int(self.process[event])
+        seq = self.seq[event]
 
         def knows(number: int) -> Callable[[int], Any]:
-            clocks, start = self._clocks_in(number), number * self.events.slice_rows
+            clocks = self._clocks_in(number)
+            start = number * self.events.slice_rows
             return lambda other: (clocks[other - start, p] if p < clocks.shape[1] else 0) >= seq
 
         if q == p:
@@ -259,7 +270,8 @@ class CausalIndex:
             seqs = np.array([self.seq[last] if last >= 0 else 0 for last in lasts], np.int64)
 
             def is_beyond(number: int, seqs: Ints = seqs) -> Callable[[int], Any]:
-                clocks, start = self._clocks_in(number), number * self.events.slice_rows
+                clocks = self._clocks_in(number)
+                start = number * self.events.slice_rows
                 return lambda event: (clocks[event - start] > seqs[: clocks.shape[1]]).any()
 
             allowed = [self._count_until(q, is_beyond, last, forward=False) for q, last in enumerate(lasts)]
@@ -278,7 +290,8 @@ class CausalIndex:
 
     def direct_causes(self, event: int) -> list[CausalLink]:
         """Return the direct causes of an event in ascending order: see `workbench.tape.causality.queries`."""
-        own, stops = int(self.process[event]), self.past(event)
+        own = int(self.process[event])
+        stops = self.past(event)
         nonzero = np.flatnonzero(stops)
         lasts = [self.last(q, int(stops[q])) for q in nonzero.tolist()]
         links = {}
@@ -293,7 +306,9 @@ class CausalIndex:
 
     def arrows(self, event: int, depth: int) -> Iterator[Arrow]:
         """Return direct causes and effects of an event, then theirs, up to a depth, the nearest first."""
-        past, future, seen = {event}, {event}, set[tuple[int, int]]()
+        past = {event}
+        future = {event}
+        seen = set[tuple[int, int]]()
         for far in range(1, depth + 1):
             arrows = [Arrow(link.event, at, link.how, -far) for at in sorted(past) for link in self.direct_causes(at)]
             yield from (arrow for arrow in arrows if (arrow.cause, arrow.effect) not in seen)
@@ -315,7 +330,8 @@ class CausalIndex:
 
     def direct_effects(self, event: int) -> list[CausalLink]:
         """Return the direct effects of an event in ascending order."""
-        starts, received = self.future(event), self.events.extents["causes"].rows_between(event, event).tolist()
+        starts = self.future(event)
+        received = self.events.extents["causes"].rows_between(event, event).tolist()
         firsts = {self._own[q][start] for q, start in enumerate(starts.tolist()) if start < self.lengths[q]}
         links = []
         for candidate in sorted(firsts | set(received)):
@@ -330,7 +346,9 @@ class CausalIndex:
         if not self.before(a, b):
             other = f"event {b} happened before event {a}" if self.before(b, a) else "they are concurrent"
             raise TapeError(f"event {a} did not happen before event {b}: {'they are one' if a == b else other}")
-        chain, at, starts = [], b, self.future(a)
+        chain = []
+        at = b
+        starts = self.future(a)
         while self.process[at] != self.process[a]:
             first = self._own[self.process[at]][starts[self.process[at]]]
             if first != at:

@@ -101,7 +101,8 @@ def concurrent(tree: xr.DataTree, event: int) -> EventSet:
     """
     index = index_of(tree)
     event = index.checked(event)
-    starts, stops = index.past(event), index.future(event)
+    starts = index.past(event)
+    stops = index.future(event)
     stops[index.process[event]] = starts[index.process[event]]
     return index.event_set(f"concurrent with event {event}", starts, stops)
 
@@ -216,7 +217,8 @@ def path(tree: xr.DataTree, a: int, b: int) -> Chain:
     """
     index = index_of(tree)
     links = index.chain(index.checked(a), index.checked(b))
-    kinds, lines = index.events["kind"], []
+    kinds = index.events["kind"]
+    lines = []
     for event, how in links:
         what = f"event {event}: {Kind(kinds[event]).name.lower()} of {label_of(int(index.process[event]))}"
         lines.append(what if how == "begin" else f"{how} → {what}")

@@ -78,8 +78,11 @@ class LearnerStateIndex:
     """State of all learners of a tape when ``stop`` events were recorded."""
 
     def __init__(self, tree: xr.DataTree, fragments: int, fixed: FixedSettings | None = None) -> None:
-        self._tree, self._tape, self._fixed = tree, sliced(tree), fixed
-        self.events, self.fragments = self._tape.events, fragments
+        self._tree = tree
+        self._tape = sliced(tree)
+        self._fixed = fixed
+        self.events = self._tape.events
+        self.fragments = fragments
         self.held = HeldVersions(self._tape, fragments)
 
     def _last_about(self, q: int, kind: Kind, stop: int) -> int:
@@ -94,7 +97,8 @@ class LearnerStateIndex:
         return lost >= 0 and self.events["reason"][lost] == REMOVED
 
     def standing(self, m: int, stop: int) -> LearnerStanding:
-        events, q = self.events, process_of(m)
+        events = self.events
+        q = process_of(m)
         joined, lost = (self._last_about(q, kind, stop) for kind in (Kind.LEARNER_JOINED, Kind.LEARNER_LOST))
         connected = joined > max(lost, events.last(Kind.SYNCER_STARTED, stop, process=SYNCER))
         started, ended = (
@@ -118,7 +122,8 @@ class LearnerStateIndex:
 
     def at(self, m: int, stop: int, versions: tuple[int, ...], faults: tuple[str, ...]) -> LearnerAtMoment:
         """Return learner m's state when fragments had these versions."""
-        events, q = self.events, process_of(m)
+        events = self.events
+        q = process_of(m)
         adopted = events.last(Kind.STATE_ADOPTED, stop, process=q, reason=INITIAL)
         step = events.last(Kind.STEP_ENDED, stop, process=q)
         folds = [fold if fold > adopted else -1 for fold in self._last_folds(q, stop)]
@@ -131,7 +136,8 @@ class LearnerStateIndex:
         ]
         applied = events.last(Kind.SETTING_APPLIED, stop, process=q)
         merged = [_newest(self._merged, m, p, version) for p, version in enumerate(versions)]
-        joined, standing = self._last_about(q, Kind.LEARNER_JOINED, stop), self.standing(m, stop)
+        joined = self._last_about(q, Kind.LEARNER_JOINED, stop)
+        standing = self.standing(m, stop)
         return LearnerAtMoment(
             learner=m,
             **standing._asdict(),
@@ -162,7 +168,8 @@ class LearnerStateIndex:
     def _histories(self) -> dict[int, _LearnerHistory]:
         """History of each learner, by process."""
         events = self.events
-        steps, folds = events.of(Kind.STEP_ENDED), events.of(Kind.UPDATE_FOLDED)
+        steps = events.of(Kind.STEP_ENDED)
+        folds = events.of(Kind.UPDATE_FOLDED)
         if any(word == "delay_corrected" or own_names(word) for word in self._tree.attrs["words"]):
             folds = folds[keeps_steps(events["reason"][folds], events["value"][folds])]
         else:  # all reset the counters, so their columns need not be read
@@ -213,7 +220,8 @@ def _history_of(steps: dict[str, Ints], folds: dict[str, Ints], references: dict
         after[fold] = (c_steps, c_tokens)
         reference = references.get(fold, -1)
         if reference >= 0:
-            upto, since = np.searchsorted(steps["event"], fold), np.searchsorted(steps["step"], reference, "right")
+            upto = np.searchsorted(steps["event"], fold)
+            since = np.searchsorted(steps["step"], reference, "right")
             after[fold] = min(c_steps, n - reference), min(c_tokens, int(tokens[upto] - tokens[since]))
     return _LearnerHistory(steps["event"], tokens, after)
 
@@ -228,11 +236,13 @@ Merged = dict[tuple[int, int], Ints]
 
 
 def _merged_versions(tree: xr.DataTree) -> Merged:
-    rows, merges = tree["contributions"].dataset, tree["merges"].dataset
+    rows = tree["contributions"].dataset
+    merges = tree["merges"].dataset
     merge = rows["merge"].values
     inside = np.flatnonzero(merge >= 0)
     versions = merges["version"].values[merge[inside]]
-    learners, fragments = rows["learner"].values[inside], rows["fragment"].values[inside]
+    learners = rows["learner"].values[inside]
+    fragments = rows["fragment"].values[inside]
     order = np.lexsort((versions, fragments, learners))
     learners = learners[order]
     fragments = fragments[order]
@@ -281,7 +291,9 @@ def moments_of(tree: xr.DataTree) -> MomentIndex:
 
 class MomentIndex:
     def __init__(self, tree: xr.DataTree) -> None:
-        self.tree, self._tape, self.index = tree, sliced(tree), index_of(tree)
+        self.tree = tree
+        self._tape = sliced(tree)
+        self.index = index_of(tree)
         self.events = self._tape.events
         self.config: RunConfig | None = from_toml(tree.attrs["config"]) if tree.attrs.get("config") else None
         self.fragments = self.config.fragments if self.config is not None else self.events.highest("fragments", -1) + 1
@@ -303,11 +315,14 @@ class MomentIndex:
 
     def at(self, event: int) -> Moment:
         """Return the state just after an event."""
-        events, stop, stops = self.events, event + 1, self._stops(event)
+        events = self.events
+        stop = event + 1
+        stops = self._stops(event)
         last = self.index.last(SYNCER, int(stops[SYNCER])) if stops[SYNCER] else event
         commits = [events.last(Kind.MERGE_COMMITTED, stop, fragment=p) for p in range(self.fragments)]
         versions = self.learners.held.at(SYNCER, stop, commits)
-        faults, ended = self.faults(event), events.last(Kind.RUN_ENDED, stop, process=SYNCER)
+        faults = self.faults(event)
+        ended = events.last(Kind.RUN_ENDED, stop, process=SYNCER)
         starts = events.of(Kind.SYNCER_STARTED, stop=stop)
         if ended >= 0 and "resume" in events["reason"][starts[starts > ended]].tolist():
             ended = -1
@@ -345,8 +360,10 @@ class MomentIndex:
 
     def faults(self, event: int) -> dict[int, tuple[str, ...]]:
         """Return the kinds of faults that act on each process: started with an effect, neither ended nor over."""
-        events, active = self.events, dict[int, tuple[str, ...]]()
-        begun, over = self._tape.details_of(Kind.FAULT_INJECTED), self._tape.details_of(Kind.FAULT_ENDED)
+        events = self.events
+        active = dict[int, tuple[str, ...]]()
+        begun = self._tape.details_of(Kind.FAULT_INJECTED)
+        over = self._tape.details_of(Kind.FAULT_ENDED)
         numbers = {over.get(ended, {}).get("fault") for ended in events.of(Kind.FAULT_ENDED, stop=event + 1).tolist()}
         now_ns = int(events["time_ns"][event])
         for injected in events.of(Kind.FAULT_INJECTED, stop=event + 1).tolist():
@@ -401,9 +418,13 @@ class RoundStateIndex:
     @cached_property
     def _flights(self) -> tuple[Ints, Ints]:
         """Events that opened the rounds, and the first closing of the same round after each; beyond the tape: never."""
-        events, never = self.events, self.events.count
-        opened, closes = events.of(Kind.ROUND_OPENED), events.of(*_CLOSES)
-        closes, width, numbers = closes[events["fragment"][closes] >= 0], never + 1, events["round"][opened]
+        events = self.events
+        never = self.events.count
+        opened = events.of(Kind.ROUND_OPENED)
+        closes = events.of(*_CLOSES)
+        closes = closes[events["fragment"][closes] >= 0]
+        width = never + 1
+        numbers = events["round"][opened]
         keys = np.sort(events["round"][closes] * width + closes)
         next_keys = np.append(keys, -1)[np.searchsorted(keys, numbers * width + opened)]
         return opened, np.where((next_keys >= 0) & (next_keys // width == numbers), next_keys % width, never)
@@ -420,7 +441,8 @@ class RoundStateIndex:
         own = events.of_round(t)
         own = own[(own >= opened) & (own < stop)]
         own = own[events["fragment"][own] >= 0]
-        state, answers = RoundState.OPEN, dict[int, str]()
+        state = RoundState.OPEN
+        answers = dict[int, str]()
         for event, kind in zip(own.tolist(), events["kind"][own].tolist(), strict=True):
             state = _STATES.get(kind, state)
             if kind == Kind.ROUND_RESTARTED:
@@ -439,7 +461,8 @@ class RoundStateIndex:
 
     def _answer(self, answers: dict[int, str], kind: Kind, event: int) -> None:
         """Note the answer to a PULL; a fragment of another incarnation, or a second one, does not count."""
-        learner, reason = learner_of(int(self.events["peer"][event])), self.events["reason"][event]
+        learner = learner_of(int(self.events["peer"][event]))
+        reason = self.events["reason"][event]
         dropped = kind == Kind.FRAGMENT_DROPPED
         wanted = "arrived" if dropped and reason == GUARD else "asked"
         if dropped and (answers.get(learner) != wanted or reason in _NO_ANSWERS):

@@ -143,7 +143,8 @@ def catch_up(history: RunHistory, journal: Path, until: int | None = None) -> No
 
 
 def _starting_point(folder: RunFolder, newest: int | None) -> HistoryReading:
-    header, notes = read_header(folder.journal), list[str]()
+    header = read_header(folder.journal)
+    notes = list[str]()
     for number in reversed(list_checkpoints(folder.snapshots)):
         if newest is not None and number > newest:
             continue
@@ -222,7 +223,8 @@ def _matching(folder: RunFolder, checkpoint: int) -> _StoredHistory | None:
     """Return a checkpoint's file after a check of its place in the journal; None without one of this format."""
     if not (content := _content(folder, checkpoint)):
         return None
-    path, parsed = folder.snapshots / str(checkpoint) / HISTORY, next_frame(memoryview(content), 0)
+    path = folder.snapshots / str(checkpoint) / HISTORY
+    parsed = next_frame(memoryview(content), 0)
     if parsed is None:
         raise CheckpointDamaged(f"{path} differs from its hash")
     try:

@@ -43,7 +43,8 @@ logger = logging.getLogger(__name__)
 FORMAT = 1
 """Rises when the same journal leads to other values. Added and removed fields are noticed without it."""
 
-LEAD_MERGES, LEAD_PERIODS = 64, 4
+LEAD_MERGES = 64
+LEAD_PERIODS = 4
 """Least distance from the states to their checkpoint. Whatever is in flight at the checkpoint was sent within it, and
 it holds enough durations of every learner to draw from."""
 
@@ -200,7 +201,8 @@ class _MachineFollower:
 
     def __init__(self, config: RunConfig, states: MachineStates, layouts: list[FragmentLayout]) -> None:
         self._layouts = layouts
-        self._config, self._states = config, states
+        self._config = config
+        self._states = states
         self._syncer = SyncerMachine(states.syncer, layouts)
         self._learner_inputs: deque[Input] = deque()  # each waits for the record that holds its values
         self._learner_records: dict[int, list[Record]] = defaultdict(list)
@@ -210,7 +212,8 @@ class _MachineFollower:
 
     def follow(self, folder: RunFolder, merges: int) -> None:
         """Advance to the syncer's first input after so many merges."""
-        states, place = self._states, self._states.place
+        states = self._states
+        place = self._states.place
         for end, items in item_frames(folder.journal, place.offset):
             if place.merges >= merges and items and isinstance(items[0], Input) and items[0].process == SYNCER:
                 break
@@ -229,14 +232,16 @@ class _MachineFollower:
             raise TapeError(f"the syncer's machine makes other records than {folder.journal} has")
 
     def _take_input(self, item: Input) -> None:
-        states, place = self._states, self._states.place
+        states = self._states
+        place = self._states.place
         place.inputs += 1
         if item.process != SYNCER:
             self._learner_inputs.append(item)
             return
         self._advance_learners()
         event = decoded_input(item, place.inputs - 1)
-        place.syncer_inputs, place.time_ns = place.syncer_inputs + 1, item.time_ns
+        place.syncer_inputs = place.syncer_inputs + 1
+        place.time_ns = item.time_ns
         message = event.message if isinstance(event, Received) else None
         if isinstance(message, Join) or isinstance(event, SettingsRequested):
             states.requests.append((len(states.milestones), item))
@@ -245,7 +250,8 @@ class _MachineFollower:
         self._note_actions(item.time_ns, self._syncer.handle(item.time_ns, event))
 
     def _take_record(self, record: Record) -> None:
-        states, place = self._states, self._states.place
+        states = self._states
+        place = self._states.place
         if record.kind == Kind.SYNCER_STARTED:
             self._start_syncer(record)
         restart.advance(states.recovery, (record,))
@@ -258,7 +264,8 @@ class _MachineFollower:
         place.merges += record.kind == Kind.MERGED
 
     def _start_syncer(self, started: Record) -> None:
-        states, cut = self._states, started.detail.get("cut")
+        states = self._states
+        cut = started.detail.get("cut")
         if started.reason == "new":
             state = new_state(states.syncer.fixed, settings_book_of(self._config), rules_of(started))
             recovered = restart.RecoveredSyncer(state, [], [])
@@ -275,7 +282,8 @@ class _MachineFollower:
         self._note_actions(started.time_ns, actions)
 
     def _note_actions(self, now: int, actions: list[Action]) -> None:
-        states, syncer = self._states, self._syncer.state
+        states = self._states
+        syncer = self._syncer.state
         if syncer.book.revision not in states.learner_settings:
             states.learner_settings[syncer.book.revision] = deepcopy(syncer.book.learner)
         for action in actions:
@@ -296,7 +304,8 @@ class _MachineFollower:
 
     def _learner(self, process: int) -> LearnerRerun:
         if process not in self._learners:
-            learner, counters = learner_of(process), self._states.counters
+            learner = learner_of(process)
+            counters = self._states.counters
             self._learners[process] = LearnerRerun(
                 learner,
                 self._config,

@@ -483,7 +483,8 @@ def damage_of(run: ResumableRun, cut: CheckpointCut) -> str:
 def _check_parts(run: ResumableRun, cut: CheckpointCut) -> None:
     from workbench.training.states import learner_state, syncer_part  # loads model code
 
-    folder, number = run.folder.snapshots, cut["snapshot"]
+    folder = run.folder.snapshots
+    number = cut["snapshot"]
     sizes = list(fragmentation_of_header(run.header, run.config.fragments).sizes)
     manifest = read_manifest(folder, number)
     part = syncer_part(read_syncer_arrays(run.folder, number), manifest["outer"])

@@ -145,7 +145,8 @@ class MergeLog:
     def __init__(
         self, journal: Path, fragments: int, history: RunHistory | None = None, until: int | None = None
     ) -> None:
-        self._tail, self._until = JournalTail(journal), until
+        self._tail = JournalTail(journal)
+        self._until = until
         self.current = [(0, 0)] * fragments  # (version, digest); version 0 has no digest of its own
         if history is not None:
             self._tail.offset = history.offset
@@ -221,9 +222,11 @@ def _checked_weights(
 ) -> RunWeights:
     """Return the result of `stored_weights`, with ``slots`` and ``memory`` from the folder ``working``."""
     if snapshot is None:
-        (flats, judged), source = _read_current(working, header, log), working.slots
+        flats, judged = _read_current(working, header, log)
+        source = working.slots
     else:
-        (flats, judged), source = _read_checkpoint(folder, snapshot, log), folder.snapshots / str(snapshot)
+        flats, judged = _read_checkpoint(folder, snapshot, log)
+        source = folder.snapshots / str(snapshot)
     if averaged and judged is None:
         raise TapeError(f"the evaluation params in {working.memory} are missing or damaged; {RECOMPUTE}")
     recorded = log.current if snapshot is None else log.checkpoints[snapshot]
@@ -283,7 +286,8 @@ def _copy_judged(
     """Return the fragments at which these versions are judged; None if some are gone or damaged."""
     from workbench.algorithms.fragment_slots import RuleMemory, read_judged
 
-    memory, judged = RuleMemory(folder.memory), []
+    memory = RuleMemory(folder.memory)
+    judged = []
     for p, version in enumerate(versions):
         flat = read_judged(slots[p], memory, p, version, thetas[p])
         if flat is None:

@@ -35,7 +35,9 @@ from workbench.tape.run_folder import FileLock
 from workbench.tape.store.batches import ColumnarRecords
 from workbench.utils.files import sync_descriptor
 
-HEADER, RECORDS, INPUTS = 1, 2, 3
+HEADER = 1
+RECORDS = 2
+INPUTS = 3
 """Kinds of frame: the journal's header, a batch of records, a batch of inputs."""
 
 HEAD = struct.Struct("<IB3sQ")
@@ -260,7 +262,8 @@ def check_torn(file: Any, path: Path, at: int, size: int) -> None:
 
 def _sound_frame(buffer: memoryview) -> int | None:
     """Return the offset of the first sound frame after the first byte, found with a bounded amount of work."""
-    data, left = bytes(buffer), HASHED_BYTES
+    data = bytes(buffer)
+    left = HASHED_BYTES
     starts = (match.start() - 4 for match in _KIND.finditer(data, 5))
     for start in starts:
         length = int.from_bytes(data[start : start + 4], "little")
@@ -344,7 +347,8 @@ class JournalWriter:
         self._write(frame(HEADER, payload))
 
     def _continue(self, header: Mapping[str, Any], sound_bytes: int) -> None:
-        wanted, actual = header.get("run_id"), read_header(self.path).get("run_id")
+        wanted = header.get("run_id")
+        actual = read_header(self.path).get("run_id")
         self.offset = max(sound_bytes, header_end(self.path))
         for end, _ in record_frames(self.path, self.offset):
             self.offset = end
@@ -404,7 +408,8 @@ class JournalWriter:
             if self._has_failed:
                 sync_descriptor(self._fd)  # a cache accepts writes while the server is still full
         except OSError as error:
-            written, reason = 0, error.strerror or str(error)
+            written = 0
+            reason = error.strerror or str(error)
         if written != len(data):
             self._has_failed = True
             os.ftruncate(self._fd, self.offset)

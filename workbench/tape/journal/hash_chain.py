@@ -25,10 +25,12 @@ class ChainHead(NamedTuple):
 
 def links(journal: Path, start: ChainHead, end: int) -> Iterator[ChainHead]:
     """Yield the link after each frame between ``start`` and byte ``end``, as far as the file has whole frames."""
-    head, offset = bytes.fromhex(start.head), start.offset
+    head = bytes.fromhex(start.head)
+    offset = start.offset
     for frames in _frames(journal, offset, end):
         for frame in frames:
-            head, offset = sha256(head + frame).digest(), offset + len(frame)
+            head = sha256(head + frame).digest()
+            offset = offset + len(frame)
             yield ChainHead(head.hex(), offset)
 
 
@@ -37,7 +39,8 @@ def extended(journal: Path, start: ChainHead, end: int) -> ChainHead:
 
     It builds none of the others, which would take longer than the hashing: a branch hashes its parent's whole past.
     """
-    head, offset = bytes.fromhex(start.head), start.offset
+    head = bytes.fromhex(start.head)
+    offset = start.offset
     for frames in _frames(journal, offset, end):
         for frame in frames:
             head = sha256(head + frame).digest()
@@ -47,7 +50,8 @@ def extended(journal: Path, start: ChainHead, end: int) -> ChainHead:
 
 def _frames(journal: Path, offset: int, end: int) -> Iterator[list[bytes]]:
     """Yield the whole frames between two bytes of a journal, about `BLOCK_BYTES` at a time."""
-    unpack, head_bytes = HEAD.unpack_from, HEAD.size
+    unpack = HEAD.unpack_from
+    head_bytes = HEAD.size
     with reading(journal), journal.open("rb") as file:
         end = min(end, file.seek(0, 2))
         needed = head_bytes  # to get any further: the next frame, or its head while its length is unknown
@@ -56,7 +60,9 @@ def _frames(journal: Path, offset: int, end: int) -> Iterator[list[bytes]]:
             block = file.read(min(max(BLOCK_BYTES, needed), end - offset))
             if (size := len(block)) < needed:  # the file was cut meanwhile
                 return
-            frames, start, needed = [], 0, head_bytes
+            frames = []
+            start = 0
+            needed = head_bytes
             while start + head_bytes <= size:
                 stop = start + head_bytes + unpack(block, start)[0]
                 if stop > size:
@@ -83,7 +89,8 @@ class ChainReport(NamedTuple):
 
 def verify(journal: Path, end: int, recorded: str | None, expected: str | None = None) -> ChainReport:
     """Hash a journal up to byte ``end``, and compare it with the tape's head and with an ``expected`` one."""
-    last, expected_at = ChainHead(), None
+    last = ChainHead()
+    expected_at = None
     for last in links(journal, ChainHead(), end):
         if last.head == expected:
             expected_at = last.offset

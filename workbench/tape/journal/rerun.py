@@ -65,8 +65,11 @@ class LearnerRerun:
         message: Callable[[int], tuple[int, Any]],
         facts: Callable[[int], dict[str, Any]],
     ) -> None:
-        self.learner, self.config, self.own = learner, config, own
-        self._message, self._facts = message, facts
+        self.learner = learner
+        self.config = config
+        self.own = own
+        self._message = message
+        self._facts = facts
         self.machine: JournalledLearner | None = None
         self.made: deque[Record] = deque()  # records that `compare` has not taken
         self._at = 0
@@ -105,7 +108,8 @@ class LearnerRerun:
     def compare(self) -> tuple[Record, Record] | None:
         """Take the records that the tape has by now; return the first that differs, as recorded and as made."""
         while self.made and self._at < len(self.own):
-            recomputed, recorded = _plain(self.made.popleft()), self.own[self._at]
+            recomputed = _plain(self.made.popleft())
+            recorded = self.own[self._at]
             self._at += 1
             if first_unlike(recorded, recomputed):
                 return recorded, recomputed

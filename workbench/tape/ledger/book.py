@@ -104,7 +104,9 @@ class FragmentAccount:
         self._forget_reason()
 
     def _forget_reason(self) -> None:
-        self.reason, self.reason_round, self.reason_rank = NOT_READY, -1, 0
+        self.reason = NOT_READY
+        self.reason_round = -1
+        self.reason_rank = 0
 
     def add(self, fate: str, key: Hashable, tokens: int) -> None:
         """Give tokens a fate, or take it from them where the number is negative."""
@@ -141,13 +143,16 @@ class FragmentAccount:
                 if interval.end < captured_at:
                     return
         elif round_ > self.reason_round or (round_ == self.reason_round and rank >= self.reason_rank):
-            self.reason, self.reason_round, self.reason_rank = reason, round_, rank
+            self.reason = reason
+            self.reason_round = round_
+            self.reason_rank = rank
 
     def _rename(self, interval: TokenInterval, fate: str, key: Hashable) -> None:
         """Change the fate or reason of an interval's unmerged tokens; only not_merged changes."""
         if interval.fate == NOT_MERGED:
             self.add(interval.fate, interval.key, -interval.rest)
-            interval.fate, interval.key = fate, key
+            interval.fate = fate
+            interval.key = key
             self.add(fate, key, interval.rest)
 
     def merge(self, lo: int, hi: int, version: int) -> int:
@@ -193,7 +198,8 @@ class FragmentAccount:
 
     def cross(self, end: int) -> None:
         """Skip intervals up to ``end``, which are booked elsewhere."""
-        self.start, self.folded = end, True
+        self.start = end
+        self.folded = True
         self._forget_reason()
 
     def roll_back(self, cut: int, total: int, version: int, open_tokens: int | None = None) -> None:

@@ -148,7 +148,8 @@ class Ledger:
         """
         self.touched = []
         for learner, account in enumerate(self.accounts):
-            step, of_learner = steps.get(learner), (open_tokens or {}).get(learner)
+            step = steps.get(learner)
+            of_learner = (open_tokens or {}).get(learner)
             at = 0 if step is None else account.at(step)
             cut = account.total if at is None else at
             for p, book in enumerate(account.books):
@@ -402,7 +403,8 @@ def learner_joined(ledger: Ledger, record: Record) -> None:
     """
     learner = record.peer - FIRST_LEARNER
     account = ledger.account(learner)
-    account.connected, account.left = True, False
+    account.connected = True
+    account.left = False
     number = int(record.value)
     if record.reason == "process" and number != account.number:
         ledger.end_process(learner)

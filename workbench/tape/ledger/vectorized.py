@@ -70,14 +70,16 @@ class LedgerTables(NamedTuple):
 
 def segments(tape: SlicedTape, details_of: DetailsOf) -> Iterator[LedgerTables]:
     """Yield a tape in segments of as many slices as its columns keep in memory."""
-    events, length = tape.events, KEPT_SLICES * tape.events.slice_rows
+    events = tape.events
+    length = KEPT_SLICES * tape.events.slice_rows
     for start in range(0, events.count, length):
         of = partial(events.of, start=start, stop=start + length)
         details = dict(details_of(of(*_DETAILED)))
         for event, detail in details_of(of(Kind.GRACE_ENDED)).items():
             if detail.get("left_out"):
                 details[event] = {"left_out": {int(learner): str(why) for learner, why in detail["left_out"].items()}}
-        first, merges = events.of_kind(Kind.MERGED).count_before(start), of(Kind.MERGED)
+        first = events.of_kind(Kind.MERGED).count_before(start)
+        merges = of(Kind.MERGED)
         rows = tape.extent("merged").rows_between(first, first + len(merges) - 1)
         rows = rows[tape["contributions"]["fate"][rows] == MERGED]
         contributions = {name: tape["contributions"][name][rows] for name in _OF_CONTRIBUTIONS}
@@ -111,7 +113,8 @@ class LedgerHistory(NamedTuple):
 def ledger_history(tape: SlicedTape, details_of: DetailsOf, learners: int, sizes: Sequence[int]) -> LedgerHistory:
     """Run the ledger over a whole tape."""
     ledger = Ledger(learners, sizes)
-    events, fates = [], [ledger.counts()[1:]]
+    events = []
+    fates = [ledger.counts()[1:]]
     for movements in segments(tape, details_of):
         for event, record in moving_records(movements, movements.of(*FATED)):
             ledger.apply(record)
@@ -234,7 +237,8 @@ class _StepIndex:
     """
 
     def __init__(self, movements: LedgerTables, earlier: Array) -> None:
-        process, rows = movements.events["process"], movements.of(Kind.STEP_ENDED)
+        process = movements.events["process"]
+        rows = movements.of(Kind.STEP_ENDED)
         self.event = rows[np.argsort(process[rows].astype(np.int16), kind="stable")]  # of short ones in linear time
         columns = (movements.events[name][self.event].astype(np.int64) for name in ("process", "step", "tokens"))
         process, self.number, self.tokens = columns
@@ -269,8 +273,10 @@ class _FoldCycles:
         self.movements = movements
         self.fragments = fragments
         self.steps = _StepIndex(movements, earlier_tokens)
-        events, folds = movements.events, movements.of(Kind.UPDATE_FOLDED)
-        learner, fragment = events["process"][folds].astype(np.int64) - FIRST_LEARNER, events["fragment"][folds]
+        events = movements.events
+        folds = movements.of(Kind.UPDATE_FOLDED)
+        learner = events["process"][folds].astype(np.int64) - FIRST_LEARNER
+        fragment = events["fragment"][folds]
         if not len(folds) or learner.min() < 0 or not 0 <= fragment.min() <= fragment.max() < fragments:
             raise LedgerError("there are no folds, or one of an unknown fragment")
         order = np.argsort(learner * fragments + fragment, kind="stable")
@@ -302,7 +308,8 @@ class _FoldCycles:
         return np.where(np.r_[self.book, -1][cycle] == book, cycle, len(self.book))
 
     def _only_of_whole_processes(self) -> None:
-        movements, events = self.movements, self.movements.events
+        movements = self.movements
+        events = self.movements.events
         interruptions = (
             ("peer", movements.of(*OF_PEER)),
             ("process", movements.of(Kind.STATE_ADOPTED)),
@@ -336,7 +343,8 @@ class _FoldCycles:
         """Return the cycle of each contribution and the learner's tokens at its end."""
         learner = learner.astype(np.int64)
         book = learner * self.fragments + fragment
-        high, cycle = self.steps.total_after(learner, step, event), self.of(book, event)
+        high = self.steps.total_after(learner, step, event)
+        cycle = self.of(book, event)
         low = high - tokens
         self.ordinary[cycle[(low != self.start[cycle]) | (high <= low)]] = False
         before = np.searchsorted(self.keys, book * self.steps.width + event) - 1
@@ -398,8 +406,10 @@ def _book_segment(ledger: Ledger, movements: LedgerTables) -> None:
 
 def _book(ledger: Ledger, cycles: _FoldCycles) -> None:
     """Book what lies outside of ordinary cycles record by record, then all these cycles together."""
-    steps, ordinary = cycles.steps, cycles.ordinary
-    keys, done = memoryview(steps.keys), np.searchsorted(steps.learner, np.arange(ledger.learners)).tolist()
+    steps = cycles.steps
+    ordinary = cycles.ordinary
+    keys = memoryview(steps.keys)
+    done = np.searchsorted(steps.learner, np.arange(ledger.learners)).tolist()
 
     def add_steps(learner: int, event: int) -> None:
         """Add a learner's steps before an event."""
@@ -422,11 +432,13 @@ def _book(ledger: Ledger, cycles: _FoldCycles) -> None:
     for learner in range(ledger.learners):
         add_steps(learner, steps.width - 1)
     ordinary_rows = np.flatnonzero(ordinary)
-    merged, rest = cycles.merged - cycles.start, cycles.end - cycles.merged
+    merged = cycles.merged - cycles.start
+    rest = cycles.end - cycles.merged
     for own_cycles in np.split(ordinary_rows, np.flatnonzero(np.diff(cycles.book[ordinary_rows])) + 1):
         if len(own_cycles):
             learner, fragment = divmod(int(cycles.book[own_cycles[0]]), cycles.fragments)
-            book, alphas = ledger.accounts[learner].books[fragment], cycles.alpha[own_cycles]
+            book = ledger.accounts[learner].books[fragment]
+            alphas = cycles.alpha[own_cycles]
             book.add(FATE_MERGED, "", int(merged[own_cycles].sum()))
             for alpha in np.unique(alphas).tolist():
                 fate, key = (BLENDED, blend_key(alpha)) if alpha > 0 or alpha == UNKNOWN_ALPHA else (OVERWRITTEN, "")

@@ -29,7 +29,8 @@ PROBES = "probes"
 CHUNK_BYTES = 16 << 20
 SMALL_BYTES = 2 << 20
 """Most bytes that one short timeout has to carry, so that a lost request costs only part of a lease."""
-SHORT_TIMEOUT, LONG_TIMEOUT = timedelta(seconds=10), timedelta(seconds=120)
+SHORT_TIMEOUT = timedelta(seconds=10)
+LONG_TIMEOUT = timedelta(seconds=120)
 BULK_RETRIES = {
     "max_retries": 1000,
     "retry_timeout": timedelta(minutes=4),
@@ -38,7 +39,8 @@ BULK_RETRIES = {
 """obstore does not sign a request again for a retry, and advises less than five minutes for that reason."""
 CREDENTIALS = "access is denied; check the credentials in the environment, and that they may list, read and write"
 NO_CONDITIONS = "the store has no conditional writes (If-None-Match), so two syncers could overwrite each other"
-TIMED_OUT, UNREACHABLE = "it does not answer in time", "it cannot be reached"
+TIMED_OUT = "it does not answer in time"
+UNREACHABLE = "it cannot be reached"
 _CAUSES = (
     (r"NoSuchBucket|ContainerNotFound|bucket does not exist", "its bucket does not exist; create it first"),
     (r"\b40[13] (Unauthorized|Forbidden)|InvalidAccessKeyId|SignatureDoesNotMatch|ExpiredToken", CREDENTIALS),
@@ -73,7 +75,8 @@ def mirror_url(location: str | os.PathLike[str]) -> str:
     >>> mirror_url("s3://bucket/runs/first/"), mirror_url("/mnt/backup/my run")
     ('s3://bucket/runs/first', 'file:///mnt/backup/my%20run')
     """
-    text, scheme = os.fspath(location).strip(), scheme_of(location)
+    text = os.fspath(location).strip()
+    scheme = scheme_of(location)
     if not text:
         raise ConfigError("the mirror's URL is empty; expected s3://BUCKET/PATH, gs://…, az://… or a folder")
     if not scheme:
@@ -120,7 +123,8 @@ class Bucket:
 
     def __init__(self, location: str | os.PathLike[str], create: bool = False, patient: bool = False) -> None:
         self.url = mirror_url(location)
-        self._folder, self._patient = folder_of(self.url), patient
+        self._folder = folder_of(self.url)
+        self._patient = patient
         with self._errors():
             if create and self._folder is not None and not self._folder.exists():
                 self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -283,7 +287,8 @@ def _sync_up_to(root: Path, path: Path) -> None:
 
 
 def _cause(error: Exception) -> str:
-    text, kind = str(error), type(error).__name__
+    text = str(error)
+    kind = type(error).__name__
     if kind in ("NotSupportedError", "NotImplementedError"):
         return NO_CONDITIONS
     for pattern, cause in _CAUSES:

@@ -28,7 +28,8 @@ from workbench.utils.files import private
 from workbench.utils.ownership import layout_at
 from workbench.utils.run_layout import BUNDLE_LAYOUT, MIRROR_LAYOUT
 
-BUNDLES, INDEX = "bundles", "index.json"
+BUNDLES = "bundles"
+INDEX = "index.json"
 SETUP_FILES = ("config.toml", "tokenizer.json", "stdlib.zip", "snapshots/0", ARRAYS)
 FINAL_FILES = ("tape", "slots", "memory")
 MIRRORED = frozenset(name.partition("/")[0] for name in (*SETUP_FILES, *FINAL_FILES, PARTS))
@@ -77,7 +78,8 @@ class BundleUpload:
 
 
 def _described(local: Path, path: str) -> BundleFile:
-    hasher, size = xxhash.xxh3_64(), 0
+    hasher = xxhash.xxh3_64()
+    size = 0
     with open(local, "rb") as file:
         while chunk := file.read(1 << 20):
             hasher.update(chunk)

@@ -103,7 +103,8 @@ def download_weights(
 
 def temporary_copy(mirror: Mirror) -> Path:
     """Return a run folder without weights, for reading; it is removed when this process ends."""
-    parent, owner = Path(tempfile.mkdtemp(prefix="workbench-mirror-")), os.getpid()
+    parent = Path(tempfile.mkdtemp(prefix="workbench-mirror-"))
+    owner = os.getpid()
     atexit.register(lambda: os.getpid() == owner and shutil.rmtree(parent, ignore_errors=True))
     name = mirror.url.rpartition("/")[2]
     folder = RunFolder(parent / (name if name.strip(".") else "run"))

@@ -63,7 +63,8 @@ class MirrorLog:
         """
         stride = 1
         while self.written_at(known + stride):
-            known, stride = known + stride, 2 * stride
+            known = known + stride
+            stride = 2 * stride
         while stride := stride // 2:
             if self.written_at(known + stride):
                 known += stride

@@ -31,7 +31,10 @@ class Uploader:
     """Uploads of one term, from a run's folder that keeps its newest ``kept`` checkpoints (0: all)."""
 
     def __init__(self, bucket: Bucket, folder: RunFolder, term: int, kept: int) -> None:
-        self._bucket, self._folder, self._term, self._kept = bucket, folder, term, kept
+        self._bucket = bucket
+        self._folder = folder
+        self._term = term
+        self._kept = kept
         self.scanned = 0
         """Length of the journal up to the last whole frame that was read [bytes]."""
         self.caught_up = False
@@ -125,7 +128,8 @@ class Uploader:
         """
         if self._job is not None and not self._job.done():
             return True
-        job, self._job = self._job, None
+        job = self._job
+        self._job = None
         if job is not None:
             self.failing = job.exception() is not None
             job.result()
@@ -164,7 +168,8 @@ class Uploader:
 
     def _upload_checkpoint(self, number: int) -> None:
         """Upload hard links to a checkpoint, which outlive it if newer ones replace it during a slow upload."""
-        staging, name = self._folder.path / STAGING, f"{self._folder.snapshots.name}/{number}"
+        staging = self._folder.path / STAGING
+        name = f"{self._folder.snapshots.name}/{number}"
         shutil.rmtree(staging, ignore_errors=True)
         try:
             staging.mkdir(mode=0o700)

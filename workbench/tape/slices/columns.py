@@ -48,8 +48,11 @@ class SlicedColumn:
         self.shape: tuple[int, ...] = source.shape
         if isinstance(source, xr.Variable) and len(self) <= slice_rows:
             source = source.values  # shared with those who read the column whole
-        self._source, self._is_in_memory = source, isinstance(source, np.ndarray)
-        self._slice_rows, self._words, self._rare_rows = slice_rows, words, rare_rows
+        self._source = source
+        self._is_in_memory = isinstance(source, np.ndarray)
+        self._slice_rows = slice_rows
+        self._words = words
+        self._rare_rows = rare_rows
         self._rare: dict[int, tuple[Ints, Array]] = {}
         self._stored = lru_cache(KEPT_SLICES)(self._read)
 
@@ -88,12 +91,14 @@ class SlicedColumn:
         values = np.empty((len(rows), *self.shape[1:]), self._source.dtype)
         if not len(rows):
             return values
-        lowest, highest = int(rows.min()), int(rows.max())
+        lowest = int(rows.min())
+        highest = int(rows.max())
         if lowest < -len(self) or highest >= len(self):
             raise IndexError(f"rows from {lowest} to {highest}; there are {len(self)}")
         if lowest < 0:
             return self._gathered(rows % len(self))
-        first, last = lowest // self._slice_rows, highest // self._slice_rows
+        first = lowest // self._slice_rows
+        last = highest // self._slice_rows
         if first == last:
             return self._in_slice(first, rows - first * self._slice_rows)
         order = np.argsort(rows, kind="stable") if (rows[1:] < rows[:-1]).any() else None

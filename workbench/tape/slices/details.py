@@ -15,7 +15,8 @@ from workbench.tape.store.to_records import LazyDetails
 
 KEPT_SLICES = 1
 """Decoded details are dictionaries, ten times as large as a column."""
-RARE_EVENTS, RARE_KINDS = 256, 32
+RARE_EVENTS = 256
+RARE_KINDS = 32
 """An answer for up to so many events of a slice stays in memory, and so many answers for each slice: reports ask for
 the same rare kinds again and again."""
 
@@ -27,7 +28,8 @@ class SlicedDetails:
     """Details of a tape with the methods of `LazyDetails`; ``extent`` is that of the table's column ``event``."""
 
     def __init__(self, table: SlicedTable, extent: Extent) -> None:
-        self._table, self._extent = table, extent
+        self._table = table
+        self._extent = extent
         self._in_slice = lru_cache(KEPT_SLICES)(self._read)
         self._of_few = lru_cache(RARE_KINDS * table.slices)(self._decode)
 
@@ -38,7 +40,8 @@ class SlicedDetails:
         return LazyDetails({"event": events, "offset": offsets - start, "bytes": lengths}, data.tobytes())
 
     def _decode(self, number: int, events: bytes) -> tuple[dict[int, Detail], dict[int, str]]:
-        stored, numbers = self._in_slice(number), np.frombuffer(events, np.int64)
+        stored = self._in_slice(number)
+        numbers = np.frombuffer(events, np.int64)
         return stored.of(numbers), stored.long_reasons(numbers)
 
     def _parts(self, events: Ints) -> Iterator[tuple[dict[int, Detail], dict[int, str]]]:

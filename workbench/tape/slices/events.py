@@ -44,7 +44,9 @@ class EventSeries:
     def __init__(
         self, events: SlicedEvents, counts: Ints, latest_ns: Callable[[], Ints], in_slice: Callable[[int], Ints]
     ) -> None:
-        self._events, self._latest_ns, self.in_slice = events, latest_ns, in_slice
+        self._events = events
+        self._latest_ns = latest_ns
+        self.in_slice = in_slice
         self._before: list[int] = [0, *np.cumsum(counts).tolist()]
         self.slices: list[int] = np.flatnonzero(counts).tolist()
         self._until_in = lru_cache(KEPT_SLICES)(self._running_latest)
@@ -82,7 +84,8 @@ class EventSeries:
 
     def all_until_ns(self, places: Ints) -> Ints:
         """Return `until_ns` of several places."""
-        numbers, until_ns = np.searchsorted(self._before, places, "right") - 1, np.zeros(len(places), np.int64)
+        numbers = np.searchsorted(self._before, places, "right") - 1
+        until_ns = np.zeros(len(places), np.int64)
         for number in np.unique(numbers).tolist():
             here = numbers == number
             until_ns[here] = self._until_in(number)[places[here] - self._before[number]]
@@ -156,7 +159,8 @@ class SlicedEvents(SlicedTable):
     @cached_property
     def everything(self) -> EventSeries:
         """All events."""
-        extent, rows = self.extents["processes"], self.slice_rows
+        extent = self.extents["processes"]
+        rows = self.slice_rows
         counts = np.minimum(self.count - rows * np.arange(self.slices), rows)
         return EventSeries(
             self, counts, lambda: extent.highest.max(1), lambda number: number * rows + np.arange(counts[number])
@@ -164,13 +168,15 @@ class SlicedEvents(SlicedTable):
 
     def of_kind(self, kind: int) -> EventSeries:
         if kind not in self._kinds:
-            extent, in_slice = self.extents["kinds"], partial(self._matching, kind=kind, equal=())
+            extent = self.extents["kinds"]
+            in_slice = partial(self._matching, kind=kind, equal=())
             self._kinds[kind] = EventSeries(self, extent.counts[:, kind], lambda: extent.highest[:, kind], in_slice)
         return self._kinds[kind]
 
     def of_process(self, process: int) -> EventSeries:
         if process not in self._processes:
-            extent, own = self.extents["processes"], slice(process, process + 1)
+            extent = self.extents["processes"]
+            own = slice(process, process + 1)
             self._processes[process] = EventSeries(
                 self,
                 extent.counts[:, own].sum(1),
@@ -203,7 +209,8 @@ class SlicedEvents(SlicedTable):
 
     def parts_of(self, *kinds: int, start: int = 0, stop: int | None = None) -> Iterator[Ints]:
         """Yield the events of some kinds, ascending, for each slice that has any and meets ``start`` to ``stop``."""
-        first, last = start // self.slice_rows, ((self.count if stop is None else stop) - 1) // self.slice_rows
+        first = start // self.slice_rows
+        last = ((self.count if stop is None else stop) - 1) // self.slice_rows
         counts = self.extents["kinds"].counts[first : last + 1, list(kinds)]
         for number in (first + np.flatnonzero(counts.any(1))).tolist():
             parts = [self._matching(number, kind, ()) for kind in kinds]
@@ -218,7 +225,8 @@ class SlicedEvents(SlicedTable):
         key = number, kind, equal
         if key not in matches:
             if equal:
-                (name, value), candidates = equal[-1], self._matching(number, kind, equal[:-1])
+                name, value = equal[-1]
+                candidates = self._matching(number, kind, equal[:-1])
                 events = candidates[self[name][candidates] == value]
             else:
                 events = np.flatnonzero(self["kind"].part(number) == int(kind)) + number * self.slice_rows
@@ -232,7 +240,8 @@ class SlicedEvents(SlicedTable):
 
     def last(self, kind: int, stop: int, **equal: Any) -> int:
         """Return the last event before ``stop`` that has a kind, and these values in these columns."""
-        numbers, wanted = self.of_kind(kind).slices, tuple(equal.items())
+        numbers = self.of_kind(kind).slices
+        wanted = tuple(equal.items())
         for at in reversed(range(bisect_right(numbers, (stop - 1) // self.slice_rows))):
             if self._may_hold(numbers[at], equal.get("process")):
                 events = self._matching(numbers[at], kind, wanted)
@@ -242,7 +251,8 @@ class SlicedEvents(SlicedTable):
 
     def first(self, kind: int, start: int, **equal: Any) -> int:
         """Return the first event from ``start`` on that has a kind, and these values in these columns."""
-        numbers, wanted = self.of_kind(kind).slices, tuple(equal.items())
+        numbers = self.of_kind(kind).slices
+        wanted = tuple(equal.items())
         for at in range(bisect_left(numbers, start // self.slice_rows), len(numbers)):
             if self._may_hold(numbers[at], equal.get("process")):
                 events = self._matching(numbers[at], kind, wanted)

@@ -14,7 +14,8 @@ from workbench.tape.journal.file import PROCESSES_MAX
 from workbench.tape.schema import DROPPED, MERGED
 from workbench.tape.slices.columns import Array, Ints, SlicedTable, joined
 
-LOWEST, HIGHEST = np.iinfo(np.int64).min, np.iinfo(np.int64).max
+LOWEST = np.iinfo(np.int64).min
+HIGHEST = np.iinfo(np.int64).max
 KINDS = max(Kind) + 1
 _FILLS = 0, HIGHEST, LOWEST
 """Count, lowest and highest key of a group without rows."""
@@ -85,7 +86,9 @@ class Extent:
     """One of `EXTENTS`. What is not ``stored``, (3, slice, group), takes one pass over its columns at first use."""
 
     def __init__(self, table: SlicedTable, spec: ExtentSpec, stored: Ints | None = None) -> None:
-        self._table, self._spec, self._stored = table, spec, stored
+        self._table = table
+        self._spec = spec
+        self._stored = stored
         if stored is not None:  # the release that stored it may have known fewer kinds
             self._stored = np.stack([self._padded(values, fill) for values, fill in zip(stored, _FILLS, strict=True)])
 
@@ -120,15 +123,19 @@ class Extent:
         return self._stored
 
     def _measure(self, number: int) -> tuple[Ints, Ints, Ints]:
-        groups, keys = self.groups_in(number), self._table[self._spec.key].part(number)
+        groups = self.groups_in(number)
+        keys = self._table[self._spec.key].part(number)
         counts = self._counts_of(groups)
         if not len(counts):
             return counts, counts, counts
         # Sorting short numbers takes linear time, and less than ufunc.at.
         keys = keys[np.argsort(groups.astype(np.int16), kind="stable")][len(groups) - counts.sum() :]
-        has_rows, lowest, highest = counts > 0, np.full(len(counts), HIGHEST), np.full(len(counts), LOWEST)
+        has_rows = counts > 0
+        lowest = np.full(len(counts), HIGHEST)
+        highest = np.full(len(counts), LOWEST)
         starts = (np.cumsum(counts) - counts)[has_rows]
-        lowest[has_rows], highest[has_rows] = np.minimum.reduceat(keys, starts), np.maximum.reduceat(keys, starts)
+        lowest[has_rows] = np.minimum.reduceat(keys, starts)
+        highest[has_rows] = np.maximum.reduceat(keys, starts)
         return counts, lowest, highest
 
     @property
@@ -194,7 +201,8 @@ class Extent:
 
 def covering(keys: Array, window: tuple[float, float]) -> slice:
     """Return the rising keys in a window, with one more on each side, so that lines reach its edges."""
-    first, stop = np.searchsorted(keys, window[0]), np.searchsorted(keys, window[1], "right")
+    first = np.searchsorted(keys, window[0])
+    stop = np.searchsorted(keys, window[1], "right")
     return slice(max(int(first) - 1, 0), int(stop) + 1)
 
 
@@ -203,7 +211,8 @@ class _WindowSearch:
 
     def __init__(self, extent: tuple[Ints, Ints, Ints], window: tuple[float, float], scale: Scale) -> None:
         self._counts, self._lowest, self._highest = extent
-        self._window, self._scale = window, scale
+        self._window = window
+        self._scale = scale
         has_rows = self._counts > 0
         self._is_below = has_rows & (scale(self._highest.astype(float)) < window[0])
         self._is_above = has_rows & (scale(self._lowest.astype(float)) > window[1])

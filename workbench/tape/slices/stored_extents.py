@@ -41,7 +41,8 @@ def decode_extent(attribute: Any, name: str, table: SlicedTable) -> Ints | None:
         if (attribute["format"], entry["rows"], entry["slice_rows"]) != (FORMAT, table.count, table.slice_rows):
             return None
         # zlib has a checksum, the store's metadata none.
-        stream, most = zlib.decompressobj(), 3 * table.slices * max(PROCESSES_MAX, KINDS) * _DTYPE.itemsize
+        stream = zlib.decompressobj()
+        most = 3 * table.slices * max(PROCESSES_MAX, KINDS) * _DTYPE.itemsize
         data = stream.decompress(base64.b64decode(entry["values"]), most + 1)
         return np.frombuffer(data, _DTYPE).reshape(3, table.slices, -1) if stream.eof else None
     except (KeyError, TypeError, ValueError, zlib.error):

@@ -36,7 +36,8 @@ class SlicedTape:
     def __init__(
         self, sources: Mapping[str, Mapping[Any, Any]], words: Sequence[str] | None = None, stored_extents: Any = None
     ) -> None:
-        self._sources, self._words = sources, words
+        self._sources = sources
+        self._words = words
         self._stored = partial(decode_extent, stored_extents)
         self._tables: dict[str, SlicedTable] = {}
         self._extents: dict[str, Extent] = {}

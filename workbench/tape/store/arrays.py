@@ -103,7 +103,8 @@ class TableBuffer:
 
     def _grow(self, count: int) -> int:
         """Append ``count`` rows of fill values; return the first."""
-        first, self.rows = self.rows, self.rows + count
+        first = self.rows
+        self.rows = self.rows + count
         if not count:
             return first
         if self.rows > self._capacity:
@@ -132,7 +133,8 @@ class TableBuffer:
         column.dirty.add(row // self.chunk)
 
     def unset(self, row: int, name: str) -> bool:
-        value, fill = self.get(row, name), self.columns[name].variable.fill
+        value = self.get(row, name)
+        fill = self.columns[name].variable.fill
         return bool(value == fill or (value != value and fill != fill))
 
     def values(self, name: str) -> np.ndarray[Any, Any]:
@@ -157,14 +159,16 @@ class TableBuffer:
     def load(self, arrays: Mapping[str, Any], settled: int = 0, rows: int | None = None) -> None:
         """Restore the state from stored arrays, or their first ``rows``; only the chunks that may change are read."""
         first = next(iter(arrays.values()))
-        self.rows, self.chunk = int(first.shape[0]) if rows is None else rows, int(first.chunks[0])
+        self.rows = int(first.shape[0]) if rows is None else rows
+        self.chunk = int(first.chunks[0])
         self._created = self.rows > 0
         self.settled = settled
         base = self._first_kept
         for name, column in self.columns.items():
             array = arrays[name]
             if column.variable.axis:
-                self.width, self.chunk_width = int(array.shape[1]), int(array.chunks[1])
+                self.width = int(array.shape[1])
+                self.chunk_width = int(array.chunks[1])
                 column.widen(self.width)
             column.base = base
             column.reserve(self.rows)
@@ -188,7 +192,8 @@ class TableBuffer:
     def chunks(self) -> Iterator[StoreItem]:
         for name, column in self.columns.items():
             for number in sorted(column.dirty | self._appended):
-                start, stop = number * self.chunk, min(self.rows, (number + 1) * self.chunk)
+                start = number * self.chunk
+                stop = min(self.rows, (number + 1) * self.chunk)
                 if start < stop:
                     yield from self._encode(f"{self.group.where}/{name}/c/{number}", column, start, stop)
 
@@ -215,7 +220,8 @@ class TableBuffer:
             yield f"{key}/{j}", encode(part, shape, column.variable)
 
     def _array_metadata(self, variable: VariableSpec, words: list[str]) -> bytes:
-        shape, chunks = [self.rows], [self.chunk]
+        shape = [self.rows]
+        chunks = [self.chunk]
         names = [self.group.dim]
         if variable.axis:
             shape = [*shape, self.width]

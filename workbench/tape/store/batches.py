@@ -81,7 +81,8 @@ class StepColumns(NamedTuple):
     def encoded(self) -> bytes:
         """Return the records in msgpack, each an array of the 22 fields of `Record`."""
         columns = self.columns
-        minus_one, processes = b"\xff", self.clock.shape[1].to_bytes(2, "big")
+        minus_one = b"\xff"
+        processes = self.clock.shape[1].to_bytes(2, "big")
         return _side_by_side(
             len(self),
             b"\xdc\x00\x16" + bytes([Kind.STEP_ENDED]),
@@ -142,7 +143,8 @@ class ColumnarRecords:
         if not 0 <= index < len(self):
             raise IndexError(index)
         place = int(np.searchsorted(self._firsts, index, "right")) - 1
-        part, at = self.parts[place], index - int(self._firsts[place])
+        part = self.parts[place]
+        at = index - int(self._firsts[place])
         if isinstance(part, Record):
             return part
         row = {name: column[at : at + 1] for name, column in part.columns.items()}
@@ -155,7 +157,8 @@ class ColumnarRecords:
         """Return what `columns_of` does for the same records."""
         widths = [width, *(part.clock.shape[1] for part in self._steps)]
         others = columns_of(self.others, max(widths), words) if self.others else None
-        step, rest = self._is_step, ~self._is_step
+        step = self._is_step
+        rest = ~self._is_step
         arrays = {}
         fixed = {"kind": int(Kind.STEP_ENDED), "steps": 1}
         for name in (*PLAIN, "reason"):
@@ -175,14 +178,18 @@ class ColumnarRecords:
         return EventColumns({**arrays, "clock": clock}, at, others.causes if others else none.reshape(0, 2))
 
     def payloads(self, encode: Callable[[Any], bytes]) -> Iterator[bytes]:
-        parts, count, size = list[bytes](), 0, 0
+        parts = list[bytes]()
+        count = 0
+        size = 0
         for part in self.parts:
             parts.append(part.encoded() if isinstance(part, StepColumns) else encode(part))
             count += len(part) if isinstance(part, StepColumns) else 1
             size += len(parts[-1])
             if size >= FRAME_BYTES:
                 yield b"\xdd" + count.to_bytes(4, "big") + b"".join(parts)
-                parts, count, size = [], 0, 0
+                parts = []
+                count = 0
+                size = 0
         if parts:
             yield b"\xdd" + count.to_bytes(4, "big") + b"".join(parts)
 

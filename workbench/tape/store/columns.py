@@ -39,7 +39,8 @@ class SmallChunks:
     Reports pass over the same few columns again and again, and to fetch a chunk costs more than to decode it.
     """
 
-    CHUNK_BYTES, TOTAL_BYTES = 64 << 10, 6 << 20
+    CHUNK_BYTES = 64 << 10
+    TOTAL_BYTES = 6 << 20
 
     def __init__(self) -> None:
         self._chunks: dict[str, bytes] = {}
@@ -61,10 +62,13 @@ class StoredColumn:
     """One variable of a stored table, at a path such as ``events/kind``; rows are read when they are asked for."""
 
     def __init__(self, store: Any, path: str, variable: VariableSpec, metadata: Mapping[str, Any]) -> None:
-        self.path, self.variable, self._store = path, variable, store
+        self.path = path
+        self.variable = variable
+        self._store = store
         self.shape = tuple(map(int, metadata["shape"]))
         self.chunks = tuple(map(int, metadata["chunk_grid"]["configuration"]["chunk_shape"]))
-        self.dims, self.attrs = tuple(metadata["dimension_names"]), dict(metadata["attributes"])
+        self.dims = tuple(metadata["dimension_names"])
+        self.attrs = dict(metadata["attributes"])
         self.dtype = variable.numpy
 
     @property
@@ -216,7 +220,8 @@ def _check_kind(name: str, group: GroupSpec, variable: VariableSpec, metadata: M
 
 
 def _check_size(column: StoredColumn, claimed: int, path: Path) -> None:
-    name, axis = f"/{column.path}", column.variable.axis
+    name = f"/{column.path}"
+    axis = column.variable.axis
     if column.shape[0] != claimed:
         raise damaged(path, f"{name} has {column.shape[0]} rows, but the tape says {claimed} for its table")
     if axis and not 0 <= column.shape[1] <= AXIS_MAX[axis]:

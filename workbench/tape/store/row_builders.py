@@ -34,7 +34,8 @@ class IncarnationRows:
     """
 
     def __init__(self, processes: TableBuffer, incarnations: TableBuffer) -> None:
-        self.processes, self.incarnations = processes, incarnations
+        self.processes = processes
+        self.incarnations = incarnations
         self._row: dict[tuple[int, int], int] = {}
         self._unnumbered: dict[int, list[int]] = {}
         pairs = zip(incarnations.values("process").tolist(), incarnations.values("number").tolist(), strict=True)
@@ -71,7 +72,8 @@ class IncarnationRows:
                 self._begin(record.process, record.incarnation, record, batch.first + index)
 
     def _add_lifecycle_record(self, record: Record, event: int) -> None:
-        kind, peer = record.kind, record.peer
+        kind = record.kind
+        peer = record.peer
         if kind == Kind.SYNCER_STARTED:
             self._describe(self._begin(record.process, record.incarnation, record, event), record)
         elif kind == Kind.PROCESS_STARTED:
@@ -125,7 +127,8 @@ class IncarnationRows:
                 self.incarnations.put(row, name, self.incarnations.get(older, name))
 
     def _of_start(self, process: int, start: int) -> list[int]:
-        processes, starts = self.incarnations.values("process"), self.incarnations.values("start_number")
+        processes = self.incarnations.values("process")
+        starts = self.incarnations.values("start_number")
         return [int(row) for row in np.flatnonzero((processes == process) & (starts == start))]
 
     def _describe(self, row: int, record: Record) -> None:
@@ -292,16 +295,19 @@ def add_setting(table: TableBuffer, record: Record, event: int, reason: int) -> 
 
 def _applied(table: TableBuffer, record: Record) -> None:
     if record.process >= FIRST_LEARNER:
-        name, value = "first_step", record.step
+        name = "first_step"
+        value = record.step
     else:
-        name, value = "first_round", record.round
+        name = "first_round"
+        value = record.round
     for row in np.flatnonzero(table.values("revision") == record.setting).tolist():
         if table.unset(row, name) and value >= 0:
             table.put(row, name, value)
 
 
 _LIMITS = {"int8": (-128, 127), "int16": (-(2**15), 2**15 - 1), "int32": (-(2**31), 2**31 - 1)}
-_INT64, _UINT64 = (-(2**63), 2**63 - 1), (0, 2**64 - 1)
+_INT64 = (-(2**63), 2**63 - 1)
+_UINT64 = (0, 2**64 - 1)
 
 
 def fits(variable: VariableSpec, value: Any) -> bool:

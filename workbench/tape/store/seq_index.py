@@ -78,7 +78,8 @@ class SeqIndex:
         for stop in range(self.first_event, 0, -WINDOW_EVENTS):
             if not len(rows):
                 break
-            start, older = max(0, stop - WINDOW_EVENTS), SeqIndex()
+            start = max(0, stop - WINDOW_EVENTS)
+            older = SeqIndex()
             stored_processes, stored_seqs = self._stored(start, stop)
             older.add(stored_processes, stored_seqs, start)
             result[rows] = older.find(processes[rows], seqs[rows], before[rows])

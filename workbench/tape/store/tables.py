@@ -54,7 +54,8 @@ class RoundRows:
     """
 
     def __init__(self, contributions: TableBuffer, merges: TableBuffer) -> None:
-        self.contributions, self.merges = contributions, merges
+        self.contributions = contributions
+        self.merges = merges
         self._open: dict[tuple[int, int], dict[int, int]] = {}
         self._newest: dict[int, int] = {}
         self.incarnations: dict[int, int] = {}
@@ -107,7 +108,8 @@ class RoundRows:
         return rest, []
 
     def dropped(self, record: Record, event: int, reason: int) -> ExtraDetails:
-        c, learner = self.contributions, learner_of(record.peer)
+        c = self.contributions
+        learner = learner_of(record.peer)
         rows = self._open.get((record.round, record.fragment), {})
         row = rows.get(learner, -1)
         same = row >= 0 and c.get(row, "step") == record.step and c.get(row, "digest") == record.digest
@@ -177,7 +179,9 @@ class RoundRows:
         if not isinstance(values, list | tuple) or len(values) != len(rows):
             return False
         column = self.contributions.columns[name]
-        cells, variable, exact = column.rows(column.base, self.contributions.rows), column.variable, True
+        cells = column.rows(column.base, self.contributions.rows)
+        variable = column.variable
+        exact = True
         for row, value in zip(rows, values, strict=True):
             stored = cells[row - column.base].item()
             if not fits(variable, value):
@@ -231,7 +235,8 @@ class TapeTables:
         stored_seqs: StoredSeqs | None = None,
         place: RecorderPlace | None = None,
     ) -> None:
-        self.words, self._seqs = StringTable(words or ()), SeqIndex(stored_seqs)
+        self.words = StringTable(words or ())
+        self._seqs = SeqIndex(stored_seqs)
         self.tables = {name: TableBuffer(group) for name, group in GROUPS.items()}
         if arrays is not None:
             self._load(arrays, place)

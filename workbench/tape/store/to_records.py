@@ -27,7 +27,9 @@ class _EventRange:
 
     def __init__(self, tree: xr.DataTree, first: int, stop: int | None) -> None:
         total = tree["events"].dataset.sizes.get("event", 0)
-        self.tree, self.first, self.stop = tree, first, total if stop is None else min(stop, total)
+        self.tree = tree
+        self.first = first
+        self.stop = total if stop is None else min(stop, total)
         self.is_whole = first == 0 and self.stop == total
         self._rows = {"events": slice(first, self.stop)}
 
@@ -64,7 +66,8 @@ def records(tree: xr.DataTree, first: int = 0, stop: int | None = None) -> list[
     if part.stop <= first:
         return []
     columns = {v.name: part.column("events", v.name) for v in EVENTS.variables}
-    details, stored = _details(part, columns["kind"]), LazyDetails(*part.with_bytes("details"))
+    details = _details(part, columns["kind"])
+    stored = LazyDetails(*part.with_bytes("details"))
     left = dict(zip(stored.events.tolist(), stored.rows(np.arange(len(stored.events))), strict=True))
     lists = {name: values.tolist() for name, values in columns.items()}
     causes = _causes(tree, columns["cause"])
@@ -72,7 +75,8 @@ def records(tree: xr.DataTree, first: int = 0, stop: int | None = None) -> list[
     result = []
     for row in range(len(lists["kind"])):
         event = first + row
-        detail, cause = details.get(event, {}), causes.get(row)
+        detail = details.get(event, {})
+        cause = causes.get(row)
         reason_code = lists["reason"][row]
         reason = words[reason_code] if 0 <= reason_code < len(words) else ""
         if event in left:
@@ -120,8 +124,10 @@ class ByteSlices:
     """Slices of flat bytes, each named by a row of a table."""
 
     def __init__(self, table: Any, data: bytes) -> None:
-        self._offsets, self._lengths = np.asarray(table["offset"]), np.asarray(table["bytes"])
-        self._data, ends = data, self._offsets + self._lengths
+        self._offsets = np.asarray(table["offset"])
+        self._lengths = np.asarray(table["bytes"])
+        self._data = data
+        ends = self._offsets + self._lengths
         if len(ends) and (min(self._offsets.min(), self._lengths.min()) < 0 or ends.max() > len(data)):
             raise TapeError(f"a slice lies outside the {len(data)} bytes stored")
 
@@ -144,8 +150,10 @@ class LazyDetails:
     """Details of events beyond the columns of all tables, decoded on first use because a long tape has many."""
 
     def __init__(self, table: Any, data: bytes) -> None:
-        self.events, self._slices = np.asarray(table["event"]), ByteSlices(table, data)
-        self._decoded, self._known = np.empty(len(self.events), object), np.zeros(len(self.events), bool)
+        self.events = np.asarray(table["event"])
+        self._slices = ByteSlices(table, data)
+        self._decoded = np.empty(len(self.events), object)
+        self._known = np.zeros(len(self.events), bool)
 
     def rows(self, rows: np.ndarray[Any, Any]) -> list[tuple[Detail, list[str], Any, Any]]:
         """Return detail, absent keys, cause and reason of some rows, as /details holds them."""
@@ -191,7 +199,8 @@ def _causes(tree: xr.DataTree, causes: np.ndarray[Any, Any]) -> dict[int, tuple[
     if not len(rows):
         return {}
     sends = causes[rows]
-    first, last = int(sends.min()), int(sends.max())
+    first = int(sends.min())
+    last = int(sends.max())
     if last >= events.sizes["event"]:
         raise TapeError(f"/events/cause names event {last}, but there are {events.sizes['event']}")
     columns = (events[name].variable[first : last + 1].values[sends - first].tolist() for name in ("process", "seq"))
@@ -241,11 +250,13 @@ def _eval_versions(part: _EventRange, result: DetailsByEvent) -> None:
 
 def _merge_lists(part: _EventRange, result: DetailsByEvent) -> None:
     """Return the lists of MERGED records: the cells of their contributions, by learner."""
-    merge, learner = part.column("contributions", "merge"), part.column("contributions", "learner")
+    merge = part.column("contributions", "merge")
+    learner = part.column("contributions", "learner")
     total = part.tree["merges"].dataset.sizes.get("merge", 0)
     if merge.max(initial=-1) >= total:
         raise TapeError(f"/contributions/merge names merge {int(merge.max())}, but there are {total}")
-    events, merge = part.column("merges", "event"), merge - part.rows("merges").start
+    events = part.column("merges", "event")
+    merge = merge - part.rows("merges").start
     order = np.lexsort((learner, merge))
     order = order[(merge[order] >= 0) & (merge[order] < len(events))]
     if not len(order):

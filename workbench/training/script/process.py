@@ -88,12 +88,14 @@ class ScriptProcess:
 
     def __init__(self, script: ScriptConfig, place: CopyPlace, environment: dict[str, str], plan: CopyPlan) -> None:
         require_trusted(script)
-        self.place, self._script = place, script
+        self.place = place
+        self._script = script
         self.joined: MessageHead = {}
         self._is_idle = False
         self._sending = threading.Lock()
         self._failure: errors.ScriptError | None = None
-        self._cleanup, self._log_removal = ExitStack(), ExitStack()
+        self._cleanup = ExitStack()
+        self._log_removal = ExitStack()
         self._cleanup.enter_context(self._log_removal)
         self._finalizer = weakref.finalize(self, self._cleanup.close)
         try:
@@ -223,7 +225,8 @@ class ScriptProcess:
         if self.place.run is None:
             descriptor, name = tempfile.mkstemp(".log", "workbench-script-")
             os.close(descriptor)
-            self._log, folder = Path(name), Path(tempfile.mkdtemp(prefix="workbench-script-"))
+            self._log = Path(name)
+            folder = Path(tempfile.mkdtemp(prefix="workbench-script-"))
             self._log_removal.callback(self._log.unlink, missing_ok=True)
             self._cleanup.callback(shutil.rmtree, folder, ignore_errors=True)
             return folder
@@ -316,7 +319,8 @@ class ScriptProcess:
         """
         poller = select.poll()
         poller.register(connection, select.POLLIN)
-        limit_s, waited_s = getattr(self._script, limit), 0.0
+        limit_s = getattr(self._script, limit)
+        waited_s = 0.0
         while not poller.poll(1000 * POLL_S):
             waited_s += POLL_S
             if self._reaper.poll() is not None and not poller.poll(0):

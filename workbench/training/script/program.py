@@ -96,7 +96,9 @@ class ScriptProgram:
         source: Path | None = None,
         description: ScriptDescription | None = None,
     ) -> None:
-        self.config, self.corpus, self.run = config, corpus, run
+        self.config = config
+        self.corpus = corpus
+        self.run = run
         self.source = source or run
         self.description = description or load_description(self.source)
         self.fragmentation = self.description.cut(config.fragments, config.fragmentation)
@@ -312,7 +314,8 @@ class ScriptProgram:
         devices = self._choose_devices(learner)
         if self._placement is None and devices != NO_DEVICES:
             self._placement = place_copies(self.config, description.device_counts)
-        place, plan = CopyPlace(label, learner or 0, self.run, self.source), description.plan(self.config.learners)
+        place = CopyPlace(label, learner or 0, self.run, self.source)
+        plan = description.plan(self.config.learners)
         if label == FINAL:  # its only step is dropped
             plan = replace(plan, start=None)
         # Many scripts validate on batches of their training size, and all arms must have one validation set.

@@ -36,7 +36,8 @@ def final_warnings(run: Path, tape: xr.DataTree) -> list[str]:
     if not (script := tape.attrs.get("script")):
         return []
     steps = tape["steps"].dataset
-    global_steps, learning_rates = steps["g"].values, steps["learning_rate"].values
+    global_steps = steps["g"].values
+    learning_rates = steps["learning_rate"].values
     processes = np.stack([steps["learner"].values, steps["incarnation"].values], axis=1)
     process_numbers = np.unique(processes, axis=0, return_inverse=True)[1].reshape(-1)
     has_scheduler = bool(script.get("cadences"))  # the client sets its rates, which may well rise again
@@ -119,10 +120,12 @@ def restarted_rate_warning(global_steps: np.ndarray, learning_rates: np.ndarray,
     [False, True, True, False, True]
     """
     has_rate = np.isfinite(learning_rates)
-    steps, rates = global_steps[has_rate], learning_rates[has_rate]
+    steps = global_steps[has_rate]
+    rates = learning_rates[has_rate]
     _, starts, processes = np.unique(processes[has_rate], return_index=True, return_inverse=True)
     for start in np.sort(starts):
-        step, rate = steps[start], rates[start]
+        step = steps[start]
+        rate = rates[start]
         is_earlier = steps[:start] <= step
         history = rates[:start][is_earlier][np.unique(steps[:start][is_earlier], return_index=True)[1]]
         is_witness = (steps == step) & (steps[starts][processes] < step)  # a copy that came through this step
@@ -158,7 +161,8 @@ def unequal_rates_warning(global_steps: np.ndarray, learning_rates: np.ndarray) 
     [False, True, False]
     """
     order = np.lexsort((learning_rates, global_steps))
-    steps, rates = global_steps[order], learning_rates[order]
+    steps = global_steps[order]
+    rates = learning_rates[order]
     unequal = np.unique(steps[1:][(np.diff(steps) == 0) & (np.diff(rates) > TOLERANCE * np.abs(rates[1:]))])
     if len(unequal) < STEPS_MIN:
         return ""

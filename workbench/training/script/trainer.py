@@ -41,7 +41,9 @@ class BoundaryParams:
     """A script's params between two steps. The next step overwrites them, so only those on the host outlast it."""
 
     def __init__(self, process: ScriptProcess, lock: threading.RLock, rounded_off: dict[str, np.ndarray]) -> None:
-        self._process, self._lock, self.rounded_off = process, lock, rounded_off
+        self._process = process
+        self._lock = lock
+        self.rounded_off = rounded_off
         self.on_host: dict[str, np.ndarray] = {}
         self.is_past = False
         self.promised: set[str] = set()  # to be copied during the next step
@@ -74,7 +76,9 @@ class ScriptTensor:
     __slots__ = ("boundary", "fragment", "name")
 
     def __init__(self, boundary: BoundaryParams, name: str, fragment: Sequence[str]) -> None:
-        self.boundary, self.name, self.fragment = boundary, name, fragment
+        self.boundary = boundary
+        self.name = name
+        self.fragment = fragment
 
     def __array__(self, dtype: Any = None, copy: bool | None = None) -> np.ndarray:
         if self.name not in self.boundary.on_host:
@@ -110,11 +114,16 @@ class ScriptTrainer:
         first_batch: str | None = None,
         loop_steps: float = math.inf,
     ) -> None:
-        self._loop_steps, self._last_loss = loop_steps, math.nan
-        self._fresh_data, self._first_batch = fresh_data, first_batch
+        self._loop_steps = loop_steps
+        self._last_loss = math.nan
+        self._fresh_data = fresh_data
+        self._first_batch = first_batch
         self._offsets = offsets(config.fragments, config.period, config.first_round)
-        self._config, self._inner, self._fragmentation = config, inner, fragmentation
-        self._learner, self._start = learner, start
+        self._config = config
+        self._inner = inner
+        self._fragmentation = fragmentation
+        self._learner = learner
+        self._start = start
         self._names = [fragmentation.layout(p).names for p in range(fragmentation.fragments)]
         self.process = start()
         self.params: dict[str, Any] = {}
@@ -184,7 +193,8 @@ class ScriptTrainer:
             self._boundary.take(tensors)
         if stepped["kind"] == "stopped":
             return empty_step
-        self.has_stepped, self._last_loss = True, stepped["loss"]
+        self.has_stepped = True
+        self._last_loss = stepped["loss"]
         self.steps_made += 1
         self._last_orders.append(order)
         if (n, g) == (1, 0) and (line := first_batch_warning(self._first_batch, stepped["batch_digest"])):
@@ -199,7 +209,8 @@ class ScriptTrainer:
 
     def _ask_step(self, order: MessageHead) -> tuple[MessageHead, dict[str, np.ndarray]]:
         """Return a step's reply, and the tensors of the next boundary that came with it."""
-        boundary, limit = self._boundary, "step_limit_s" if self.has_stepped else "startup_limit_s"
+        boundary = self._boundary
+        limit = "step_limit_s" if self.has_stepped else "startup_limit_s"
         boundary.fetch(sorted(boundary.promised & self._written.keys()))  # a fault has written to them since
         boundary.is_past = True
         try:

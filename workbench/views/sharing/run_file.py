@@ -95,12 +95,14 @@ def run_file(
         note = read_note(folder) if folder else ""
     if tape.attrs.get("imported"):
         report = imported(tape)
-        heading, details = imported_heading(report), [_curves(tape), _untold(report)]
+        heading = imported_heading(report)
+        details = [_curves(tape), _untold(report)]
     else:
         report = overview(tape, written=folder is not None and being_written(folder))
         story = document.columns(_result(report), _incidents(report))
         staleness = document.card("Staleness by learner", staleness_html(report["staleness"]["learners"]))
-        heading, details = heading_of(report), [story, staleness, _curves(tape), _settings(report["run"])]
+        heading = heading_of(report)
+        details = [story, staleness, _curves(tape), _settings(report["run"])]
     top = heading_html(name, heading.state, heading.sentence, heading.figures, tone=heading.tone)
     parts = [
         redactor.markup(top + document.note_html(note)),
@@ -143,7 +145,8 @@ def _window(tape: xr.DataTree, merges: MergeRange | None) -> tuple[float | None,
 
 def amid_worst_fault(timeline: TimelineData) -> float | None:
     """Return the time [s] of the middle merge that was missed through the longest absence; None if none was."""
-    track, worst = timeline["merges"], list[float]()
+    track = timeline["merges"]
+    worst = list[float]()
     for fault in timeline["faults"]:
         during = range(bisect_left(track["t"], fault["start"]), bisect_left(track["t"], fault["back"] or math.inf))
         missed = [track["t"][row] for row in during if fault["learner"] in track["missing"][row]]
@@ -204,7 +207,8 @@ def _curves(tape: xr.DataTree) -> Markup:
 
 
 def _figures(tape: xr.DataTree) -> Iterator[Markup]:
-    tables, size = tables_of(tape), document.FIGURE_SIZE
+    tables = tables_of(tape)
+    size = document.FIGURE_SIZE
     for metric, text in TRAINING_CURVES.items():
         if len(curve_of(tables, metric, "time_s").x):
             yield document.figure_html(views.training_curves(tape, metrics=[metric], x="time_s", **size), text)

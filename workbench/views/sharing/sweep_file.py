@@ -119,7 +119,8 @@ def _redacted(runs: xr.Dataset, redactor: Redactor) -> xr.Dataset:
 
 
 def _heading(name: str, runs: xr.Dataset) -> Markup:
-    finished, total = int((runs["outcome"] == "finished").sum()), runs["outcome"].size
+    finished = int((runs["outcome"] == "finished").sum())
+    total = runs["outcome"].size
     varied = ", ".join(documented_key(key) for key in _settings(runs) if runs.sizes[key] > 1)
     figures = [
         KeyFigure("runs", f"{total:,}", "all finished" if finished == total else f"{finished:,} finished"),

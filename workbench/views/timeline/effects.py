@@ -21,7 +21,8 @@ TABLES_MAX = 40
 
 def stored_effects(tape: xr.DataTree) -> list[EffectTrack]:
     """Return the effects that a page or `workbench.effect` has computed for a run; none for a tape in memory."""
-    folder, merges = folder_of(tape), tables_of(tape).sliced["merges"]
+    folder = folder_of(tape)
+    merges = tables_of(tape).sliced["merges"]
     if folder is None or not merges.count or not RunFolder(folder).effects.is_dir():
         return []
     epoch = int(merges["epoch"][merges.count - 1])

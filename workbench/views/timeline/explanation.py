@@ -72,7 +72,8 @@ def explain_merge(tape: xr.DataTree, merge: int, first: int = -1) -> MergeExplan
 
 def cone_of(tape: xr.DataTree, event: int, depth: int = 0) -> EventCone:
     """Return the past and future of an event, with arrows along chains of up to ``depth`` causes and effects."""
-    index, tables = index_of(tape), tables_of(tape)
+    index = index_of(tape)
+    tables = tables_of(tape)
     past = index.past(event)
 
     def time_s(time_ns: int) -> float:
@@ -81,7 +82,9 @@ def cone_of(tape: xr.DataTree, event: int, depth: int = 0) -> EventCone:
     reach = []
     for process in np.flatnonzero(index.lengths).tolist():
         if (lane := _lane_of(process)) is not None:
-            own, stop, start = index.events.of_process(process), int(past[process]), index.count_unaware(process, event)
+            own = index.events.of_process(process)
+            stop = int(past[process])
+            start = index.count_unaware(process, event)
             until_s = time_s(own.until_ns(stop - 1)) if stop > 0 else None
             from_s = time_s(own.until_ns(start)) if start < len(own) else None
             reach.append((lane, until_s, from_s))

@@ -20,15 +20,21 @@ from workbench.views.tape_text import labels
 from workbench.views.timeline.embedding import FAULT, WHAT_IF
 from workbench.views.timeline.model import HEAT_MAP_FROM, SYNCER_LANE, EffectTrack, LearnerLane, TimelineData
 
-WIDTH, HEIGHT, DPI = 1000, 500, 100
+WIDTH = 1000
+HEIGHT = 500
+DPI = 100
 """Size of the picture [pixels], and its pixels to the inch."""
 COLOURS = 128
-RED, GREY, PURPLE = FAULT["light"], QUIET["light"], WHAT_IF["light"]
+RED = FAULT["light"]
+GREY = QUIET["light"]
+PURPLE = WHAT_IF["light"]
 HALF = 0.3
 """Half the height of a step, in lanes."""
-NAMED_MAX, APART_MAX = 12, 200
+NAMED_MAX = 12
+APART_MAX = 200
 """Most faults or changes that are named, and most steps of a lane that are separated by lines."""
-COLUMN_WIDTH, COLUMN_LINES = 30, 26
+COLUMN_WIDTH = 30
+COLUMN_LINES = 26
 """Size of the text beside the tracks [characters, lines]."""
 LISTED_MAX = 6
 
@@ -87,7 +93,8 @@ def reasons_at(data: TimelineData, cursor_s: float) -> list[str]:
     row = bisect_right(merges["t"], cursor_s) - 1
     if row < 0:
         return ["No merge yet"]
-    count, why = merges["count"][row], merges["why"][row]
+    count = merges["count"][row]
+    why = merges["why"][row]
     members = plural(count + len(merges["missing"][row]), "learner")
     reasons = [line["text"] for line in why["lines"]] if why else []
     return [f"Why merge {merges['number'][row]:,}", f"{count} of {members} at {merges['t'][row]:.1f} s.", *reasons]
@@ -115,7 +122,8 @@ def _draw_effect(track: Axes, effect: EffectTrack) -> None:
 
 
 def _draw_loss(track: Axes, data: TimelineData) -> None:
-    training, validation = data["loss"], data["validation"]
+    training = data["loss"]
+    validation = data["validation"]
     track.plot(training["t"], np.array(training["y"], float), color=LIGHT.faint, linewidth=1, label="training")
     # Evaluations may be far apart, so the line between them is only dotted.
     track.plot(validation["t"], np.array(validation["y"], float), ".:", color=LIGHT.text, label="validation")
@@ -203,7 +211,8 @@ def _label(track: Axes, time_s: float, height: float, text: str, **style: object
 
 def _with_few_colours(canvas: Figure) -> bytes:
     """Return a figure as a PNG with a palette, which takes less room in a notebook."""
-    full, small = io.BytesIO(), io.BytesIO()
+    full = io.BytesIO()
+    small = io.BytesIO()
     canvas.savefig(full, format="png", dpi=DPI, facecolor=LIGHT.ground)
     with Image.open(full) as image:
         image.convert("RGB").quantize(COLOURS, Image.Quantize.MAXCOVERAGE).save(small, "png", optimize=True)

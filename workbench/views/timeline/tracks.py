@@ -44,8 +44,10 @@ from workbench.views.timeline.model import (
 )
 from workbench.views.timeline.staleness import add_staleness
 
-LINE_POINTS, OVERVIEW_POINTS = 1500, 300
-BUSY_CELLS, BUSY_BINS_MAX = 24_000, 1200
+LINE_POINTS = 1500
+OVERVIEW_POINTS = 300
+BUSY_CELLS = 24_000
+BUSY_BINS_MAX = 1200
 """Most bins of all lanes together, and of one lane, where steps are not drawn one by one."""
 FAULTS_MAX = 2000
 """Most faults of a whole run; of more, only those in the window are kept."""
@@ -97,13 +99,15 @@ def timeline_data(
     low = span[0] if start_s is None else min(max(start_s, span[0]), span[1] - LEAST_S)
     window = low, max(span[1] if end_s is None else min(end_s, span[1]), low + LEAST_S)
     shown = list(tape.wb.learners if learners is None else learners)
-    untold, (first, stop) = str(tape.wb.untold.get("why", "")), _merges_in(tables, window)
+    untold = str(tape.wb.untold.get("why", ""))
+    first, stop = _merges_in(tables, window)
     inside = np.arange(max(first - 1, 0), min(stop + 1, tables.sliced["merges"].count))  # lines reach the edges
     rows = _fewest_of_groups(inside, _included(tables, inside).sum(1), merges_max)
     merges = _merge_track(tables, rows)
     if len(rows) < len(inside):
         starts = np.arange(0, len(inside), -(-len(inside) // merges_max))
-        count, missing = _included(tables, inside).sum(1), _is_missing(tables, inside).sum(1)
+        count = _included(tables, inside).sum(1)
+        missing = _is_missing(tables, inside).sum(1)
         add_groups(merges, starts, _merged_s(tables, inside), count, missing, _staleness(tables, inside))
     chosen = set() if untold else _to_explain(merges, explained, around_s)
     merges["why"] = [explain_merge(tape, row) if at in chosen else None for at, row in enumerate(rows.tolist())]
@@ -142,7 +146,8 @@ def timeline_data(
 def what_if_line(tape: xr.DataTree, name: str, verdict: str, caveats: Iterable[str] = ()) -> WhatIfLine:
     """Return the tape of a what-if as a second line."""
     tables = tables_of(tape)
-    span, every = run_span(tables), np.arange(tables.sliced["merges"].count)
+    span = run_span(tables)
+    every = np.arange(tables.sliced["merges"].count)
     taken = _included(tables, every).sum(1)
     rows = _fewest_of_groups(every, taken, LINE_POINTS)
     return {
@@ -213,7 +218,8 @@ def _included(tables: Tables, rows: Array) -> Array:
 
 def _is_missing(tables: Tables, rows: Array) -> Array:
     """Return the members of the run that some merges lack, (row, learner)."""
-    merged_ns, is_missing = _recorded_ns(tables, rows), ~_included(tables, rows)
+    merged_ns = _recorded_ns(tables, rows)
+    is_missing = ~_included(tables, rows)
     for learner, presence in enumerate(presences(tables)):
         joined_ns = presence.first_joined_ns if learner >= tables.config.learners else 0
         is_missing[:, learner] &= (joined_ns >= 0) & (joined_ns <= merged_ns)
@@ -223,7 +229,8 @@ def _is_missing(tables: Tables, rows: Array) -> Array:
 
 def _staleness(tables: Tables, rows: Array) -> Array:
     """Return the highest staleness in some merges, ascending [versions]; NaN if no base is known."""
-    table, staleness = tables.sliced["contributions"], np.full(len(rows), np.nan)
+    table = tables.sliced["contributions"]
+    staleness = np.full(len(rows), np.nan)
     if len(rows):
         near = tables.sliced.extent("merged").rows_between(rows[0], rows[-1])
         near = near[np.isin(table["merge"][near], rows)]
@@ -260,7 +267,8 @@ def _fewest_of_groups(rows: Array, counts: Array, most: int) -> Array:
 
 def _merge_track(tables: Tables, rows: Array) -> MergeTrack:
     merges = tables.sliced["merges"]
-    quorum_ns, grace_ns = merges["quorum_ns"][rows], merges["grace_ns"][rows]
+    quorum_ns = merges["quorum_ns"][rows]
+    grace_ns = merges["grace_ns"][rows]
     return {
         "number": rows.tolist(),
         "event": merges["event"][rows].tolist(),
@@ -289,7 +297,8 @@ def _to_explain(merges: MergeTrack, most: int, around_s: float | None) -> set[in
 def _training_loss(tables: Tables, window: Window, points: int) -> TrackLine:
     """Return the mean loss of consecutive steps, at least as many as there are learners."""
     [steps] = tables.sliced.extent("steps").covering(window, [None], ["loss"], tables.since_began)
-    time_s, loss = tables.since_began(steps.columns["end_ns"]), steps.columns["loss"].astype(float)
+    time_s = tables.since_began(steps.columns["end_ns"])
+    loss = steps.columns["loss"].astype(float)
     finite = np.isfinite(loss)
     if not finite.any():
         return {"t": [], "y": []}
@@ -314,13 +323,15 @@ def _validation_loss(tape: xr.DataTree, window: Window) -> TrackLine:
         rows = _thinned(order[covering(tables.since_began(evals["time_ns"][order]), window)])
         time_s = tables.since_began(evals["time_ns"][rows])
     else:
-        merges, (first, stop) = np.clip(evals["merges"], 0, tables.sliced["merges"].count), _merges_in(tables, window)
+        merges = np.clip(evals["merges"], 0, tables.sliced["merges"].count)
+        first, stop = _merges_in(tables, window)
         if tables.rollbacks:
             merges = merges_behind(tables)  # discarded merges keep their rows
         order = np.argsort(merges, kind="stable")
         # The initial weights stand at 0 s, and those after n merges at the row n - 1.
         rows = _thinned(order[covering(merges[order], (first + 1 if window[0] > 0 else 0, stop))])
-        time_s, is_trained = np.zeros(len(rows)), merges[rows] > 0
+        time_s = np.zeros(len(rows))
+        is_trained = merges[rows] > 0
         time_s[is_trained] = _merged_s(tables, merges[rows][is_trained] - 1)
     return {"t": plain(time_s, TIME_DECIMALS), "y": plain(evals["loss"][rows])}
 
@@ -333,7 +344,8 @@ def _steps(tables: Tables, learners: Sequence[int], window: Window) -> list[tupl
     """Return start and end [s] of each learner's steps in a window; a step whose start is unknown has no length."""
     steps_s = []
     for steps in tables.sliced.extent("steps").covering(window, learners, ["start_ns"], tables.since_began):
-        start_ns, end_ns = steps.columns["start_ns"], steps.columns["end_ns"]
+        start_ns = steps.columns["start_ns"]
+        end_ns = steps.columns["end_ns"]
         steps_s.append((tables.since_began(np.where(start_ns >= 0, start_ns, end_ns)), tables.since_began(end_ns)))
     return steps_s
 
@@ -355,7 +367,8 @@ def _lanes(
     dropped = tables.sliced.extent("dropped").covering(window, learners, [], tables.since_began)
     lanes: list[LearnerLane] = []
     for learner, (start_s, end_s), taken, left in zip(learners, steps_s, merged, dropped, strict=True):
-        merged_s, captured_ns = _merged_s(tables, taken.columns["merge"]), taken.columns["captured_ns"]
+        merged_s = _merged_s(tables, taken.columns["merge"])
+        captured_ns = taken.columns["captured_ns"]
         lanes.append(
             {
                 "learner": learner,

@@ -49,7 +49,9 @@ class CheckpointAgeChecker:
             self._rounds_due_at = min(self._rounds_due_at, world.now)
 
     def _begin_interval(self, world: World, cut: tuple[int, int]) -> None:
-        self._newest, self._waits_since, self._rounds_due_at = cut, world.now, FOREVER
+        self._newest = cut
+        self._waits_since = world.now
+        self._rounds_due_at = FOREVER
 
     def _skip_suspension(self, world: World, gap_ns: int) -> None:
         self._begun = (self._begun[0] + gap_ns, self._begun[1])
@@ -62,7 +64,8 @@ class CheckpointAgeChecker:
 
     def check(self, world: World) -> None:
         """Raise `InvariantBroken` if a checkpoint is overdue."""
-        syncer, fixed = world.syncer, world.fixed
+        syncer = world.syncer
+        fixed = world.fixed
         state = syncer.machine.state
         is_running = syncer.alive and syncer.started and not (syncer.stops or syncer.queue)
         has_learner = any(member.connected and member.healed for member in state.members.values())

@@ -183,7 +183,8 @@ def shrink(schedule: Schedule, tries: int = 200) -> Schedule:
         progressed = False
         for candidate in _smaller(schedule):
             if tries > 0 and fails(candidate):
-                schedule, progressed = candidate, True
+                schedule = candidate
+                progressed = True
                 break
     return schedule
 

@@ -31,7 +31,8 @@ class InvariantChecker:
     """
 
     def __init__(self, learners: int, ledger: SymbolicBackend, bound: bool = False) -> None:
-        self.ledger, self.fragments = ledger, ledger.fragments
+        self.ledger = ledger
+        self.fragments = ledger.fragments
         self.merged_steps: dict[tuple[int, int], set[int]] = {}
         self.bases: dict[int, tuple[int, list[int]]] = {}
         self.own_steps: dict[tuple[int, int], int] = {}
@@ -91,7 +92,8 @@ class InvariantChecker:
         """Check the states of the processes with an input."""
         if not self.touched:
             return
-        touched, self.touched = self.touched, set()
+        touched = self.touched
+        self.touched = set()
         for process in touched:
             if process != SYNCER:
                 learner = world.learners[learner_of(process)]
@@ -302,7 +304,8 @@ class InvariantChecker:
 
     def _folds(self, world: World, process: int, order: act.Fold) -> None:
         """Check that what a fold keeps, the change since its reference, holds no earlier fold."""
-        learner, p = learner_of(process), order.fragment
+        learner = learner_of(process)
+        p = order.fragment
         if order.rule != "delay_corrected" or not world.learners[learner].machine.state.flags.adapts_fold_to_reference:
             return
         base = self.ledger.base[learner][p]

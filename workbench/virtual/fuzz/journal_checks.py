@@ -92,12 +92,20 @@ class JournalChecks:
         self.epoch = record.epoch
         if not cut:
             return
-        self.versions, self.committed = list(cut["versions"]), list(cut["versions"])
+        self.versions = list(cut["versions"])
+        self.committed = list(cut["versions"])
         recorded = {int(m): n for m, n in cut["steps"].items()}
         self.steps = {m: recorded.get(m, 0) for m in self.steps}
-        self.open, self.merging, self.opened_at = {}, set(), {}
-        self.pulls, self.ever_pulled, self.arrived, self.refused, self.guarded = set(), {}, set(), set(), set()
-        self.last_t, self.sent = 0, {}
+        self.open = {}
+        self.merging = set()
+        self.opened_at = {}
+        self.pulls = set()
+        self.ever_pulled = {}
+        self.arrived = set()
+        self.refused = set()
+        self.guarded = set()
+        self.last_t = 0
+        self.sent = {}
 
     def on_state_asked(self, world: World, record: Record) -> None:
         self.stamps[int(record.value)] = record.detail["stamp"]
@@ -176,7 +184,8 @@ class JournalChecks:
     def on_quorum_reached(self, world: World, record: Record) -> None:
         """Recount the learners that count toward K: healed and far enough, or with a fragment here or refused."""
         state = world.syncer.machine.state
-        count, due = 0, min(record.round, loop_end.last_step(state))
+        count = 0
+        due = min(record.round, loop_end.last_step(state))
         for learner, member in state.members.items():
             number, healed_since = self.healed.get(learner, (-1, 0))
             process = world.learners[learner]
@@ -274,7 +283,8 @@ def bound_ns(state: SyncerState, now: int) -> int:
 
     s_K is the slowest of the K fastest clean learners' longest recent step.
     """
-    fixed, policy = state.fixed, state.book.policy
+    fixed = state.fixed
+    policy = state.book.policy
     longest = sorted(max(m.recent) for m in state.members.values() if m.connected and m.healed and m.recent)
     if len(longest) < policy.quorum:
         return FOREVER

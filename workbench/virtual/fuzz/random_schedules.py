@@ -86,7 +86,8 @@ def draw(seed: int, without: Collection[str] = ()) -> Schedule:
     config |= {"max_staleness": 0, "early_pull": False}
     if "stale" not in without:
         lags, bounds = draw_staleness(seed, config, changes, horizon)
-        faults, changes = faults + lags, changes + bounds
+        faults = faults + lags
+        changes = changes + bounds
     released = SECOND if config["quarantine_after"] else 0
     ordered = tuple(sorted(faults, key=lambda f: f.at_ns))
     ended = draw_crashes(seed, learners, horizon) if "crashes" not in without else ()
@@ -118,7 +119,9 @@ def draw_staleness(
         config |= {"pace": "arrivals", "dynamic_steps": rng.random() < 0.5}
     lags = []
     for _ in range(rng.choice((0, 1, 1, 2))):
-        at_ns, learner, for_ns = _time(rng, horizon_s / 2), rng.randrange(config["learners"]), int(horizon_s * SECOND)
+        at_ns = _time(rng, horizon_s / 2)
+        learner = rng.randrange(config["learners"])
+        for_ns = int(horizon_s * SECOND)
         if rng.random() < 0.7:
             delay_ns = int(rng.choice((0.06, 0.1, 0.2, 0.4)) * SECOND)
             lags.append(Fault(kind="delay", at_ns=at_ns, learner=learner, for_ns=for_ns, delay_ns=delay_ns))
@@ -133,7 +136,8 @@ def draw_crashes(seed: int, learners: int, horizon_s: float) -> tuple[ScheduledC
     rng = random.Random(f"crashes {seed}")
     crashes = []
     for _ in range(rng.choice((0, 0, 1, 2))):
-        learner, at_s = rng.randrange(learners), rng.uniform(0.2, max(horizon_s, 0.5))
+        learner = rng.randrange(learners)
+        at_s = rng.uniform(0.2, max(horizon_s, 0.5))
         for after_s in (0.0, 0.52)[: rng.choice((1, 2))]:  # the first back-off takes half a second
             crashes.append(ScheduledCrash(int((at_s + after_s) * SECOND), learner))
     return tuple(crashes)
@@ -325,7 +329,8 @@ def draw_more(seed: int, learners: int, horizon_s: float) -> list[Fault]:
     rng = random.Random(f"more {seed}")
     by_kind: dict[str, Fault] = {}
     for _ in range(rng.randint(1, 3)):
-        kind, learner = rng.choice(_MORE_KINDS), rng.randrange(learners)
+        kind = rng.choice(_MORE_KINDS)
+        learner = rng.randrange(learners)
         at_ns = _time(rng, horizon_s)
         fault = Fault(
             kind=kind,

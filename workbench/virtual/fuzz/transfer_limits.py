@@ -63,7 +63,8 @@ class TransferChecker:
                 broken("20: an abandoned state is still being sent", f"request {number}")
 
     def _follow_states(self, world: World) -> None:
-        known, self._states = self._states, {}
+        known = self._states
+        self._states = {}
         for connection in _present_connections(world):
             for direction, lane in enumerate(connection.lanes):
                 for transfer in lane.transfers:
@@ -72,11 +73,13 @@ class TransferChecker:
                     key = transfer.number, direction
                     on_link = self._states[key] = known.get(key) or _StateOnLink(connection.learner, world.now)
                     if not on_link.is_first and transfer is lane.transfers[0]:
-                        on_link.is_first, on_link.first_at = True, world.now
+                        on_link.is_first = True
+                        on_link.first_at = world.now
 
     def note_send(self, world: World, action: Send) -> None:
         """Note a learner's fragment that takes longer than a heartbeat's limit, before it is sent."""
-        connection, message = world.network.connections.get(action.connection), action.message
+        connection = world.network.connections.get(action.connection)
+        message = action.message
         if connection is None or not isinstance(message, Fragment):
             return
         takes_ns = sending_ns(message.nbytes, world.network.bytes_per_s(connection, BULK))
@@ -114,7 +117,8 @@ class TransferChecker:
             return
         for transfer in state.transfers.values():
             holder = state.members[transfer.joiner if transfer.relayed else transfer.donor]
-            connection, key = world.network.connections.get(holder.connection), (transfer.number, transfer.relayed)
+            connection = world.network.connections.get(holder.connection)
+            key = (transfer.number, transfer.relayed)
             is_disturbed = self._disturbed_at.get(holder.learner) == world.now
             if key not in self._moved_at or connection is None or is_disturbed or _is_busy(world, connection):
                 self._moved_at[key] = world.now

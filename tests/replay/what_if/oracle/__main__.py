@@ -20,7 +20,8 @@ def print_row(*cells: object) -> None:
 
 
 def report_virtual(corpus: Path, folder: Path, count: int, seed: int) -> bool:
-    oracle, results = VirtualOracle(corpus, folder, seed), []
+    oracle = VirtualOracle(corpus, folder, seed)
+    results = []
     print_row("change", "parent", *(f"{name} [%]" for name in FIGURES), "caveats")
     for pair in draw_pairs(count, seed):
         results.append(result := oracle.check(pair))

@@ -190,7 +190,8 @@ def _draw_setting(key: str, rng: Random) -> RunAndChange:
     candidates = [(parent, value) for parent in choices.parents for value in choices.values]
     rng.shuffle(candidates)
     for parent, value in candidates:
-        config, settings = parent_config(parent, Path("corpus"), 0), {**choices.beside, key: value}
+        config = parent_config(parent, Path("corpus"), 0)
+        settings = {**choices.beside, key: value}
         try:
             if config.set(settings) != config:
                 return RunAndChange(key, parent, settings)

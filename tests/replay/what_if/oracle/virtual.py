@@ -58,7 +58,9 @@ class VirtualOracle:
     """Trainer of fresh runs, and of parents that its questions share, in a ``folder``."""
 
     def __init__(self, corpus: Path, folder: Path, seed: int = 0) -> None:
-        self._corpus, self._folder, self._seed = corpus, folder, seed
+        self._corpus = corpus
+        self._folder = folder
+        self._seed = seed
         self._parents: dict[str, ParentRun] = {}
 
     def parent(self, name: str) -> ParentRun:
