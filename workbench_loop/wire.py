@@ -152,7 +152,7 @@ class ScriptChannel:
 
     def close(self) -> None:
         self.connection.close()
-        # unmapped with their last view
+        # The buffers are unmapped with their last view.
         self._outgoing = {}
         self._incoming = {}
         while self._unsent_memories:

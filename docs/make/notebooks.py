@@ -25,8 +25,9 @@ ROOT = Path(__file__).parents[2]
 DPI = 110
 COLOURS = 256
 HTML_MAX = 12_000
+"""Longest stored HTML [characters]; a longer output gives way to its plain text."""
 TEXT_MAX = 2_500
-"""Longest stored outputs [characters]; longer HTML gives way to its plain text, and longer text is cut."""
+"""Longest stored text [characters]; a longer one is cut."""
 WIDGET = "application/vnd.jupyter.widget-view+json"
 TIMEOUT_S = 1800
 PRELUDE = f"""import sys

@@ -34,9 +34,10 @@ HEIGHT = 900
 BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 WAIT_MS = 180_000
 ANIMATION_WIDTH = 960
+"""Width of the animation of the scenes [pixels]."""
 FRAMES_PER_SCENE = 14
 FRAME_S = 0.3
-"""Width of the animation of the scenes [pixels], its frames, and how long each is shown [s]."""
+"""Time for which a frame is shown [s]."""
 ANIMATION_CSS = """.tl :is(.tl-hint, .tl-bar, .tl-legend, .tl-shares, .tl-group) { display: none; }
 .scenes main { padding: 4px 12px 12px; }"""
 """Controls are of no use in a film, and what changes in every frame makes it large."""

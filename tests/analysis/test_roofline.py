@@ -18,8 +18,9 @@ MATRIX = jax.ShapeDtypeStruct((SIDE, SIDE), jnp.float32)
 MATRIX_BYTES = 4 * SIDE**2
 PRODUCT_FLOPS = 2 * SIDE**3
 SLOW_UNIT = Chip("", 0, 1e30, 1, 128)
+"""A chip whose seconds are FLOPs."""
 SLOW_MEMORY = Chip("", 0, 1, 1e30, 128)
-"""Chips whose seconds are FLOPs, and bytes."""
+"""A chip whose seconds are bytes."""
 
 
 def cost(chip, function, *arguments, kernel_share=1.0):

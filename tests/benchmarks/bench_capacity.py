@@ -22,9 +22,11 @@ LINK_BYTES_PER_S = 100e9 / 8
 DISK_BYTES_PER_S = 2e9
 PERIOD_STEPS = 24
 UP_BYTES = 2
+"""Bytes per parameter from a learner."""
 DOWN_BYTES = 4
+"""Bytes per parameter to a learner."""
 DISK_BYTES = 8
-"""Bytes for a parameter: from a learner, to a learner, and to the disk (Theta and momentum)."""
+"""Bytes per parameter to the disk: Theta and momentum."""
 MODELS = {"150M": 150e6, "1B": 1e9, "5B": 5e9}
 LEARNER_COUNTS = (4, 8, 32)
 ROUND_STEPS = 0.75

@@ -46,8 +46,9 @@ LEARNERS = 4
 FRAGMENTS = 12
 SIDE = 1024
 WARM = 2
+"""Passes over the model before it is timed."""
 TIMED = 2
-"""Passes over the model: before it is timed, and those of which the fastest counts."""
+"""Timed passes, of which the fastest counts."""
 WHOLE_MAX = 200_000_000
 PART = 4
 SETTINGS = {"merge": "rda", "outer": "nesterov", "outer_rate": 0.5, "outer_momentum": 0.5, "anchor": "current"}

@@ -44,9 +44,10 @@ RECORD_CANVAS = """{
     context.canvas.drawn.texts.push([text, x, x + context.measureText(text).width]);
   });
 }"""
+
+# Points and line width of the two kinds of frame.
 GRACE_FRAME = [5, 1]
 FAULT_FRAME = [4, 1.5]
-"""Points and line width of the two kinds of frame."""
 
 
 class LongRounds:

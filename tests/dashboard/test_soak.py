@@ -26,9 +26,11 @@ TICK_LIMIT_S = 0.020
 VISITORS = 50
 FORGOTTEN_S = 120.0
 """The server forgets sessions that nobody uses after half a minute."""
+
+# Largest growth after fifty visitors have left; a present one takes 37,000 blocks and 3.5 MB.
 BLOCKS_LIMIT = 1.01
 GROWTH_LIMIT_BYTES = 40e6
-"""Largest growth after fifty visitors have left; a present one takes 37,000 blocks and 3.5 MB."""
+
 EVENTS = 1_000_000
 CURSOR_LIMIT_S = 0.100
 PAINT_LIMIT_S = 3.0

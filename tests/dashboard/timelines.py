@@ -10,13 +10,16 @@ from PIL import Image, ImageColor
 
 from workbench.views.palette import LIGHT
 
+# Margins of the time axis in the canvas [pixels].
 GUTTER = 112
 RIGHT = 12
-"""Margins of the time axis in the canvas [pixels]."""
+
 LOSS_ROWS = slice(46, 164)
+"""Pixel rows of the loss, below its key."""
 COUNT_ROWS = slice(243, 290)
+"""Pixel rows of the track "in merges"."""
 LANES_TOP = 328
-"""Rows of the loss below its key, of the track "in merges", and the first row of learners, with up to 8 of them."""
+"""First pixel row of the learners, with up to 8 of them."""
 LANES = "root => root.timeline.state.data.lanes.map(lane => lane.learner)"
 CONTROLS_MAX = 26
 CONTROLS = """() => {

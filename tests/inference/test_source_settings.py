@@ -50,7 +50,7 @@ def test_settings_pass_through_runs_and_exports(source, tmp_path):
 
 def test_a_sample_stops_where_the_source_stops(source, tmp_path, monkeypatch, caplog):
     run = train(tmp_path / "run", model=str(source))
-    # the ids of these letters
+    # Token ids of these letters
     a = 64
     b = 65
     c = 66

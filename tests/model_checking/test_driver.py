@@ -20,10 +20,11 @@ from workbench.virtual.network import SECOND
 from workbench.virtual.world import World
 
 SMALL = Small(quorum=2)
+
+# In seconds; before 1 s no deadline of a machine comes, so that order alone decides.
 KILLED_AT = 0.37
 BACK_AT = 0.45
 END = 0.98
-"""In seconds; before 1 s no deadline of a machine comes, so that order alone decides."""
 
 
 class Listener:

@@ -13,8 +13,9 @@ from workbench.algorithms.custom_codecs import bytes_max
 
 Shape = tuple[int, ...]
 BINS = 4
+"""Levels of a 2-bit value."""
 BIN_WIDTH = 1.5
-"""Levels of a 2-bit value, and their width [standard deviations]."""
+"""Width of a level [standard deviations]."""
 BinEdges = Callable[[np.ndarray], np.ndarray]
 """Function from the values (n,) that a tensor sends, float64 and at least one, to the edges (3,) between their bins."""
 

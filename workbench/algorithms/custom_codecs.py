@@ -123,9 +123,10 @@ _ENCODE = Arguments(("v",), STATE)
 _DECODE = Arguments(("data", "n"))
 TEXT_MAX = 256
 """Largest length of the setting's value, since it is sent with each contribution."""
+
+# Last byte of a payload. Without it a codec could turn NaN into a number, and no guard would see it.
 FINITE = 0
 NOT_FINITE = 1
-"""Last byte of a payload. Without it a codec could turn NaN into a number, and no guard would see it."""
 
 
 class EncodedContribution(NamedTuple):

@@ -58,7 +58,8 @@ class Aggregator(NamedTuple):
 
     def on_arrays(self, v: np.ndarray, w: np.ndarray) -> np.ndarray:
         """Return Delta (n,) for differences v (learner, n) float32 of one tensor and weights w (learner,)."""
-        v, none = np.ascontiguousarray(v, np.float32), np.zeros(v.shape[1], np.float32)
+        v = np.ascontiguousarray(v, np.float32)
+        none = np.zeros(v.shape[1], np.float32)
         shares = np.asarray(w, np.float64)
         out = np.empty(v.shape[1], np.float32)
         values = addresses([none] * len(v))

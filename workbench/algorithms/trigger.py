@@ -35,8 +35,9 @@ from workbench.config.registry import PartSpec, read_part, where
 
 FOLDER = "triggers"
 SUMMARY = "drift_summary"
+"""Name of the summary among the metrics of a step."""
 SUMMARY_OF = "drift_summary_of"
-"""Names among the measures of a step: the summary, and the fragment and base version that it is about."""
+"""Name of the metric with the summary's fragment and base version."""
 SUMMARY_ERROR = "drift_summary_error"
 """Name of the line of an error, which stands in the place of the summary."""
 HAS_VARIABLES = "drift_summary_variables"

@@ -15,8 +15,9 @@ from workbench.protocol.records import FIRST_LEARNER, Kind
 FOREVER = 2**62
 DEATHS = ("exit", "superseded")
 STOPS = ("stall", "stop")
+"""Fault kinds that suspend a process."""
 CONTINUE = "cont"
-"""Fault kinds that suspend a process, and the one that continues it."""
+"""Fault kind that continues a suspended process."""
 _KINDS = (
     Kind.SYNCER_STARTED,
     Kind.LEARNER_JOINED,

@@ -14,10 +14,11 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Any, NamedTuple
 
+# Kinds of pass: with a matrix product, a Pallas kernel, with neither.
 PRODUCTS = "products"
 KERNELS = "kernels"
 OTHER = "other"
-"""Kinds of pass: with a matrix product, a Pallas kernel, with neither."""
+
 LANES = 128
 """A kernel's operands are padded to a multiple of this in their last axis."""
 BF16_PASSES = {"HIGH": 3, "HIGHEST": 6}

@@ -24,11 +24,15 @@ if TYPE_CHECKING:
     from workbench.cli.options import Parser
 
 DONE = 0
+"""Exit code of a command that succeeded."""
 AGAINST = 1
+"""Exit code of a command that finished, but whose check failed."""
 WRONG = 2
+"""Exit code of an invalid request."""
 LOST = 3
+"""Exit code of a lost run."""
 INTERRUPTED = 130
-"""Exit codes: done; finished, but a check failed; wrong request; run lost; Ctrl-C."""
+"""Exit code after Ctrl-C."""
 
 VERBS_BY_TASK = {
     "train": {

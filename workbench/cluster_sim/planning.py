@@ -24,8 +24,9 @@ WORTH = 0.05
 """Goodput that a doubling of the learners has to add to be recommended, as a share."""
 LEARNERS_MAX = 64
 DAYS = 10.0
+"""Default length of a run [d]."""
 SEEDS = 3
-"""Length [d] and number of the runs of each point, unless others are asked for."""
+"""Default number of runs for each point."""
 
 
 @dataclass(frozen=True)
@@ -144,12 +145,15 @@ def two_digits(value: float) -> str:
 
 
 FAILURES = 400
+"""Approximate number of failures in a run."""
 SKETCHED = 6
-"""Approximate failures of a run, and runs of each number of learners."""
+"""Runs for each number of learners."""
 DAYS_MAX = 10.0
+"""Most days of all learners together."""
 REPAIRS = 3.0
+"""Minimum length of a run [mean repair times]."""
 ROUNDS = 20
-"""Most days of all learners together; least length of a run in mean repair times, and in rounds."""
+"""Minimum length of a run [rounds]."""
 
 
 def sketch(cluster: Cluster, learners: Sequence[int], method: str = "decoupled") -> Simulation:

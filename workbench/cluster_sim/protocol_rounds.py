@@ -156,8 +156,9 @@ def _measured(run: ClusterRun, config: RunConfig, world: World) -> Rounds:
 ROUNDS = 200
 """Merges of a synthetic tape, unless others are asked for."""
 LONGER = 2.0
+"""Initial span of the drawn outages, relative to the time of all steps without any."""
 LONGEST = 1024.0
-"""Length of the drawn outages relative to the time of all steps without any: at first, and at most."""
+"""Upper limit of that ratio."""
 ENOUGH = 1.2
 """Least number of steps that fit between the outages, relative to the steps of the tape."""
 _NO_WEIGHTS = "a simulated cluster has no weights"

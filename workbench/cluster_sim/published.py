@@ -29,8 +29,9 @@ UPTIME = {
 }
 DAYS = 30.0
 WORST_POINTS = 4.0
+"""Largest deviation of a cell that counts as reproduced [points]."""
 RMS_POINTS = 1.5
-"""Largest deviation of a cell, and of all cells in root mean square, that counts as reproduced [points]."""
+"""Largest root mean square deviation of all cells that counts as reproduced [points]."""
 
 
 class PublishedResult(NamedTuple):

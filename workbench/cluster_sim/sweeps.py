@@ -30,8 +30,9 @@ logger = logging.getLogger(__name__)
 FAILURE_S = 1e-6
 """Approximate time to simulate a failure [s]."""
 ANNOUNCED_S = 20.0
+"""Longer simulations are announced."""
 LIMIT_S = 3600.0
-"""Longer simulations are announced, and refused."""
+"""Longer simulations are refused."""
 
 VARIABLES = {
     "goodput": ("1", "share of the chips' time that went into useful steps"),

@@ -17,8 +17,9 @@ SPLASH_TILE = 128
 SPLASH_HEAD_SIZES = (64, 128, 192, 256)
 OLD_TPUS = ("TPU v2", "TPU v3")
 AMPERE = 8.0
+"""Compute capability from which cuDNN has flash attention."""
 HOPPER = 9.0
-"""Compute capabilities from which cuDNN has flash attention, and has it for heads of up to 256 features."""
+"""Compute capability from which it supports heads of up to 256 features."""
 BLACKWELL = 10
 """Major compute capability of the B200 and its kin."""
 DETERMINISTIC_ON_BLACKWELL = 91800

@@ -19,8 +19,9 @@ from workbench.config.splits import count_classes
 DIGITS_SIDE = 8
 """Side of the images of ``data.source = digits`` [pixels]."""
 SCALED = 32
+"""Side to which the images of a folder are scaled [pixels]."""
 PATCH = 4
-"""Side to which images of a folder are scaled, and side of a patch [pixels]."""
+"""Side of a patch [pixels]."""
 
 SCRIPT_CHECKPOINTS = "script.checkpoints"
 SCRIPT_DEFAULTS = {"start_limit_s": 600.0, "inner.rate": 1.0, "rounds": 10**9, SCRIPT_CHECKPOINTS: 4}

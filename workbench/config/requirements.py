@@ -9,10 +9,11 @@ from workbench.config.aliases import documented_key
 from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 
+# Topology, trigger and work policy that leave the protocol as it is.
 STAR = "star"
 ALWAYS = "always"
 FIXED = "fixed"
-"""Topology, trigger and work policy that leave the protocol as it is."""
+
 WHOLE = "f32"
 """Codec that leaves a fragment as it is."""
 ALL_GATHER = "all_gather"

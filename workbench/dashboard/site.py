@@ -53,8 +53,9 @@ TEXT_MAX = 256 << 20
 FIRST_RUN_S = 1800
 """Length of the run that the start page starts [s]; a forgotten one must not fill the disk."""
 UNDER_S = 60
+"""Length of a run under the outages of a cluster [s]."""
 UNDER_MERGES = 100
-"""Length of a run under the outages of a cluster [s], and merges of the cluster that are squeezed into it."""
+"""Merges of the cluster that are compressed into that run."""
 
 
 class Site:

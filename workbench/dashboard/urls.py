@@ -29,8 +29,9 @@ ALLOWED = {"page": PAGES, "show": SHOWN, "axis": AXES, "tab": ("", *TABS)}
 LONGEST = {"figure": 40, "lanes": 4000, "find": 120, "sim": 500}
 """Fields with a choice of words, and longest texts of others [characters]."""
 RUNS_READ_MAX = 1000
+"""Most runs that an address may name."""
 FIELDS_MAX = 1100
-"""Most runs that an address may name, and most fields it may have."""
+"""Most fields that an address may have."""
 UNREAD_MAX = 30
 """Longest part of an unreadable value that is repeated [characters]."""
 

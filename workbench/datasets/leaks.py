@@ -37,8 +37,9 @@ WINDOWS = ((7.0, 32), (5.5, 64), (0.0, 128))
 """Length of a window [tokens] by the least unigram entropy [bits]: about 25 words, as subwords or as characters."""
 WINDOW_MIN = 16
 DOCUMENT_WINDOWS_MIN = 0.375
+"""Shortest document or line that is searched whole [windows]; shorter ones repeat in any text."""
 DOCUMENT_WINDOWS_MAX = 4
-"""Shortest and longest document or line that is searched whole [windows]; shorter ones repeat in any text."""
+"""Longest document or line that is searched whole [windows]."""
 BATCH_TOKENS = 1 << 17
 FILTER_BITS = 22
 BASE = 0x9E3779B97F4A7C15

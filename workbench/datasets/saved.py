@@ -15,8 +15,9 @@ from typing import Any
 from workbench.errors import ConfigError
 
 STATE = "state.json"
+"""Manifest of a ``Dataset``."""
 DATASET_DICT = "dataset_dict.json"
-"""Manifests of a ``Dataset`` and of a ``DatasetDict``."""
+"""Manifest of a ``DatasetDict``."""
 METADATA_FILES = (STATE, DATASET_DICT, "dataset_info.json")
 SHARD_NAME = re.compile(r"(?P<prefix>.*?)\d+-of-(?P<total>\d+)")
 

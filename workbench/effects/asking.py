@@ -39,17 +39,19 @@ from workbench.training.placement import available
 from workbench.utils.formatting import plural
 
 HORIZON_MIN = 32
+"""A question waits until a live run has made this many merges after the incident."""
 PATIENCE_S = 60.0
-"""A question waits until a live run has made so many merges after the incident, but no longer than this [s]."""
+"""Limit of that wait [s]."""
 FAULT_HORIZON_MIN = 96
 """The same after a fault, which acts on one learner only, so that its cost takes longer to show."""
 ONGOING_HORIZON = 64
 """Merges of the first answer about something that has not ended yet. A mean resolves it sooner than one evaluation."""
 REOPEN_S = 1.5
+
+# Largest model, longest way to the fork and longest tape for which workers are warmed up before anybody asks.
 WARM_BYTES_MAX = 1 << 20
 WARM_MERGES_MAX = 64
 WARM_EVENTS_MAX = 200_000
-"""Largest model, longest way to the fork and longest tape for which workers are warmed up before anybody asks."""
 
 
 class ProgressReport(Protocol):

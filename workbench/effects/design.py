@@ -22,9 +22,11 @@ from workbench.training.validity import REVISION
 
 NAMED_MAX = 3
 """Most faults that a sentence names."""
+
+# Bounds on the evaluations of an arm; between them the run's own ``eval_every`` holds.
 EVALUATIONS_MIN = 8
 EVALUATIONS_MAX = 48
-"""Bounds on the evaluations of an arm; between them the run's own ``eval_every`` holds."""
+
 CALIBRATION_PREFIX = "calibration-"
 """Start of the key of a run's calibration."""
 WHILE_IT_LASTED_SUFFIX = "-mean"

@@ -13,8 +13,9 @@ from workbench.utils.files import write_private
 
 WRITE_EVERY_S = 0.2
 PACE_MERGES = 12
+"""An arm reports its pace after this many merges."""
 PACE_S = 10.0
-"""A pace is told after so many merges of an arm, or after this time [s], which also holds on the way to the fork."""
+"""It does so after this time at the latest, also on the way to the fork [s]."""
 
 
 class ArmDraft(msgspec.Struct):

@@ -26,7 +26,9 @@ UNRECORDED = {"custom code": UNKNOWN}
 """Inputs of a result that records none, and may rest on the user's code."""
 SHARED_DRAWS = {"the random draws": UNKNOWN}
 """Input of every result before format 3, which makes it outdated."""
-CHANGED, UNCHANGED = ARMS = ("changed", "unchanged")
+CHANGED = "changed"
+UNCHANGED = "unchanged"
+ARMS = (CHANGED, UNCHANGED)
 FINISHED = "finished"
 AT_END_OF_SUBJECT = "end_of_subject"
 AT_NEXT_INTERVENTION = "next_intervention"

@@ -62,14 +62,16 @@ def events(tape: xr.DataTree) -> Iterator[TraceEvent]:
 
 TraceEvent = dict[str, Any]
 
+# Tracks of a learner.
 STEPS = 1
 CONTRIBUTIONS = 2
 FOLDS = 3
-"""Tracks of a learner."""
+
+# Tracks of the syncer; that of fragment p's rounds is ``ROUNDS + p``.
 MERGES = 1
 INCIDENTS = 2
 ROUNDS = 10
-"""Tracks of the syncer; that of fragment p's rounds is ``ROUNDS + p``."""
+
 THIN_NS = 1000
 """Length of a slice for an event without a duration [ns]."""
 SECOND = 10**9

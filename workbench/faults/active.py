@@ -31,11 +31,12 @@ from workbench.protocol.events import FaultActed
 
 __all__ = ["TO_LEARNER", "TO_SYNCER", "ActiveFault", "ActiveFaults", "Corruptions", "batches_under", "seeded"]
 
+# Values of the column ``round`` for faults on a learner's own state, which belong to no round.
 WEIGHTS = -1
 OPT_STATE = -2
 GRADIENT = -3
 RESULT = -4
-"""Values of the column ``round`` for faults on a learner's own state, which belong to no round."""
+
 OWN_PARTS = {"weights": WEIGHTS, "moments": OPT_STATE, "gradient": GRADIENT, "result": RESULT}
 
 

@@ -274,8 +274,9 @@ def _value(table: dict[str, Any], parameter: FaultParameter, where: str) -> Any:
 
 
 REAL_FAULTS = 2_000
+"""Most faults of a storm over a run of unknown length."""
 REAL_S = 86_400.0
-"""Limits of a storm over a run of unknown length: number of faults, and time [s]."""
+"""Longest time that such a storm covers [s]."""
 REAL_MTBF_MIN_S = 0.05
 """Least time between faults; with a shorter one, no process would live long enough for the next fault."""
 _CHAOS_DEFAULTS: dict[str, float] = {"mtbi": 40.0, "down": 3.0, "stall": 3.0, "cut": 3.0, "factor": 3.0, "seed": -1.0}

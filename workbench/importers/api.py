@@ -26,8 +26,9 @@ from workbench.tape.store.batches import ColumnarRecords, StepColumns
 from workbench.utils.paths import local_path
 
 BATCH = 1 << 16
+"""Most records in one commit of the tape."""
 CELLS = 1 << 22
-"""Records of one commit of the tape, fewer where there are many replicas: entries of all their clocks."""
+"""Most entries of their vector clocks, which shortens the commits of many replicas."""
 READING = 0.4
 """Share of the work that is done when all is read."""
 ImportProgress = Callable[[float, str], None]

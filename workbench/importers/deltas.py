@@ -11,7 +11,10 @@ from typing import Any, NamedTuple
 import numpy as np
 
 Array = np.ndarray[Any, Any]
-TOTAL, PER_STEP, PER_LINE = TOKEN_KINDS = ("total", "per_step", "per_line")
+TOTAL = "total"
+PER_STEP = "per_step"
+PER_LINE = "per_line"
+TOKEN_KINDS = (TOTAL, PER_STEP, PER_LINE)
 """Meanings of a number of tokens: so far, of one step, or since the line before."""
 REGULAR = 0.75
 """Share of the lines that must agree for a pattern to hold."""

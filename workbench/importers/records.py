@@ -30,8 +30,9 @@ from workbench.tape.store.batches import StepColumns
 LEFT = "left"
 """Reason for the loss of a replica: its log ends."""
 BLOCK = 8192
+"""Most steps that are written at once."""
 CELLS = 1 << 20
-"""Most steps that are written at once, and most entries of their clocks."""
+"""Most entries of their vector clocks."""
 _STEP_COLUMNS = ("process", "incarnation", "seq", "time_ns", "step", "tokens", "start_ns")
 Array = np.ndarray[Any, Any]
 

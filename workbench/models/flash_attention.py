@@ -24,13 +24,15 @@ logger = logging.getLogger(__name__)
 
 BLOCK_MAX = 512
 """Queries and keys of which splash attention holds the scores at a time [tokens]."""
+
+# Most keys that it loads at a time [tokens], and the blocks of keys that a long sequence has at least.
+#
+# Google's recipe for Llama 3.1 8B on a v6e has these. It also holds the scores of 2,048 queries and keys, for which it
+# raises the compiler's limit of vector memory. Only a TPU's compiler can tell whether that fits, so `BLOCK_MAX` is
+# less.
 KEY_BLOCK_MAX = 2048
 KEY_BLOCKS = 4
-"""Most keys that it loads at a time [tokens], and the blocks of keys that a long sequence has at least.
 
-Google's recipe for Llama 3.1 8B on a v6e has these. It also holds the scores of 2,048 queries and keys, for which it
-raises the compiler's limit of vector memory. Only a TPU's compiler can tell whether that fits, so `BLOCK_MAX` is less.
-"""
 HEAD_BYTES_MAX = 256
 """Size of a key up to which larger blocks of keys are loaded: 128 features in bf16, as in that recipe."""
 INTERPRET = False

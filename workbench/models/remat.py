@@ -7,9 +7,10 @@ from typing import Any
 
 import jax
 
+# Names (`jax.ad_checkpoint.checkpoint_name`) of the results of a layer's products, and of its attention kernel.
 ATTENTION = "attention"
 MLP = "mlp"
-"""Names (`jax.ad_checkpoint.checkpoint_name`) of the results of a layer's products, and of its attention kernel."""
+
 KEPT = {"keep_attention": (ATTENTION,), "keep_matmuls": (ATTENTION, MLP)}
 
 

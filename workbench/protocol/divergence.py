@@ -29,9 +29,10 @@ RESETS_ALONE_MAX = 50
 """The same while other learners are away, which might still train the model."""
 RESETS_PER_QUARANTINE = 10
 """Weight of a quarantine. The second must suffice: a learner with a lead makes no step, and so never ends it."""
+
+# Rounds in a row skipped for their numbers that count as divergence.
 SKIPS_MIN = 10
 SKIPS_PER_FRAGMENT = 3
-"""Rounds in a row skipped for their numbers that count as divergence."""
 
 
 class DivergenceDetector:

@@ -332,8 +332,9 @@ def ema(average: float, sample: float) -> float:
 
 
 NEVER = -(2**62)
+"""A time before all others."""
 FOREVER = 2**62
-"""Times before and after all others."""
+"""A time after all others."""
 UNSET = -1
 """An unset time or number (a machine's clock starts at 0)."""
 

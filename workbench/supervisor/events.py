@@ -22,8 +22,9 @@ BACKOFF_FIRST_NS = SECOND // 2
 BACKOFF_MAX_NS = 30 * SECOND
 FAILED_STARTS_MAX = 5
 NOT_PLANNED = -1
+"""Value of `ManagedProcess.restart_at` if the back-off decides when to restart."""
 NEVER = -2
-"""Sentinels for `ManagedProcess.restart_at`: the back-off decides when, or there is no restart."""
+"""Value of `ManagedProcess.restart_at` if there is no restart."""
 EVICTIONS = ("SIGTERM", "SIGUSR1")
 """Reasons for a run's end that concern only the syncer's host: a standby goes on, and learners wait for it."""
 REMOVED = "removed"

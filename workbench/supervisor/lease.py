@@ -21,11 +21,12 @@ RENEWALS = 4
 """Renewals in one lease time."""
 PERIOD_MAX_S = 5.0
 POLL_MAX_S = 1.0
+
+# Names of bundles; a checkpoint's ends in its number.
 SETUP = "setup"
 PARTS = "parts"
 FINAL = "final"
 CHECKPOINT = "checkpoint-"
-"""Names of bundles; a checkpoint's ends in its number."""
 
 LeaseState = Literal["held", "released", "ended"]
 """``released``: the holder has gone, and a standby may take over at once. ``ended``: the run was shut down cleanly."""

@@ -19,9 +19,11 @@ from workbench.sweeps.search_space import Trial, TuningResult, clipped, is_momen
 from workbench.sweeps.training import SweepCell
 
 OUTER_MOMENTUM = "outer_momentum"
+
+# Ratios of neighbouring values; the loss is more sensitive to the outer learning rate than to the others.
 FACTOR = 2.0
 OUTER_FACTOR = math.sqrt(2.0)
-"""Ratios of neighbouring values; the loss is more sensitive to the outer learning rate than to the others."""
+
 GAIN_MIN = 0.001
 """Share of the loss that a move must gain. Without it a search would never end where a key no longer matters."""
 

@@ -20,9 +20,10 @@ from workbench.sweeps.training import SweepAxis, SweepCell, axis_of, full_key
 from workbench.utils.files import dotted
 from workbench.utils.limits import RUNS_MAX, check_total
 
+# Seeds of tuning; they stay the same when a sweep gets more seeds, so that cached runs are used again.
 FIRST_SEED = 1_000_000
 SEEDS = 2
-"""Seeds of tuning; they stay the same when a sweep gets more seeds, so that cached runs are used again."""
+
 FACTOR = 2.0
 """Ratio of neighbours in a grid around one value."""
 WIDENINGS_MAX = 8

@@ -128,7 +128,9 @@ class _MemoryBudget:
         return not self._shortage(config, self._step_bytes(config), estimate_footprint)
 
     def _step_bytes(self, config: RunConfig) -> float:
-        model, inner = key = config.model, config.inner
+        model = config.model
+        inner = config.inner
+        key = (model, inner)
         if key not in self._compiled:
             step = train_step(model, inner, self._program.fragmentation.tensors)
             try:

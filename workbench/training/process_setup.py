@@ -65,8 +65,9 @@ LEARNER = "learner"
 PREPARE = "prepare"
 EVALUATOR = "evaluator"
 VIRTUAL = "virtual"
+"""Role of a process that computes for all learners of a virtual run or a sweep cell."""
 REPLAY = "replay"
-"""Roles of a process that computes for all learners: a virtual run or a sweep cell; a replay or a what-if."""
+"""Role of a process that computes for all learners of a replay or a what-if."""
 COMPUTING = (LEARNER, PREPARE, EVALUATOR, VIRTUAL, REPLAY)
 
 FRACTION = "XLA_CLIENT_MEM_FRACTION"

@@ -24,8 +24,9 @@ from workbench.views.sources import FigureSource, known, span_s
 from workbench.views.status import STATES, cell, then_cells
 
 WIDTH = 640
+"""Default width of the grid [pixels]."""
 LANES_WIDTH = 1000
-"""Default width of the grid, and of the lanes [pixels]."""
+"""Default width of the lanes [pixels]."""
 COLOURS = 128
 DURATION_MAX_S = 20.0
 """Longest animation at its usual speed [s]."""

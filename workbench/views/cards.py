@@ -190,8 +190,9 @@ def why_card(why: Why) -> str:
 
 
 KEYS_MAX = 2
+"""Most differing settings that make a name; with more, a run keeps its own name."""
 NAME_MAX = 44
-"""Most differing settings that make a name, and its greatest length; beyond them a run keeps its own name."""
+"""Longest such name [characters]."""
 DIGEST = re.compile(r"[_@][0-9a-f]{16}\b")
 """End of the folder of a sweep's run, or of the name of custom code."""
 

@@ -20,21 +20,27 @@ from workbench.views.palette import VERMILLION, Theme, apply_theme, line_colour,
 from workbench.views.sources import SETTING, EventBand
 
 HEIGHT = 260
+
+# An axis whose largest number lies between these has the usual ticks.
 PLAIN_LOW = 0.05
 PLAIN_HIGH = 1e4
-"""An axis whose largest number lies between these has the usual ticks."""
+
 NAMES_MAX = 16
 """Most faults with a name; of more only the colour is shown."""
 LINES_MAX = 3
+"""Most lines of names above the data."""
 LINE_HEIGHT = 12
+"""Height of such a line [pixels]."""
 LETTER_WIDTH = 6
-"""Lines of names above the data; the height of a line and the width of a letter [pixels]."""
+"""Width of a letter [pixels]."""
+
+# Room around the data [pixels], equal for all figures so that their axes align.
 LEFT = 66
 RIGHT = 175
 NAMES_WIDTH = 100
 AROUND = 85
 USUAL_WIDTH = 640
-"""Room around the data [pixels], equal for all figures so that their axes align."""
+
 TIGHT_RIGHT = 24
 TOOLS = ["xpan", "xwheel_zoom", "box_zoom", "reset", "save"]
 

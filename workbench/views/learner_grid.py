@@ -18,11 +18,15 @@ from workbench.views.palette import QUIET, Theme
 from workbench.views.status import LearnerCell
 
 CELL_WIDTH_MIN = 148
+"""Minimum width of a cell [pixels]."""
 CELL_HEIGHT = 78
+"""Height of a cell [pixels]."""
 GAP = 8
+"""Margin of a cell [pixels]."""
 HEAD = 34
+"""Room for the title [pixels]."""
 FOOT = 10
-"""Size and margin of a cell, and the room for the title and for the progress bar [pixels]."""
+"""Room for the progress bar [pixels]."""
 LETTER_WIDTH = 0.56
 """Mean width of a letter, as a share of the font size."""
 

@@ -36,8 +36,9 @@ METADATA: dict[str, dict[str, None]] = {
 PIXELS_PER_INCH = 96
 POINTS_PER_PIXEL = 0.75
 WIDTH = 760
+"""Default width of a figure [pixels]."""
 PANEL_WIDTH = 440
-"""Default width of a figure, and of a panel beside others [pixels]."""
+"""Default width of a panel beside others [pixels]."""
 DASHES = {"solid": "-", "dashed": "--", "dotted": ":", "dotdash": "-.", "dashdot": "-."}
 MARKERS = {"triangle": "^", "inverted_triangle": "v", "square": "s", "diamond": "D", "x": "x", "cross": "+"}
 SHARED_OPTIONS = (

@@ -179,8 +179,9 @@ def losses(learners: Sequence[LearnerProcessStatus]) -> list[float]:
 
 
 BEHIND = 1.0
+"""Versions behind the median from which a learner is named."""
 NAMED = 2
-"""Versions behind the median from which a learner is named; most learners that are named."""
+"""Most learners that are named."""
 
 
 def troubled(learners: Sequence[LearnerProcessStatus]) -> str:
@@ -365,8 +366,9 @@ def cell(label: str, state: str, step: Any, behind: Any, loss: Any, notes: list[
 
 DEAD = ("down", "failed", "lost", "silent")
 DEAD_S = 10.0
+"""Time without a learner's process that raises an alert [s]."""
 STALLED_S = 15.0
-"""Time without a learner's process, and without a merge, after which it is an alert [s]."""
+"""Time without a merge that raises an alert [s]."""
 WORSE = 1.2
 """Validation loss over the lowest one from which a run diverges."""
 FREE_LEAST = 2 << 30

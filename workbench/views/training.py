@@ -28,9 +28,11 @@ METRICS = {
 NOISY = ("train_loss", "grad_norm", "throughput")
 LOGARITHMIC = ("train_loss", "val_loss", "grad_norm")
 HEIGHT = 260
+"""Height of a panel [pixels]."""
 LEGEND_ROW = 22
+"""Height of a legend entry [pixels]."""
 LEGEND_MARGIN = 80
-"""Heights of a panel, of a legend entry, and of what surrounds the legend [pixels]."""
+"""Height of the legend's surroundings [pixels]."""
 
 
 def training_curves(

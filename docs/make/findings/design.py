@@ -24,8 +24,9 @@ ELASTIC = "elastic_data_parallel"
 RATES = (INNER, OUTER)
 RATES_AND_MOMENTUM = (INNER, OUTER, MOMENTUM)
 LARGE_BATCH = 4096
+"""Tokens a step, beyond the model's critical batch size."""
 SMALL_BATCH = 1024
-"""Tokens a step, beyond and near the model's critical batch size."""
+"""Tokens a step, near the model's critical batch size."""
 STEPS = 384
 LENGTHS = (96, STEPS, 1536)
 """Steps of the gap at equal tokens."""
@@ -79,9 +80,10 @@ TOKEN_SCALE = [healthy(1, steps) for steps in sorted((48, 192, 768, *LENGTHS))]
 
 LARGER_MODEL = {"model.layers": 4, "model.width": 96, "model.mlp": 272}
 PAPERS_SYNC = {"sync_interval": 24, "fragments": 24}
+
+# The rule for the batch: keep the tokens of a run and the tokens between two syncs, so twice the H halves it.
 LARGER_STEPS = 2 * STEPS
 LARGER_BATCH = LARGE_BATCH // 2
-"""The rule for the batch: keep the tokens of a run and the tokens between two syncs, so twice the H halves it."""
 
 
 def larger(learners: int) -> Side:

@@ -15,8 +15,9 @@ from docs.make.findings.estimates import Estimate
 from docs.make.findings.sides import PARITY
 
 WIDTH = 760
+"""Width of a figure [pixels]."""
 ROW = 26
-"""Width of a figure, and height of a row of `differences` [pixels]."""
+"""Height of a row of `differences` [pixels]."""
 PIXELS_PER_INCH = 96
 TEXT = "#24292f"
 GRID = "#e7eaee"

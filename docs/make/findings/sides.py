@@ -32,9 +32,11 @@ MICRO_BATCH_MAX = 32
 STEP_S = wb.Cluster().step_s
 CURVE_POINTS = 8
 MTBF_STEPS = 160
+"""Mean time between two faults of one kind on a learner, in the stored ``kills`` [steps]."""
 FAULT_STEPS = 20
+"""Length of such a fault [steps]."""
 SLOW_FACTOR = 3.0
-"""Numbers of the stored ``kills``: mean time between two of a kind on a learner, their length, the slow-down."""
+"""Slowdown of a straggler there."""
 
 _DEFAULTS = wb.RunConfig()
 DEFAULT_TIMING: Mapping[str, Any] = {

@@ -65,7 +65,7 @@ from workbench.utils.caveat import NOT_COMPARABLE, Caveat
 
 RUNS_MIN = 2
 RUNS_MAX = 26
-"""Fewest and most runs of a comparison; each is named by a letter."""
+"""Most runs of a comparison, since each is named by a letter."""
 REACHED = ("tokens_processed", "tokens_merged", "time_s", "merges")
 """Costs of reaching a loss."""
 _PLAIN = (

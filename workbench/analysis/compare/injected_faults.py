@@ -26,8 +26,9 @@ ADDED = "faults.added"
 WHAT_IF_SEED = "what-if seed"
 """Key that only what-ifs have."""
 SAME_TIME_S = 0.001
+"""Largest offset of one fault in two runs of the same seed [s]."""
 SAME_PLANNED_TIME_S = 0.5
-"""Largest offset of one fault in two runs [s]: of one seed, and of two seeds, whose supervisors each had a delay."""
+"""Largest offset in runs of different seeds, whose supervisors each had a delay [s]."""
 
 Settings = dict[str, Any]
 

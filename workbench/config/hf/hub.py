@@ -12,7 +12,10 @@ from workbench.errors import ConfigError
 from workbench.utils.paths import local_path
 
 HUB = "hf:"
-CONFIG, TOKENIZER, WEIGHTS = FILES = ("config.json", "tokenizer.json", "model.safetensors")
+CONFIG = "config.json"
+TOKENIZER = "tokenizer.json"
+WEIGHTS = "model.safetensors"
+FILES = (CONFIG, TOKENIZER, WEIGHTS)
 GENERATION_CONFIG = "generation_config.json"
 TOKENIZER_CONFIG = "tokenizer_config.json"
 SPECIAL_TOKENS = "special_tokens_map.json"

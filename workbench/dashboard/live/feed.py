@@ -29,8 +29,9 @@ from workbench.views.timeline.effects import effect_track
 from workbench.views.timeline.tracks import run_span
 
 WINDOW_S = 60.0
+"""Time that the timeline shows at first [s]."""
 WINDOW_MERGES = 30
-"""The timeline first shows this time [s], or that of this many merges if it is longer."""
+"""Merges that it shows instead, if they take longer."""
 ROOM = 2.5
 """Length of the window over that of a zoomed view, so that one step of zooming out needs no new data."""
 EXPLAINED_AT_NOW = 3
@@ -41,8 +42,9 @@ LEAST_S = 1.0
 """Length of the axis before rounds begin [s]."""
 RETRY_S = 5.0
 SUBJECT_S = 90.0
+"""For this long after an answer, the window reaches back to its fault or change [s]."""
 SUBJECT_ROOM = 1.15
-"""For so long after an answer [s], the window reaches back to its fault or change, times this factor."""
+"""Factor by which that window is widened."""
 
 
 class LiveTimelineFeed:

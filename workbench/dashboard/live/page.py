@@ -73,8 +73,9 @@ CALM_S = 1.0
 SHARE_MAX = 0.1
 """Share of one core that the ticks of all live pages may use; expensive ticks come less often."""
 CURVES_EVERY_S = 15.0
+"""Minimum time between two redraws of the curves, which read the whole tape [s]."""
 CURVES_AGE_SHARE = 0.05
-"""The curves are drawn from the whole tape, so again only after this time [s] and this share of the run's age."""
+"""The same minimum, as a fraction of the run's age."""
 EXPLORE = html("Step through it with <code>run.tape.wb.explore()</code>.")
 
 

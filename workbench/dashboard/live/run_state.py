@@ -87,8 +87,9 @@ def alerts_text(alerts: Sequence[Alert]) -> str:
 
 
 GONE = "gone"
+"""State of a run whose folder is gone."""
 UNREAD = "unread"
-"""States of a run whose folder is gone, and of one whose tape cannot be read."""
+"""State of a run whose tape cannot be read."""
 
 
 class FinalResults(NamedTuple):

@@ -37,13 +37,15 @@ from workbench.views.timeline.model import (
 from workbench.views.timeline.staleness import add_staleness
 
 MERGES_MAX = 320
+"""Most merges that are drawn."""
 STEPS_MAX = 1600
-"""Most merges that are drawn, and most steps that are drawn one by one."""
+"""Most steps that are drawn one by one."""
 LOSS_POINTS = 240
 STALENESS_MARKS_MAX = 640
 BUSY_CELLS = 3200
+"""Most bins of all lanes together, where steps are aggregated."""
 BUSY_BINS_MAX = 400
-"""Most bins of all lanes together, and of one lane, where steps are not drawn one by one."""
+"""Most bins of one lane."""
 MARKED_MERGES_MAX = 160
 """Most merges for which lanes get a mark of each contribution; there is no room for more."""
 PHRASES = {**FAULT_PHRASES, DOWN: "its process ended"}

@@ -83,8 +83,9 @@ class StormThread:
 
 
 POLL_EVERY_S = 0.2
+"""Interval between polls of the run just after a click [s]."""
 CALM_S = 0.5
-"""Interval between polls of the run [s]: just after a click, and otherwise."""
+"""Interval between polls at other times [s]."""
 RETRY_S = 0.5
 WARNINGS_EVERY_S = 10.0
 CHUNK_BYTES = 256 << 10
@@ -285,8 +286,8 @@ class RunWatcher:
         status = self.run.status()
         free = shutil.disk_usage(self.run.path).free
         with self.lock:
-            self.status = status
             self.status_at_s = time.monotonic()
+            self.status = status
             self.settings = status.get("settings", self.settings)
             self.commands.began_s = self.began_s
             self.commands.on_status(status, asked_s)

@@ -19,12 +19,15 @@ View = tuple[float, float]
 """Start and end of the part that is shown [s from the start of training]."""
 
 WHOLE_UP_TO = 130
+"""A run of up to this many merges is shown whole at first."""
 MERGES_SHOWN = 80
-"""A run of up to so many merges is first shown whole; of a longer one, about so many."""
+"""Approximate number of merges shown of a longer run."""
 EXPLAINED = 100
+"""Merges of a short tape whose reasons are sent with the data. Others are sent when the cursor reaches them."""
 EXPLAINED_OF_LONG = 5
+"""The same for a long tape."""
 LONG_EVENTS = 20_000
-"""Merges whose reasons come with the data: of a short tape, and of a long one. Others come with the cursor."""
+"""Number of events that separates short tapes from long ones."""
 THINNED_UP_TO = 5
 """Thinned data are made again when their window is more than so many times as wide as the view."""
 AXIS_NAMES = {"tokens": "tokens", "rounds": "step of round", "rank": "causal rank"}

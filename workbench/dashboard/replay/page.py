@@ -247,7 +247,9 @@ class ReplayView:
         """Follow what the user did in the timeline, which shows it already."""
         changes: dict[str, Any] = {}
         if "view" in message:
-            start_s, end_s = self._view = float(message["view"][0]), float(message["view"][1])
+            start_s = float(message["view"][0])
+            end_s = float(message["view"][1])
+            self._view = (start_s, end_s)
             is_usual = abs(end_s - start_s - self._feed.usual_width_s) < 1e-3
             changes["wide"] = -1 if is_usual else round((end_s - start_s) * 1e3)
         if "cursor_s" in message:

@@ -44,9 +44,11 @@ KEYS = (
 )
 """Keys that may change; their values are checked when the question is answered."""
 NOTHING = "nothing"
+
+# Places from which a change may act.
 CURSOR = "the cursor"
 START = "the start"
-"""Places from which a change may act."""
+
 POLL_EVERY_MS = 500
 ANSWERS = "Its effect joins the list beside the timeline. To look at one such run step by step, save it."
 

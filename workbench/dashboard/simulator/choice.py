@@ -19,8 +19,9 @@ from workbench.utils.formatting import plural, seconds
 from workbench.views.markup import data_table, html, table_cell
 
 FAILURES_MAX = 40_000
+"""Failures above which a run is shortened, as far as long repairs allow."""
 FAILURES_HARD = 1_000_000
-"""Failures above which a run is shortened (long repairs limit that), and above which nothing is simulated."""
+"""Failures above which nothing is simulated."""
 REPAIRS = 3.0
 """Least length of a run, in repair times."""
 METHODS = {"one learner (quorum 1)": "decoupled", "all learners": "synchronous_diloco"}

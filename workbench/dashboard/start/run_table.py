@@ -40,8 +40,9 @@ from workbench.utils.keys.redactor import KeyRedactor
 from workbench.views.markup import html, join
 
 FIRST_S = 0.15
+"""Time for reading runs before the page is shown [s]."""
 PART_S = 0.5
-"""Time for reading runs before the page is shown, and between later additions [s]."""
+"""Time for reading runs between later additions [s]."""
 GOODPUT_MAX = 40
 """Most runs whose goodput is shown, the newest: it takes reading their whole tape."""
 EVERY_MS = 5000

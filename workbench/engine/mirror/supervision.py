@@ -38,8 +38,9 @@ LEASE_S = 30.0
 LEASE_MIN_S = 1.0
 LEASE_MAX_S = 3600.0
 BEAT_S = 0.2
+"""Interval of the supervisor's heartbeats [s]."""
 SILENT_S = 1.0
-"""Interval of the supervisor's heartbeats, and the syncer's silence after which they stop [s]."""
+"""Silence of the syncer after which the heartbeats stop [s]."""
 RESTART_S = 1.0
 CRASHES_MAX = 5
 HURRY_S = 2.0

@@ -25,8 +25,9 @@ from workbench.utils.logs import NO_PREFIX
 logger = logging.getLogger(__name__)
 
 POLL_S = 5.0
+"""Poll interval of the log while a syncer answers, since it may have been fenced [s]."""
 POLL_ORPHANED_S = 0.5
-"""Poll interval of the log with a syncer, and without [s]. A syncer that still answers may have been fenced."""
+"""Poll interval without a syncer [s]."""
 ASK_S = 5.0
 """Time for one address to answer before the log is consulted again [s]."""
 

@@ -73,9 +73,11 @@ OTHER_VERSION = "the syncer speaks another version of the wire: use the same rel
 REFUSAL_CHARACTERS_MAX = 1000
 READINGS = 8
 """Samples of the syncer's clock; the one with the shortest round-trip time is used."""
+
+# Claims that are not keys: digests of the corpus and of the initial weights.
 DATA = "data manifest"
 WEIGHTS = "initial weights"
-"""Claims that are not keys: digests of the corpus and of the initial weights."""
+
 CLAIMS_MAX = 256
 CLAIM_CHARACTERS_MAX = 2000
 TENSOR_CLAIMS = 100

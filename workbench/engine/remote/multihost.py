@@ -65,8 +65,9 @@ POLL_MS = 250
 LOG_EVERY_S = 5.0
 LOG_SENT_EVERY_S = 15.0
 BEAT_MS = 2_000
+"""Interval of ZeroMQ's heartbeats [ms]."""
 SILENCE_MS = 20_000
-"""Interval of ZeroMQ's heartbeats, and silence after which a host counts as gone [ms]."""
+"""Silence after which a host counts as gone [ms]."""
 STUCK_MS = SILENCE_MS
 """Limit for bytes that TCP cannot deliver [ms]: while a frame is stuck, ZeroMQ neither sends nor times heartbeats."""
 QUEUED_FRAMES_MAX = 64

@@ -9,11 +9,13 @@ from workbench.protocol.syncer_status import LinkStatus
 
 TCP_INFO = getattr(socket, "TCP_INFO", None)
 INFO_BYTES = 168
+
+# Offsets and formats in Linux's `tcp_info`: RTT [us], retransmitted and sent segments, delivery rate [B/s].
 RTT = (68, "I")
 RESENT = (100, "I")
 SENT = (156, "I")
 SPEED = (160, "Q")
-"""Offsets and formats in Linux's `tcp_info`: RTT [us], retransmitted and sent segments, delivery rate [B/s]."""
+
 RECEIVED_AT = 128
 """Offset of the bytes that have arrived in order."""
 

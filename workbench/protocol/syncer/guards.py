@@ -21,12 +21,13 @@ from workbench.protocol.syncer.state import Contribution, Member, PullState, Rou
 HEALED = "it has replaced its state"
 """Reason for which the guard releases a learner."""
 NORMS_KEPT = 8
+"""Number of norms kept for each learner and fragment, from its last merged contributions."""
 NORMS_NEEDED = 3
-"""Number of norms kept for each learner and fragment (of its last merged contributions), and the least number that
-runs without ``guards_first_norms`` need to judge the next one."""
+"""Norms that runs without ``guards_first_norms`` need to judge the next one."""
 COSINE_LEAST = -0.3
+"""Cosine below which a contribution opposes the others."""
 ROUNDS_RUNNING = 3
-"""Cosine below which a contribution opposes the others, and rounds in a row after which its learner is flagged."""
+"""Consecutive opposing rounds after which a learner is flagged."""
 OTHERS_NEEDED = 2
 """Least number of others: of two opposed contributions it is unknown which is wrong."""
 POISON = ("nonfinite", "guard", "shape")

@@ -46,8 +46,9 @@ from workbench.replay.what_if.parent import SHOWN, ParentRun, RecordedExit, ends
 from workbench.utils.files import parse_toml
 
 ARITHMETIC = "arithmetic"
+"""Class of an answer that is one exact run on the schedule of the tape."""
 SCHEDULE = "schedule"
-"""Classes of an answer: one exact run on the schedule of the tape, or virtual time from a branch on."""
+"""Class of an answer that runs in virtual time from a branch on."""
 
 ARITHMETIC_KEYS = tuple(key for key, setting in SETTINGS.items() if setting.what_if == "exact")
 """Keys that change results but not the schedule."""

@@ -256,7 +256,7 @@ class RecomputedLearner:
         self.handles: dict[int, int] = {}  # payloads by the seq of the record of their capture
         fragments = numbers.config.fragments
         self.settings = settings[0]
-        self.changed = settings[0]  # the latter with the added change
+        self.changed = settings[0]  # with the added change
         self._c_steps = [0] * fragments
         self._c_tokens = [0] * fragments
         self._total = self._n = 0

@@ -25,9 +25,10 @@ DIGEST = "af1522e74316647b"
 SYMBOLS = f" {string.ascii_lowercase}.,;-'"
 MARKUP = re.compile(r"\[[^\]]*\]|\\[^\\\n]*\\")
 """Sources and etymologies, which stand in brackets, and pronunciations, between backslashes."""
+
+# One in `VALIDATION_EVERY` blocks of `BLOCK` tokens goes into the validation set.
 BLOCK = 4096
 VALIDATION_EVERY = 40
-"""One in `VALIDATION_EVERY` blocks of `BLOCK` tokens goes into the validation set."""
 
 
 def tokenize(text: str) -> np.ndarray:

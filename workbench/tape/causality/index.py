@@ -101,9 +101,11 @@ def as_integer(number: Any, what: str) -> int:
 
 
 PROGRAM_ORDER = "program order"
+"""Relation of two events of the same process."""
 MESSAGE = "message"
+"""Relation of an event to the send that its record names."""
 HEARD = "heard"
-"""Relations of two events: same process; a send that the record names; a message that the clock shows."""
+"""Relation of two events through a message that only the vector clock shows."""
 
 
 class CausalLink(NamedTuple):

@@ -43,10 +43,10 @@ logger = logging.getLogger(__name__)
 FORMAT = 1
 """Rises when the same journal leads to other values. Added and removed fields are noticed without it."""
 
+# Least distance from the states to their checkpoint. Whatever is in flight at the checkpoint was sent within it, and it
+# holds enough durations of every learner to draw from.
 LEAD_MERGES = 64
 LEAD_PERIODS = 4
-"""Least distance from the states to their checkpoint. Whatever is in flight at the checkpoint was sent within it, and
-it holds enough durations of every learner to draw from."""
 
 MILESTONES = frozenset(
     {

@@ -35,10 +35,10 @@ from workbench.tape.run_folder import FileLock
 from workbench.tape.store.batches import ColumnarRecords
 from workbench.utils.files import sync_descriptor
 
+# Kinds of frame: the journal's header, a batch of records, a batch of inputs.
 HEADER = 1
 RECORDS = 2
 INPUTS = 3
-"""Kinds of frame: the journal's header, a batch of records, a batch of inputs."""
 
 HEAD = struct.Struct("<IB3sQ")
 MAGIC = "workbench-journal"

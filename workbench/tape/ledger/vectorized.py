@@ -280,7 +280,9 @@ class _FoldCycles:
         if not len(folds) or learner.min() < 0 or not 0 <= fragment.min() <= fragment.max() < fragments:
             raise LedgerError("there are no folds, or one of an unknown fragment")
         order = np.argsort(learner * fragments + fragment, kind="stable")
-        learner, self.event, self.book = learner[order], folds[order], (learner * fragments + fragment)[order]
+        self.event = folds[order]
+        self.book = (learner * fragments + fragment)[order]
+        learner = learner[order]
         self.keys = self.book * self.steps.width + self.event
         base, value, tokens, step = (events[n][self.event] for n in ("base_version", "value", "tokens", "step"))
         corrected = keeps_steps(events["reason"][self.event], value)

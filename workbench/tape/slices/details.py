@@ -16,9 +16,9 @@ from workbench.tape.store.to_records import LazyDetails
 KEPT_SLICES = 1
 """Decoded details are dictionaries, ten times as large as a column."""
 RARE_EVENTS = 256
+"""An answer for up to this many events of a slice stays in memory, since reports ask for rare kinds repeatedly."""
 RARE_KINDS = 32
-"""An answer for up to so many events of a slice stays in memory, and so many answers for each slice: reports ask for
-the same rare kinds again and again."""
+"""Most such answers for each slice."""
 
 DetailsOf = Callable[[Ints], Mapping[int, Detail]]
 """Function that returns the details of some events, ascending, by event."""

@@ -28,17 +28,20 @@ from workbench.tape.store.arrays import StoreItem, array_metadata, encode
 from workbench.tape.store.columns import attributes_of
 
 BRANCH = "main"
+
+# Rows of a final chunk: least and most, and the number of chunks to aim for in a column. Few files read fast (each
+# costs as much as decoding 100,000 numbers), but a reader of one merge decodes a chunk of some thirty columns.
 FINAL_CHUNK = 16384
 LARGEST_CHUNK = 65536
 FINAL_CHUNKS = 4
-"""Rows of a final chunk: least and most, and the number of chunks to aim for in a column. Few files read fast (each
-costs as much as decoding 100,000 numbers), but a reader of one merge decodes a chunk of some thirty columns."""
+
 LARGEST_CELLS = 1 << 22
 """Most numbers of a final chunk with a second axis."""
+
+# Sizes of a writer's caches. Each commit replaces the snapshot and the manifests of the arrays that it touches.
+# Icechunk's defaults, 500,000 nodes and 15 million references, would keep those of thousands of commits.
 WRITER_CACHED_NODES = 1000
 WRITER_CACHED_CHUNK_REFS = 1000
-"""Sizes of a writer's caches. Each commit replaces the snapshot and the manifests of the arrays that it touches.
-Icechunk's defaults, 500,000 nodes and 15 million references, would keep those of thousands of commits."""
 
 
 @functools.cache

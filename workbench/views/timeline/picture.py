@@ -21,9 +21,10 @@ from workbench.views.timeline.embedding import FAULT, WHAT_IF
 from workbench.views.timeline.model import HEAT_MAP_FROM, SYNCER_LANE, EffectTrack, LearnerLane, TimelineData
 
 WIDTH = 1000
+"""Width of the picture [pixels]."""
 HEIGHT = 500
+"""Height of the picture [pixels]."""
 DPI = 100
-"""Size of the picture [pixels], and its pixels to the inch."""
 COLOURS = 128
 RED = FAULT["light"]
 GREY = QUIET["light"]
@@ -31,11 +32,13 @@ PURPLE = WHAT_IF["light"]
 HALF = 0.3
 """Half the height of a step, in lanes."""
 NAMED_MAX = 12
+"""Most faults or changes that are named."""
 APART_MAX = 200
-"""Most faults or changes that are named, and most steps of a lane that are separated by lines."""
+"""Most steps of a lane that are separated by lines."""
 COLUMN_WIDTH = 30
+"""Width of the text beside the tracks [characters]."""
 COLUMN_LINES = 26
-"""Size of the text beside the tracks [characters, lines]."""
+"""Height of that text [lines]."""
 LISTED_MAX = 6
 
 

@@ -47,8 +47,9 @@ from workbench.views.timeline.staleness import add_staleness
 LINE_POINTS = 1500
 OVERVIEW_POINTS = 300
 BUSY_CELLS = 24_000
+"""Most bins of all lanes together, where steps are aggregated."""
 BUSY_BINS_MAX = 1200
-"""Most bins of all lanes together, and of one lane, where steps are not drawn one by one."""
+"""Most bins of one lane."""
 FAULTS_MAX = 2000
 """Most faults of a whole run; of more, only those in the window are kept."""
 LEAST_S = 1e-3
