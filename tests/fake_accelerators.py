@@ -92,7 +92,7 @@ def install():
     import jax
     from jax._src import config, xla_bridge
 
-    from workbench.training import environment
+    from workbench.training.devices import environment
 
     folder = Path(os.environ[HOST])
     platforms = {}

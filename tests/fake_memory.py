@@ -3,7 +3,7 @@
 from workbench.host import claims
 from workbench.host.cores import MACHINE
 from workbench.host.file_systems import FileSystem
-from workbench.training import disk_arrays
+from workbench.training.checkpoints import disk_arrays
 
 
 def set_free_memory(monkeypatch, nbytes, scratch="ext4", scratch_bytes=10**15):

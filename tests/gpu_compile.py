@@ -17,7 +17,7 @@ from workbench.analysis.gpu_facts import GPUS
 from workbench.cli.selftest import ON_ACCELERATOR
 from workbench.config import RunConfig
 from workbench.config.presets import PRESETS
-from workbench.training.process_setup import stay_on_cpu
+from workbench.training.devices.process_setup import stay_on_cpu
 
 SELFTEST = "self-test"
 SELFTEST_LEARNERS = 2

@@ -6,5 +6,5 @@ ONE_WORKER = "import pytest, tests.one_worker\ntests.one_worker.use_one_worker(p
 
 def use_one_worker(patch):
     """Let a sweep start one worker and an effect none, until a `pytest.MonkeyPatch` is undone."""
-    for module in ("workbench.host.worker_pool", "workbench.training.scheduler", "workbench.effects.workers"):
+    for module in ("workbench.host.worker_pool", "workbench.training.devices.scheduler", "workbench.effects.workers"):
         patch.setattr(f"{module}.usable_cores", lambda: 1)

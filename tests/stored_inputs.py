@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from workbench.sweeps import recording
-from workbench.training import validity
-from workbench.training.workload import Workload
+from workbench.tape import validity
+from workbench.training.devices.workload import Workload
 
 
 class Changes:

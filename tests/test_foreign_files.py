@@ -32,7 +32,7 @@ from workbench.sweeps.sweep import planned
 from workbench.sweeps.training import clear
 from workbench.tape.notes import write_note
 from workbench.tape.run_folder import create_run_folder
-from workbench.training.checkpoint_files import list_checkpoints
+from workbench.training.checkpoints.checkpoint_files import list_checkpoints
 from workbench.utils.ownership import foreign_files
 from workbench.utils.run_layout import RUN_LAYOUT
 

@@ -92,11 +92,11 @@ WITHOUT_CLUSTER = (
     "tests/test_find_python.py",
     "tests/test_installed.py",
     "tests/test_workbench.py",
-    "tests/training/test_environment.py",
+    "tests/training/devices/test_environment.py",
     "tests/training/test_mesh.py",
-    "tests/training/test_process_setup.py",
+    "tests/training/devices/test_process_setup.py",
     "tests/training/test_step.py",
-    "tests/training/test_threads.py",
+    "tests/training/devices/test_threads.py",
     "tests/views/test_cards.py",
 )
 """Tests of the tier ``processes`` that start other interpreters, but no run in real time."""

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from workbench.sweeps.verdicts import verdict
     from workbench.tape import TapeError, open_tape
     from workbench.tape.saved_tables import restore_selection
-    from workbench.training.validity import changed_inputs
+    from workbench.tape.validity import changed_inputs
     from workbench.virtual.train import train_virtual
 
 _compat.install()
@@ -117,7 +117,7 @@ _HOMES = {
     "attach": "workbench.engine.launch",
     "audit": "workbench.replay.audit",
     "baseline": "workbench.analysis.compare.settings",
-    "changed_inputs": "workbench.training.validity",
+    "changed_inputs": "workbench.tape.validity",
     "compare": "workbench.analysis.compare.comparison",
     "effect": "workbench.effects.api",
     "efficiency_ratio": "workbench.analysis.metrics.validation",

@@ -42,7 +42,7 @@ from workbench.tape.mirror.uploads import SEGMENT_BYTES
 from workbench.tape.recorder import Recorder
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.store import repository
-from workbench.training.checkpoint_files import HISTORY, list_checkpoints
+from workbench.training.checkpoints.checkpoint_files import HISTORY, list_checkpoints
 
 MERGES = (9000, 90_000)
 BUDGET = 1.5

@@ -21,7 +21,7 @@ import numpy as np
 from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import spread_of
 from workbench.config import preset
-from workbench.training.process_setup import process_variables
+from workbench.training.devices.process_setup import process_variables
 
 ADDED_MAX = 1.0
 """Most that a learner may add to a step [%]."""

@@ -22,7 +22,7 @@ from tests.benchmarks.rows import Row, print_rows
 from workbench.algorithms.digest import digest
 from workbench.protocol.records import Kind
 from workbench.sweeps import training
-from workbench.training.scheduler import PLACED
+from workbench.training.devices.scheduler import PLACED
 
 BASELINE = "c42e15c8"
 BUDGET = 1.5

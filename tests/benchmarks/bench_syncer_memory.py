@@ -17,7 +17,7 @@ from tests.benchmarks.bench_life import FRAGMENTS, SETTINGS, WAIT_LIMIT_S, model
 from tests.benchmarks.footprint_meter import FootprintMeter
 from tests.benchmarks.rows import Row
 from tests.engine.real_runs import until
-from workbench.training.checkpoint_files import read_manifest
+from workbench.training.checkpoints.checkpoint_files import read_manifest
 
 RATIO_MAX = 1.3
 PATIENT = {"start_limit_s": 600, "heartbeat_limit_s": 30, "pull_limit_min_s": 20}

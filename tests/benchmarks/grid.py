@@ -22,7 +22,7 @@ from typing import Any
 from tests.benchmarks.cases import CASES, STEPS, WIDE_BATCHES, Case, chosen, config_of, run
 from workbench.config import PRESETS, RunConfig
 from workbench.datasets import heldout, open_text
-from workbench.training.environment import code_version, fingerprint
+from workbench.training.devices.environment import code_version, fingerprint
 from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram, scores

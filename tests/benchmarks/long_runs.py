@@ -15,7 +15,7 @@ from workbench.faults.kinds import NO_FAULTS
 from workbench.faults.plan import REAL, facts_of
 from workbench.protocol.events import CheckpointRequested
 from workbench.run_plan import plan_run, requested_config
-from workbench.training.checkpoint_files import save_initial
+from workbench.training.checkpoints.checkpoint_files import save_initial
 from workbench.training.program import run_header
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.train import TapeWriter, checked_program

@@ -11,8 +11,8 @@ from tests.engine.real_runs import tiny
 from workbench.cli.main import main
 from workbench.config import to_toml
 from workbench.datasets import token_cache
-from workbench.training import state_files
-from workbench.training.checkpoint_files import list_checkpoints
+from workbench.training.checkpoints import state_files
+from workbench.training.checkpoints.checkpoint_files import list_checkpoints
 
 
 def test_tokenization(tmp_path, monkeypatch, capsys):

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from tests.engine.real_runs import tiny
-from tests.training.test_process_setup import host  # noqa: F401
+from tests.training.devices.test_process_setup import host  # noqa: F401
 from workbench.cli import selftest
 from workbench.cli.main import main
 from workbench.config.sizes import parameters_of

@@ -4,7 +4,7 @@ import pytest
 
 import workbench as wb
 from workbench.config.footprint import LEARNER_BYTES, Work
-from workbench.training import room
+from workbench.training.devices import room
 
 
 @pytest.mark.parametrize("start", [wb.launch, wb.train_virtual])

@@ -90,7 +90,7 @@ def test_a_first_round_needs_one_fragment_and_a_longer_period(values):
 )
 def test_the_command_merges_rarely_unless_merges_or_faults_are_given(flags, period, monkeypatch, tmp_path):
     launched = []
-    monkeypatch.setattr("workbench.training.process_setup.stay_on_cpu", lambda: None)
+    monkeypatch.setattr("workbench.training.devices.process_setup.stay_on_cpu", lambda: None)
     monkeypatch.setattr("workbench.engine.launch.launch", lambda config, *_, **__: launched.append(config))
     monkeypatch.setattr("workbench.cli.live.see_through", lambda run: (0, {}))
     assert main(["train", "--method", "data_parallel", "--out", str(tmp_path / "run"), *flags.split()]) == 0

@@ -9,7 +9,7 @@ import workbench as wb
 from workbench.dashboard.folders import DEMO, demo_folder
 from workbench.dashboard.replay.recording import Recording
 from workbench.protocol.records import Kind
-from workbench.training.checkpoint_files import DRAFT
+from workbench.training.checkpoints.checkpoint_files import DRAFT
 
 BYTES_MAX = 2_000_000
 

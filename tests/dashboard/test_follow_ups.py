@@ -17,7 +17,7 @@ from workbench.dashboard.study.reading import QUESTION, read_study
 from workbench.dashboard.urls import PageAddress
 from workbench.sweeps import inputs
 from workbench.sweeps.sweep import orders_of, planned
-from workbench.training.validity import ARITHMETIC
+from workbench.tape.validity import ARITHMETIC
 
 pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
 

@@ -114,14 +114,7 @@ def test_two_merge_rules_are_compared_on_a_custom_corpus(
     port = int(proxied.split(":")[2].split("/")[0])
     page = tab.page
     page.goto(f"{proxied}?token={pages.control}")
-    tab.tick(f"{root.name}/begin")
-    page.get_by_role("button", name="name and note").click()
-    tab.field("name", "begin")
-    page.get_by_label("note", exact=True).fill("to begin with #tiny")
-    page.keyboard.press("Enter")
-    page.get_by_role("button", name="#tiny").click()
-    tab.field("filter the runs", "#tiny")
-    assert (root / "begin" / "note.txt").read_text() == "to begin with #tiny"
+    add_a_note(tab, root)
 
     page.goto(f"{proxied}?token={pages.control}&page=new&run={root.name}/begin")
     page.get_by_label("quorum", exact=True).fill("99999")
@@ -160,6 +153,18 @@ def test_two_merge_rules_are_compared_on_a_custom_corpus(
     check_the_study_on_the_start_page(tab, f"{proxied}?token={pages.control}")
     add_seeds(page, root)
     tab.close(port)
+
+
+def add_a_note(tab: Tab, root: Path) -> None:
+    page = tab.page
+    tab.tick(f"{root.name}/begin")
+    page.get_by_role("button", name="name and note").click()
+    tab.field("name", "begin")
+    page.get_by_label("note", exact=True).fill("to begin with #tiny")
+    page.keyboard.press("Enter")
+    page.get_by_role("button", name="#tiny").click()
+    tab.field("filter the runs", "#tiny")
+    assert (root / "begin" / "note.txt").read_text() == "to begin with #tiny"
 
 
 def add_seeds(page: Any, root: Path) -> None:

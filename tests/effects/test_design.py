@@ -8,7 +8,7 @@ from workbench.effects.comparison import planner_of
 from workbench.effects.design import design_of
 from workbench.faults.kinds import Fault
 from workbench.replay.what_if.plan import WhatIfQuestion
-from workbench.training.validity import REVISION
+from workbench.tape.validity import REVISION
 
 STALL = Fault("stall", 2 * SECOND, learner=0, for_ns=SECOND)
 LONGER_STALL = Fault("stall", 2 * SECOND, learner=0, for_ns=2 * SECOND)

@@ -8,7 +8,7 @@ import pytest
 
 import workbench as wb
 from tests.fake_memory import set_free_memory
-from tests.training.test_process_setup import host  # noqa: F401
+from tests.training.devices.test_process_setup import host  # noqa: F401
 from workbench.dashboard.folders import DEMO
 from workbench.effects import workers
 from workbench.effects.asking import answer, seconds_left
@@ -107,7 +107,7 @@ def test_the_pace_leaves_out_a_short_way_to_the_fork_and_compilation(tmp_path):
 def test_workers_beside_a_live_run_get_half_of_the_cores_and_no_gpu_for_a_cpu_run(kill, host, monkeypatch):  # noqa: F811
     host("cuda", 1)
     set_free_memory(monkeypatch, 10**12)
-    monkeypatch.setattr("workbench.training.scheduler.usable_cores", lambda: 8)
+    monkeypatch.setattr("workbench.training.devices.scheduler.usable_cores", lambda: 8)
     monkeypatch.setattr(WorkerPool, "run", lambda pool, *call: mock.Mock(inputs={}, variables=pool.variables))
     environments = {}
     at_once = set()

@@ -107,7 +107,7 @@ def test_each_input_of_warm_workers_in_turn(ask, changes, name, monkeypatch, req
     request.addfinalizer(workers.close_idle_workers)
     workers.close_idle_workers()
     monkeypatch.setattr(workers, "usable_cores", lambda: 2)
-    monkeypatch.setattr("workbench.training.scheduler.usable_cores", lambda: 1)
+    monkeypatch.setattr("workbench.training.devices.scheduler.usable_cores", lambda: 1)
     processes = set()
     monkeypatch.setattr(WorkerPool, "run", lambda pool, train, *task: processes.add(pool) or train(*task, {}))
     for edit in (changes.nothing, getattr(changes, name)):

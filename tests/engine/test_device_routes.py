@@ -12,11 +12,11 @@ import pytest
 
 from tests import fake_accelerators
 from tests.engine.real_runs import tiny, until
-from tests.training.test_process_setup import ALL, CPU, SELECTOR
+from tests.training.devices.test_process_setup import ALL, CPU, SELECTOR
 from workbench.config import to_toml
 from workbench.engine.launch import attach
 from workbench.engine.run_files import CONTROL_FILE
-from workbench.training.environment import DETERMINISTIC, PREALLOCATE
+from workbench.training.devices.environment import DETERMINISTIC, PREALLOCATE
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 

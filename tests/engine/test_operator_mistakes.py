@@ -32,7 +32,7 @@ from workbench.tape import open_tape
 from workbench.tape.checkpoints.resume_point import checkpoint_numbers, resumable
 from workbench.tape.journal.file import read_journal
 from workbench.tape.run_folder import RunFolder, held
-from workbench.training.checkpoint_files import read_manifest, read_part
+from workbench.training.checkpoints.checkpoint_files import read_manifest, read_part
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 

@@ -17,7 +17,7 @@ from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
 from workbench.tape.checkpoints.resume_point import checkpoint_numbers, resumable
-from workbench.training.checkpoint_files import read_manifest
+from workbench.training.checkpoints.checkpoint_files import read_manifest
 from workbench.views.incident_text import sentences
 
 pytestmark = pytest.mark.usefixtures("real_processes")

@@ -11,7 +11,7 @@ import pytest
 
 from workbench.config import RunConfig
 from workbench.replay.environment import _script_device_lines
-from workbench.training import environment
+from workbench.training.devices import environment
 from workbench.training.script.start_warnings import start_warnings
 from workbench.utils.files import sync_to_disk
 from workbench_loop.plan import LoopShape

@@ -11,7 +11,7 @@ from tests.fake_accelerators import write
 from workbench.config import RunConfig
 from workbench.host import cgroups
 from workbench.host.cores import free_memory, total_memory, usable_cores
-from workbench.training.process_setup import process_variables
+from workbench.training.devices.process_setup import process_variables
 
 LAYOUTS = {
     "a SLURM step below its job, v2": {

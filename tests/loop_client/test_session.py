@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from tests.loop_client.fake_run import LOOPS, assert_a_joiner_goes_on_as_its_peer, started, write_script
-from workbench.training.states import StateArrays, from_bytes
+from workbench.training.checkpoints.states import StateArrays, from_bytes
 from workbench_loop.sampling import batch_indices
 
 pytestmark = pytest.mark.usefixtures("real_processes")

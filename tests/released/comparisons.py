@@ -10,7 +10,7 @@ import pytest
 
 import workbench as wb
 from workbench.engine.run_files import read_config
-from workbench.training.environment import fingerprint
+from workbench.training.devices.environment import fingerprint
 
 WEIGHTS_TOLERANCE = 5e-5
 """Largest absolute difference of a param. Code for SSE4.2 in place of AVX2 moves none by more than 1.5e-5."""

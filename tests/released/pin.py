@@ -16,7 +16,7 @@ import workbench as wb
 from tests.released.comparisons import flat
 from workbench.config import load, to_toml
 from workbench.config.methods import METHODS
-from workbench.training.environment import fingerprint
+from workbench.training.devices.environment import fingerprint
 
 PINNED = Path(__file__).with_name("pinned.json.xz")
 PINNED_WEIGHTS = Path(__file__).with_name("pinned_weights.npz")

@@ -16,13 +16,18 @@ from workbench.protocol.records import adopts_autosave
 from workbench.replay.machines import rerun_machines
 from workbench.tape.checkpoints.machine_states import states_after
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import read_manifest, read_part, stored_state_bytes, write_checkpoint
+from workbench.tape.validity import ARITHMETIC, CONFIG, DATA, DEVICES, changed_inputs
+from workbench.training.checkpoints.checkpoint_files import (
+    read_manifest,
+    read_part,
+    stored_state_bytes,
+    write_checkpoint,
+)
+from workbench.training.checkpoints.states import state_digest
 from workbench.training.script.side_state import stored_counters
 from workbench.training.script.start import description_path, load_description, save_description
 from workbench.training.script.startup.workbench_files import paths
 from workbench.training.script.startup.workbench_files.originals import OriginalFiles
-from workbench.training.states import state_digest
-from workbench.training.validity import ARITHMETIC, CONFIG, DATA, DEVICES, changed_inputs
 from workbench.virtual.train import resume_virtual
 from workbench_loop.plan import FIRST_REVISION, CopyPlan, LoopShape, LoopStart, StartState
 

@@ -12,7 +12,7 @@ import numpy as np
 import workbench as wb
 from tests.replay.runs import SECOND, config_of, live, tape_of
 from workbench.faults.kinds import Fault
-from workbench.training.checkpoint_files import learner_part, read_manifest, read_part, write_checkpoint
+from workbench.training.checkpoints.checkpoint_files import learner_part, read_manifest, read_part, write_checkpoint
 
 EVERY = 7
 CHECKPOINTS = {"rounds": 32, "checkpoint_every": EVERY, "checkpoints_kept": 0, "eval_every": 6}

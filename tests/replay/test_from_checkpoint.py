@@ -24,7 +24,7 @@ from workbench.replay.extent import Extents
 from workbench.replay.stored_checkpoints import StoredCheckpoints
 from workbench.tape.checkpoints.weights import stored_weights
 from workbench.tape.store import ranges, to_records
-from workbench.training.checkpoint_files import CheckpointDamaged, read_part
+from workbench.training.checkpoints.checkpoint_files import CheckpointDamaged, read_part
 
 
 def check_every_checkpoint(run: Path) -> list[int]:

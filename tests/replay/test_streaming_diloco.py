@@ -14,7 +14,7 @@ from tests.replay.what_if.test_from_checkpoint import both
 from workbench.config import RunConfig
 from workbench.protocol.records import Kind
 from workbench.replay.machines import Rerun
-from workbench.training.checkpoint_files import read_manifest
+from workbench.training.checkpoints.checkpoint_files import read_manifest
 
 UNEVEN = {"virtual.jitter": 0.3, "virtual.slow": (1.0, 1.0, 1.7)}
 TIMINGS = [

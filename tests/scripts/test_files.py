@@ -19,15 +19,16 @@ from workbench.engine import runtime_folder
 from workbench.sweeps import training
 from workbench.sweeps.recording import UserFiles, recording
 from workbench.sweeps.sweep import orders_of, planned
-from workbench.training.checkpoint_files import initial_path
-from workbench.training.script import errors, reaper, write_guard
-from workbench.training.script.changed_files import denied_paths, path_of_others, shared_files
-from workbench.training.script.copy_files import CopyFiles, scratch_folder
+from workbench.tape.validity import changed_inputs
+from workbench.training.checkpoints.checkpoint_files import initial_path
+from workbench.training.script import errors, reaper
 from workbench.training.script.environment import CLIENT_PATH
+from workbench.training.script.file_view import write_guard
+from workbench.training.script.file_view.changed_files import denied_paths, path_of_others, shared_files
+from workbench.training.script.file_view.copy_files import CopyFiles, scratch_folder
+from workbench.training.script.file_view.unguarded import FolderWatch
 from workbench.training.script.run_warnings import final_warnings
 from workbench.training.script.startup.workbench_files import trackers, views
-from workbench.training.script.unguarded import FolderWatch
-from workbench.training.validity import changed_inputs
 from workbench_loop import outputs
 from workbench_loop.reads import LOG_VARIABLE
 

@@ -28,8 +28,8 @@ from workbench.sweeps.progress import SweepProgress
 from workbench.tape.checkpoints.weights import run_weights
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_files import fragmentation_of_header
+from workbench.tape.validity import changed_inputs
 from workbench.training import programs
-from workbench.training.validity import changed_inputs
 
 HOSTILE = "<img src=x onerror=alert(1)>$(touch x)"
 LOGGING_SCRIPT = f"""

@@ -10,7 +10,7 @@ import pytest
 
 from tests.engine.real_runs import tiny
 from tests.fake_memory import set_free_memory
-from tests.training.test_process_setup import host  # noqa: F401
+from tests.training.devices.test_process_setup import host  # noqa: F401
 from workbench.analysis.run_sets.sweep_files import CRASHED, outcome_of
 from workbench.config import from_toml
 from workbench.config.footprint import Work
@@ -19,10 +19,10 @@ from workbench.host import worker_pool
 from workbench.sweeps import workers
 from workbench.sweeps.sweep import train_all
 from workbench.sweeps.training import axis_of, cells_of, check_run, order_of, store_crash, train
-from workbench.training import scheduler
-from workbench.training.process_setup import FRACTION
+from workbench.training.devices import scheduler
+from workbench.training.devices.process_setup import FRACTION
+from workbench.training.devices.workload import DEVICE_SHARE, Workload
 from workbench.training.step import TrainStep
-from workbench.training.workload import DEVICE_SHARE, Workload
 
 GUARD_S = 60
 GPUS = ("GPU-0abc", "GPU-1abc")

@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 
 from tests.stored_inputs import HITS, changes  # noqa: F401
-from tests.training.test_process_setup import host  # noqa: F401
+from tests.training.devices.test_process_setup import host  # noqa: F401
 from workbench.analysis.run_sets.finding import runs_in
 from workbench.analysis.run_sets.sweep_files import INPUTS, is_outdated, read_inputs, write_versioned
 from workbench.config import load
@@ -25,8 +25,8 @@ from workbench.sweeps.on_ray import train_on_node
 from workbench.sweeps.outdated import forget_outputs
 from workbench.sweeps.recording import ReadTracker, UserFiles
 from workbench.sweeps.sweep import orders_of, planned, uncached
-from workbench.training.script.copy_files import CopyFiles
-from workbench.training.validity import ARITHMETIC, UNKNOWN, changed_inputs, without_remarks
+from workbench.tape.validity import ARITHMETIC, UNKNOWN, changed_inputs, without_remarks
+from workbench.training.script.file_view.copy_files import CopyFiles
 from workbench.utils.environ import caller_environment, child_environment
 
 OUT = Path("runs")

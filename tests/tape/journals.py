@@ -208,7 +208,7 @@ class Fleet:
             if last < 0:
                 return
             end = last
-            fate = lambda taken: "overwritten"
+            fate = lambda taken: "overwritten"  # noqa: E731
         elif alpha > 0:
             fate = lambda taken: f"blended:{alpha}"  # noqa: E731
         else:

@@ -13,7 +13,8 @@ from workbench.config.attention import DeviceFacts
 from workbench.datasets import open_text
 from workbench.engine.learner.process import compiled_arithmetic, identity
 from workbench.models import flash_attention
-from workbench.training import attention, environment, step, validation
+from workbench.training import attention, step, validation
+from workbench.training.devices import environment
 from workbench.training.programs import new_program
 
 TPU = "TPU v6 lite"

@@ -24,7 +24,7 @@ from workbench.engine.remote.orphaned_state import save_orphan
 from workbench.models.building import initial_values, measured_loss
 from workbench.protocol.records import Kind
 from workbench.tape.errors import TapeError
-from workbench.training.frozen_file import frozen_path, save_frozen
+from workbench.training.checkpoints.frozen_file import frozen_path, save_frozen
 from workbench.training.initial_weights import all_tensors, frozen_values, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram

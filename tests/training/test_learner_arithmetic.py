@@ -12,10 +12,10 @@ from workbench.algorithms.digest import digest
 from workbench.config import RunConfig
 from workbench.datasets import Corpus
 from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
+from workbench.training.checkpoints.states import from_bytes, learner_arrays, learner_state
 from workbench.training.initial_weights import initial_weights
 from workbench.training.learner_arithmetic import HostCopy, LearnerArithmetic
 from workbench.training.program import TrainingProgram
-from workbench.training.states import from_bytes, learner_arrays, learner_state
 
 
 def fragment_like(config: RunConfig, p: int, value: float) -> np.ndarray:

@@ -8,8 +8,8 @@ import jax
 import pytest
 from jax.sharding import AbstractMesh
 
+from tests.training.devices.test_process_setup import host  # noqa: F401
 from tests.training.test_custom_models import DECODER, config_of
-from tests.training.test_process_setup import host  # noqa: F401
 from workbench.config import ConfigError, to_toml
 from workbench.config.footprint import LEARNER_BYTES, Work, estimate_footprint
 from workbench.config.load import parse_sets
@@ -19,9 +19,10 @@ from workbench.engine.processes import prepare
 from workbench.engine.run_files import PLAN_FILE, save
 from workbench.faults.kinds import NO_FAULTS
 from workbench.tape.run_folder import create_run_folder
-from workbench.training import memory, room
-from workbench.training.memory_remedies import smaller_steps
-from workbench.training.process_setup import FRACTION, process_variables
+from workbench.training import memory
+from workbench.training.devices import room
+from workbench.training.devices.memory_remedies import smaller_steps
+from workbench.training.devices.process_setup import FRACTION, process_variables
 from workbench.training.program import TrainingProgram
 from workbench.training.step import TrainStep
 from workbench.utils import environ

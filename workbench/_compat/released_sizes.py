@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from workbench.config import RunConfig
 from workbench.config.footprint import Work
-from workbench.training.room import Demand, refuse_oversized
+from workbench.training.devices.room import Demand, refuse_oversized
 
 BYTES_PER_PARAMETER = 40
 HOST_BYTES_PER_PARAMETER = 8

@@ -21,9 +21,9 @@ from workbench.host.accelerators import CUDA
 from workbench.host.cores import DATA, parse_mesh, size_of
 from workbench.training.attention import check_kernel, cudnn_version
 from workbench.training.concurrency import device_bytes, state_bytes
+from workbench.training.devices.process_setup import MEMORY_SHARE
+from workbench.training.devices.scheduler import CONTEXT_BYTES
 from workbench.training.initial_weights import fragmentation_of
-from workbench.training.process_setup import MEMORY_SHARE
-from workbench.training.scheduler import CONTEXT_BYTES
 from workbench.training.step import TrainStep, peak_bytes
 
 WITHOUT_DEVICE = {

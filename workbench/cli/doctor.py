@@ -104,7 +104,7 @@ def devices(folder: Path) -> Iterator[Diagnostic]:
     """Yield the devices that JAX sees."""
     import jax
 
-    from workbench.training.process_setup import REPLAY, prepare_process
+    from workbench.training.devices.process_setup import REPLAY, prepare_process
 
     accelerators = visible()
     prepare_process(RunConfig(), REPLAY)  # a run may be using most of the memory
@@ -174,7 +174,7 @@ def write_speed(folder: Path) -> Iterator[Diagnostic]:
 
 def fingerprint(folder: Path) -> Iterator[Diagnostic]:
     """Yield the entries of the fingerprint, on which a run's bits depend, without the versions above."""
-    from workbench.training.environment import fingerprint as entries
+    from workbench.training.devices.environment import fingerprint as entries
 
     for name, value in entries(device=False).items():
         if name not in (*PACKAGES, "device_kind", "plugin", "matmul_precision"):
@@ -279,8 +279,8 @@ def needs(config: RunConfig, folder: Path) -> Iterator[Diagnostic]:
     """Yield a run's devices, what a step takes, and what a run and a replay take in all; note what is lacking."""
     from workbench.cli.doctor_host import diagnose_placement
     from workbench.config.footprint import Work
-    from workbench.training.placement import available
-    from workbench.training.room import Demand, check_room, expected_footprint, size_text
+    from workbench.training.devices.placement import available
+    from workbench.training.devices.room import Demand, check_room, expected_footprint, size_text
 
     if available(config):
         placement, config = diagnose_placement(config)
@@ -374,7 +374,7 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
     """
     from workbench.algorithms.companions import is_companion
     from workbench.engine import microbenchmarks
-    from workbench.training.environment import fingerprint
+    from workbench.training.devices.environment import fingerprint
     from workbench.training.initial_weights import fragmentation_of
 
     load = os.getloadavg()[0]

@@ -14,10 +14,10 @@ from workbench.config.footprint import Work, estimate_footprint
 from workbench.errors import ConfigError
 from workbench.host.accelerators import TPU, Accelerator, are_exclusive, visible
 from workbench.host.cores import size_of
-from workbench.training.memory_remedies import Changes, as_flags, limit_learners, mildest, smaller_steps
-from workbench.training.placement import AUTO, TPU_BOUNDS, AcceleratorGroup, available, placement_line
-from workbench.training.spare_devices import describe_spare_devices
-from workbench.training.workload import MEMORY_SHARE
+from workbench.training.devices.memory_remedies import Changes, as_flags, limit_learners, mildest, smaller_steps
+from workbench.training.devices.placement import AUTO, TPU_BOUNDS, AcceleratorGroup, available, placement_line
+from workbench.training.devices.spare_devices import describe_spare_devices
+from workbench.training.devices.workload import MEMORY_SHARE
 from workbench.utils.formatting import plural
 
 MESHES = (

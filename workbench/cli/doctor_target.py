@@ -20,8 +20,8 @@ from workbench.host.accelerators import CUDA, has_plugin, plugin_install_command
 from workbench.host.cores import size_of
 from workbench.host.plugins import mismatch_line
 from workbench.tape.errors import first_line
-from workbench.training.memory_remedies import Changes, as_flags
-from workbench.training.process_setup import MEMORY_SHARE, stay_on_cpu
+from workbench.training.devices.memory_remedies import Changes, as_flags
+from workbench.training.devices.process_setup import MEMORY_SHARE, stay_on_cpu
 from workbench.utils.environ import override
 from workbench.utils.formatting import byte_size, plural, seconds
 

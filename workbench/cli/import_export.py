@@ -140,7 +140,7 @@ def run_export(arguments: argparse.Namespace) -> int:
     --to. It lasts at most 20 s, unless you set its --speed.
     svg: the learners' lanes in that time, or with --picture grid their final state.
     """
-    from workbench.training.process_setup import stay_on_cpu
+    from workbench.training.devices.process_setup import stay_on_cpu
 
     stay_on_cpu()
     path = _written(arguments.run, arguments.format, arguments.out, arguments.force, vars(arguments))

@@ -48,7 +48,7 @@ def run_syncer(arguments: argparse.Namespace) -> int:
     from workbench.engine.mirror.supervision import LEASE_S, check_apart, new_mirror
     from workbench.engine.remote.auth import check_listening, make_key_folder, new_listening, server_keys
     from workbench.tape.run_folder import check_free, folder_for, reserved_folder, stem_of
-    from workbench.training.process_setup import stay_on_cpu
+    from workbench.training.devices.process_setup import stay_on_cpu
 
     stay_on_cpu()
     if arguments.standby is not None:

@@ -30,7 +30,7 @@ def run_share(arguments: argparse.Namespace) -> int:
 
     Paths, URLs, keys, error messages and the code of custom parts are left out.
     """
-    from workbench.training.process_setup import stay_on_cpu
+    from workbench.training.devices.process_setup import stay_on_cpu
 
     merges = None if arguments.merges is None else _merge_range(arguments.merges)
     stay_on_cpu()

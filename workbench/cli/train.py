@@ -101,7 +101,7 @@ def run_train(arguments: argparse.Namespace) -> int:
     tape.
     """
     from workbench.tape.run_folder import check_free, reserved_folder, stem_of
-    from workbench.training.process_setup import stay_on_cpu
+    from workbench.training.devices.process_setup import stay_on_cpu
 
     if arguments.clock != "virtual":
         stay_on_cpu()
@@ -416,7 +416,7 @@ def run_resume(arguments: argparse.Namespace) -> int:
     from workbench.faults.plan import rest_line
     from workbench.tape.checkpoints.resume_point import rest_for, resumable, with_corpus_at
     from workbench.tape.mirror.bucket import is_mirror
-    from workbench.training.process_setup import stay_on_cpu
+    from workbench.training.devices.process_setup import stay_on_cpu
 
     stay_on_cpu()
     path = arguments.run

@@ -68,8 +68,8 @@ def main() -> None:
     import workbench.tape.recorder  # noqa: F401  # Icechunk and Zarr
     from workbench.algorithms.syncer_arithmetic import warm_up
     from workbench.engine.processes.launchers import preload
+    from workbench.training.devices.process_setup import REPLAY, prepare_process
     from workbench.training.initial_weights import all_tensors, fragmentation_of, initial_weights
-    from workbench.training.process_setup import REPLAY, prepare_process
     from workbench.training.step import train_step
 
     preload()

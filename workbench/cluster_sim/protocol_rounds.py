@@ -31,7 +31,7 @@ from workbench.faults.plan import facts_of, numbered
 from workbench.protocol.actions import StartStep
 from workbench.tape.outages import SIMULATED
 from workbench.tape.run_folder import create_run_folder
-from workbench.training.environment import code_version
+from workbench.training.devices.environment import code_version
 from workbench.utils.limits import PLANNED_FAULTS_MAX, check_total
 from workbench.virtual.backend import StepOutput, SymbolicBackend
 from workbench.virtual.train import TapeWriter, TrainingProgress, finish

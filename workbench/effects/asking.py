@@ -35,7 +35,7 @@ from workbench.replay.environment import check_room_for, process_setup_of
 from workbench.replay.what_if.api import question_of
 from workbench.replay.what_if.plan import Planner, WhatIfQuestion
 from workbench.tape import being_written, open_tape
-from workbench.training.placement import available
+from workbench.training.devices.placement import available
 from workbench.utils.formatting import plural
 
 HORIZON_MIN = 32

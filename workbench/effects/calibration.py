@@ -22,7 +22,7 @@ from workbench.replay.what_if.live_changes import live_changes_of
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import Planner, WhatIfQuestion
 from workbench.tape.run_folder import RunFolder
-from workbench.training.validity import changed_inputs
+from workbench.tape.validity import changed_inputs
 
 LENGTH_SHARE = 0.8
 """Planned length of the shorter arm, as a share of the run's."""

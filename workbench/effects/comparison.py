@@ -54,8 +54,7 @@ from workbench.sweeps.inputs import devices_of, named_files
 from workbench.sweeps.recording import UserFiles
 from workbench.tape.errors import TapeError
 from workbench.tape.run_files import folder_of
-from workbench.training.script.start import present_modules
-from workbench.training.validity import (
+from workbench.tape.validity import (
     ARITHMETIC,
     DEVICES,
     UNKNOWN,
@@ -65,6 +64,7 @@ from workbench.training.validity import (
     outdated_text,
     refuse_mixed,
 )
+from workbench.training.script.start import present_modules
 from workbench.utils.result_table import ResultRow
 
 logger = logging.getLogger(__name__)

@@ -18,7 +18,7 @@ from workbench.replay.machines import SyncerRerun
 from workbench.replay.what_if.changes import fault_words
 from workbench.replay.what_if.live_changes import settings_words
 from workbench.replay.what_if.plan import AFTER_THE_END, WhatIfPlan
-from workbench.training.validity import REVISION
+from workbench.tape.validity import REVISION
 
 NAMED_MAX = 3
 """Most faults that a sentence names."""

@@ -17,7 +17,7 @@ from workbench.analysis.run_sets.sweep_files import is_outdated
 from workbench.effects.store import LEVEL, OUTDATED_MARK, SHARED_DRAWS
 from workbench.protocol.records import SYNCER
 from workbench.tape.run_folder import RunFolder
-from workbench.training.validity import REVISION, changed_inputs, outdated_text
+from workbench.tape.validity import REVISION, changed_inputs, outdated_text
 from workbench.utils.files import write_private
 
 logger = logging.getLogger(__name__)

@@ -16,9 +16,9 @@ from workbench.sweeps.inputs import devices_of
 from workbench.sweeps.on_ray import require_inputs
 from workbench.sweeps.runner import TrainingTask, joined_ray
 from workbench.tape.run_folder import RunFolder, being_written
-from workbench.training.checkpoint_files import list_checkpoints
-from workbench.training.validity import DEVICES, Inputs, software
-from workbench.training.workload import Workload
+from workbench.tape.validity import DEVICES, Inputs, software
+from workbench.training.checkpoints.checkpoint_files import list_checkpoints
+from workbench.training.devices.workload import Workload
 
 
 def train_on_ray(

@@ -16,8 +16,8 @@ from workbench.analysis.run_sets.records import LOSS_GROWTH_MAX
 from workbench.effects.design import Design
 from workbench.effects.store import FINISHED, ArmCurve, ArmMetric, ArmSpec, read_unchanged_arms
 from workbench.replay.what_if.plan import WhatIfPlan
-from workbench.training.environment import fingerprint
-from workbench.training.validity import DEVICES, changed_inputs
+from workbench.tape.validity import DEVICES, changed_inputs
+from workbench.training.devices.environment import fingerprint
 from workbench.utils.environ import user_environment
 
 

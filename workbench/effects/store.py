@@ -12,7 +12,7 @@ import msgspec
 from workbench.analysis.run_sets.sweep_files import is_outdated, set_aside
 from workbench.tape.errors import TapeError
 from workbench.tape.run_folder import RunFolder
-from workbench.training.validity import UNKNOWN, Inputs, changed_inputs, mixed_inputs
+from workbench.tape.validity import UNKNOWN, Inputs, changed_inputs, mixed_inputs
 from workbench.utils.files import write_private
 
 logger = logging.getLogger(__name__)
@@ -81,7 +81,7 @@ class ArmCurve(msgspec.Struct, omit_defaults=True):
     device: str = ""  # the kind that trained it; earlier releases stored none
     device_differences: list[str] = []  # from the run, as `workbench.replay.environment.device_differences` has them
     start_digest: str = ""  # of the weights with which its simulation began; earlier releases stored none
-    inputs: dict[str, str] = {}  # as `workbench.training.validity` compares them
+    inputs: dict[str, str] = {}  # as `workbench.tape.validity` compares them
     unrestored: str = ""  # why a script's arm was trained from the start of the run, although its fork is late
     logged: dict[str, ArmMetric] = {}  # earlier releases stored none
     exclusions: list[str] = []  # of learners by guards, since the fork; earlier releases stored none

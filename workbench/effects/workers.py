@@ -28,9 +28,9 @@ from workbench.sweeps.recording import is_fresh, recording
 from workbench.sweeps.runner import Key, TrainingTask, run_tasks
 from workbench.sweeps.workers import SweepWorkers
 from workbench.tape.run_files import folder_of
-from workbench.training.placement import available
-from workbench.training.validity import DEVICES, changed_inputs
-from workbench.training.workload import Workload
+from workbench.tape.validity import DEVICES, changed_inputs
+from workbench.training.devices.placement import available
+from workbench.training.devices.workload import Workload
 from workbench.utils.environ import user_environment
 
 IDLE_S = 300.0
@@ -54,7 +54,7 @@ class Background(NamedTuple):
     """Training for a page, in workers of batch priority. What a callback raises ends them.
 
     poll: called several times a second with the number of arms that train at once
-    is_beside_run, on_wait: as for `workbench.training.scheduler.place`
+    is_beside_run, on_wait: as for `workbench.training.devices.scheduler.place`
     """
 
     poll: Callable[[int], None]

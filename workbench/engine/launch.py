@@ -27,8 +27,8 @@ from workbench.run_plan import plan_run, requested_config, with_script_length
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.outages import read_simulated
 from workbench.tape.run_folder import RunFolder, check_free, folder_for
-from workbench.training.room import Demand, refuse_oversized
-from workbench.training.scheduler import preview_run
+from workbench.training.devices.room import Demand, refuse_oversized
+from workbench.training.devices.scheduler import preview_run
 from workbench.utils.interrupts import sigterm_as_interrupt
 from workbench.utils.logs import log_notes
 from workbench.utils.paths import local_path

@@ -36,8 +36,8 @@ from workbench.errors import ConfigError
 from workbench.protocol.messages import BULK, Fragment
 from workbench.protocol.records import label_of, process_of
 from workbench.supervisor.messages import FailedMessage, ReadyMessage
+from workbench.training.devices.process_setup import LEARNER, process_variables
 from workbench.training.learner_arithmetic import LearnerArithmetic
-from workbench.training.process_setup import LEARNER, process_variables
 
 PARAMETERS = 1 << 22
 SIDE = 512

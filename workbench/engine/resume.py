@@ -42,11 +42,11 @@ from workbench.tape.checkpoints.resume_point import (
 from workbench.tape.mirror.bucket import is_mirror
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import OUTCOME_FILE, FileLock, RunFolder, held
-from workbench.training.checkpoint_files import load_initial
-from workbench.training.frozen_file import recorded_frozen
-from workbench.training.placement import group_of
-from workbench.training.room import Demand, check_room
-from workbench.training.scheduler import preview_run
+from workbench.training.checkpoints.checkpoint_files import load_initial
+from workbench.training.checkpoints.frozen_file import recorded_frozen
+from workbench.training.devices.placement import group_of
+from workbench.training.devices.room import Demand, check_room
+from workbench.training.devices.scheduler import preview_run
 from workbench.utils.files import typed
 from workbench.utils.logs import log_notes
 

@@ -20,7 +20,7 @@ from workbench.inference.loading import (
 )
 from workbench.inference.source_settings import as_list, generation_settings, warn_if_out_of_reach
 from workbench.models.generation import generate, sample_token
-from workbench.training.process_setup import REPLAY, prepare_process
+from workbench.training.devices.process_setup import REPLAY, prepare_process
 from workbench.utils.call_scope import call_scope
 
 

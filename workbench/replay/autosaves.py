@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from workbench.protocol.records import Record, adopts_autosave
 from workbench.replay.program import Programs
-from workbench.training.disk_arrays import move_to_disk
-from workbench.training.saved_opt_state import SavedOptState
+from workbench.training.checkpoints.disk_arrays import move_to_disk
+from workbench.training.checkpoints.saved_opt_state import SavedOptState
 
 if TYPE_CHECKING:
     from workbench.training.learner_arithmetic import LearnerArithmetic

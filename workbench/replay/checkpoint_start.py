@@ -44,8 +44,8 @@ from workbench.replay.syncer import CopiedState, StateName, copy_of, taken_by
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.store import to_records
 from workbench.tape.store.ranges import rows_before, rows_where
+from workbench.training.checkpoints.states import TAKEN, StateArrays, SyncerArrays
 from workbench.training.part_contexts import encode_context
-from workbench.training.states import TAKEN, StateArrays, SyncerArrays
 
 
 class StoredSyncer(NamedTuple):

@@ -23,12 +23,12 @@ from workbench.protocol.records import SYNCER
 from workbench.tape.errors import TapeError
 from workbench.tape.outages import SIMULATED
 from workbench.training.attention import kernel_here
-from workbench.training.environment import DEVICE_ENTRIES, fingerprint, is_deterministic
-from workbench.training.placement import available
-from workbench.training.process_setup import REPLAY, prepare_process
-from workbench.training.room import Demand, check_room
+from workbench.training.devices.environment import DEVICE_ENTRIES, fingerprint, is_deterministic
+from workbench.training.devices.placement import available
+from workbench.training.devices.process_setup import REPLAY, prepare_process
+from workbench.training.devices.room import Demand, check_room
+from workbench.training.devices.workload import Workload
 from workbench.training.script.start import changed_modules
-from workbench.training.workload import Workload
 from workbench.utils.files import typed
 from workbench.utils.logs import log_notes
 

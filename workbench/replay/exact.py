@@ -43,10 +43,10 @@ from workbench.replay.starting_point import StartingPoint
 from workbench.tape import open_tape
 from workbench.tape.run_files import corpus_at, folder_of
 from workbench.tape.saved_tables import decode_export
-from workbench.training.environment import holds_exclusive_devices
-from workbench.training.frozen_file import initial_digest
+from workbench.training.checkpoints.frozen_file import initial_digest
+from workbench.training.checkpoints.states import SyncerArrays
+from workbench.training.devices.environment import holds_exclusive_devices
 from workbench.training.programs import open_program
-from workbench.training.states import SyncerArrays
 from workbench.utils.call_scope import call_scope
 
 __all__ = ["Replay", "ReplayDiffers", "ReplayReport", "Replayed", "replay"]

@@ -35,15 +35,15 @@ from workbench.replay.learners import ReplayedLearner
 from workbench.replay.program import Programs, ProgramStep
 from workbench.replay.report import DifferenceLog, UnreplayableStep
 from workbench.replay.syncer import CopiedState, StateStore
-from workbench.training.disk_arrays import scratch_in_memory
-from workbench.training.environment import PLATFORMS, fingerprint
+from workbench.training.checkpoints.disk_arrays import scratch_in_memory
+from workbench.training.devices.environment import PLATFORMS, fingerprint
+from workbench.training.devices.placement import groups_of
+from workbench.training.devices.process_setup import placed_devices, restricted_to, stay_on_cpu
+from workbench.training.devices.scheduler import PLACED
+from workbench.training.devices.workload import Workload
 from workbench.training.initial_weights import initial_weights
-from workbench.training.placement import groups_of
-from workbench.training.process_setup import placed_devices, restricted_to, stay_on_cpu
 from workbench.training.program import TrainingProgram
 from workbench.training.programs import open_program
-from workbench.training.scheduler import PLACED
-from workbench.training.workload import Workload
 from workbench.utils.call_scope import work_environment
 from workbench.utils.environ import import_variables, user_environment
 from workbench.utils.interpreter import python_command

@@ -22,8 +22,15 @@ from workbench.tape.run_files import folder_of
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.store import to_records
 from workbench.tape.store.row_builders import COMPLETE
-from workbench.training.checkpoint_files import learner_part, read_manifest, read_part, stored_state_bytes
-from workbench.training.states import StateArrays, SyncerArrays, from_bytes, learner_state, state_digest, syncer_part
+from workbench.training.checkpoints.checkpoint_files import learner_part, read_manifest, read_part, stored_state_bytes
+from workbench.training.checkpoints.states import (
+    StateArrays,
+    SyncerArrays,
+    from_bytes,
+    learner_state,
+    state_digest,
+    syncer_part,
+)
 
 logger = logging.getLogger(__name__)
 

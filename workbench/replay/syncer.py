@@ -25,9 +25,9 @@ from workbench.protocol.records import SYNCER, Kind, Record, label_of, learner_o
 from workbench.replay.autosaves import ReplayedAutosaves
 from workbench.replay.program import Programs, ProgramStep, RecordedContribution, pulled_for
 from workbench.replay.report import UNFIT, DifferenceLog
-from workbench.training.disk_arrays import move_to_disk
+from workbench.training.checkpoints.disk_arrays import move_to_disk
+from workbench.training.checkpoints.states import StateArrays, SyncerArrays, from_bytes, state_digest
 from workbench.training.gradients import inner_step_of
-from workbench.training.states import StateArrays, SyncerArrays, from_bytes, state_digest
 
 if TYPE_CHECKING:
     from workbench.replay.checkpoint_start import CheckpointStart

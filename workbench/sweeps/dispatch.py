@@ -19,8 +19,8 @@ from workbench.sweeps.progress import SweepProgress
 from workbench.sweeps.runner import TrainingTask, run_tasks
 from workbench.sweeps.training import RunSpec, SweepCell, check_run, clear, store_crash, train
 from workbench.sweeps.workers import SweepWorkers
-from workbench.training.script.changed_files import denied_in_run, file_names
-from workbench.training.workload import Workload
+from workbench.training.devices.workload import Workload
+from workbench.training.script.file_view.changed_files import denied_in_run, file_names
 from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
 
 logger = logging.getLogger(__name__)

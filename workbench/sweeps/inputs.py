@@ -19,9 +19,9 @@ from workbench.config.footprint import Work
 from workbench.config.keys import SETTINGS, options_of
 from workbench.engine.remote.ray_nodes import accelerator_of
 from workbench.sweeps.runner import joined_ray
+from workbench.tape.validity import DATA, DEVICES, UNKNOWN, content_digest, software
+from workbench.training.devices.workload import Workload
 from workbench.training.script.devices import device_counts
-from workbench.training.validity import DATA, DEVICES, UNKNOWN, content_digest, software
-from workbench.training.workload import Workload
 
 _PATH_KEYS = ("model.pretrained", "model.origin", "data.tokenizer", "virtual.trace")
 """Settings that may name a file or folder; the data's manifest covers ``data.path``."""

@@ -20,7 +20,7 @@ from workbench.errors import ConfigError
 from workbench.sweeps.inputs import data_digest
 from workbench.sweeps.runner import joined_ray
 from workbench.sweeps.training import RunSpec, train
-from workbench.training.validity import DATA, Inputs, changed_inputs, inputs_text
+from workbench.tape.validity import DATA, Inputs, changed_inputs, inputs_text
 
 
 def unpack_run(order: RunSpec, result: tuple[dict[str, Any], bytes]) -> dict[str, Any]:

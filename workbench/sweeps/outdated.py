@@ -21,7 +21,7 @@ from workbench.analysis.run_sets.sweep_files import (
 )
 from workbench.sweeps.results import TrainedCells
 from workbench.sweeps.training import RunSpec, SweepCell, changed_inputs_of, file_name, result_of, stored_result
-from workbench.training.validity import ARITHMETIC, CONFIG, DEVICES, UNKNOWN, changed_inputs, mixed_inputs
+from workbench.tape.validity import ARITHMETIC, CONFIG, DEVICES, UNKNOWN, changed_inputs, mixed_inputs
 from workbench.utils.files import write_private
 
 OUTDATED_BY = "outdated_by"

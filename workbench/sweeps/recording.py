@@ -20,8 +20,7 @@ import psutil
 
 import workbench
 from workbench.config.custom_code.array_files import is_array_file
-from workbench.training.script.startup.workbench_files.variable_reads import watch_variables
-from workbench.training.validity import (
+from workbench.tape.validity import (
     ARITHMETIC,
     CWD,
     UNKNOWN,
@@ -32,6 +31,7 @@ from workbench.training.validity import (
     source_files,
     variable_digest,
 )
+from workbench.training.script.startup.workbench_files.variable_reads import watch_variables
 from workbench.utils.environ import caller_environment
 from workbench_loop.reads import LOG_VARIABLE, changed_ns, is_tracked, watch_files
 

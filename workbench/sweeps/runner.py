@@ -9,7 +9,7 @@ from workbench.config.footprint import Work
 from workbench.engine.remote.ray_nodes import init_ray, load_ray, options_of, task_needs
 from workbench.host.worker_pool import POLL_S, WorkerDied, run_in_threads
 from workbench.sweeps.workers import SweepWorkers, setup_of
-from workbench.training.workload import Workload
+from workbench.training.devices.workload import Workload
 from workbench.utils.interrupts import Terminated, first_interrupt
 
 RETRIES = 3

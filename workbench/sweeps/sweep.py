@@ -77,7 +77,7 @@ from workbench.sweeps.tuning import (
     with_tuned_values,
 )
 from workbench.tape.run_folder import free_name
-from workbench.training.validity import changed_inputs, outdated_text, refuse_mixed
+from workbench.tape.validity import changed_inputs, outdated_text, refuse_mixed
 from workbench.utils.files import typed, write_private
 from workbench.utils.limits import SEEDS_MAX, check_total
 from workbench.utils.logs import NO_PREFIX

@@ -60,12 +60,12 @@ from workbench.sweeps.recording import UserFiles, read_log, recording, tracking
 from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_folder import RunFolder, being_written
-from workbench.training.room import DiskTooSmall
-from workbench.training.scheduler import PLACED
+from workbench.tape.validity import CONFIG, DATA, changed_inputs
+from workbench.training.devices.room import DiskTooSmall
+from workbench.training.devices.scheduler import PLACED
 from workbench.training.script.errors import FilesAtRisk
 from workbench.training.script.length import awaits_length, ending_after
 from workbench.training.trainer import Program
-from workbench.training.validity import CONFIG, DATA, changed_inputs
 from workbench.utils.call_scope import call_scope
 from workbench.utils.files import write_private
 from workbench.utils.limits import RUNS_MAX, check_total, take_values

@@ -1,4 +1,4 @@
-"""Worker processes of sweeps and effects on this machine, where `workbench.training.scheduler.place` puts them."""
+"""Worker processes of sweeps and effects on this machine, placed by `workbench.training.devices.scheduler.place`."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from workbench.config.footprint import Work
 from workbench.host.claims import Tenant
 from workbench.host.cores import usable_cores
 from workbench.host.worker_pool import WorkerPool
-from workbench.training.placement import AcceleratorGroup, available
-from workbench.training.process_setup import FRACTION, ON_CPU, restricted_to, selecting
-from workbench.training.scheduler import PLACED, Placement, place
-from workbench.training.workload import MEMORY_SHARE, Workload
+from workbench.training.devices.placement import AcceleratorGroup, available
+from workbench.training.devices.process_setup import FRACTION, ON_CPU, restricted_to, selecting
+from workbench.training.devices.scheduler import PLACED, Placement, place
+from workbench.training.devices.workload import MEMORY_SHARE, Workload
 
 
 def setup_of(config: RunConfig) -> Hashable:

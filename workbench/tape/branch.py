@@ -25,7 +25,7 @@ from workbench.tape.store.arrays import TableBuffer, group_metadata
 from workbench.tape.store.columns import StoredColumn, attributes_of, header_attributes, open_columns, root_attributes
 from workbench.tape.store.ranges import rows_before
 from workbench.tape.store.tables import RecorderPlace, TapeTables
-from workbench.training.checkpoint_files import HISTORY
+from workbench.training.checkpoints.checkpoint_files import HISTORY
 
 COPY_BYTES = 8 << 20
 OF_MILESTONES = {

@@ -16,7 +16,7 @@ import jax
 from workbench.config import ModelConfig
 from workbench.config.attention import AUTO, CUDNN, XLA, DeviceFacts, KernelChoice, choose_kernel
 from workbench.errors import ConfigError
-from workbench.training.environment import is_deterministic
+from workbench.training.devices.environment import is_deterministic
 from workbench.utils.call_scope import work_devices, work_variable
 
 

@@ -17,6 +17,7 @@ from workbench.config.requirements import is_built_in
 from workbench.datasets.batches import largest_id
 from workbench.errors import ConfigError
 from workbench.training.attention import check_kernel
+from workbench.training.checkpoints.state_layout import DTYPES
 from workbench.training.custom_parts import custom_parts, naming_the_part
 from workbench.training.initial_weights import initial_weights
 from workbench.training.memory import check_memory
@@ -25,7 +26,6 @@ from workbench.training.optimizers import traits_of
 from workbench.training.program import TrainingProgram
 from workbench.training.schedules import schedule_of
 from workbench.training.stages import split_into_stages
-from workbench.training.state_layout import DTYPES
 from workbench.training.step import train_step
 from workbench.training.validation import scores
 from workbench.training.written_tensors import check_kept

@@ -13,8 +13,8 @@ from typing import Any
 
 import jax
 
+from workbench.training.devices.workload import DEVICE_SHARE
 from workbench.training.step import TrainStep
-from workbench.training.workload import DEVICE_SHARE
 from workbench.utils.call_scope import work_devices, work_platform
 
 CPU_BYTES = 256 << 20

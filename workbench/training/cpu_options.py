@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 
-from workbench.training.environment import package_version
+from workbench.training.devices.environment import package_version
 from workbench.utils.call_scope import work_variable
 
 IN_PLACE = {"xla_cpu_copy_insertion_use_region_analysis": True}

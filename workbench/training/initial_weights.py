@@ -15,8 +15,8 @@ from workbench.algorithms.row_blocks import cut_blocks
 from workbench.config import ModelConfig, RunConfig, from_toml
 from workbench.config.hf.pretrained import is_export
 from workbench.models.building import Parameters, initial_values
-from workbench.training.checkpoint_files import initial_path, load_initial
-from workbench.training.frozen_file import load_frozen
+from workbench.training.checkpoints.checkpoint_files import initial_path, load_initial
+from workbench.training.checkpoints.frozen_file import load_frozen
 from workbench.training.run_tensors import fragments_of, frozen_tensors_of
 from workbench.training.script.start import load_description, stored_frozen, stored_params
 from workbench.utils.files import read_text

@@ -30,7 +30,7 @@ from workbench.datasets.sampling import data_seed
 from workbench.models.layers import Metrics, as_numbers
 from workbench.models.loss_metrics import TOKENS
 from workbench.models.numerics import numerics_of
-from workbench.training.lending import Lender
+from workbench.training.checkpoints.lending import Lender
 from workbench.training.mesh import mesh_of
 from workbench.training.optimizer_context import NO_POSITION, FoldState, position_of
 from workbench.training.packed_step import PackedOptState, PackedOutput, PackedStep

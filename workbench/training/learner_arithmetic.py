@@ -47,10 +47,10 @@ from workbench.faults.active import GRADIENT, OPT_STATE, RESULT, WEIGHTS
 from workbench.protocol.actions import StartStep
 from workbench.protocol.records import FOLD_ERROR, PART_TIME
 from workbench.protocol.settings import captures_when_due
+from workbench.training.checkpoints.states import OF_FOLD, OF_TRIGGER, TAKEN, StateArrays, StateReferences
 from workbench.training.gradients import PendingGradient, SyncerOptimizer, inner_step_of
 from workbench.training.part_contexts import encode_context, learner_context
 from workbench.training.script.buffers import RecycledBuffers
-from workbench.training.states import OF_FOLD, OF_TRIGGER, TAKEN, StateArrays, StateReferences
 from workbench.training.trainer import Program, StepResult, Trainer
 
 NO_STEP = -1

@@ -17,7 +17,7 @@ from workbench.errors import ConfigError
 from workbench.host.cores import total_memory
 from workbench.training.concurrency import state_bytes
 from workbench.training.device_groups import device_groups
-from workbench.training.memory_remedies import (
+from workbench.training.devices.memory_remedies import (
     as_flags,
     fewer_learners,
     first_remedy,
@@ -25,7 +25,7 @@ from workbench.training.memory_remedies import (
     smaller_runs,
     smaller_steps,
 )
-from workbench.training.process_setup import FRACTION, LEARNER, MEMORY_SHARE, process_variables
+from workbench.training.devices.process_setup import FRACTION, LEARNER, MEMORY_SHARE, process_variables
 from workbench.training.program import TrainingProgram
 from workbench.training.step import train_step
 from workbench.utils.call_scope import work_devices, work_platform

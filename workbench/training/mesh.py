@@ -17,7 +17,7 @@ from jax.sharding import Mesh, NamedSharding, PartitionSpec
 from workbench.errors import ConfigError
 from workbench.host.cores import DATA, MODEL, parse_mesh, size_of
 from workbench.models.building import CustomBatch
-from workbench.training.environment import device_used
+from workbench.training.devices.environment import device_used
 from workbench.utils.call_scope import call_setup, guest_call
 
 

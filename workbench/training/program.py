@@ -30,12 +30,12 @@ from workbench.datasets.sampling import FreshData, data_seed
 from workbench.host.compile_cache import jax_settings, keep_compiled, made_private, trim_cache
 from workbench.models.building import CustomBatch, Parameters
 from workbench.models.numerics import numerics_of
-from workbench.training.checkpoint_files import save_initial
+from workbench.training.checkpoints.checkpoint_files import save_initial
+from workbench.training.checkpoints.frozen_file import frozen_header, initial_digest, load_frozen, save_frozen
 from workbench.training.concurrency import concurrent_steps
 from workbench.training.custom_data import CustomLoader, count_tokens
 from workbench.training.device_groups import DeviceGroup, device_groups
-from workbench.training.environment import code_version, fingerprint
-from workbench.training.frozen_file import frozen_header, initial_digest, load_frozen, save_frozen
+from workbench.training.devices.environment import code_version, fingerprint
 from workbench.training.initial_weights import (
     all_tensors,
     fragmentation_of,

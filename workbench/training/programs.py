@@ -11,9 +11,9 @@ from workbench.config.sizes import ModelSizes
 from workbench.datasets import Corpus
 from workbench.errors import ConfigError
 from workbench.training.checks import check_mixed_layers, checked_weights
-from workbench.training.environment import thread_variable
+from workbench.training.devices.environment import thread_variable
+from workbench.training.devices.process_setup import threads_of
 from workbench.training.memory import traced_sizes
-from workbench.training.process_setup import threads_of
 from workbench.training.program import TrainingProgram
 from workbench.training.script.length import with_steps
 from workbench.training.script.program import ScriptProgram
@@ -54,7 +54,7 @@ def new_program(
 
 
 def program_sizes(program: Program) -> ModelSizes:
-    """Return the sizes of a new program's model, for `workbench.training.room`."""
+    """Return the sizes of a new program's model, for `workbench.training.devices.room`."""
     # The devices of a mesh may be on another machine.
     if isinstance(program, TrainingProgram) and not program.config.inner.mesh:
         return traced_sizes(program)

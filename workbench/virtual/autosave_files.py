@@ -27,7 +27,7 @@ from workbench.tape.checkpoints.resume_point import ResumableRun, checkpoint_num
 from workbench.tape.journal.tail import place_digest
 from workbench.tape.run_files import check_unchanged, fragmentation_of_header
 from workbench.tape.run_folder import FileLock, RunFolder
-from workbench.training.checkpoint_files import (
+from workbench.training.checkpoints.checkpoint_files import (
     SYNCER,
     CheckpointDamaged,
     learner_part,
@@ -37,9 +37,9 @@ from workbench.training.checkpoint_files import (
     remove_checkpoint,
     write_checkpoint,
 )
-from workbench.training.checkpoint_thinning import remove_oldest
-from workbench.training.saved_opt_state import SavedOptState
-from workbench.training.states import StateArrays, SyncerArrays, learner_arrays, learner_state, syncer_part
+from workbench.training.checkpoints.checkpoint_thinning import remove_oldest
+from workbench.training.checkpoints.saved_opt_state import SavedOptState
+from workbench.training.checkpoints.states import StateArrays, SyncerArrays, learner_arrays, learner_state, syncer_part
 from workbench.utils.files import private, sync_to_disk
 
 logger = logging.getLogger(__name__)

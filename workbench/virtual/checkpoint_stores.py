@@ -17,7 +17,7 @@ import numpy as np
 from workbench.tape.checkpoints.journal_digests import write_run_checkpoint
 from workbench.tape.checkpoints.machine_states import store_machine_states
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import (
+from workbench.training.checkpoints.checkpoint_files import (
     STATES,
     CheckpointDamaged,
     clear_states,
@@ -25,11 +25,11 @@ from workbench.training.checkpoint_files import (
     read_manifest,
     read_part,
 )
-from workbench.training.checkpoint_thinning import make_room_for_next, remove_oldest, thin_out
-from workbench.training.disk_arrays import move_to_disk
-from workbench.training.state_files import StateFile, write_state
-from workbench.training.states import StateArrays, from_bytes, learner_arrays
-from workbench.training.write_errors import MakeRoom, RoomMaker
+from workbench.training.checkpoints.checkpoint_thinning import make_room_for_next, remove_oldest, thin_out
+from workbench.training.checkpoints.disk_arrays import move_to_disk
+from workbench.training.checkpoints.state_files import StateFile, write_state
+from workbench.training.checkpoints.states import StateArrays, from_bytes, learner_arrays
+from workbench.training.checkpoints.write_errors import MakeRoom, RoomMaker
 from workbench.utils.ownership import remove_own
 from workbench.utils.paths import stored_bytes
 from workbench.utils.run_layout import AUTOSAVE_LAYOUT

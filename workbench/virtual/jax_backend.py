@@ -29,17 +29,14 @@ from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Update
 from workbench.protocol.records import RENEWED
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import (
+from workbench.training.checkpoints.checkpoint_files import (
     SYNCER,
     CheckpointDamaged,
     learner_part,
     why_unwritten,
 )
-from workbench.training.disk_arrays import is_large
-from workbench.training.gradients import inner_step_of
-from workbench.training.learner_arithmetic import IncomingFragment, LearnerArithmetic
-from workbench.training.script.trainer import ScriptTrainer
-from workbench.training.states import (
+from workbench.training.checkpoints.disk_arrays import is_large
+from workbench.training.checkpoints.states import (
     StateArrays,
     SyncerArrays,
     from_bytes,
@@ -47,6 +44,9 @@ from workbench.training.states import (
     state_digest,
     syncer_part,
 )
+from workbench.training.gradients import inner_step_of
+from workbench.training.learner_arithmetic import IncomingFragment, LearnerArithmetic
+from workbench.training.script.trainer import ScriptTrainer
 from workbench.training.trainer import Program, ValidationScores
 from workbench.virtual.backend import CaptureOutput, PayloadStore, StepOutput
 from workbench.virtual.checkpoint_stores import CheckpointStore, DiskCheckpointStore, Part

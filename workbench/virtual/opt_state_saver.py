@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from workbench.protocol.events import Adopted
-from workbench.training.saved_opt_state import SavedOptState
+from workbench.training.checkpoints.saved_opt_state import SavedOptState
 
 if TYPE_CHECKING:
     from workbench.training.learner_arithmetic import LearnerArithmetic
@@ -49,7 +49,7 @@ class OptStateSaver:
 
     def adopt(self, learner: int) -> Adopted:
         """Give a learner its saved opt_state; return the input for its machine."""
-        from workbench.training.states import StateArrays  # a world without arrays needs no kernels
+        from workbench.training.checkpoints.states import StateArrays  # a world without arrays needs no kernels
 
         opt_state = self.saved.get(learner)
         executor = self._executor(learner)

@@ -72,21 +72,21 @@ from workbench.tape.recorder import Recorder
 from workbench.tape.run_folder import RunFolder, folder_for
 from workbench.trackers.tensorboard import TensorBoardFollower
 from workbench.training.attention import kernel_note
-from workbench.training.checkpoint_thinning import make_room_for_journal
-from workbench.training.environment import fingerprint
-from workbench.training.frozen_file import recorded_frozen, save_frozen
+from workbench.training.checkpoints.checkpoint_thinning import make_room_for_journal
+from workbench.training.checkpoints.frozen_file import recorded_frozen, save_frozen
+from workbench.training.checkpoints.write_errors import MakeRoom
+from workbench.training.devices.environment import fingerprint
+from workbench.training.devices.process_setup import VIRTUAL, prepare_process
+from workbench.training.devices.room import Demand, check_room, refuse_oversized
+from workbench.training.devices.scheduler import PLACED, claim_memory
+from workbench.training.devices.workload import Workload
 from workbench.training.optimizer_warnings import optimizer_warnings
-from workbench.training.process_setup import VIRTUAL, prepare_process
 from workbench.training.program import run_header
 from workbench.training.programs import new_program, open_program, program_sizes, script_warnings
-from workbench.training.room import Demand, check_room, refuse_oversized
-from workbench.training.scheduler import PLACED, claim_memory
 from workbench.training.script.errors import ScriptError
 from workbench.training.script.placeholder_trials import check_placeholders
 from workbench.training.script.run_warnings import final_warnings
 from workbench.training.trainer import Program
-from workbench.training.workload import Workload
-from workbench.training.write_errors import MakeRoom
 from workbench.utils.call_scope import call_scope
 from workbench.utils.formatting import plural
 from workbench.utils.interrupts import first_interrupt

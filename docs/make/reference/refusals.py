@@ -14,16 +14,8 @@ from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS
 from workbench.config.script_limits import OWNED_BY_SCRIPT, check_abilities, why_ignored
 from workbench.errors import ConfigError
-from workbench.training.script import (
-    changed_files,
-    errors,
-    length,
-    placeholder_trials,
-    protection,
-    run_warnings,
-    start_warnings,
-    unguarded,
-)
+from workbench.training.script import errors, length, placeholder_trials, run_warnings, start_warnings
+from workbench.training.script.file_view import changed_files, protection, unguarded
 from workbench_loop.codes import REFUSALS, WARNINGS
 from workbench_loop.notices import FILE_NAME
 

@@ -27,7 +27,7 @@ from workbench.tape.mirror import uploads
 from workbench.tape.mirror.bucket import Bucket, StoreError, mirror_url
 from workbench.tape.mirror.bundles import files_in
 from workbench.tape.mirror.copies import open_mirror
-from workbench.training.checkpoint_files import list_checkpoints
+from workbench.training.checkpoints.checkpoint_files import list_checkpoints
 
 RELEASED = Path(__file__).parents[2] / "released" / "runs.tar.xz"
 ALIVE = {"alive": True, "address": "", "instance": ""}

@@ -26,7 +26,7 @@ from workbench.host.cores import visible_cores
 from workbench.models.building import manifest
 from workbench.protocol.records import Kind, learner_of, process_of
 from workbench.replay.exact import replay
-from workbench.training.process_setup import process_variables, threads_of
+from workbench.training.devices.process_setup import process_variables, threads_of
 
 
 def test_learners_share_the_cores_by_default(monkeypatch: pytest.MonkeyPatch) -> None:

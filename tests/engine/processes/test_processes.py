@@ -24,7 +24,7 @@ from workbench.engine.transport.sockets import wait_ms
 from workbench.faults.kinds import NO_FAULTS, Fault, FaultPlan
 from workbench.supervisor.events import ManagedProcess
 from workbench.supervisor.machine import Supervisor
-from workbench.training.checkpoint_files import load_initial, save_initial
+from workbench.training.checkpoints.checkpoint_files import load_initial, save_initial
 from workbench.utils.environ import MALLOC_ADVICE, child_environment
 from workbench.utils.files import write_private
 

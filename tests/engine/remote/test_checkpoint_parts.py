@@ -18,9 +18,9 @@ from workbench.engine.transport.syncer_end import SyncerWire
 from workbench.engine.transport.transfers import BufferPool
 from workbench.protocol.messages import StateCopy
 from workbench.protocol.records import Kind
-from workbench.training import state_files
-from workbench.training.checkpoint_files import list_checkpoints, read_manifest, read_part, write_checkpoint
-from workbench.training.states import StateArrays, state_digest
+from workbench.training.checkpoints import state_files
+from workbench.training.checkpoints.checkpoint_files import list_checkpoints, read_manifest, read_part, write_checkpoint
+from workbench.training.checkpoints.states import StateArrays, state_digest
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from tests.object_stores import FolderStore
 from tests.training.test_mesh import SOON
 from workbench.config import from_toml
 from workbench.protocol.records import Kind, process_of
-from workbench.training.checkpoint_files import write_checkpoint
+from workbench.training.checkpoints.checkpoint_files import write_checkpoint
 from workbench.training.initial_weights import fragmentation_of
 
 pytestmark = pytest.mark.usefixtures("real_processes")

@@ -18,7 +18,7 @@ from workbench.engine.processes import child
 from workbench.engine.remote.handshake import NamedTimeout
 from workbench.engine.remote.jax_service import start_jax
 from workbench.engine.remote.multihost import FollowerHost, LeaderHost
-from workbench.training.checkpoint_files import read_part
+from workbench.training.checkpoints.checkpoint_files import read_part
 from workbench.training.initial_weights import initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.multihost import MultiHostProgram

@@ -33,10 +33,10 @@ from workbench.tape.errors import TapeError
 from workbench.tape.local_slots import LINK_FILE, SlotsLink, local_folder, locked, read_link, sweep_local_folders
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import FileLock, RunFolder
-from workbench.training import disk_arrays
-from workbench.training.checkpoint_files import list_checkpoints, save_initial
+from workbench.training.checkpoints import disk_arrays
+from workbench.training.checkpoints.checkpoint_files import list_checkpoints, save_initial
+from workbench.training.checkpoints.state_files import StateFile
 from workbench.training.initial_weights import initial_weights
-from workbench.training.state_files import StateFile
 from workbench.utils.ownership import foreign_files
 from workbench.utils.run_layout import RUN_LAYOUT
 

@@ -6,7 +6,7 @@ import pytest
 
 import workbench as wb
 from workbench.replay.what_if import fork, fork_copies
-from workbench.training import disk_arrays
+from workbench.training.checkpoints import disk_arrays
 
 
 @pytest.mark.parametrize("from_round", [4, 24])

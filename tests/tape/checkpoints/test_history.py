@@ -23,7 +23,7 @@ from workbench.tape.journal.file import HEAD, HEADER, Input, JournalWriter, fram
 from workbench.tape.mirror.bucket import Bucket
 from workbench.tape.mirror.uploads import Uploader
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import HISTORY, MANIFEST, keep_newest, list_checkpoints
+from workbench.training.checkpoints.checkpoint_files import HISTORY, MANIFEST, keep_newest, list_checkpoints
 from workbench.virtual.fuzz.fuzzer import build, play
 from workbench.virtual.fuzz.random_schedules import draw
 

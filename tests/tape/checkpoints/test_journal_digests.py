@@ -27,7 +27,7 @@ from workbench.tape.checkpoints.weights import stored_weights
 from workbench.tape.errors import JournalDamaged, StorageFull, TapeError
 from workbench.tape.journal.file import JournalWriter, header_end, read_journal
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import (
+from workbench.training.checkpoints.checkpoint_files import (
     ARRAYS,
     MANIFEST,
     SYNCER,
@@ -36,9 +36,9 @@ from workbench.training.checkpoint_files import (
     list_checkpoints,
     read_part,
 )
-from workbench.training.checkpoint_thinning import remove_oldest
-from workbench.training.state_files import StateFile
-from workbench.training.states import SyncerArrays, syncer_part
+from workbench.training.checkpoints.checkpoint_thinning import remove_oldest
+from workbench.training.checkpoints.state_files import StateFile
+from workbench.training.checkpoints.states import SyncerArrays, syncer_part
 
 CONFIG = {"rounds": 15, "snapshot_every": 6}
 

@@ -22,7 +22,7 @@ from workbench.protocol.records import Kind
 from workbench.tape.checkpoints.resume_point import checkpoint_numbers, choose_checkpoint, resumable
 from workbench.tape.journal.file import record_frames
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import initial_path, save_initial
+from workbench.training.checkpoints.checkpoint_files import initial_path, save_initial
 from workbench.training.initial_weights import initial_weights
 from workbench.virtual.train import TrainingProgress, resume_virtual, train_virtual
 

@@ -47,7 +47,7 @@ from workbench.config.learning_rates import untuned_of
 from workbench.config.validate import idle_notes
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, run_files
-from workbench.training.validity import inputs_text, mixed_inputs
+from workbench.tape.validity import inputs_text, mixed_inputs
 from workbench.utils.progress import QUIET_S, reporting
 
 logger = logging.getLogger(__name__)

@@ -20,7 +20,7 @@ from workbench.datasets.cache import cached_until_changed
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, being_written, open_tape, run_files
 from workbench.tape.run_folder import RunFolder, held
-from workbench.training.validity import software
+from workbench.tape.validity import software
 from workbench.utils.files import read_toml
 from workbench.utils.keys.redactor import KeyRedactor
 

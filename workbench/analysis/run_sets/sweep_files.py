@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.tape.errors import TapeError
-from workbench.training.validity import UNKNOWN
+from workbench.tape.validity import UNKNOWN
 from workbench.utils.files import write_private
 
 RESULT = "result.json"
@@ -19,7 +19,7 @@ RECORD = "record.json"
 PLACE = "swept.json"
 """The run's `SweepPlace`."""
 INPUTS = "inputs.json"
-"""The inputs of the run (`workbench.training.validity`)."""
+"""The inputs of the run (`workbench.tape.validity`)."""
 FORMAT = 1
 """Format of `RECORD`, `PLACE` and `INPUTS`. Folders of earlier releases lack them, and are read from their tapes."""
 OUTDATED = "outdated-"

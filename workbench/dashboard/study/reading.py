@@ -27,7 +27,7 @@ from workbench.sweeps.spec import QUESTION, read_sweep
 from workbench.sweeps.sweep import SweepPlan, planned
 from workbench.sweeps.verdicts import Verdict, findings, verdict
 from workbench.tape.notes import read_note
-from workbench.training.validity import outdated_text
+from workbench.tape.validity import outdated_text
 from workbench.utils.caveat import Caveat
 from workbench.utils.finding import Finding
 from workbench.utils.result_table import INCONCLUSIVE, ResultRow, ResultTable

@@ -47,8 +47,8 @@ from workbench.protocol.syncer.budget import REACHED
 from workbench.supervisor.events import exit_code
 from workbench.supervisor.messages import FromLearner, ToLearner
 from workbench.training.attention import check_kernel, kernel_note
-from workbench.training.checkpoint_files import STATES, load_initial, read_manifest
-from workbench.training.environment import fingerprint
+from workbench.training.checkpoints.checkpoint_files import STATES, load_initial, read_manifest
+from workbench.training.devices.environment import fingerprint
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.memory import check_memory, device_memory
 from workbench.training.multihost import MultiHostProgram

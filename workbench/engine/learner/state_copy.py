@@ -18,10 +18,10 @@ from workbench.protocol.actions import Adopt
 from workbench.protocol.events import Adopted
 from workbench.protocol.learner.state import LearnerState
 from workbench.protocol.records import RENEWED
-from workbench.training.checkpoint_files import CheckpointDamaged, learner_part, read_part
-from workbench.training.disk_arrays import is_large
+from workbench.training.checkpoints.checkpoint_files import CheckpointDamaged, learner_part, read_part
+from workbench.training.checkpoints.disk_arrays import is_large
+from workbench.training.checkpoints.states import StateArrays, StateReferences, from_bytes, learner_state, state_digest
 from workbench.training.learner_arithmetic import LearnerArithmetic
-from workbench.training.states import StateArrays, StateReferences, from_bytes, learner_state, state_digest
 from workbench.utils.logs import NO_PREFIX
 
 logger = logging.getLogger(__name__)

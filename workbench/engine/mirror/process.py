@@ -27,7 +27,7 @@ from workbench.tape.mirror.copies import download_checkpoint, download_weights
 from workbench.tape.mirror.log import MirrorLog
 from workbench.tape.mirror.uploads import SEGMENT_BYTES, Uploader
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import keep_newest
+from workbench.training.checkpoints.checkpoint_files import keep_newest
 from workbench.utils.files import typed
 from workbench.utils.logs import NO_PREFIX
 

@@ -9,8 +9,8 @@ from workbench.config import RunConfig
 from workbench.config.footprint import Work, estimate_footprint
 from workbench.errors import ConfigError
 from workbench.host.cores import APART, NOWHERE, apart, cores_of, free_memory, parse_cores, usable_cores
-from workbench.training import placement
-from workbench.training.process_setup import threads_of
+from workbench.training.devices import placement
+from workbench.training.devices.process_setup import threads_of
 from workbench.utils.formatting import byte_size
 
 SLOWER_MAX = 8

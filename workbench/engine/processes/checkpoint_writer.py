@@ -29,7 +29,7 @@ from workbench.supervisor.messages import ToWriter, WriteMessage, WrittenMessage
 from workbench.tape.checkpoints.journal_digests import write_run_checkpoint
 from workbench.tape.checkpoints.machine_states import store_machine_states
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import (
+from workbench.training.checkpoints.checkpoint_files import (
     ARRAYS,
     STATES,
     SYNCER,
@@ -40,11 +40,11 @@ from workbench.training.checkpoint_files import (
     sweep,
     why_unwritten,
 )
-from workbench.training.checkpoint_thinning import make_room_for_next, remove_oldest, thin_out
-from workbench.training.disk_arrays import is_large, move_to_disk, scratch_folder
-from workbench.training.state_files import StateFile, write_arrays, write_state
-from workbench.training.states import SyncerArrays, syncer_part
-from workbench.training.write_errors import MakeRoom, RoomMaker
+from workbench.training.checkpoints.checkpoint_thinning import make_room_for_next, remove_oldest, thin_out
+from workbench.training.checkpoints.disk_arrays import is_large, move_to_disk, scratch_folder
+from workbench.training.checkpoints.state_files import StateFile, write_arrays, write_state
+from workbench.training.checkpoints.states import SyncerArrays, syncer_part
+from workbench.training.checkpoints.write_errors import MakeRoom, RoomMaker
 
 PREFIX = "snapshot-"
 """Prefix of the names of a checkpoint's files."""

@@ -18,10 +18,10 @@ from workbench.host.claims import Claim, Tenant, holders
 from workbench.supervisor.events import REMOVED, ManagedProcess
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_folder import RunFolder
-from workbench.training.placement import claim_for_learner, group_of, release_learner_claims
-from workbench.training.process_setup import selecting
-from workbench.training.scheduler import PLACED, claim_memory, place
-from workbench.training.workload import Workload
+from workbench.training.devices.placement import claim_for_learner, group_of, release_learner_claims
+from workbench.training.devices.process_setup import selecting
+from workbench.training.devices.scheduler import PLACED, claim_memory, place
+from workbench.training.devices.workload import Workload
 
 
 def _workload_of(run: Path) -> Workload:

@@ -24,9 +24,9 @@ from workbench.host.compile_cache import compiled
 from workbench.supervisor.messages import EvaluatedMessage, EvaluateMessage, FromEvaluator, MissedMessage, ToEvaluator
 from workbench.tape.local_slots import working_folder
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import load_initial
+from workbench.training.checkpoints.checkpoint_files import load_initial
+from workbench.training.devices.placement import available
 from workbench.training.initial_weights import fragmentation_of
-from workbench.training.placement import available
 from workbench.training.program import TrainingProgram, enable_compile_cache
 from workbench.training.programs import open_program
 from workbench.training.script.devices import NO_DEVICES

@@ -31,7 +31,7 @@ from workbench.engine.transport.control_link import ProcessLink, pair
 from workbench.errors import ConfigError
 from workbench.host.priority import BATCH_NICE
 from workbench.supervisor.events import ManagedProcess
-from workbench.training.process_setup import apply_variables
+from workbench.training.devices.process_setup import apply_variables
 from workbench.training.script.process import pass_on_signal
 
 

@@ -40,8 +40,8 @@ from workbench.engine.transport.sockets import (
     make_socket,
 )
 from workbench.protocol.messages import BULK
-from workbench.training.checkpoint_files import MANIFEST, learner_part
-from workbench.training.disk_arrays import has_room, map_file, no_space
+from workbench.training.checkpoints.checkpoint_files import MANIFEST, learner_part
+from workbench.training.checkpoints.disk_arrays import has_room, map_file, no_space
 from workbench.utils.files import private
 from workbench.utils.logs import NO_PREFIX
 

@@ -19,7 +19,7 @@ from workbench.tape.errors import TapeError
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket, StoreError
 from workbench.tape.mirror.log import MirrorLog
-from workbench.training.checkpoint_files import MANIFEST, learner_part, read_manifest
+from workbench.training.checkpoints.checkpoint_files import MANIFEST, learner_part, read_manifest
 from workbench.utils.logs import NO_PREFIX
 
 logger = logging.getLogger(__name__)

@@ -51,7 +51,7 @@ from workbench.engine.transport.sockets import (
 from workbench.errors import ConfigError
 from workbench.protocol.messages import CONTROL
 from workbench.protocol.records import label_of, process_of
-from workbench.training.environment import DEVICE_ENTRIES
+from workbench.training.devices.environment import DEVICE_ENTRIES
 from workbench.utils.logs import NO_PREFIX
 
 logger = logging.getLogger(__name__)

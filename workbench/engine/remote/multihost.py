@@ -51,7 +51,7 @@ from workbench.engine.transport.transfers import ChannelFull, PeerUnreachable
 from workbench.errors import ConfigError
 from workbench.host.compile_cache import compiled
 from workbench.protocol.records import label_of, process_of
-from workbench.training.environment import fingerprint
+from workbench.training.devices.environment import fingerprint
 from workbench.training.multihost import HostCommand, HostWorker, InitHosts
 from workbench.training.program import enable_compile_cache
 from workbench.utils.formatting import byte_size

@@ -47,11 +47,11 @@ from workbench.protocol.records import label_of, process_of
 from workbench.supervisor.events import ManagedProcess
 from workbench.supervisor.messages import ToLearner
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import MANIFEST, initial_path
-from workbench.training.environment import fingerprint
-from workbench.training.frozen_file import frozen_path
-from workbench.training.placement import check_accelerator
-from workbench.training.process_setup import LEARNER, process_variables
+from workbench.training.checkpoints.checkpoint_files import MANIFEST, initial_path
+from workbench.training.checkpoints.frozen_file import frozen_path
+from workbench.training.devices.environment import fingerprint
+from workbench.training.devices.placement import check_accelerator
+from workbench.training.devices.process_setup import LEARNER, process_variables
 from workbench.training.script.process import CopyPlace, pass_on_signal
 from workbench.training.script.start import description_path
 from workbench.utils.files import private, write_private

@@ -26,10 +26,10 @@ from workbench.engine.processes import child
 from workbench.engine.remote.handshake import DATA
 from workbench.errors import ConfigError
 from workbench.host.cores import size_of
-from workbench.training.environment import fingerprint
-from workbench.training.placement import TPU_BOUNDS
+from workbench.training.devices.environment import fingerprint
+from workbench.training.devices.placement import TPU_BOUNDS
+from workbench.training.devices.workload import Workload, too_few_devices
 from workbench.training.script.devices import device_counts
-from workbench.training.workload import Workload, too_few_devices
 from workbench.utils.environ import child_environment
 from workbench.utils.interpreter import python_command
 from workbench.utils.part_imports import WORKING_FOLDER

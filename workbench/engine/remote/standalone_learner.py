@@ -64,11 +64,11 @@ from workbench.protocol.settings import LIMITS_MAX, fixed_settings_of, learner_s
 from workbench.protocol.syncer.membership import REMOVED
 from workbench.protocol.syncer.unrecorded_steps import carry_over
 from workbench.supervisor.events import EVICTIONS
-from workbench.training.checkpoint_files import read_manifest
-from workbench.training.disk_arrays import scratch_folder
-from workbench.training.environment import fingerprint
-from workbench.training.process_setup import LEARNER, prepare_process
-from workbench.training.room import Demand, check_room, refuse_oversized
+from workbench.training.checkpoints.checkpoint_files import read_manifest
+from workbench.training.checkpoints.disk_arrays import scratch_folder
+from workbench.training.devices.environment import fingerprint
+from workbench.training.devices.process_setup import LEARNER, prepare_process
+from workbench.training.devices.room import Demand, check_room, refuse_oversized
 from workbench.utils.environ import child_environment
 from workbench.utils.interpreter import python_command
 from workbench.utils.interrupts import Terminated, sigterm_as_interrupt
@@ -291,7 +291,7 @@ class StandaloneLearner:
     def _arithmetic(self, corpus: Corpus) -> tuple[LearnerArithmetic, dict[str, str]]:
         """Return the learner with the run's initial weights, made here, and the claim of their digest."""
         from workbench.engine.learner.process import compiled_arithmetic
-        from workbench.training.frozen_file import initial_digest
+        from workbench.training.checkpoints.frozen_file import initial_digest
         from workbench.training.initial_weights import initial_weights
         from workbench.training.multihost import MultiHostProgram
         from workbench.training.program import TrainingProgram

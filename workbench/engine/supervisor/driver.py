@@ -55,8 +55,8 @@ from workbench.supervisor.messages import (
 )
 from workbench.tape.local_slots import local_folder
 from workbench.tape.run_folder import RunFolder
-from workbench.training.placement import group_of, name_of
-from workbench.training.process_setup import LEARNER, process_variables
+from workbench.training.devices.placement import group_of, name_of
+from workbench.training.devices.process_setup import LEARNER, process_variables
 
 if TYPE_CHECKING:
     from workbench.engine.remote.ray_learners import RayLauncher

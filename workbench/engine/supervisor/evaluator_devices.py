@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from workbench.host.accelerators import are_exclusive, identity_of
 from workbench.host.claims import Claim, Holder, Tenant, borrowed_devices, claiming, holders
-from workbench.training.placement import (
+from workbench.training.devices.placement import (
     AcceleratorGroup,
     available,
     can_learners_evaluate,

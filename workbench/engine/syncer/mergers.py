@@ -46,7 +46,7 @@ from workbench.protocol.events import MergeDone
 from workbench.protocol.messages import Fragment
 from workbench.tape.local_slots import working_folder
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import STATES, load_initial
+from workbench.training.checkpoints.checkpoint_files import STATES, load_initial
 from workbench.training.gradients import inner_step_of
 
 COPY = "c-"

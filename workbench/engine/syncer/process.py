@@ -73,8 +73,8 @@ from workbench.tape.journal.file import JournalWriter, read_header
 from workbench.tape.local_slots import working_folder
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import STATES, clear_states
-from workbench.training.checkpoint_thinning import make_room_for_journal
+from workbench.training.checkpoints.checkpoint_files import STATES, clear_states
+from workbench.training.checkpoints.checkpoint_thinning import make_room_for_journal
 from workbench.utils.files import sync_to_disk
 from workbench.utils.logs import NO_PREFIX, log_notes
 

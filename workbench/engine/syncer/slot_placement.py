@@ -23,8 +23,8 @@ from workbench.host.file_systems import file_system_of
 from workbench.tape.checkpoints.resume_point import ResumableRun, folder_with_whole_slots
 from workbench.tape.local_slots import COPIED_FILE, local_folder, new_local_folder, sweep_local_folders
 from workbench.tape.run_folder import RunFolder
-from workbench.training.disk_arrays import has_room, scratch_folder
-from workbench.training.room import size_text
+from workbench.training.checkpoints.disk_arrays import has_room, scratch_folder
+from workbench.training.devices.room import size_text
 from workbench.utils.files import sync_descriptor, write_private
 from workbench.utils.ownership import remove_own
 from workbench.utils.run_layout import MEMORY_LAYOUT

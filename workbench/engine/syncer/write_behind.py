@@ -11,8 +11,8 @@ from contextlib import ExitStack, suppress
 from workbench.engine.syncer.slot_copier import SlotCopier, StaleSlot
 from workbench.tape.local_slots import locked
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_thinning import JOURNAL_RESERVE_BYTES
-from workbench.training.disk_arrays import has_room
+from workbench.training.checkpoints.checkpoint_thinning import JOURNAL_RESERVE_BYTES
+from workbench.training.checkpoints.disk_arrays import has_room
 
 logger = logging.getLogger(__name__)
 

@@ -15,9 +15,9 @@ import numpy as np
 from workbench.engine.transport.frames import PIECE_BYTES, Chunk, Chunked, FrameError
 from workbench.host.file_systems import file_system_of
 from workbench.protocol.messages import PeerState, StateCopy
-from workbench.training.disk_arrays import is_large, map_file, scratch_file, scratch_folder
-from workbench.training.state_files import StateFile, StateFileWriter
-from workbench.training.write_errors import MakeRoom, RoomMaker
+from workbench.training.checkpoints.disk_arrays import is_large, map_file, scratch_file, scratch_folder
+from workbench.training.checkpoints.state_files import StateFile, StateFileWriter
+from workbench.training.checkpoints.write_errors import MakeRoom, RoomMaker
 
 
 @dataclass

@@ -51,7 +51,7 @@ from workbench.engine.transport.sockets import (
 from workbench.engine.transport.transfers import BufferPool, ChannelFull, PeerUnreachable, QueuedFrame, SendQueue
 from workbench.protocol.events import BytesArrived
 from workbench.protocol.messages import BULK, CONTROL, Fragment, LearnerMessage, PeerState, StateCopy, SyncerMessage
-from workbench.training.disk_arrays import join_on_disk
+from workbench.training.checkpoints.disk_arrays import join_on_disk
 from workbench.training.script.buffers import RecycledBuffers
 
 KEY_REFUSED = (

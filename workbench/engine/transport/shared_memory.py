@@ -19,8 +19,8 @@ from workbench.engine.transport.frames import Chunked, FrameError, FrameKind, Fr
 from workbench.engine.transport.transfers import COMMITTED, QueuedFrame, QueuedState, SendQueue, StagedBuffer
 from workbench.errors import ConfigError
 from workbench.protocol.messages import StateCopy, records_ahead
-from workbench.training.disk_arrays import remove_file
-from workbench.training.state_files import StateFile, write_state
+from workbench.training.checkpoints.disk_arrays import remove_file
+from workbench.training.checkpoints.state_files import StateFile, write_state
 
 
 class MappedCaptures:

@@ -30,7 +30,7 @@ from workbench.replay.what_if.recompute import BranchState, LearnerAtBranch, Sch
 from workbench.replay.what_if.simulation import autosave_again, come_again, end_again, world_of
 from workbench.supervisor import events as supervisor_events
 from workbench.supervisor.events import NEVER
-from workbench.training.states import state_digest
+from workbench.training.checkpoints.states import state_digest
 from workbench.virtual import actions as virtual
 from workbench.virtual import lifecycle
 from workbench.virtual.backend import CaptureOutput

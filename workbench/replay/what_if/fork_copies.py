@@ -13,7 +13,7 @@ import jax
 import numpy as np
 
 from workbench.algorithms.pages import trim_heap
-from workbench.training.disk_arrays import is_large, is_on_disk, move_to_disk, scratch_folder
+from workbench.training.checkpoints.disk_arrays import is_large, is_on_disk, move_to_disk, scratch_folder
 from workbench.training.script.trainer import SuspendedScript
 from workbench.virtual.jax_backend import JaxBackend
 

@@ -28,8 +28,8 @@ from workbench.replay.what_if.parent import BranchPoint, ParentRun
 from workbench.replay.what_if.past import PastCheck
 from workbench.replay.what_if.recompute import LearnerAtBranch, ScheduleReplay
 from workbench.replay.what_if.renumbering import ChangePoint, Renumbering
+from workbench.training.checkpoints.states import StateArrays, SyncerArrays
 from workbench.training.script.trainer import REPEATED_STEPS, ScriptTrainer, step_order
-from workbench.training.states import StateArrays, SyncerArrays
 from workbench.training.trainer import Program
 from workbench.virtual.checkpoint_stores import TemporaryCheckpointStore
 from workbench.virtual.jax_backend import InFlightContribution, JaxBackend

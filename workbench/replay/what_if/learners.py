@@ -39,8 +39,8 @@ from workbench.replay.syncer import CopiedState, StateStore
 from workbench.replay.what_if.past import PastCheck
 from workbench.replay.what_if.renumbering import Renumbering, SettingsChangeStep
 from workbench.tape.checkpoints.machine_states import MachineStates
-from workbench.training.disk_arrays import move_to_disk
-from workbench.training.states import state_digest
+from workbench.training.checkpoints.disk_arrays import move_to_disk
+from workbench.training.checkpoints.states import state_digest
 from workbench.virtual.jax_backend import JaxBackend
 
 

@@ -24,7 +24,7 @@ from workbench.replay.what_if.renumbering import InsertedRecords, Renumbering
 from workbench.replay.what_if.simulation import from_start, patience_of
 from workbench.replay.what_if.twin import at_recorded_times
 from workbench.tape.run_files import folder_of
-from workbench.training.frozen_file import check_frozen
+from workbench.training.checkpoints.frozen_file import check_frozen
 from workbench.training.programs import open_program
 from workbench.training.trainer import Program
 from workbench.virtual.jax_backend import JaxBackend

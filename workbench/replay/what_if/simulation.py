@@ -25,7 +25,7 @@ from workbench.replay.what_if.durations import RecordedDurations
 from workbench.replay.what_if.live_changes import RecordedChange
 from workbench.replay.what_if.parent import EXOGENOUS, ParentRun, RecordedExit, RecordedResume
 from workbench.supervisor.events import NEVER
-from workbench.training.environment import fingerprint
+from workbench.training.devices.environment import fingerprint
 from workbench.virtual import lifecycle
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import Journal, World

@@ -11,8 +11,8 @@ from workbench.config.footprint import Work
 from workbench.sweeps.inputs import devices_of
 from workbench.sweeps.paper import corpus
 from workbench.sweeps.paper.catalog import study_spec
-from workbench.training.validity import CONFIG, DATA, DEVICES, REVISION, software
-from workbench.training.workload import Workload
+from workbench.tape.validity import CONFIG, DATA, DEVICES, REVISION, software
+from workbench.training.devices.workload import Workload
 
 
 def study_inputs(study: str, *, on: str = "", published: bool = False) -> dict[str, str]:

@@ -23,7 +23,12 @@ from workbench.tape.journal.file import HEADER, frame, header_end, next_frame, r
 from workbench.tape.journal.tail import place_digest
 from workbench.tape.run_files import fragmentation_of_header, with_place_of
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import HISTORY, MANIFEST_BYTES_MAX, CheckpointDamaged, list_checkpoints
+from workbench.training.checkpoints.checkpoint_files import (
+    HISTORY,
+    MANIFEST_BYTES_MAX,
+    CheckpointDamaged,
+    list_checkpoints,
+)
 from workbench.utils.files import sync_to_disk
 
 logger = logging.getLogger(__name__)

@@ -19,7 +19,7 @@ from workbench.config.registry import without_options
 from workbench.tape.checkpoints.history import RunHistory, VersionDigests
 from workbench.tape.checkpoints.history_file import digests_in, history_to_store, recorded_digests, stored_history
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import (
+from workbench.training.checkpoints.checkpoint_files import (
     FORMAT,
     SYNCER,
     CheckpointDamaged,
@@ -28,7 +28,7 @@ from workbench.training.checkpoint_files import (
     read_part,
     write_checkpoint,
 )
-from workbench.training.write_errors import MakeRoom
+from workbench.training.checkpoints.write_errors import MakeRoom
 
 if TYPE_CHECKING:
     from workbench.algorithms.fragment_slots import FragmentSlots, RuleMemory

@@ -34,7 +34,7 @@ from workbench.tape.journal.rerun import MAIL_KEPT, LearnerRerun, StoredLearner,
 from workbench.tape.journal.tail import place_digest
 from workbench.tape.run_files import layouts_of_header, with_place_of
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import MANIFEST_BYTES_MAX, list_checkpoints, read_manifest
+from workbench.training.checkpoints.checkpoint_files import MANIFEST_BYTES_MAX, list_checkpoints, read_manifest
 from workbench.utils.files import write_private
 from workbench.utils.ownership import FILE, remove_own
 

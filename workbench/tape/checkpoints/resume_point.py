@@ -50,7 +50,7 @@ from workbench.tape.run_folder import (
     require_hard_links,
     retrain_command,
 )
-from workbench.training.checkpoint_files import (
+from workbench.training.checkpoints.checkpoint_files import (
     CheckpointDamaged,
     learner_part,
     list_checkpoints,
@@ -481,7 +481,7 @@ def damage_of(run: ResumableRun, cut: CheckpointCut) -> str:
 
 
 def _check_parts(run: ResumableRun, cut: CheckpointCut) -> None:
-    from workbench.training.states import learner_state, syncer_part  # loads model code
+    from workbench.training.checkpoints.states import learner_state, syncer_part  # loads model code
 
     folder = run.folder.snapshots
     number = cut["snapshot"]

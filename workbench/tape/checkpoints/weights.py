@@ -28,8 +28,8 @@ from workbench.tape.journal.tail import JournalTail
 from workbench.tape.local_slots import local_folder, read_link
 from workbench.tape.run_files import folder_of, fragmentation_of_header
 from workbench.tape.run_folder import RunFolder, being_written, open_run_folder
-from workbench.training.checkpoint_files import CheckpointDamaged, list_checkpoints
-from workbench.training.frozen_file import check_frozen, initial_digest, recorded_frozen
+from workbench.training.checkpoints.checkpoint_files import CheckpointDamaged, list_checkpoints
+from workbench.training.checkpoints.frozen_file import check_frozen, initial_digest, recorded_frozen
 from workbench.utils.files import sync_to_disk
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from workbench.supervisor.lease import CHECKPOINT, FINAL, PARTS, SETUP
 from workbench.tape.mirror.bucket import CHUNK_BYTES, Bucket
 from workbench.tape.mirror.log import MirrorDamaged
 from workbench.tape.run_folder import DOWNLOADS
-from workbench.training.write_errors import write_verified
+from workbench.training.checkpoints.write_errors import write_verified
 from workbench.utils.files import private
 from workbench.utils.ownership import layout_at
 from workbench.utils.run_layout import BUNDLE_LAYOUT, MIRROR_LAYOUT

@@ -19,7 +19,7 @@ from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket
 from workbench.tape.mirror.log import LOG, MirrorDamaged, MirrorLog
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import list_checkpoints, remove_checkpoint
+from workbench.training.checkpoints.checkpoint_files import list_checkpoints, remove_checkpoint
 
 
 class Mirror(NamedTuple):

@@ -17,7 +17,7 @@ from workbench.tape.journal.file import read_journal
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket
 from workbench.tape.run_folder import RunFolder
-from workbench.training.checkpoint_files import list_checkpoints
+from workbench.training.checkpoints.checkpoint_files import list_checkpoints
 
 SEGMENT_BYTES = 1 << 20
 SLICES_A_SCAN = 16

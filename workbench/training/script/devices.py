@@ -15,11 +15,11 @@ from workbench.config import RunConfig
 from workbench.config.footprint import Work
 from workbench.host.accelerators import SELECTED_BY, TPU, are_exclusive
 from workbench.host.claims import Tenant
-from workbench.training.environment import ON_DEMAND, PREALLOCATE, holds_accelerator
-from workbench.training.placement import AcceleratorGroup, available, evaluator_group, group_of
-from workbench.training.process_setup import FRACTION, ON_CPU, restricted_to
-from workbench.training.scheduler import PLACED, Placement, place
-from workbench.training.workload import Workload, too_few_devices
+from workbench.training.devices.environment import ON_DEMAND, PREALLOCATE, holds_accelerator
+from workbench.training.devices.placement import AcceleratorGroup, available, evaluator_group, group_of
+from workbench.training.devices.process_setup import FRACTION, ON_CPU, restricted_to
+from workbench.training.devices.scheduler import PLACED, Placement, place
+from workbench.training.devices.workload import Workload, too_few_devices
 from workbench.utils.environ import is_overridden, user_environment
 
 NO_DEVICES = ON_CPU | {"CUDA_VISIBLE_DEVICES": "", "HIP_VISIBLE_DEVICES": ""}

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from workbench.training.environment import PLATFORMS, thread_variables
-from workbench.training.process_setup import FRACTION
+from workbench.training.devices.environment import PLATFORMS, thread_variables
+from workbench.training.devices.process_setup import FRACTION
 from workbench.utils.call_scope import work_environment
 from workbench.utils.environ import MALLOC_ADVICE, user_environment
 

@@ -28,8 +28,8 @@ from workbench.config import ScriptConfig
 from workbench.config.placeholders import AS_TEXT, BATCH_SCALE, STEPS, takes_batch, takes_steps, with_typed_batch
 from workbench.config.script_limits import rate_is_ignored
 from workbench.errors import ConfigError
+from workbench.training.script.file_view.protection import FileProtection, with_most_protection
 from workbench.training.script.program import EVALUATION_SEED, ScriptProgram
-from workbench.training.script.protection import FileProtection, with_most_protection
 from workbench.training.script.trainer import step_order
 from workbench.training.trainer import Program
 from workbench_loop.heads import MessageHead

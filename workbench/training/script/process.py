@@ -26,9 +26,9 @@ from workbench.config.placeholders import expanded_command
 from workbench.config.script_folder import present_path
 from workbench.config.script_trust import require_trusted
 from workbench.training.script import errors, reaper
-from workbench.training.script.changed_files import path_of_others
-from workbench.training.script.copy_files import STARTUP_PATH, TEMPORARY_PREFIX, CopyFiles, scratch_folder
-from workbench.training.script.protection import FileProtection, FilesNeeded
+from workbench.training.script.file_view.changed_files import path_of_others
+from workbench.training.script.file_view.copy_files import STARTUP_PATH, TEMPORARY_PREFIX, CopyFiles, scratch_folder
+from workbench.training.script.file_view.protection import FileProtection, FilesNeeded
 from workbench.utils.files import private
 from workbench.utils.interpreter import python_command
 from workbench_loop import preemption, wire

@@ -26,12 +26,12 @@ from workbench.datasets import Corpus, ValidationSet
 from workbench.datasets.sampling import FreshData
 from workbench.errors import ConfigError
 from workbench.protocol.records import label_of, process_of
-from workbench.training.checkpoint_files import save_initial
-from workbench.training.frozen_file import save_frozen
-from workbench.training.placement import available
-from workbench.training.scheduler import Placement
+from workbench.training.checkpoints.checkpoint_files import save_initial
+from workbench.training.checkpoints.frozen_file import save_frozen
+from workbench.training.devices.placement import available
+from workbench.training.devices.scheduler import Placement
+from workbench.training.devices.spare_devices import advise_on_evaluator
 from workbench.training.script import errors
-from workbench.training.script.changed_files import inherit_originals
 from workbench.training.script.devices import (
     NO_DEVICES,
     device_counts,
@@ -40,10 +40,11 @@ from workbench.training.script.devices import (
     place_copies,
 )
 from workbench.training.script.environment import script_environment
+from workbench.training.script.file_view.changed_files import inherit_originals
+from workbench.training.script.file_view.protection import FileProtection, with_most_protection
 from workbench.training.script.length import awaits_length, ending_after, ends_with_loop
 from workbench.training.script.metrics import logged_by
 from workbench.training.script.process import CopyPlace, ScriptProcess
-from workbench.training.script.protection import FileProtection, with_most_protection
 from workbench.training.script.run_warnings import changed_code_warning, outdated_carry_warning
 from workbench.training.script.side_state import checkpointed_opt_state, has_weights, save_counters
 from workbench.training.script.start import (
@@ -60,7 +61,6 @@ from workbench.training.script.start_warnings import start_warnings
 from workbench.training.script.startup.workbench_files.seeding import SEED_VARIABLE
 from workbench.training.script.trainer import ScriptTrainer
 from workbench.training.script.trial import after_trial
-from workbench.training.spare_devices import advise_on_evaluator
 from workbench.training.trainer import Trainer, ValidationScores
 from workbench_loop.heads import MessageHead
 from workbench_loop.local_tensors import frozen_digest

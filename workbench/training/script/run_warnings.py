@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from workbench.config import from_toml
-from workbench.training.script.changed_files import shared_files_warning
+from workbench.training.script.file_view.changed_files import shared_files_warning
 from workbench_loop.notices import stored_warnings
 
 if TYPE_CHECKING:

@@ -10,7 +10,13 @@ import numpy as np
 
 from workbench.algorithms.eval_memory import judged_at
 from workbench.errors import ConfigError
-from workbench.training.checkpoint_files import SYNCER, CheckpointDamaged, list_checkpoints, read_manifest, read_part
+from workbench.training.checkpoints.checkpoint_files import (
+    SYNCER,
+    CheckpointDamaged,
+    list_checkpoints,
+    read_manifest,
+    read_part,
+)
 from workbench.utils.files import private
 from workbench_loop.carried import counters_in
 from workbench_loop.rank_states import state_of_rank

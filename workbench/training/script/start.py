@@ -20,8 +20,8 @@ from workbench.config import RunConfig
 from workbench.config.script_folder import present_path
 from workbench.errors import ConfigError
 from workbench.models.recognition import kind_of, layer_of
-from workbench.training.checkpoint_files import initial_path, load_initial
-from workbench.training.frozen_file import load_frozen
+from workbench.training.checkpoints.checkpoint_files import initial_path, load_initial
+from workbench.training.checkpoints.frozen_file import load_frozen
 from workbench.utils.files import write_private
 from workbench_loop.heads import MessageHead
 from workbench_loop.loaded_files import differing_files

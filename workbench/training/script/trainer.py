@@ -23,7 +23,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.records import LOOP_END
 from workbench.protocol.same_data import BATCH_DIGEST, DIGESTED_STEPS
 from workbench.protocol.settings import awaits_all
-from workbench.training.disk_arrays import move_to_disk
+from workbench.training.checkpoints.disk_arrays import move_to_disk
 from workbench.training.script.metrics import logged_by
 from workbench.training.script.process import ScriptProcess
 from workbench.training.script.rounding import remainders

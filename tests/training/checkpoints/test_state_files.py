@@ -13,8 +13,8 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file
 
-from workbench.training import disk_arrays
-from workbench.training.checkpoint_files import (
+from workbench.training.checkpoints import disk_arrays
+from workbench.training.checkpoints.checkpoint_files import (
     ARRAYS,
     MANIFEST,
     CheckpointDamaged,
@@ -24,10 +24,10 @@ from workbench.training.checkpoint_files import (
     sweep,
     write_checkpoint,
 )
-from workbench.training.checkpoint_thinning import remove_oldest, thin_out
-from workbench.training.disk_arrays import is_on_disk, move_to_disk
-from workbench.training.state_files import StateFile, StateFileWriter, write_state
-from workbench.training.states import StateArrays, from_bytes, learner_arrays, state_digest
+from workbench.training.checkpoints.checkpoint_thinning import remove_oldest, thin_out
+from workbench.training.checkpoints.disk_arrays import is_on_disk, move_to_disk
+from workbench.training.checkpoints.state_files import StateFile, StateFileWriter, write_state
+from workbench.training.checkpoints.states import StateArrays, from_bytes, learner_arrays, state_digest
 
 PARAMS = np.arange(6, dtype=np.float32)
 OPT_STATE = [

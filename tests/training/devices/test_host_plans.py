@@ -7,7 +7,7 @@ import pytest
 from tests import fake_accelerators
 from tests.engine.real_runs import tiny
 from tests.messages import assert_mentions
-from tests.training.test_process_setup import host  # noqa: F401
+from tests.training.devices.test_process_setup import host  # noqa: F401
 from workbench.analysis.gpu_facts import GPUS
 from workbench.analysis.step_estimate import TARGETS
 from workbench.cli.doctor_host import DeviceHost, diagnose_host, diagnose_placement
@@ -17,8 +17,8 @@ from workbench.config.sizes import ModelSizes
 from workbench.config.validate import idle_in
 from workbench.host import accelerators, claims
 from workbench.host.claims import Claim, Holder, Tenant
-from workbench.training import room, scheduler
-from workbench.training.placement import (
+from workbench.training.devices import room, scheduler
+from workbench.training.devices.placement import (
     CPU_FALLBACK,
     available,
     can_learners_evaluate,
@@ -27,10 +27,10 @@ from workbench.training.placement import (
     learner_devices,
     placement_line,
 )
-from workbench.training.room import Demand, refuse_oversized
+from workbench.training.devices.room import Demand, refuse_oversized
+from workbench.training.devices.spare_devices import advise_on_evaluator, larger_runs
+from workbench.training.devices.workload import Workload
 from workbench.training.script.devices import device_counts, device_variables, displaces_evaluator
-from workbench.training.spare_devices import advise_on_evaluator, larger_runs
-from workbench.training.workload import Workload
 
 EXCLUSIVE = "Exclusive_Process"
 

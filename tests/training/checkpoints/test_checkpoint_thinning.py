@@ -10,12 +10,12 @@ import pytest
 
 import workbench as wb
 from tests.engine.real_runs import tiny
-from tests.training.test_state_files import STATE
+from tests.training.checkpoints.test_state_files import STATE
 from workbench.tape import StorageFull
 from workbench.tape.journal.file import JournalWriter
-from workbench.training import checkpoint_thinning, state_files
-from workbench.training.checkpoint_files import MANIFEST, list_checkpoints
-from workbench.training.checkpoint_thinning import OLDER_MAX, make_room_for_journal, thin_out, thinned
+from workbench.training.checkpoints import checkpoint_thinning, state_files
+from workbench.training.checkpoints.checkpoint_files import MANIFEST, list_checkpoints
+from workbench.training.checkpoints.checkpoint_thinning import OLDER_MAX, make_room_for_journal, thin_out, thinned
 from workbench.virtual.checkpoint_stores import DiskCheckpointStore
 
 SIZE = 1000

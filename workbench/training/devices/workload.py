@@ -12,7 +12,7 @@ from workbench.config.sizes import ModelSizes
 from workbench.errors import ConfigError
 from workbench.host.accelerators import TPU, are_exclusive
 from workbench.host.cores import size_of
-from workbench.training.placement import AUTO, TPU_BOUNDS, AcceleratorGroup, available, group_of, groups_of
+from workbench.training.devices.placement import AUTO, TPU_BOUNDS, AcceleratorGroup, available, group_of, groups_of
 
 MEMORY_SHARE = 0.75
 """Part of a GPU's memory that its learners take together, as JAX does for one; processes beside them have the rest."""

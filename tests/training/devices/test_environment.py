@@ -13,10 +13,10 @@ import jaxlib
 import pytest
 
 from workbench.config import ConfigError
-from workbench.training.environment import fingerprint
+from workbench.training.devices.environment import fingerprint
 from workbench.training.program import enable_compile_cache
 
-REPOSITORY = Path(__file__).parents[2]
+REPOSITORY = Path(__file__).parents[3]
 
 
 def test_fingerprint_names_what_bits_depend_on(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -45,7 +45,7 @@ def test_fingerprint_without_device_does_not_load_jax() -> None:
         "m = u.module_from_spec(s); s.loader.exec_module(m); f = m.fingerprint(device=False); "
         "assert 'jax' not in sys.modules and f['device_kind'] == '' and f['jaxlib']"
     )
-    path = REPOSITORY / "workbench/training/environment.py"
+    path = REPOSITORY / "workbench/training/devices/environment.py"
     subprocess.run([sys.executable, "-c", code, str(path)], check=True, timeout=60)
 
 

@@ -20,7 +20,7 @@ from jax._src.lib import xla_client  # the public interface has only one CPU cli
 from jax.extend.backend import clear_backends
 
 from workbench.host.accelerators import CUDA, SELECTED_BY, are_exclusive, has_plugin, usable, why_unlisted
-from workbench.training.environment import (
+from workbench.training.devices.environment import (
     DETERMINISTIC,
     FLAGS,
     ON_DEMAND,

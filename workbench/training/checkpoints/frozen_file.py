@@ -12,8 +12,8 @@ import xxhash
 
 from workbench.algorithms.digest import digest
 from workbench.errors import ConfigError
-from workbench.training.checkpoint_files import arrays_digest, initial_path
-from workbench.training.write_errors import write_verified
+from workbench.training.checkpoints.checkpoint_files import arrays_digest, initial_path
+from workbench.training.checkpoints.write_errors import write_verified
 
 FORMAT = "1"
 

@@ -8,7 +8,7 @@ import pytest
 
 import workbench as wb
 from tests.engine.real_runs import tiny
-from tests.training.test_process_setup import host  # noqa: F401
+from tests.training.devices.test_process_setup import host  # noqa: F401
 from workbench.algorithms.outer import OUTER_OPTIMIZERS
 from workbench.cli import doctor
 from workbench.config import to_toml
@@ -18,9 +18,10 @@ from workbench.config.sizes import ModelSizes, recorded_sizes, sizes_of
 from workbench.engine.remote.standalone_learner import JoinSettings, StandaloneLearner
 from workbench.host.file_systems import FileSystem
 from workbench.sweeps.training import SweepCell, order_of, result_of, train
-from workbench.training import disk_arrays, room
-from workbench.training.checkpoint_thinning import thinned
-from workbench.training.room import Demand, check_room, size_text
+from workbench.training.checkpoints import disk_arrays
+from workbench.training.checkpoints.checkpoint_thinning import thinned
+from workbench.training.devices import room
+from workbench.training.devices.room import Demand, check_room, size_text
 from workbench.virtual.train import resume_virtual
 
 GB = 10**9

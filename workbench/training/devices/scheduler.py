@@ -30,9 +30,9 @@ from workbench.host.accelerators import TPU, Accelerator, are_exclusive, free_de
 from workbench.host.claims import Claim, Holder, Tenant, borrowed_devices, claiming, memory_blockers, unclaimed_memory
 from workbench.host.cores import usable_cores
 from workbench.host.priority import BACKGROUND
-from workbench.training.disk_arrays import scratch_in_memory
-from workbench.training.environment import holds_accelerator
-from workbench.training.placement import (
+from workbench.training.checkpoints.disk_arrays import scratch_in_memory
+from workbench.training.devices.environment import holds_accelerator
+from workbench.training.devices.placement import (
     AUTO,
     TPU_BOUNDS,
     AcceleratorGroup,
@@ -42,8 +42,8 @@ from workbench.training.placement import (
     name_of,
     placement_line,
 )
-from workbench.training.spare_devices import describe_spare_devices
-from workbench.training.workload import DEVICE_SHARE, Workload
+from workbench.training.devices.spare_devices import describe_spare_devices
+from workbench.training.devices.workload import DEVICE_SHARE, Workload
 from workbench.utils.environ import user_environment
 from workbench.utils.formatting import byte_size
 from workbench.utils.progress import tell_page
@@ -284,7 +284,7 @@ class _HostPlanner:
         raise self._occupied(self._devices)
 
     def _workers_in_memory(self, wanted: int) -> int:
-        """Return at least 1 unless others have the memory; `workbench.training.room` refuses what can never fit."""
+        """Return at least 1 unless others have the memory; the module `room` refuses what can never fit."""
         needed = self._memory_of(1)
         certain = 1 if self._is_background else 1 / OVERESTIMATE_MAX
         others = memory_blockers(self._holders, needed, certain)

@@ -23,8 +23,8 @@ import psutil
 
 from workbench.algorithms.digest import combine, digest
 from workbench.errors import ConfigError
-from workbench.training.state_files import StateFile, write_arrays, write_state
-from workbench.training.write_errors import MakeRoom, RoomMaker, verify_on_disk, write_verified
+from workbench.training.checkpoints.state_files import StateFile, write_arrays, write_state
+from workbench.training.checkpoints.write_errors import MakeRoom, RoomMaker, verify_on_disk, write_verified
 from workbench.utils.files import private, sync_to_disk
 from workbench.utils.ownership import FILE, foreign_files, layout_at, remove_own, vacate
 from workbench.utils.run_layout import CHECKPOINT_DRAFTS, CHECKPOINT_LAYOUT
@@ -267,7 +267,7 @@ def _load(path: Path, checkpoint_format: int) -> dict[str, np.ndarray]:
     try:
         if checkpoint_format == FORMAT:
             return StateFile(path / ARRAYS).arrays()
-        from workbench.training.checkpoint_reader import array_checkpointer  # which loads Orbax
+        from workbench.training.checkpoints.checkpoint_reader import array_checkpointer  # which loads Orbax
 
         with array_checkpointer() as checkpointer:
             restored = checkpointer.restore(path.resolve())

@@ -11,8 +11,8 @@ from workbench.config.checkpoint_schedule import OLDER_MAX
 from workbench.config.footprint import JOURNAL_RESERVE_BYTES
 from workbench.protocol.syncer.checkpoints import last_sound, next_to_complete
 from workbench.protocol.syncer.state import SyncerState
-from workbench.training.checkpoint_files import list_checkpoints, remove_checkpoint
-from workbench.training.disk_arrays import has_room
+from workbench.training.checkpoints.checkpoint_files import list_checkpoints, remove_checkpoint
+from workbench.training.checkpoints.disk_arrays import has_room
 from workbench.utils.paths import stored_bytes
 
 logger = logging.getLogger(__name__)

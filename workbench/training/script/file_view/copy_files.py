@@ -17,16 +17,16 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config.script_folder import present_path, working_folder
-from workbench.training.script import write_guard
-from workbench.training.script.caches import LibraryCaches
-from workbench.training.script.changed_files import denied_paths, originals_folder
-from workbench.training.script.protection import FileProtection
+from workbench.training.script.file_view import write_guard
+from workbench.training.script.file_view.caches import LibraryCaches
+from workbench.training.script.file_view.changed_files import denied_paths, originals_folder
+from workbench.training.script.file_view.protection import FileProtection
+from workbench.training.script.file_view.unguarded import FolderWatch
 from workbench.training.script.startup.workbench_files import paths, views
 from workbench.training.script.startup.workbench_files.originals import TRACKED, OriginalFiles
-from workbench.training.script.unguarded import FolderWatch
 from workbench_loop.reads import LOG_VARIABLE
 
-STARTUP_PATH = Path(__file__).resolve().with_name("startup")
+STARTUP_PATH = Path(__file__).resolve().parents[1] / "startup"
 TEMPORARY_PREFIX = "wl-"
 """Not that of runtime folders: any run that starts removes those that are a minute old and have no owner."""
 SCRATCH_ROOT_MAX = 50

@@ -11,7 +11,7 @@ import pytest
 from tests.engine.real_runs import tiny
 from tests.engine.remote.test_ray_nodes import cluster
 from tests.fake_memory import set_free_memory
-from tests.training.test_process_setup import host  # noqa: F401
+from tests.training.devices.test_process_setup import host  # noqa: F401
 from workbench.config import load, preset, to_toml
 from workbench.config.footprint import Work
 from workbench.config.sizes import ModelSizes
@@ -23,11 +23,11 @@ from workbench.host.claims import Claim, Holder, Tenant
 from workbench.host.worker_pool import WorkerPool
 from workbench.replay.parallel import workers_that_fit
 from workbench.sweeps.workers import SweepWorkers
-from workbench.training import scheduler
-from workbench.training.process_setup import process_variables
-from workbench.training.scheduler import DEVICES_BUSY, place, preview_run
+from workbench.training.devices import scheduler
+from workbench.training.devices.process_setup import process_variables
+from workbench.training.devices.scheduler import DEVICES_BUSY, place, preview_run
+from workbench.training.devices.workload import Workload
 from workbench.training.script.devices import device_counts, device_variables
-from workbench.training.workload import Workload
 
 GB = 10**9
 ABSENT_PID = 2**22 + 1

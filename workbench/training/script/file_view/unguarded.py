@@ -25,9 +25,9 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
-from workbench.training.checkpoint_files import initial_path
+from workbench.training.checkpoints.checkpoint_files import initial_path
 from workbench.training.script import errors
-from workbench.training.script.changed_files import file_names
+from workbench.training.script.file_view.changed_files import file_names
 from workbench.training.script.start import description_path, load_description
 from workbench.training.script.startup.workbench_files import paths
 from workbench.training.script.startup.workbench_files.overlay import FileOverlay

@@ -42,9 +42,15 @@ from workbench.config.sizes import ModelSizes, sizes_of
 from workbench.errors import ConfigError
 from workbench.host.cores import free_memory, size_of, total_memory
 from workbench.host.file_systems import file_system_of
-from workbench.training.disk_arrays import SCRATCH_SHARE, scratch_folder, scratch_in_memory
-from workbench.training.memory_remedies import as_flags, fewer_layers, first_remedy, smaller_runs, without_checkpoints
-from workbench.training.placement import available, check_cpu_fallback
+from workbench.training.checkpoints.disk_arrays import SCRATCH_SHARE, scratch_folder, scratch_in_memory
+from workbench.training.devices.memory_remedies import (
+    as_flags,
+    fewer_layers,
+    first_remedy,
+    smaller_runs,
+    without_checkpoints,
+)
+from workbench.training.devices.placement import available, check_cpu_fallback
 from workbench.utils.formatting import byte_size, plural
 from workbench.utils.paths import existing, stored_bytes
 

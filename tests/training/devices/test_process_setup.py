@@ -16,10 +16,10 @@ from workbench.engine.launch import launch
 from workbench.engine.processes.device_slots import DeviceSlots
 from workbench.host import accelerators, claims
 from workbench.supervisor.events import REMOVED, ManagedProcess
-from workbench.training import placement
-from workbench.training.environment import DETERMINISTIC, PREALLOCATE, is_deterministic, package_version
-from workbench.training.placement import placement_line
-from workbench.training.process_setup import FRACTION, process_variables
+from workbench.training.devices import placement
+from workbench.training.devices.environment import DETERMINISTIC, PREALLOCATE, is_deterministic, package_version
+from workbench.training.devices.placement import placement_line
+from workbench.training.devices.process_setup import FRACTION, process_variables
 from workbench.training.script.devices import device_counts, device_variables
 from workbench.training.script.environment import script_environment
 from workbench.utils import environ

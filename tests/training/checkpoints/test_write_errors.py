@@ -24,8 +24,8 @@ from workbench.protocol.actions import KeepCheckpointPart, TakeCheckpoint, Write
 from workbench.protocol.messages import StateCopy
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket
-from workbench.training import disk_arrays
-from workbench.training.checkpoint_files import (
+from workbench.training.checkpoints import disk_arrays
+from workbench.training.checkpoints.checkpoint_files import (
     HISTORY,
     MANIFEST,
     STATES,
@@ -36,10 +36,10 @@ from workbench.training.checkpoint_files import (
     save_initial,
     write_checkpoint,
 )
-from workbench.training.checkpoint_thinning import remove_oldest
-from workbench.training.frozen_file import load_frozen, save_frozen
-from workbench.training.state_files import write_arrays, write_state
-from workbench.training.states import StateArrays, SyncerArrays, learner_arrays
+from workbench.training.checkpoints.checkpoint_thinning import remove_oldest
+from workbench.training.checkpoints.frozen_file import load_frozen, save_frozen
+from workbench.training.checkpoints.state_files import write_arrays, write_state
+from workbench.training.checkpoints.states import StateArrays, SyncerArrays, learner_arrays
 from workbench.virtual.checkpoint_stores import DiskCheckpointStore
 
 PARAMS = np.arange(1, 17, dtype=np.float32)

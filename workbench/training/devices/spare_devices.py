@@ -9,8 +9,8 @@ from workbench.config.capabilities import steps_in_process
 from workbench.errors import ConfigError
 from workbench.host.accelerators import TPU, are_exclusive, identity_of
 from workbench.host.cores import DATA, parse_mesh
-from workbench.training.memory_remedies import Changes, as_flags, limit_learners
-from workbench.training.placement import (
+from workbench.training.devices.memory_remedies import Changes, as_flags, limit_learners
+from workbench.training.devices.placement import (
     AUTO,
     AcceleratorGroup,
     available,

@@ -13,7 +13,7 @@ import pytest
 
 from tests.engine.real_runs import GUARD_S
 from tests.training.test_custom_models import DECODER, config_of, learner_of
-from workbench.training.lending import Lender
+from workbench.training.checkpoints.lending import Lender
 
 
 def device_bytes():

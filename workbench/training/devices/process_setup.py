@@ -3,7 +3,7 @@
 JAX reads these variables when it creates its backend, so they work in a fork of a process that has only imported it.
 `process_variables` decides; `prepare_process` applies that here, and a launcher passes it to `apply_variables` in its
 child. A variable or an XLA flag that the user has set wins. In a user's own process, `prepare_process` sets up only
-the call that is under way (`workbench.training.guest_setup`).
+the call that is under way (`workbench.training.devices.guest_setup`).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from workbench.host.claims import Tenant
 from workbench.host.compile_cache import keep_compiled
 from workbench.host.cores import APART, parse_cores, size_of, usable_cores, visible_cores
 from workbench.host.priority import BACKGROUND
-from workbench.training.environment import (
+from workbench.training.devices.environment import (
     DETERMINISTIC,
     FLAGS,
     ON_DEMAND,
@@ -38,7 +38,7 @@ from workbench.training.environment import (
     thread_variables,
     use_threads,
 )
-from workbench.training.placement import (
+from workbench.training.devices.placement import (
     TPU_BOUNDS,
     TPU_BOUNDS_BY_NAME,
     AcceleratorGroup,
@@ -54,8 +54,8 @@ from workbench.training.placement import (
     trouble_line,
     unused_line,
 )
-from workbench.training.scheduler import PLACED, Placement, place
-from workbench.training.workload import MEMORY_SHARE, Workload
+from workbench.training.devices.scheduler import PLACED, Placement, place
+from workbench.training.devices.workload import MEMORY_SHARE, Workload
 from workbench.utils.call_scope import CallSetup, GuestCall, guest_call, work_variable
 from workbench.utils.environ import override, user_environment
 
@@ -126,7 +126,7 @@ def prepare_process(
 def _prepare_call(call: GuestCall, config: RunConfig, role: str, recorded: Fingerprints) -> None:
     import jax
 
-    from workbench.training.guest_setup import set_up_call  # loads JAX
+    from workbench.training.devices.guest_setup import set_up_call  # loads JAX
 
     if call.is_prepared:
         return

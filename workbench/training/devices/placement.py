@@ -23,7 +23,7 @@ from workbench.host.accelerators import (
 from workbench.host.claims import Claim, Holder, Tenant, await_evaluators, claiming
 from workbench.host.cores import MODEL, parse_cores, parse_mesh, size_of
 from workbench.protocol.records import label_of, process_of
-from workbench.training.memory_remedies import as_flags, limit_learners
+from workbench.training.devices.memory_remedies import as_flags, limit_learners
 from workbench.utils.environ import user_environment
 
 AUTO = "auto"

@@ -17,9 +17,24 @@ import msgspec
 import numpy as np
 
 from workbench.config.footprint import JOURNAL_RESERVE_BYTES
-from workbench.training.disk_arrays import ALIGNMENT, as_bytes, has_room, is_large, map_file, no_space, remove_file
-from workbench.training.state_layout import HEADER_BYTES_MAX, LENGTH_BYTES, ArraySpec, header_end, layout_of, views_of
-from workbench.training.write_errors import MakeRoom, write_with_retry
+from workbench.training.checkpoints.disk_arrays import (
+    ALIGNMENT,
+    as_bytes,
+    has_room,
+    is_large,
+    map_file,
+    no_space,
+    remove_file,
+)
+from workbench.training.checkpoints.state_layout import (
+    HEADER_BYTES_MAX,
+    LENGTH_BYTES,
+    ArraySpec,
+    header_end,
+    layout_of,
+    views_of,
+)
+from workbench.training.checkpoints.write_errors import MakeRoom, write_with_retry
 from workbench.utils.files import private
 
 HEADER = "header"

@@ -72,7 +72,7 @@ def fingerprint(*, device: bool = True, model: ModelConfig | None = None) -> dic
 @lru_cache(maxsize=1)
 def code_version() -> str:
     """Return the version of the package and the xxh3-64 of the source that decides the bits of weights."""
-    root = Path(__file__).parents[1]
+    root = Path(__file__).parents[2]
     state = xxhash.xxh3_64()
     for layer in CODE_LAYERS:
         for path in sorted((root / layer).rglob("*.py")):

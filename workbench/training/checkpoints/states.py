@@ -16,8 +16,8 @@ from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.outer import vectors_of
 from workbench.algorithms.syncer_arithmetic import OuterState
-from workbench.training.disk_arrays import as_bytes, join_on_disk
-from workbench.training.state_layout import LENGTH_BYTES, StateHeader, header_end, layout_of, views_of
+from workbench.training.checkpoints.disk_arrays import as_bytes, join_on_disk
+from workbench.training.checkpoints.state_layout import LENGTH_BYTES, StateHeader, header_end, layout_of, views_of
 
 TAKEN = 0
 """Own step under which the memory of a codec stands that belongs to the last contribution that was taken."""

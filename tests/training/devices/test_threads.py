@@ -12,9 +12,9 @@ import jax
 import pytest
 
 from workbench.config import ConfigError
-from workbench.training.environment import VARIABLE, device_used, use_threads
+from workbench.training.devices.environment import VARIABLE, device_used, use_threads
 
-REPOSITORY = Path(__file__).parents[2]
+REPOSITORY = Path(__file__).parents[3]
 SMALL = (
     "learners=2",
     "rounds=6",
