@@ -10,10 +10,10 @@ from numpy.typing import ArrayLike
 
 from workbench.algorithms.aggregators import AGGREGATORS
 from workbench.algorithms.fragment_slots import RuleMemory
-from workbench.algorithms.fragments import TensorSpec, fragment
+from workbench.algorithms.fragments import TensorSpec, fragment_model
 from workbench.algorithms.interfaces import AggregatorInputs, GeometrySums
 from workbench.algorithms.jit import addresses, flush_to_zero
-from workbench.algorithms.merging import MergeRow, shares_of
+from workbench.algorithms.merging import MergeRow, normalize_weights
 from workbench.algorithms.syncer_arithmetic import MergeInfo, MergeSettings, SyncerArithmetic
 from workbench.config.registry import PartSpec, function_of
 
@@ -29,7 +29,7 @@ def combine(rule: str, v: ArrayLike, w: ArrayLike) -> tuple[np.ndarray, Geometry
     inputs = AggregatorInputs(
         anchors=addresses([anchor] * len(values)),
         values=addresses(values),
-        shares=shares_of(np.asarray(w, np.float64)),
+        shares=normalize_weights(np.asarray(w, np.float64)),
         low=0,
         high=v.shape[1],
         out=np.full(v.shape[1], np.nan, np.float32),
@@ -45,7 +45,7 @@ def delta_of(rule: str, v: ArrayLike, w: ArrayLike) -> np.ndarray:
     """Delta (n,) of any rule of the workbench, compiled or a plain function."""
     if rule in AGGREGATORS:
         return combine(rule, v, w)[0]
-    shares = shares_of(np.asarray(w, np.float64)).astype(np.float32)
+    shares = normalize_weights(np.asarray(w, np.float64)).astype(np.float32)
     with flush_to_zero(), np.errstate(all="ignore"):
         delta: np.ndarray = function_of("aggregators", PartSpec(rule, {}))(np.array(v, np.float32), shares, None)
     return delta
@@ -63,7 +63,7 @@ def syncer(
         TensorSpec(f"t{p}", (len(x),), "float32", kind, p) for p, (x, kind) in enumerate(zip(theta, kinds, strict=True))
     ]
     flat = [np.asarray(x, np.float32) for x in theta]
-    return SyncerArithmetic(fragment(specs, len(flat), "tensor"), flat, slot_count=slot_count, memory=memory)
+    return SyncerArithmetic(fragment_model(specs, len(flat), "tensor"), flat, slot_count=slot_count, memory=memory)
 
 
 def random_differences(seed: int, learners: int, size: int) -> np.ndarray:

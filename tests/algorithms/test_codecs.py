@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
 from tests.algorithms import oracle
-from workbench.algorithms.codecs import CODECS, code, decode, encode, load_codec
+from workbench.algorithms.codecs import CODECS, decode, encode, encode_contribution, load_codec
 from workbench.algorithms.custom_parts import RuleFailed, unpack
 from workbench.config import ConfigError
 from workbench.config.keys import CHOICES
@@ -111,7 +111,7 @@ def test_a_missing_base_and_an_unknown_codec_are_refused() -> None:
 @pytest.mark.parametrize("size", [1, 63, 1000])
 def test_plain_codecs_are_short_and_say_what_they_lose(codec: str, size: int) -> None:
     values, base = np.random.default_rng(4).standard_normal((2, size)).astype(np.float32)
-    made = code(0, values, base, codec)
+    made = encode_contribution(0, values, base, codec)
     assert made.payload.tobytes() == encode(0, values, base, codec).tobytes()
     sent = decode(0, made.payload.tobytes(), base, codec)
     lost = np.linalg.norm(sent.astype(float) - values) / np.linalg.norm(values.astype(float) - base)
@@ -131,7 +131,7 @@ def test_error_feedback_loses_nothing_when_payloads_are_dropped(codec: str) -> N
     trained = np.zeros(400)
     for turn in range(12):
         v = drawn.standard_normal(400).astype(np.float32)
-        made = code(0, -v, base, codec, memory)
+        made = encode_contribution(0, -v, base, codec, memory)
         if turn % 3:  # every third one is dropped, with what its learner had trained
             memory = made.memory
             arrived -= decode(0, made.payload, base, codec)
@@ -140,7 +140,7 @@ def test_error_feedback_loses_nothing_when_payloads_are_dropped(codec: str) -> N
     assert np.allclose(arrived + left, trained, atol=1e-4)
     assert np.linalg.norm(left) < 12 * np.linalg.norm(trained), "what is left does not grow without end"
     plain = f"{codec.partition('(')[0]}(feedback=False)"
-    assert codec.startswith("topk") or not code(0, -v, base, plain).memory
+    assert codec.startswith("topk") or not encode_contribution(0, -v, base, plain).memory
 
 
 @pytest.mark.parametrize(("codec", "steps"), [("int8", 127), ("int4", 7)])

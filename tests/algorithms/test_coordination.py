@@ -10,7 +10,7 @@ from scipy.special import gammaincc
 from workbench.algorithms.aggregators.layerwise import FORWARD, layer_weights, layerwise
 from workbench.algorithms.assignments import Assignment, LastMerge, WorkContext
 from workbench.algorithms.context import MergeContext, PartContext, trial_context
-from workbench.algorithms.topology import TopologyContext, exchange_of, group_average
+from workbench.algorithms.topology import TopologyContext, group_average, plan_exchange
 from workbench.algorithms.trigger import DriftContext
 from workbench.algorithms.triggers.variance import estimate, sketch, variance
 from workbench.algorithms.work.norm_test import norm_test, requested_batch, switch
@@ -22,7 +22,7 @@ def mixing_of(topology, count, version=1):
     ones = np.ones(count, int)
     common = PartContext((), (), (), fragment=0, seed=version, version=version)
     rows = list(zip(range(count), ones, ones, 600 * ones, strict=True))
-    return exchange_of(topology, TopologyContext.of(rows, common))[:2]
+    return plan_exchange(topology, TopologyContext.of(rows, common))[:2]
 
 
 @pytest.mark.parametrize("count", range(1, 8))

@@ -13,14 +13,16 @@ import pytest
 from tests.algorithms.merge_helpers import NESTEROV, advance, rows_of, syncer, vectors
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import VERSION, FragmentSlots, allocate_slots, mapped_slots, read_slots
-from workbench.algorithms.fragments import Fragmentation, TensorSpec, fragment
+from workbench.algorithms.fragments import Fragmentation, TensorSpec, fragment_model
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config import ConfigError
 
 
 def shared(size: int, slots: int = 2) -> tuple[Fragmentation, list[FragmentSlots]]:
     """A fragmentation of one tensor and storage that outlives the arithmetic."""
-    return fragment([TensorSpec("t", (size,), "float32", "matrix", 0)], 1, "tensor"), [allocate_slots(size, slots, 1)]
+    return fragment_model([TensorSpec("t", (size,), "float32", "matrix", 0)], 1, "tensor"), [
+        allocate_slots(size, slots, 1)
+    ]
 
 
 def test_restart_picks_the_version_that_the_journal_names() -> None:

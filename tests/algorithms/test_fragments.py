@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from workbench.algorithms.fragments import FRAGMENTATIONS, TensorSpec, due_fragment, fragment, next_due, offsets
+from workbench.algorithms.fragments import FRAGMENTATIONS, TensorSpec, due_fragment, fragment_model, next_due, offsets
 from workbench.config import ConfigError
 from workbench.config.keys import CHOICES
 
@@ -34,12 +34,12 @@ def test_fragmentation_table_matches_the_config_choices() -> None:
 
 
 def test_greedy_packing() -> None:
-    assert fragment(specs([7, 7, 6, 6, 5, 5, 4, 4, 4]), 4, "balanced").sizes == (15, 11, 11, 11)
+    assert fragment_model(specs([7, 7, 6, 6, 5, 5, 4, 4, 4]), 4, "balanced").sizes == (15, 11, 11, 11)
 
 
 def test_greedy_ties_go_by_name_then_lowest_bin() -> None:
     tensors = [TensorSpec(name, (5,), "float32", "matrix", 0) for name in "cbad"]
-    assert fragment(tensors, 2, "balanced").assignment == (0, 1, 0, 1)  # a b c d
+    assert fragment_model(tensors, 2, "balanced").assignment == (0, 1, 0, 1)  # a b c d
 
 
 def best(sizes: list[int], bins: int) -> int:
@@ -52,7 +52,7 @@ def best(sizes: list[int], bins: int) -> int:
 
 @given(st.lists(st.integers(1, 30), min_size=3, max_size=6), st.integers(2, 3))
 def test_balanced_fragments_meet_the_greedy_bound(sizes: list[int], bins: int) -> None:
-    largest = max(fragment(specs(sizes), bins, "balanced").sizes)
+    largest = max(fragment_model(specs(sizes), bins, "balanced").sizes)
     assert largest <= (4 / 3 - 1 / (3 * bins)) * best(sizes, bins) + 1e-9
 
 
@@ -61,8 +61,8 @@ def test_balanced_fragments_meet_the_greedy_bound(sizes: list[int], bins: int) -
 def test_every_tensor_is_in_one_fragment_and_none_is_empty(rule: str, layers: int, fragments: int, order: Any) -> None:
     tensors = decoder(layers)
     shuffled = order.sample(tensors, len(tensors))
-    result = fragment(shuffled, fragments, rule)
-    assert result == fragment(tensors, fragments, rule)
+    result = fragment_model(shuffled, fragments, rule)
+    assert result == fragment_model(tensors, fragments, rule)
     assert [t.name for t in result.tensors] == sorted(t.name for t in tensors)
     members = [result.members(p) for p in range(fragments)]
     assert all(members)
@@ -72,7 +72,7 @@ def test_every_tensor_is_in_one_fragment_and_none_is_empty(rule: str, layers: in
 
 
 def test_layout_lays_tensors_end_to_end_by_name() -> None:
-    layout = fragment(decoder(1), 1, "balanced").layout(0)
+    layout = fragment_model(decoder(1), 1, "balanced").layout(0)
     assert layout.names == (
         "embedding",
         "final_norm",
@@ -87,7 +87,7 @@ def test_layout_lays_tensors_end_to_end_by_name() -> None:
 
 
 def test_layer_rule_keeps_layers_whole_and_in_order() -> None:
-    result = fragment(decoder(5), 4, "layer")
+    result = fragment_model(decoder(5), 4, "layer")
     where = {t.name: p for t, p in zip(result.tensors, result.assignment, strict=True)}
     assert where["embedding"] == 0 and where["head"] == 3
     depth = [{where[f"layers.{i}.{n}"] for n in ("attention", "mlp", "norm")} for i in range(5)]
@@ -97,35 +97,35 @@ def test_layer_rule_keeps_layers_whole_and_in_order() -> None:
 
 
 def test_strided_rule() -> None:
-    result = fragment(decoder(5), 3, "strided")
+    result = fragment_model(decoder(5), 3, "strided")
     assert all(p == t.layer % 3 for t, p in zip(result.tensors, result.assignment, strict=True) if t.layer >= 0)
 
 
 def test_tensor_rule_deals_tensors_out_one_by_one() -> None:
-    assert fragment(specs([9, 1, 1, 1]), 4, "tensor").sizes == (9, 1, 1, 1)
-    assert fragment(specs([9, 1, 1, 1]), 2, "tensor").assignment == (0, 1, 0, 1)
+    assert fragment_model(specs([9, 1, 1, 1]), 4, "tensor").sizes == (9, 1, 1, 1)
+    assert fragment_model(specs([9, 1, 1, 1]), 2, "tensor").assignment == (0, 1, 0, 1)
 
 
 @pytest.mark.parametrize("rule", FRAGMENTATIONS)
 @pytest.mark.parametrize("fragments", [0, 10, 100])
 def test_more_fragments_than_tensors_are_refused_with_both_numbers(rule: str, fragments: int) -> None:
     with pytest.raises(ConfigError, match=rf"fragments = {fragments} .*9 tensors"):
-        fragment(decoder(2), fragments, rule)
+        fragment_model(decoder(2), fragments, rule)
 
 
 def test_layer_rules_refuse_more_fragments_than_layers() -> None:
     assert len(decoder(2)) == 9
     with pytest.raises(ConfigError, match=r"fragments = 6 .*5 layers"):
-        fragment(decoder(2), 6, "layer")
+        fragment_model(decoder(2), 6, "layer")
     with pytest.raises(ConfigError, match="leaves 1 of 6 fragments empty"):
-        fragment(decoder(2), 6, "strided")
+        fragment_model(decoder(2), 6, "strided")
 
 
 def test_unknown_rules_and_equal_names_are_refused() -> None:
     with pytest.raises(ConfigError, match="allowed: balanced"):
-        fragment(specs([1]), 1, "random")
+        fragment_model(specs([1]), 1, "random")
     with pytest.raises(ConfigError, match=r"two tensors.*'t00'"):
-        fragment(specs([1]) * 2, 1, "balanced")
+        fragment_model(specs([1]) * 2, 1, "balanced")
 
 
 SIZES = st.integers(1, 60).flatmap(lambda h: st.tuples(st.integers(1, h), st.just(h)))

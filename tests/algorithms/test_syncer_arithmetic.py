@@ -12,7 +12,7 @@ from tests.algorithms.merge_helpers import NESTEROV, PLAIN, advance, random_diff
 from workbench.algorithms.codecs import encode
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import slots_needed
-from workbench.algorithms.fragments import TensorSpec, fragment
+from workbench.algorithms.fragments import TensorSpec, fragment_model
 from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmetic
 
 
@@ -77,7 +77,7 @@ def by_rows(v: np.ndarray, w: np.ndarray) -> np.ndarray:
 def test_the_rule_of_each_kind_of_tensor(merge: str, embedding: Any, matrix: Any, vector: Any) -> None:
     shapes = (("a", (15, 20), "embedding"), ("b", (10, 20), "matrix"), ("c", (40,), "vector"))
     specs = [TensorSpec(name, shape, "float32", kind, -1) for name, shape, kind in shapes]
-    arithmetic = SyncerArithmetic(fragment(specs, 1, "balanced"), [np.zeros(540, np.float32)])
+    arithmetic = SyncerArithmetic(fragment_model(specs, 1, "balanced"), [np.zeros(540, np.float32)])
     v = random_differences(3, 3, 540)
     info = advance(arithmetic, 0, list(-v), settings=PLAIN._replace(merge=merge))
     delta = -arithmetic.theta(0)
@@ -91,7 +91,7 @@ def test_the_resultant_of_a_fragment_notices_a_large_tensor_that_cancels_and_not
     v = random_differences(5, 2, 200)[0]
     for scale, bounds in ((1.0, (0, 2e-4)), (1e-4, (0.99, 1.0))):
         cancelling = [np.concatenate([v, scale * v]), np.concatenate([v, scale * (-v + np.float32(1e-4) * v[::-1])])]
-        arithmetic = SyncerArithmetic(fragment(specs, 1, "balanced"), [np.zeros(400, np.float32)])
+        arithmetic = SyncerArithmetic(fragment_model(specs, 1, "balanced"), [np.zeros(400, np.float32)])
         resultant = advance(arithmetic, 0, cancelling).resultant
         assert resultant is not None and bounds[0] < resultant <= bounds[1]
         assert advance(arithmetic, 0, cancelling, settings=PLAIN).resultant is None

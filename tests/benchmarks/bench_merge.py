@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from workbench.algorithms.fragments import FragmentLayout, TensorSpec, fragment
+from workbench.algorithms.fragments import FragmentLayout, TensorSpec, fragment_model
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.merging import MergeJob, MergeSettings, merge_fragment, scratch_size
 
@@ -106,7 +106,7 @@ def _merge(vectors: list[np.ndarray], rule: str, side: int, digests: bool) -> Ca
 def _layout(side: int) -> FragmentLayout:
     """One fragment of square matrices."""
     specs = [TensorSpec(f"matrix{i:02}", (side, side), "float32", "matrix", i) for i in range(SIZE // side**2)]
-    return fragment(specs, 1, "balanced").layout(0)
+    return fragment_model(specs, 1, "balanced").layout(0)
 
 
 def _by_turns(jobs: dict[str, Callable[[], object]], runs: int, turns: int) -> dict[str, list[float]]:

@@ -300,7 +300,8 @@ MOVED_MODULES: dict[str, str] = {
 """Today's module by released module."""
 
 RENAMED_NAMES: dict[str, dict[str, str]] = {
-    "algorithms.codecs": {"Coded": "EncodedContribution"},
+    "algorithms.aggregators.layerwise": {"depths_of": "backward_depths"},
+    "algorithms.codecs": {"Coded": "EncodedContribution", "code": "encode_contribution"},
     "algorithms.corruption": {"Poison": "Corruption", "poisoned": "corrupt_values", "spoiled": "corrupt_payload"},
     "algorithms.custom_codecs": {
         "Coded": "EncodedContribution",
@@ -308,10 +309,20 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "encode_own": "encode_custom",
         "load_own": "load_custom",
     },
+    "algorithms.flat_tensors": {"with_frozen": "add_frozen_tensors"},
+    "algorithms.fragments": {"fragment": "fragment_model", "unit_of": "layer_sort_key"},
     "algorithms.gossip": {"rows_bytes": "config.footprint.rows_bytes"},
     "algorithms.interfaces": {"Geometry": "GeometrySums"},
+    "algorithms.merging": {
+        "context_of": "make_merge_context",
+        "rows_to_merge": "select_rows_to_merge",
+        "shares_of": "normalize_weights",
+        "with_statistics": "copy_statistics",
+    },
+    "algorithms.outer": {"vectors_of": "count_state_vectors"},
     "algorithms.syncer_arithmetic": {"Arrived": "DecodedContribution", "Look": "PayloadCheck"},
     "algorithms.time_limit": {"TookTooLong": "TimeLimitExceeded", "LOOK_EVERY_S": "POLL_EVERY_S"},
+    "algorithms.topology": {"exchange_of": "plan_exchange"},
     "analysis.compare.settings": {"Figures": "RunStatistics"},
     "analysis.evaluation": {"Seen": "MergeGradients", "Watched": "InstrumentedArithmetic"},
     "analysis.metrics.availability": {"Fleet": "FleetActivity", "Gaps": "MergeGaps"},

@@ -16,7 +16,7 @@ from workbench.algorithms.context import NotLogged, SteeringContext, TensorConte
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.kept_steps import find_kept_steps
 from workbench.algorithms.outer_schedule import fragment_schedule_note, scheduled_rate
-from workbench.algorithms.topology import TopologyContext, exchange_of
+from workbench.algorithms.topology import TopologyContext, plan_exchange
 from workbench.algorithms.trigger import DriftContext, decision_of, lost_variable, reads_drift, summary_of
 from workbench.config.combinations import allows_deadlines, batch_unit
 from workbench.config.keys import SETTINGS, live_keys, options_of
@@ -96,7 +96,7 @@ def _try_topology(settings: Mapping[str, Any]) -> None:
         rows = [(learner, 1.0, -1, 1) for learner in range(count)]
         for version in range(1, VERSIONS + 1):
             common = replace(trial_context(DRIFT_SIZE), learner=-1, version=version, seed=version)
-            memory = exchange_of(settings["topology"], TopologyContext.of(rows, common), memory).memory
+            memory = plan_exchange(settings["topology"], TopologyContext.of(rows, common), memory).memory
 
 
 def _try_trigger(settings: Mapping[str, Any]) -> None:

@@ -43,6 +43,6 @@ def assemble(flats: Sequence[np.ndarray], manifest: Mapping[str, Any]) -> dict[s
     return tensors_by_name(from_manifest(manifest, len(flats)), flats)
 
 
-def with_frozen(tensors: Mapping[str, np.ndarray], frozen: Mapping[str, np.ndarray]) -> dict[str, np.ndarray]:
+def add_frozen_tensors(tensors: Mapping[str, np.ndarray], frozen: Mapping[str, np.ndarray]) -> dict[str, np.ndarray]:
     """Return the whole model, sorted by name: the tensors of the fragments and the frozen ones."""
     return dict(sorted({**tensors, **frozen}.items()))

@@ -133,7 +133,7 @@ def layer(tensors: tuple[TensorSpec, ...], fragments: int) -> tuple[int, ...]:
     The units are the embeddings, then the layers, then every other tensor outside the layers by name. Unit i of U goes
     to fragment floor(i P / U). P above U is refused, since a layer is never split.
     """
-    units = [unit_of(spec) for spec in tensors]
+    units = [layer_sort_key(spec) for spec in tensors]
     order = sorted(set(units))
     if fragments > len(order):
         raise ConfigError(
@@ -144,7 +144,7 @@ def layer(tensors: tuple[TensorSpec, ...], fragments: int) -> tuple[int, ...]:
     return tuple(rank[unit] * fragments // len(order) for unit in units)
 
 
-def unit_of(spec: TensorSpec) -> tuple[int, int, str]:
+def layer_sort_key(spec: TensorSpec) -> tuple[int, int, str]:
     """Return the sort key of a tensor's unit: (before, in or after the layers; layer; name)."""
     if spec.layer >= 0:
         return (1, spec.layer, "")
@@ -175,7 +175,7 @@ FRAGMENTATIONS: dict[str, FragmentationRule] = {
 """Fragmentation rules by their names in configuration and tape."""
 
 
-def fragment(tensors: Iterable[TensorSpec], fragments: int, rule: str) -> Fragmentation:
+def fragment_model(tensors: Iterable[TensorSpec], fragments: int, rule: str) -> Fragmentation:
     """Cut a model into P fragments by a rule of `FRAGMENTATIONS`; the tensors may come in any order.
 
     Each fragment needs a tensor. (``layer`` and ``strided`` never split layers, so they need as many layers and outside

@@ -18,7 +18,14 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import STATISTIC, FragmentLayout
 from workbench.algorithms.logged.collector import separate_call
-from workbench.algorithms.merging import MergeInfo, MergeJob, merge_fragment, read_only, shares_of, with_statistics
+from workbench.algorithms.merging import (
+    MergeInfo,
+    MergeJob,
+    copy_statistics,
+    merge_fragment,
+    normalize_weights,
+    read_only,
+)
 from workbench.algorithms.topology import Mixing, layer_names
 from workbench.config.registry import without_options
 
@@ -33,7 +40,7 @@ def rows_in(memory: bytes) -> dict[int, np.ndarray]:
 
 def merge_rows(job: MergeJob, mixing: Mixing, scratch: np.ndarray) -> MergeInfo:
     """Mix and step the rows, which are the job's ``anchors``; norms and cosines are those of a plain mean."""
-    shares = shares_of(job.weights)
+    shares = normalize_weights(job.weights)
     mean_settings = job.settings._replace(outer="sgd")
     geometry = merge_fragment(job._replace(settings=mean_settings, state_out=job.state_out[:0]), scratch, digests=False)
     differences = [row - values for row, values in zip(job.anchors, job.values, strict=True)]
@@ -80,7 +87,7 @@ def merge_rows(job: MergeJob, mixing: Mixing, scratch: np.ndarray) -> MergeInfo:
         outer_digest=outer_digest(outer, job.steps + 1, [*map(digest, job.state_out), rows_digest]),
         memory=memory,
         measures=metrics,
-        eval_params=with_statistics(job, _mean_eval_params(shares, rows, eval_rows)),
+        eval_params=copy_statistics(job, _mean_eval_params(shares, rows, eval_rows)),
     )
 
 

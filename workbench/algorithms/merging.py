@@ -50,7 +50,7 @@ class MergeRow(NamedTuple):
     steps: int = 0
 
 
-def rows_to_merge(p: int, rows: Sequence[MergeRow]) -> list[MergeRow]:
+def select_rows_to_merge(p: int, rows: Sequence[MergeRow]) -> list[MergeRow]:
     """Return the contributions with a weight above 0, by learner, ascending; refuse a learner that comes twice."""
     learners = [row.learner for row in rows]
     weights = [row.weight for row in rows]
@@ -161,7 +161,7 @@ class MergeJob(NamedTuple):
         return self.settings.time_s is not None and self.inner_step is not None and self.inner_step.takes_context
 
 
-def context_of(job: MergeJob, slot: str, index: int = -1) -> MergeContext:
+def make_merge_context(job: MergeJob, slot: str, index: int = -1) -> MergeContext:
     """Return the context for the function in a slot; ``index`` is the place of the contribution that it corrects."""
     learner = job.learners[index] if index >= 0 else -1
     progress = dict(job.settings.progress)
@@ -208,7 +208,7 @@ def merge_fragment(
     """
     anchors = addresses(job.anchors)
     values = addresses(job.values)
-    shares = shares_of(job.weights)
+    shares = normalize_weights(job.weights)
     total = _MergeTotals(job, shares, digests)
     with flush_to_zero(), np.errstate(all="ignore"):
         compiled = job.settings.merge in AGGREGATORS and job.settings.outer in OUTER_OPTIMIZERS
@@ -271,7 +271,7 @@ def _corrected(job: MergeJob, memory: bytes) -> tuple[Sequence[np.ndarray], Sequ
     if job.settings.correct == "none":
         return job.anchors, job.values, b""
     v = [anchor - value for anchor, value in zip(job.anchors, job.values, strict=True)]
-    contexts = [context_of(job, "correct", index) for index in range(len(v))]
+    contexts = [make_merge_context(job, "correct", index) for index in range(len(v))]
     corrected, memory = apply_correction(read_part(job.settings.correct), v, contexts, memory)
     return corrected, [np.zeros_like(job.theta)] * len(v), memory
 
@@ -294,7 +294,7 @@ def _merge_whole(job: MergeJob, shares: np.ndarray, total: _MergeTotals) -> Merg
             total.add(geometry)
     else:
         v = np.stack([anchor - value for anchor, value in zip(anchor_rows, value_rows, strict=True)])
-        ctx = context_of(job, "merge")
+        ctx = make_merge_context(job, "merge")
         delta, of_rule = apply_rule(read_part(job.settings.merge), v, shares.astype(np.float32), of_rule, ctx)
         squares, dots, average = average_geometry(
             anchors, values, shares, 0, size, np.empty(min(BLOCK, size), np.float32)
@@ -315,17 +315,17 @@ def _merge_whole(job: MergeJob, shares: np.ndarray, total: _MergeTotals) -> Merg
         of_outer = b""
     else:
         outer = read_part(job.settings.outer)
-        ctx = context_of(job, "outer")
+        ctx = make_merge_context(job, "outer")
         job.theta_out[:], of_outer, eval_params = outer_step(
             outer, job.theta, delta, of_outer, ctx, job.settings.shaped, job.settings.keeps_eval_params
         )
     _average_statistics(job, shares, 0, size)
     total.hash(0, size)
     info = total.info(joined(joined(of_rule, of_correction, WITH_CORRECTION), of_outer))
-    return info._replace(eval_params=with_statistics(job, eval_params))
+    return info._replace(eval_params=copy_statistics(job, eval_params))
 
 
-def with_statistics(job: MergeJob, eval_params: np.ndarray | None) -> np.ndarray | None:
+def copy_statistics(job: MergeJob, eval_params: np.ndarray | None) -> np.ndarray | None:
     """Give evaluation params (size,) the statistics of the new Theta, in place: no optimiser trains those."""
     if eval_params is None:
         return None
@@ -335,7 +335,7 @@ def with_statistics(job: MergeJob, eval_params: np.ndarray | None) -> np.ndarray
     return eval_params
 
 
-def shares_of(weights: np.ndarray) -> np.ndarray:
+def normalize_weights(weights: np.ndarray) -> np.ndarray:
     """Return the weights (learner,) divided by their sum, which is rounded once."""
     return weights / math.fsum(weights.tolist())
 

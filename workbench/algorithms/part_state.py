@@ -12,7 +12,7 @@ from workbench.algorithms.context import trial_context
 from workbench.algorithms.custom_parts import OUTER, RuleFailed, memory_of, parted
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
-from workbench.algorithms.outer import OUTER_OPTIMIZERS, vectors_of
+from workbench.algorithms.outer import OUTER_OPTIMIZERS, count_state_vectors
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config.calling import ARGUMENTS, STATE, binding_of
 from workbench.config.keys import SETTINGS
@@ -39,7 +39,9 @@ def keeps_state(key: str, value: str) -> bool:
         return bool(part.digest) and binding_of(function_of(folder, part), ARGUMENTS[folder]).takes(STATE)
     try:
         if key == "codec":
-            return bool(codecs.code(0, _PARAMS / 2, _PARAMS, value, b"", trial_context(_PARAMS.size)).memory)
+            return bool(
+                codecs.encode_contribution(0, _PARAMS / 2, _PARAMS, value, b"", trial_context(_PARAMS.size)).memory
+            )
         if key == "outer":
             return _outer_keeps_state(value)
         if key == "correct":
@@ -51,7 +53,7 @@ def keeps_state(key: str, value: str) -> bool:
 
 def _outer_keeps_state(value: str) -> bool:
     if value in OUTER_OPTIMIZERS:
-        return vectors_of(value) > 0
+        return count_state_vectors(value) > 0
     part = read_part(value)
     if returns_another(function_of(OUTER, part)):  # calling it would let JAX take this machine's accelerators
         return True

@@ -62,10 +62,10 @@ from workbench.algorithms.merging import (
     MergeSettings,
     merge_fragment,
     read_only,
-    rows_to_merge,
     scratch_size,
+    select_rows_to_merge,
 )
-from workbench.algorithms.outer import OUTER_OPTIMIZERS, vectors_of
+from workbench.algorithms.outer import OUTER_OPTIMIZERS, count_state_vectors
 from workbench.algorithms.topology import Mixing
 from workbench.algorithms.update_coding import CodingBuffer, compress, difference_in, split_memory
 from workbench.config.registry import PartSpec, complete, function_of, read_part, takes_context, without_options
@@ -329,7 +329,7 @@ class SyncerArithmetic:
         own = owner_of(parted(rule_memory)[1])
         names = {rule_tag(name): name for name in (*OUTER_OPTIMIZERS, own) if name}
         rule = names.get(int(slots.header[slot, RULE]), "")
-        return OuterState(rule, int(slots.header[slot, STEPS]), slots.outer[slot, : vectors_of(rule)], memory)
+        return OuterState(rule, int(slots.header[slot, STEPS]), slots.outer[slot, : count_state_vectors(rule)], memory)
 
     def kept(self, versions: Sequence[int]) -> tuple[list[np.ndarray], list[OuterState]] | None:
         """Return Theta and outer state at exactly these versions, in place, or None if one is not there any more.
@@ -452,7 +452,7 @@ class SyncerArithmetic:
         """
         if new_version != self.version(p) + 1:
             raise ValueError(f"version {new_version} of fragment {p} cannot follow {self.version(p)}; expected + 1")
-        rows = rows_to_merge(p, rows)
+        rows = select_rows_to_merge(p, rows)
         if not rows:
             return MergeInfo(0, 0, 0.0, (), (), ())
         slots = self._slots[p]
@@ -502,7 +502,7 @@ class SyncerArithmetic:
         slots = self._slots[p]
         current = self._slot(p)
         theta = self.theta(p)
-        vectors = vectors_of(settings.outer)
+        vectors = count_state_vectors(settings.outer)
         fresh = slots.header[current, RULE] != rule_tag(without_options(settings.outer))
         by_base = settings.anchor == "base"
         bases = (self._kept(p, row.base_version, slot) if by_base else self.params_for(p, row.learner) for row in rows)

@@ -99,7 +99,7 @@ def random_groups(ctx: TopologyContext, size: int, draw: int = 0) -> np.ndarray:
     return group_average(np.minimum(ranks // size, max(count // size - 1, 0)).tolist())
 
 
-def exchange_of(value: str, ctx: TopologyContext, memory: bytes = b"") -> Exchange:
+def plan_exchange(value: str, ctx: TopologyContext, memory: bytes = b"") -> Exchange:
     """Call a topology with its packed state; `RuleFailed` for an error or a wrong matrix."""
     part = read_part(value)
     result, memory = call_part(FOLDER, part, (), ctx, memory)

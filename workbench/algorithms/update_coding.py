@@ -119,7 +119,7 @@ def _encode(
         time_s=job.settings.time_s,
     )
     # Without its state, since the codec's own error feedback would add the remainder a second time.
-    payload = codecs.code(job.fragment, job.theta_out, job.theta, codec, b"", ctx).payload
+    payload = codecs.encode_contribution(job.fragment, job.theta_out, job.theta, codec, b"", ctx).payload
     memory = buffer.lay_out(rule_memory, layout.size, statistics, payload.nbytes)
     memory.payload[:] = payload
     memory.remainder[:] = _next_version(job.fragment, layout, job.theta, memory.difference[_HEAD.size :], codec)

@@ -118,7 +118,7 @@ def encode_again(
     memory = state.coded[p, TAKEN].tobytes() if (p, TAKEN) in state.coded else b""
     ctx = encode_context(config, fragmentation.layout(p), p, learner, n, base_version, time_s, run_seed=config.seed)
     try:
-        return codecs.code(p, values, _origin(config, state, p), codec, memory, ctx).payload
+        return codecs.encode_contribution(p, values, _origin(config, state, p), codec, memory, ctx).payload
     except ValueError:
         return None
 

@@ -17,7 +17,7 @@ import xarray as xr
 from workbench import display
 from workbench.algorithms.companions import with_eval_offsets
 from workbench.algorithms.eval_memory import judged_at
-from workbench.algorithms.flat_tensors import with_frozen
+from workbench.algorithms.flat_tensors import add_frozen_tensors
 from workbench.config import RunConfig, from_toml
 from workbench.config.footprint import Work
 from workbench.datasets import Corpus, corpus_of
@@ -317,7 +317,7 @@ class Replayed:
             return dict(self._final_report().weights())
         versions, execution = self._weights_after(merge)
         tensors = tensors_by_name(execution.fragmentation, [version.judged for version in versions])
-        return with_frozen(with_eval_offsets(tensors), execution.frozen)
+        return add_frozen_tensors(with_eval_offsets(tensors), execution.frozen)
 
     def close(self) -> None:
         """End worker processes, if there are any; results stay."""

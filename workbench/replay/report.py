@@ -11,7 +11,7 @@ import numpy as np
 from workbench import display
 from workbench.algorithms.companions import with_eval_offsets
 from workbench.algorithms.digest import digest
-from workbench.algorithms.flat_tensors import tensors_by_name, with_frozen
+from workbench.algorithms.flat_tensors import add_frozen_tensors, tensors_by_name
 from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.logged.entries import LogEntry, array_of
 from workbench.config.registry import own_names
@@ -311,7 +311,7 @@ class ReplayReport(NamedTuple):
 
     def weights(self) -> Mapping[str, np.ndarray]:
         """Final weights by tensor name, float32; of an optimiser that averages, its evaluation params."""
-        return with_frozen(with_eval_offsets(tensors_by_name(self.fragmentation, self.judged)), self.frozen)
+        return add_frozen_tensors(with_eval_offsets(tensors_by_name(self.fragmentation, self.judged)), self.frozen)
 
     def to_json(self) -> dict[str, Any]:
         """Return the data of ``workbench replay --json``."""

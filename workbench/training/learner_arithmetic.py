@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import xxhash
 
-from workbench.algorithms.codecs import CODECS, EncodedContribution, code
+from workbench.algorithms.codecs import CODECS, EncodedContribution, encode_contribution
 from workbench.algorithms.context import PartContext
 from workbench.algorithms.corruption import Corruption, corrupt_payload, corrupt_values
 from workbench.algorithms.custom_folds import FoldContext, apply_fold
@@ -422,10 +422,12 @@ class LearnerArithmetic:
             )
         is_payload = self._is_scripted and codec == "f32"  # the buffer is aligned, and nobody writes it
         with LogCollector() as collector:
-            encoded = EncodedContribution(values) if is_payload else code(p, values, base, codec, before, ctx)
+            encoded = (
+                EncodedContribution(values) if is_payload else encode_contribution(p, values, base, codec, before, ctx)
+            )
         self._memories[p][n] = encoded.memory
         if poison is not None:  # the codec remembers what it would have sent without the fault
-            encoded = code(p, corrupt_values(values, base, poison), base, codec, before, ctx)
+            encoded = encode_contribution(p, corrupt_values(values, base, poison), base, codec, before, ctx)
         payload = encoded.payload if poison is None else corrupt_payload(encoded.payload, poison)
         captured = CapturedPayload(
             payload, digest(encoded.payload), payload.nbytes, is_sound(values), encoded.error, tuple(collector.entries)

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from functools import lru_cache
 
 from workbench.algorithms.companions import EVAL_OFFSET, WRITE
-from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec, fragment, split_tables
+from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec, fragment_model, split_tables
 from workbench.algorithms.row_blocks import whole_name
 from workbench.config import ModelConfig, RunConfig
 from workbench.models.adapters import IN_COLLECTION
@@ -81,7 +81,7 @@ def _written_in(config: RunConfig) -> frozenset[str]:
 def _cut(model: ModelConfig, written: frozenset[str], fragments: int, rule: str) -> Fragmentation:
     tensors = trained_tensors(model, written)
     splits = rule == "balanced" and numerics_of(model).splits_large_tables
-    return fragment(split_tables(tensors, fragments) if splits else tensors, fragments, rule)
+    return fragment_model(split_tables(tensors, fragments) if splits else tensors, fragments, rule)
 
 
 def _with_companions(fragmentation: Fragmentation, prefix: str, params: Collection[str]) -> Fragmentation:

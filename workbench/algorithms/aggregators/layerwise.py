@@ -26,7 +26,7 @@ def layerwise(
     """
     if correction not in CORRECTIONS:
         raise ValueError(f"correction = {correction!r}; allowed: {', '.join(CORRECTIONS)}")
-    depths = depths_of(ctx.kinds, ctx.layers)
+    depths = backward_depths(ctx.kinds, ctx.layers)
     count = max(depths)
     reached = layers_reached(ctx.progress, count)[:, None] >= np.arange(1, count + 1)
     # Column 0 counts merges. All start with one full pass, so that a run without stragglers is not corrected.
@@ -42,10 +42,10 @@ def layerwise(
     return np.concatenate(merged), history
 
 
-def depths_of(kinds: tuple[str, ...], layers: tuple[int, ...]) -> list[int]:
+def backward_depths(kinds: tuple[str, ...], layers: tuple[int, ...]) -> list[int]:
     """Return each tensor's place in the backward pass, from 1: head and final norm, the layers, the embeddings.
 
-    >>> depths_of(("embedding", "matrix", "matrix", "head"), (-1, 0, 1, -1))
+    >>> backward_depths(("embedding", "matrix", "matrix", "head"), (-1, 0, 1, -1))
     [4, 3, 2, 1]
     """
     places = []

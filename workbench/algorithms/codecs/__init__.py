@@ -26,7 +26,7 @@ from workbench.config.registry import complete, members, read_part
 CODECS: dict[str, Codec] = {"f32": F32, "bf16": BF16}
 """Codecs with one element for each parameter, by their names in configuration and tape."""
 
-__all__ = ["CODECS", "EncodedContribution", "bytes_per_param", "code", "decode", "encode", "load_codec"]
+__all__ = ["CODECS", "EncodedContribution", "bytes_per_param", "decode", "encode", "encode_contribution", "load_codec"]
 
 
 def load_codec(value: Any, key: str = "codec") -> None:
@@ -50,7 +50,7 @@ def bytes_per_param(codec: str) -> float | None:
     return bound if bound < F32.dtype.itemsize else None  # chunked codecs depend on shapes, and have a loose bound
 
 
-def code(
+def encode_contribution(
     p: int,
     values: np.ndarray,
     base: np.ndarray | None,
@@ -69,8 +69,8 @@ def code(
 
 
 def encode(p: int, host_copy: np.ndarray, base: np.ndarray | None, codec: str) -> np.ndarray:
-    """Return the payload of fragment ``p``, never a view of the host copy (size,); see `code`."""
-    return code(p, host_copy, base, codec).payload
+    """Return the payload of fragment ``p``, never a view of the host copy (size,); see `encode_contribution`."""
+    return encode_contribution(p, host_copy, base, codec).payload
 
 
 def decode(p: int, payload: Any, base: np.ndarray | None, codec: str, ctx: TensorContext | None = None) -> np.ndarray:

@@ -14,9 +14,9 @@ OUTER_OPTIMIZERS: dict[str, OuterOptimizer] = {
 }
 """Compiled outer optimisers by their names in configuration and tape."""
 
-__all__ = ["OUTER_OPTIMIZERS", "vectors_of"]
+__all__ = ["OUTER_OPTIMIZERS", "count_state_vectors"]
 
 
-def vectors_of(name: str) -> int:
+def count_state_vectors(name: str) -> int:
     """Return the rows of an outer optimiser's state; a plain function has none, but packed memory."""
     return OUTER_OPTIMIZERS[name].vectors if name in OUTER_OPTIMIZERS else 0

@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 
 from workbench.algorithms.companions import with_eval_offsets
-from workbench.algorithms.flat_tensors import tensors_by_name, with_frozen
+from workbench.algorithms.flat_tensors import add_frozen_tensors, tensors_by_name
 from workbench.tape.checkpoints.weights import RunWeights, save_tensors, write_safetensors
 from workbench.training.learner_arithmetic import LearnerArithmetic
 
@@ -23,7 +23,7 @@ def save_orphan(arithmetic: LearnerArithmetic, run_id: str, step: int, parent: P
     parent.mkdir(parents=True, exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix=f"L{arithmetic.learner}-step-{step}-", dir=parent))
     tensors = tensors_by_name(arithmetic.fragmentation, arithmetic.weights())
-    params = with_frozen(with_eval_offsets(tensors), arithmetic.program.frozen)
+    params = add_frozen_tensors(with_eval_offsets(tensors), arithmetic.program.frozen)
     merges = sum(max(version, 0) for version in arithmetic.base_versions)
     weights = RunWeights(params, arithmetic.config, run_id, merges, f"{arithmetic.digest():016x}")
     write_safetensors(weights, folder / PARAMS_FILE)

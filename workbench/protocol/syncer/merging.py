@@ -8,7 +8,7 @@ from typing import cast
 from workbench.algorithms.custom_parts import RuleFailed, discount_of, weighs_by_counts
 from workbench.algorithms.logged.collector import pass_on
 from workbench.algorithms.logged.entries import entries_in
-from workbench.algorithms.topology import TopologyContext, exchange_of
+from workbench.algorithms.topology import TopologyContext, plan_exchange
 from workbench.config.combinations import STAR
 from workbench.config.registry import read_part
 from workbench.config.schema import WITH_MOMENTUM
@@ -149,7 +149,7 @@ def _exchange(core: SyncerCore, round_: Round, used: list[Contribution], memory:
         for learner, weight, contribution in zip(round_.merging, round_.weights, used, strict=True)
     ]
     ctx = TopologyContext.of(rows, part_contexts.of_round(core, round_, "topology"))
-    mixing, traffic, memory = exchange_of(state.fixed.topology, ctx, memory)
+    mixing, traffic, memory = plan_exchange(state.fixed.topology, ctx, memory)
     options: Detail = {"link_bytes": [list(sent) for sent in zip(*traffic, strict=True)]}
     if mixing is not None:
         options["mixing"] = [mixing.params.tolist(), mixing.gradients.tolist(), mixing.pull, mixing.with_momentum]

@@ -116,11 +116,11 @@ def _differing_values(arrays: Mapping[str, np.ndarray], p: int, rule: str, merge
 def _outer_digest(arrays: Mapping[str, np.ndarray], p: int, rule: str, memory: bytes | memoryview) -> int:
     """Return the `MergeInfo.outer_digest` of a fragment; ``memory`` is without its evaluation params."""
     from workbench.algorithms.fragment_slots import outer_digest  # these load numba
-    from workbench.algorithms.outer import vectors_of
+    from workbench.algorithms.outer import count_state_vectors
     from workbench.algorithms.update_coding import split_memory
 
     rule_memory, coding_memory = split_memory(memory)
-    digests = [digest(arrays[f"outer/{p}/vector/{index}"]) for index in range(vectors_of(rule))]
+    digests = [digest(arrays[f"outer/{p}/vector/{index}"]) for index in range(count_state_vectors(rule))]
     if rule_memory:
         digests.append(digest(rule_memory))
     of_rules = outer_digest(rule, int(arrays[f"outer/{p}/steps"][0]), digests)

@@ -14,7 +14,7 @@ import numpy as np
 from workbench.algorithms.companions import with_eval_offsets, without_companions
 from workbench.algorithms.digest import digest, digest_of_weights
 from workbench.algorithms.eval_memory import judged_at
-from workbench.algorithms.flat_tensors import assemble, with_frozen
+from workbench.algorithms.flat_tensors import add_frozen_tensors, assemble
 from workbench.config import RunConfig, from_toml, to_toml
 from workbench.config.hf.pretrained import EXPORT_FORMAT
 from workbench.errors import ConfigError
@@ -90,9 +90,9 @@ def run_weights(
         tensors = without_companions(assemble(flats, header["manifest"]))
     else:
         tensors = with_eval_offsets(assemble(judged, header["manifest"]))
-    params = with_frozen(tensors, frozen)
+    params = add_frozen_tensors(tensors, frozen)
     tied = (header.get("script") or {}).get("tied", {})  # a strict load_state_dict needs a tied tensor's every name
-    params = with_frozen(params, {alias: params[name] for alias, name in tied.items()})
+    params = add_frozen_tensors(params, {alias: params[name] for alias, name in tied.items()})
     return RunWeights(params, from_toml(header["config"]), header["run_id"], merges, digest_of_weights(flats))
 
 

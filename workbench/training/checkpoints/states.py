@@ -14,7 +14,7 @@ from workbench.algorithms.digest import combine, digest
 from workbench.algorithms.flat_tensors import flatten
 from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import Fragmentation
-from workbench.algorithms.outer import vectors_of
+from workbench.algorithms.outer import count_state_vectors
 from workbench.algorithms.syncer_arithmetic import OuterState
 from workbench.training.checkpoints.disk_arrays import as_bytes, join_on_disk
 from workbench.training.checkpoints.state_layout import LENGTH_BYTES, StateHeader, header_end, layout_of, views_of
@@ -151,7 +151,7 @@ def syncer_part(arrays: Mapping[str, np.ndarray], rules: list[str]) -> SyncerArr
     """Return the syncer's part from its arrays and rules."""
     outers = []
     for p, rule in enumerate(rules):
-        count = vectors_of(rule)
+        count = count_state_vectors(rule)
         size = arrays[f"theta/{p}"].size
         vectors = [arrays[f"outer/{p}/vector/{index}"] for index in range(count)]
         # One vector is the usual case, and needs no copy.

@@ -14,7 +14,7 @@ import msgspec
 import numpy as np
 
 from workbench.algorithms.flat_tensors import flatten, tensors_by_name
-from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec, fragment, split_tables
+from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec, fragment_model, split_tables
 from workbench.algorithms.row_blocks import cut_blocks
 from workbench.config import RunConfig
 from workbench.config.script_folder import present_path
@@ -108,7 +108,7 @@ class ScriptDescription(msgspec.Struct, frozen=True):
         for name, shape in self.tensors.items():
             kind = STATISTIC if name in self.statistics else kind_of(name, len(shape), layer_of(name))
             specs.append(TensorSpec(name, shape, "float32", kind, layer_of(name)))
-        return fragment(split_tables(specs, fragments) if rule == "balanced" else specs, fragments, rule)
+        return fragment_model(split_tables(specs, fragments) if rule == "balanced" else specs, fragments, rule)
 
     def tensor_difference(self, joined: MessageHead, learner: int = 0) -> str:
         """Return how the tensors or the data of another copy differ, "" if they do not."""
