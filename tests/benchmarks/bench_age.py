@@ -34,7 +34,7 @@ from workbench.supervisor.lease import CHECKPOINT, SETUP, LeaseEntry, MirrorCont
 from workbench.tape.checkpoints.history_file import history_to_store, stored_history
 from workbench.tape.checkpoints.machine_states import store_machine_states
 from workbench.tape.checkpoints.resume_point import resumable
-from workbench.tape.journal.file import record_frames
+from workbench.tape.journal.file import iter_record_frames
 from workbench.tape.mirror import bundles
 from workbench.tape.mirror.bucket import Bucket
 from workbench.tape.mirror.log import MirrorLog
@@ -220,12 +220,12 @@ def write_mirror(source: RunFolder, log: MirrorLog) -> tuple[int, LeaseEntry]:
 
 
 def count(folder: RunFolder, offset: int, kind: Kind) -> int:
-    return sum(record.kind == kind for _, records in record_frames(folder.journal, offset) for record in records)
+    return sum(record.kind == kind for _, records in iter_record_frames(folder.journal, offset) for record in records)
 
 
 def tape_offset(folder: RunFolder) -> int:
     tape = repository.open_repository(folder.tape)
-    return int(repository.root_attributes(tape, folder.tape)["journal_offset"])
+    return int(repository.read_root_attributes(tape, folder.tape)["journal_offset"])
 
 
 class ProcessTree:

@@ -19,7 +19,7 @@ from workbench.protocol.records import SYNCER
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.protocol.syncer.machine import SyncerMachine, new_state
 from workbench.tape import Input
-from workbench.tape.journal.rerun import decoded_input
+from workbench.tape.journal.rerun import decode_syncer_input
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
@@ -72,7 +72,7 @@ def warmed_up(recorded: RecordedInputs) -> tuple[SyncerMachine, list[tuple[int, 
     """Return a machine after the warm-up, and the remaining events with their times."""
     machine = SyncerMachine(new_state(fixed_settings_of(recorded.config), settings_book_of(recorded.config)))
     machine.start(0)
-    events = [(item.time_ns, decoded_input(item, number)) for number, item in enumerate(recorded.inputs)]
+    events = [(item.time_ns, decode_syncer_input(item, number)) for number, item in enumerate(recorded.inputs)]
     for now, event in events[: recorded.first]:
         machine.handle(now, event)
     return machine, events[recorded.first :]

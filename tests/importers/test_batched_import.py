@@ -17,7 +17,7 @@ from workbench.importers.detect_fields import recognise
 from workbench.importers.ordering import LogLines, history_of
 from workbench.importers.parsers import open_log
 from workbench.protocol.records import Record
-from workbench.tape.store.batches import ColumnarRecords, StringTable, columns_of
+from workbench.tape.store.batches import ColumnarRecords, StringTable, convert_to_columns
 
 
 def log(path: Path, seed: int) -> Path:
@@ -66,7 +66,7 @@ def test_columns_say_the_same_as_records(tmp_path: Path) -> None:
     words = StringTable()
     assert [str(bulk[at]) for at in range(len(bulk))] == list(map(str, listed))
     actual = bulk.columns(3, words)
-    wanted = columns_of(listed, 3, words)
+    wanted = convert_to_columns(listed, 3, words)
     for name, column in wanted.columns.items():
         np.testing.assert_array_equal(actual.columns[name], column, name)
         assert actual.columns[name].dtype == column.dtype

@@ -46,7 +46,7 @@ def test_the_details_of_a_run_with_faults_are_as_declared(world):
 
 
 def test_the_details_of_the_example_tape_are_as_declared():
-    records = to_records.records(open_tape(ROOT / "data" / "demo-tape"))
+    records = to_records.read_records(open_tape(ROOT / "data" / "demo-tape"))
     by_keys = {(record.kind, *record.detail): record for record in records}
     assert detail_mismatches(by_keys.values()) == []
 

@@ -171,5 +171,5 @@ def test_a_range_of_events_has_the_records_and_inputs_of_the_whole_tape(late_run
     inputs = tape.wb.inputs()
     places = tape["inputs"].dataset["event"].values
     for first in range(0, len(records), 97):
-        assert to_records.records(tape, first, first + 130) == records[first : first + 130]
-        assert to_records.inputs(tape, first) == inputs[(places < first).sum() :]
+        assert to_records.read_records(tape, first, first + 130) == records[first : first + 130]
+        assert to_records.read_inputs(tape, first) == inputs[(places < first).sum() :]

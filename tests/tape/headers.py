@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from workbench.tape.journal.file import HEADER, frame, read_header
+from workbench.tape.journal.file import HEADER, pack_frame, read_header
 from workbench.tape.run_folder import RunFolder
 
 
@@ -21,9 +21,9 @@ def rewrite_header(run: Path, **facts: Any) -> None:
     raw = folder.journal.read_bytes()
     encode = msgspec.msgpack.encode
     header = read_header(folder.journal)
-    old = frame(HEADER, encode(header))
+    old = pack_frame(HEADER, encode(header))
     assert raw.startswith(old)
-    folder.journal.write_bytes(frame(HEADER, encode(header | facts)) + raw[len(old) :])
+    folder.journal.write_bytes(pack_frame(HEADER, encode(header | facts)) + raw[len(old) :])
     shutil.rmtree(folder.tape, ignore_errors=True)
     for history in folder.snapshots.glob("*/history"):
         history.unlink()

@@ -17,7 +17,7 @@ from workbench.tape import SCHEMA_VERSION, TapeError, open_run_folder, open_tape
 from workbench.tape.errors import reading
 from workbench.tape.schema import EVENTS
 from workbench.tape.store import repository as store
-from workbench.tape.store.arrays import array_metadata, group_metadata
+from workbench.tape.store.arrays import encode_array_metadata, encode_group_metadata
 
 
 @pytest.fixture
@@ -29,8 +29,8 @@ def tape(closed: Path, tmp_path: Path) -> Path:
 def edited(tape: Path, **changes: Any) -> Path:
     """Change root attributes."""
     repository = store.open_repository(tape)
-    attrs = {**store.root_attributes(repository, tape), **changes}
-    store.commit(repository, [("zarr.json", group_metadata(attrs))], (), "edited")
+    attrs = {**store.read_root_attributes(repository, tape), **changes}
+    store.commit(repository, [("zarr.json", encode_group_metadata(attrs))], (), "edited")
     return tape
 
 
@@ -87,13 +87,13 @@ def test_a_newer_schema_is_refused_with_both_versions(tape: Path) -> None:
 
 def test_variables_of_different_length_are_refused(tape: Path) -> None:
     variable = EVENTS.variable("tokens")
-    metadata = array_metadata(variable, [3], [EVENTS.chunk], ["event"], [])
+    metadata = encode_array_metadata(variable, [3], [EVENTS.chunk], ["event"], [])
     store.commit(store.open_repository(tape), [("events/tokens/zarr.json", metadata)], (), "ragged")
     one_line(tape, "/events/tokens has 3 rows")
 
 
 def test_arrays_larger_than_what_is_stored_are_refused_before_loading(tape: Path) -> None:
-    rows = store.root_attributes(store.open_repository(tape), tape)["rows"]
+    rows = store.read_root_attributes(store.open_repository(tape), tape)["rows"]
     edited(tape, rows={**rows, "events": 10**13})
     one_line(tape, "has .* rows, but the tape says")
     items = []
@@ -105,16 +105,16 @@ def test_arrays_larger_than_what_is_stored_are_refused_before_loading(tape: Path
             shape = [*shape, 5]
             chunks = [*chunks, 8]
             names = [*names, variable.axis]
-        items.append((f"events/{variable.name}/zarr.json", array_metadata(variable, shape, chunks, names, [])))
+        items.append((f"events/{variable.name}/zarr.json", encode_array_metadata(variable, shape, chunks, names, [])))
     store.commit(store.open_repository(tape), items, (), "bomb")
     one_line(tape, "the store lacks the chunks")
-    kind = array_metadata(EVENTS.variable("kind"), [10**13], [10**12], ["event"], [])
+    kind = encode_array_metadata(EVENTS.variable("kind"), [10**13], [10**12], ["event"], [])
     store.commit(store.open_repository(tape), [("events/kind/zarr.json", kind)], (), "one huge chunk")
     one_line(tape, "a chunk of /events/kind")
 
 
 def test_an_axis_wider_than_any_run_is_refused(tape: Path) -> None:
-    clock = array_metadata(EVENTS.variable("clock"), [len(RECORDS), 10**9], [8192, 8], ["event", "process"], [])
+    clock = encode_array_metadata(EVENTS.variable("clock"), [len(RECORDS), 10**9], [8192, 8], ["event", "process"], [])
     store.commit(store.open_repository(tape), [("events/clock/zarr.json", clock)], (), "wide")
     one_line(tape, "/events/clock has 1000000000 columns")
 
@@ -122,9 +122,9 @@ def test_an_axis_wider_than_any_run_is_refused(tape: Path) -> None:
 @pytest.mark.parametrize("key", ["rows", "words", "journal_offset"])
 def test_a_tape_without_a_root_attribute_is_refused(tape: Path, key: str) -> None:
     repository = store.open_repository(tape)
-    attrs = store.root_attributes(repository, tape)
+    attrs = store.read_root_attributes(repository, tape)
     del attrs[key]
-    store.commit(repository, [("zarr.json", group_metadata(attrs))], (), "edited")
+    store.commit(repository, [("zarr.json", encode_group_metadata(attrs))], (), "edited")
     one_line(tape, key)
 
 

@@ -24,7 +24,7 @@ from workbench.tape import open_tape
 from workbench.tape.checkpoints import history_file
 from workbench.tape.checkpoints.resume_point import checkpoint_numbers, passed_over, resumable
 from workbench.tape.journal import file as journal_file
-from workbench.tape.journal.file import read_journal, record_frames
+from workbench.tape.journal.file import iter_record_frames, read_journal
 from workbench.tape.ledger.incremental import Ledger
 from workbench.tape.run_folder import RunFolder
 from workbench.virtual.train import RunLost, TrainingProgress, resume_virtual, train_virtual
@@ -179,10 +179,10 @@ def test_a_resume_reads_nothing_before_the_newest_checkpoint(lost: Path, monkeyp
 
     def note_offset(path, offset=0):
         offsets.append(offset)
-        return record_frames(path, offset)
+        return iter_record_frames(path, offset)
 
     for module in (history_file, journal_file):
-        monkeypatch.setattr(module, "record_frames", note_offset)
+        monkeypatch.setattr(module, "iter_record_frames", note_offset)
     resume_virtual(lost)
     assert min(offsets) == place > folder.journal.stat().st_size // 4
     assert offsets.count(place) == 2, "the resume, and the next checkpoint"

@@ -149,7 +149,7 @@ def _name_changed_inputs(folder: Path) -> None:
 
 def _chain(tape: DataTree, expected: str | None) -> ChainReport | None:
     """Verify the journal beside a tape; None if there is none."""
-    from workbench.tape.journal.hash_chain import verify
+    from workbench.tape.journal.hash_chain import verify_chain
     from workbench.tape.run_files import folder_of
     from workbench.tape.run_folder import RunFolder
 
@@ -160,7 +160,7 @@ def _chain(tape: DataTree, expected: str | None) -> ChainReport | None:
         return None
     end = int(tape.attrs["journal_offset"])
     recorded = tape.attrs.get("journal_head")
-    return verify(RunFolder(folder).journal, end, recorded, expected and expected.lower())
+    return verify_chain(RunFolder(folder).journal, end, recorded, expected and expected.lower())
 
 
 def _chain_rows(chain: ChainReport | None) -> list[tuple[str, Any]]:

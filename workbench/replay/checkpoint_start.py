@@ -43,7 +43,7 @@ from workbench.replay.stored_checkpoints import (
 from workbench.replay.syncer import CopiedState, StateName, copy_of, taken_by
 from workbench.tape.run_files import fragmentation_of_header
 from workbench.tape.store import to_records
-from workbench.tape.store.ranges import rows_before, rows_where
+from workbench.tape.store.ranges import count_rows_below, find_rows_where
 from workbench.training.checkpoints.states import TAKEN, StateArrays, SyncerArrays
 from workbench.training.part_contexts import encode_context
 
@@ -94,7 +94,7 @@ def programs_from(
     """
     builder = _StartBuilder(tape, config, stored, checkpoint)
     builder.load()
-    return builder.programs(to_records.records(tape, checkpoint.event, stop) if records is None else records)
+    return builder.programs(to_records.read_records(tape, checkpoint.event, stop) if records is None else records)
 
 
 def encode_again(
@@ -142,7 +142,7 @@ class _StartBuilder:
         self.stored = stored
         self.checkpoint = checkpoint
         self.fragmentation = fragmentation_of_header(dict(tape.attrs), config.fragments)  # type: ignore[arg-type]
-        merges = rows_before(tape["merges"].dataset["event"], checkpoint.event)
+        merges = count_rows_below(tape["merges"].dataset["event"], checkpoint.event)
         self.start = CheckpointStart(checkpoint.number, checkpoint.event, merges, {}, {}, {}, [], [])
         self.versions = checkpoint.parts[SYNCER].versions
         self.arrays: dict[int, StateArrays] = {}  # by process, like the next
@@ -295,7 +295,7 @@ def _settings_in_force(tape: xr.DataTree, checkpoint: RecordedCheckpoint) -> dic
         return {}
     events = tape["events"].dataset
     kinds = (Kind.SETTING_APPLIED, Kind.RESTORED, Kind.STATE_ADOPTED)
-    rows = rows_where(events["kind"], lambda column: np.isin(column, kinds))
+    rows = find_rows_where(events["kind"], lambda column: np.isin(column, kinds))
     columns: Sequence[list[int]] = [
         events[name].variable[rows].values.tolist() for name in ("process", "kind", "reason")
     ]
@@ -309,5 +309,6 @@ def _settings_in_force(tape: xr.DataTree, checkpoint: RecordedCheckpoint) -> dic
         elif kind == Kind.RESTORED or words[reason] == "initial":
             last.pop(process, None)
     return {
-        process: ProgramStep(event, to_records.records(tape, event, event + 1)[0]) for process, event in last.items()
+        process: ProgramStep(event, to_records.read_records(tape, event, event + 1)[0])
+        for process, event in last.items()
     }

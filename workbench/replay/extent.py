@@ -24,7 +24,7 @@ from workbench.replay.stored_checkpoints import (
 from workbench.tape import TapeError
 from workbench.tape.causality.index import Cut, as_integer
 from workbench.tape.store import to_records
-from workbench.tape.store.ranges import rows_before
+from workbench.tape.store.ranges import count_rows_below
 
 Upto = int | Cut
 """A merge (row of /merges, from 0; negative counts from the end) with its past, or a cut of the tape."""
@@ -113,13 +113,13 @@ class Extents:
             checkpoint
             for checkpoint in earlier
             if checkpoint.number not in self._passed_over
-            and (reached is None or rows_before(self._merge_events, checkpoint.event) > reached)
+            and (reached is None or count_rows_below(self._merge_events, checkpoint.event) > reached)
         ]
         programs, passed_over = self._stored.first_usable(candidates, lambda start: self._programs(start, event))
         self._passed_over |= {checkpoint.checkpoint: checkpoint for checkpoint in passed_over}
         if programs is None and reached is not None:
             return None
-        programs = programs or read_programs(to_records.records(self._tape, 0, self._stop_after(event)))
+        programs = programs or read_programs(to_records.read_records(self._tape, 0, self._stop_after(event)))
         nearer = [c.number for c in earlier if programs.start is None or c.number > programs.start.number]
         return self._extent(programs, None, None)._replace(passed_over=tuple(self._passed_over[n] for n in nearer))
 

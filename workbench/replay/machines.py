@@ -39,7 +39,7 @@ from workbench.protocol.syncer import machine as syncer
 from workbench.protocol.syncer import restart
 from workbench.tape import Input, TapeError, open_tape
 from workbench.tape.checkpoints.machine_states import MachineStates
-from workbench.tape.journal.rerun import MAIL_KEPT, LearnerRerun, decoded_input
+from workbench.tape.journal.rerun import MAIL_KEPT, LearnerRerun, decode_syncer_input
 from workbench.tape.run_files import layouts_of_header
 from workbench.tape.saved_tables import decode_export
 
@@ -192,7 +192,7 @@ class Rerun(SyncerRerun):
                     raise MachineDiffers(
                         f"event {self.compared}: the machine makes {self.cut_off} here, which the tape lacks"
                     )
-                event = decoded_input(item, taken)
+                event = decode_syncer_input(item, taken)
                 self._keep_facts(event)
                 self._compare(self.machine.handle(item.time_ns, event))
                 taken += 1

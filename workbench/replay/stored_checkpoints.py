@@ -159,7 +159,7 @@ class StoredCheckpoints:
     def _received_facts(self, checkpoint: RecordedCheckpoint) -> dict[int, dict[str, Any]]:
         facts: dict[int, dict[str, Any]] = {}
         for first in range(checkpoint.event, self._tape["events"].dataset.sizes["event"], INPUT_EVENTS):
-            for item in to_records.inputs(self._tape, first, first + INPUT_EVENTS):
+            for item in to_records.read_inputs(self._tape, first, first + INPUT_EVENTS):
                 message = _state_copy_in(item.data) if item.process == SYNCER else None
                 if message is not None and message.snapshot and message.number == checkpoint.number and message.facts:
                     facts.setdefault(process_of(message.learner), message.facts)

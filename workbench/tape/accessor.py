@@ -159,11 +159,11 @@ class TapeAccessor:
 
     def records(self) -> list[Record]:
         """Return all records in journal order, equal to those that were journaled."""
-        return to_records.records(self._tree)
+        return to_records.read_records(self._tree)
 
     def inputs(self) -> list[Input]:
         """Return all recorded inputs of the machines in journal order."""
-        return to_records.inputs(self._tree)
+        return to_records.read_inputs(self._tree)
 
     def kept(self, make: Callable[[xr.DataTree], Any]) -> Any:
         """Return the cached result of a function of the tree, such as an index that many questions share.

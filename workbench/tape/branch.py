@@ -16,14 +16,20 @@ import xarray as xr
 from workbench.datasets.stdlib import link_or_copy
 from workbench.tape.checkpoints.machine_states import MachineStates
 from workbench.tape.errors import TapeError, reading
-from workbench.tape.journal.file import JournalContents, JournalWriter, header_end, read_header
+from workbench.tape.journal.file import JournalContents, JournalWriter, find_header_end, read_header
 from workbench.tape.recorder import PLACE
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.schema import GROUPS, OPEN
 from workbench.tape.store import repository
-from workbench.tape.store.arrays import TableBuffer, group_metadata
-from workbench.tape.store.columns import StoredColumn, attributes_of, header_attributes, open_columns, root_attributes
-from workbench.tape.store.ranges import rows_before
+from workbench.tape.store.arrays import TableBuffer, encode_group_metadata
+from workbench.tape.store.columns import (
+    StoredColumn,
+    build_root_attributes,
+    encode_header_attributes,
+    open_columns,
+    read_group_attributes,
+)
+from workbench.tape.store.ranges import count_rows_below
 from workbench.tape.store.tables import RecorderPlace, TapeTables
 from workbench.training.checkpoints.checkpoint_files import HISTORY
 
@@ -46,7 +52,7 @@ def share_past(tape: xr.DataTree, parent: RunFolder, branch: RunFolder, header: 
     """
     JournalWriter(branch.journal, header).close()
     with parent.journal.open("rb") as source, branch.journal.open("ab") as target:
-        for start in range(source.seek(header_end(parent.journal)), states.place.offset, COPY_BYTES):
+        for start in range(source.seek(find_header_end(parent.journal)), states.place.offset, COPY_BYTES):
             target.write(source.read(min(COPY_BYTES, states.place.offset - start)))
     try:
         link_tape(parent.tape, branch.tape)
@@ -85,7 +91,7 @@ def _cut_tape(tape: xr.DataTree, branch: RunFolder, states: MachineStates) -> No
     store = repository.open_repository(branch.tape, as_writer=True)
     with reading(branch.tape):
         commit = repository.read_store(store)
-        attrs = attributes_of(commit, [""])[0]
+        attrs = read_group_attributes(commit, [""])[0]
         columns = open_columns(commit, attrs["rows"], branch.tape)
         tables = _milestone_tables(states)
         if attrs["journal_offset"] < states.place.offset or attrs["rows"]["processes"] != tables["processes"].rows:
@@ -99,8 +105,8 @@ def _cut_tape(tape: xr.DataTree, branch: RunFolder, states: MachineStates) -> No
             tables[name].load(arrays, settled.get(name, 0), count)
             tables[name].touch()
     _undo_later_records(tables["contributions"], tables["merges"], states)
-    root = root_attributes(
-        header_attributes(read_header(branch.journal)),
+    root = build_root_attributes(
+        encode_header_attributes(read_header(branch.journal)),
         words=attrs["words"],
         journal_offset=branch.journal.stat().st_size,
         rows={name: table.rows for name, table in tables.items()},
@@ -109,7 +115,7 @@ def _cut_tape(tape: xr.DataTree, branch: RunFolder, states: MachineStates) -> No
     root[PLACE] = RecorderPlace(settled, states.last_seqs)
     metadata = [item for table in tables.values() for item in table.metadata(attrs["words"])]
     chunks = [item for table in tables.values() for item in table.chunks()]
-    repository.commit(store, [("zarr.json", group_metadata(root)), *metadata], chunks, "branch")
+    repository.commit(store, [("zarr.json", encode_group_metadata(root)), *metadata], chunks, "branch")
 
 
 def _milestone_tables(states: MachineStates) -> dict[str, TableBuffer]:
@@ -128,7 +134,7 @@ def _rows_at(tape: xr.DataTree, columns: Mapping[str, StoredColumn], states: Mac
     """Return the length of each large table at ``states``."""
     rows = {"events": states.place.events, "inputs": states.place.inputs}
     for name in ("steps", "folds", "contributions", "merges", "evals", "details"):
-        rows[name] = rows_before(tape[name].dataset["event"], states.place.events)
+        rows[name] = count_rows_below(tape[name].dataset["event"], states.place.events)
     for name, flat in (("details", "detail_bytes"), ("inputs", "input_bytes")):
         rows[flat] = int(columns[f"{name}/offset"][rows[name] - 1] + columns[f"{name}/bytes"][rows[name] - 1])
     return rows

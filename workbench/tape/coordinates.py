@@ -17,7 +17,7 @@ from xarray.core import indexing
 
 from workbench.protocol.records import FIRST_LEARNER
 from workbench.tape.schema import GROUPS, MERGED
-from workbench.tape.store.to_records import origin_ns
+from workbench.tape.store.to_records import find_origin_ns
 
 Array = np.ndarray[Any, Any]
 TableVariables = Mapping[str, Mapping[str, xr.Variable]]
@@ -133,7 +133,7 @@ class _DerivedColumns:
 
     @cached_property
     def _origin_ns(self) -> int:
-        return origin_ns(self._read("events", "kind"), self._read("events", "time_ns"))
+        return find_origin_ns(self._read("events", "kind"), self._read("events", "time_ns"))
 
     def _time_s(self, table: str) -> Array:
         name = TIME_COLUMNS.get(table, "time_ns")

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from workbench.tape.errors import TapeError, reading
-from workbench.tape.journal.hash_chain import ChainHead, extended
+from workbench.tape.journal.hash_chain import ChainHead, extend_chain
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.schema import GROUPS
 from workbench.tape.store import repository
@@ -22,10 +22,10 @@ from workbench.tape.store.columns import (
     RowSelector,
     SmallChunks,
     StoredColumn,
-    attributes_of,
     check_root,
     open_columns,
-    read,
+    read_columns,
+    read_group_attributes,
 )
 
 Array = np.ndarray[Any, Any]
@@ -72,7 +72,7 @@ class OpenedCommit:
             if start < self._columns[name].shape[0] and name not in self._unsettled:
                 by_start.setdefault(start, []).append(name)
         for start, together in by_start.items():
-            tails = read([self._columns[name] for name in together], slice(start, None))
+            tails = read_columns([self._columns[name] for name in together], slice(start, None))
             self._unsettled.update(zip(together, tails, strict=True))
 
     def _settled_rows(self, name: str) -> int:
@@ -80,7 +80,7 @@ class OpenedCommit:
         return self._settled.get(table, 0) if table in _MUTABLE else self._columns[name].shape[0]
 
     def read(self, names: Sequence[str], key: tuple[RowSelector, ...] = (slice(None),)) -> list[Array]:
-        """Return the same rows of several columns; ``key`` is as for `workbench.tape.store.columns.read`."""
+        """Return the same rows of several columns; ``key`` is as for `read_columns`."""
         repository.check_fork()
         for _ in range(_TRIES - 1):
             with suppress(TapeError):
@@ -95,9 +95,9 @@ class OpenedCommit:
                 return [self._read_later(name, *key) for name in names]
             columns = [self._columns[name] for name in names]
             if _is_whole(key, columns[0].shape):  # the caller keeps it, and does not ask again
-                return read(columns, key)
+                return read_columns(columns, key)
             self.keep_unsettled(names)
-            return read(columns, key, cache=self._chunks)
+            return read_columns(columns, key, cache=self._chunks)
 
     def _read_later(self, name: str, rows: RowSelector, across: RowSelector = slice(None)) -> Array:
         """Return rows as they were, from the later commit and the unsettled rows."""
@@ -117,12 +117,12 @@ class OpenedCommit:
         path = self._absolute_path
         with reading(path):
             store = repository.read_store(repository.open_repository(path))
-            attrs = check_root(attributes_of(store, [""])[0], path)
+            attrs = check_root(read_group_attributes(store, [""])[0], path)
             head = _chain_head(attrs)
             if self._head is None or head is None or attrs["words"][: len(self._words)] != self._words:
                 return
             # The run's id is not enough: a standby or a restored copy may have continued it differently.
-            if extended(RunFolder(path.parent).journal, self._head, head.offset) == head:
+            if extend_chain(RunFolder(path.parent).journal, self._head, head.offset) == head:
                 self._later = open_columns(store, attrs["rows"], path)
                 self._head = head
 

@@ -27,7 +27,7 @@ from workbench.tape.run_folder import RunFolder, has_begun, held, is_written, no
 from workbench.tape.schema import GROUPS
 from workbench.tape.slices.stored_extents import ATTRIBUTE as EXTENTS
 from workbench.tape.store import repository as store
-from workbench.tape.store.columns import StoredColumn, attributes_of, check_root, open_columns, read
+from workbench.tape.store.columns import StoredColumn, check_root, open_columns, read_columns, read_group_attributes
 
 EAGER_BYTES = 64 << 20
 """Largest growing tape that is read at once, so that it needs no file afterwards [bytes]."""
@@ -157,7 +157,7 @@ def _behind(folder: RunFolder) -> bool:
     """Return whether the journal has bytes that the tape lacks."""
     if not folder.tape.exists():
         return True
-    attrs = store.root_attributes(store.open_repository(folder.tape), folder.tape)
+    attrs = store.read_root_attributes(store.open_repository(folder.tape), folder.tape)
     offset = int(check_root(attrs, folder.tape)["journal_offset"])
     if offset == folder.journal.stat().st_size:
         _check_config(attrs, folder)
@@ -194,13 +194,13 @@ def _tree(repository: Any, path: Path, written: bool = False) -> xr.DataTree:
     with reading(path):
         zarr_store = store.read_store(repository)
         tables = list(dict.fromkeys(group.where for group in GROUPS.values()))
-        attrs, *titles = attributes_of(zarr_store, ["", *tables])
+        attrs, *titles = read_group_attributes(zarr_store, ["", *tables])
         place = attrs.pop(PLACE, {})  # it says nothing about the run
         encoding = {EXTENTS: attrs.pop(EXTENTS)} if EXTENTS in attrs else {}
         columns = open_columns(zarr_store, check_root(attrs, path)["rows"], path)
         may_change = written or not attrs["closed"]  # the recorder compacts a tape after it has marked it closed
         eager = may_change and sum(column.nbytes for column in columns.values()) <= EAGER_BYTES
-        data = dict(zip(columns, read(list(columns.values())), strict=True)) if eager else {}
+        data = dict(zip(columns, read_columns(list(columns.values())), strict=True)) if eager else {}
         commit = OpenedCommit(path, attrs, columns, place.get("settled", {}))
         if may_change and not eager:
             commit.keep_unsettled(columns)
@@ -285,9 +285,9 @@ def read_summary(path: Path) -> TapeSummary:
     repository = store.open_repository(inner)
     with reading(inner):
         zarr_store = store.read_store(repository)
-        attrs = check_root(attributes_of(zarr_store, [""])[0], inner)
+        attrs = check_root(read_group_attributes(zarr_store, [""])[0], inner)
         evals = open_columns(zarr_store, attrs["rows"], inner, ["evals"])
-        losses, tokens = (column.tolist() for column in read([evals["evals/loss"], evals["evals/tokens"]]))
+        losses, tokens = (column.tolist() for column in read_columns([evals["evals/loss"], evals["evals/tokens"]]))
         return TapeSummary(
             merges=int(attrs["rows"]["merges"]),
             val_loss=losses[-1] if losses else None,

@@ -20,22 +20,22 @@ import msgspec
 
 from workbench.tape.errors import TapeError, first_line, reading
 from workbench.tape.journal.file import JournalContents, read_header, read_journal
-from workbench.tape.journal.hash_chain import ChainHead, extended
+from workbench.tape.journal.hash_chain import ChainHead, extend_chain
 from workbench.tape.run_folder import FileLock, RunFolder, open_run_folder
 from workbench.tape.schema import GROUPS
 from workbench.tape.slices import columns as sliced_columns
 from workbench.tape.slices.stored_extents import ATTRIBUTE as EXTENTS
 from workbench.tape.slices.tape import SlicedTape
 from workbench.tape.store import repository
-from workbench.tape.store.arrays import StoreItem, group_metadata
+from workbench.tape.store.arrays import StoreItem, encode_group_metadata
 from workbench.tape.store.batches import ColumnarRecords
 from workbench.tape.store.columns import (
-    attributes_of,
+    build_root_attributes,
     check_root,
-    header_attributes,
+    encode_header_attributes,
     open_columns,
-    read,
-    root_attributes,
+    read_columns,
+    read_group_attributes,
 )
 from workbench.tape.store.tables import RecorderPlace, TapeTables
 from workbench.utils.ownership import vacate
@@ -73,7 +73,7 @@ class Recorder:
         self._lock = None if in_memory else FileLock(self.folder.tape_lock, f"the tape of {self.folder.path}")
         try:
             self.header = read_header(self.folder.journal)
-            self._attributes = header_attributes(self.header)
+            self._attributes = encode_header_attributes(self.header)
             self._commits = 0
             self._cost_s = 0.0
             self._titles = list[StoreItem]()
@@ -110,9 +110,9 @@ class Recorder:
         for name in ("events", "steps"):
             table = self._tables.tables[name]
             if self._steps > table.chunk:
-                table.chunk = repository.final_chunk(self._steps, table.chunk, width)
+                table.chunk = repository.choose_final_chunk_rows(self._steps, table.chunk, width)
         paths = dict.fromkeys(group.where for group in GROUPS.values())
-        self._titles = [(f"{p}/zarr.json", group_metadata({"long_name": GROUPS[p].title})) for p in paths]
+        self._titles = [(f"{p}/zarr.json", encode_group_metadata({"long_name": GROUPS[p].title})) for p in paths]
         self._commit("new tape")
         return self.repository
 
@@ -120,7 +120,7 @@ class Recorder:
         """Restore the state from the tape's newest commit."""
         with reading(self.folder.tape):
             store = repository.read_store(self.repository)
-            attrs = check_root(attributes_of(store, [""])[0], self.folder.tape)
+            attrs = check_root(read_group_attributes(store, [""])[0], self.folder.tape)
             if attrs["run_id"] != self.header.get("run_id", ""):
                 raise TapeError(
                     f"{self.folder.tape} is the tape of run {attrs['run_id']!r}, but the journal beside it is of "
@@ -137,8 +137,8 @@ class Recorder:
         """Return the columns ``process`` and ``seq`` of these events in the newest commit."""
         with reading(self.folder.tape):
             store = repository.read_store(self.repository)
-            columns = open_columns(store, attributes_of(store, [""])[0]["rows"], self.folder.tape, ["events"])
-            return read([columns["events/process"], columns["events/seq"]], slice(start, stop))
+            columns = open_columns(store, read_group_attributes(store, [""])[0]["rows"], self.folder.tape, ["events"])
+            return read_columns([columns["events/process"], columns["events/seq"]], slice(start, stop))
 
     @property
     def events(self) -> int:
@@ -216,17 +216,17 @@ class Recorder:
             raise
 
     def _commit(self, message: str) -> None:
-        attrs = root_attributes(
+        attrs = build_root_attributes(
             self._attributes,
             words=self._tables.words.words,
             journal_offset=self.offset,
             rows=self._tables.rows,
             closed=self.closed,
         )
-        self._link = extended(self.folder.journal, self._link, self.offset)
+        self._link = extend_chain(self.folder.journal, self._link, self.offset)
         attrs["journal_head"] = self._link.head
         attrs[PLACE] = self._tables.place()
-        metadata = [("zarr.json", group_metadata(attrs)), *self._tables.metadata()]
+        metadata = [("zarr.json", encode_group_metadata(attrs)), *self._tables.metadata()]
         repository.commit(self.repository, [*self._titles, *metadata], self._tables.chunks(), message)
         self._tables.committed()
         self._titles = []
@@ -277,13 +277,13 @@ class Recorder:
             return
         with reading(self.folder.tape):
             store = repository.read_store(self.repository)
-            attrs = attributes_of(store, [""])[0]
+            attrs = read_group_attributes(store, [""])[0]
             tables = dict[str, dict[str, Any]]()
             for path, column in open_columns(store, attrs["rows"], self.folder.tape).items():
                 table, _, name = path.partition("/")
                 tables.setdefault(table, {})[name] = column
             attrs[EXTENTS] = SlicedTape(tables).extents_attribute()
-        repository.commit(self.repository, [("zarr.json", group_metadata(attrs))], [], "extents")
+        repository.commit(self.repository, [("zarr.json", encode_group_metadata(attrs))], [], "extents")
 
     def release(self) -> None:
         """Release the tape without draining or closing it."""

@@ -332,11 +332,11 @@ def _what(folder: RunFolder) -> tuple[str, str]:
 
 def _how_far(folder: RunFolder) -> tuple[str, bool]:
     """Return how far an unfinished run came, "" for a finished one, and whether it answers a what-if."""
-    from workbench.tape.journal.file import read_header, record_frames
+    from workbench.tape.journal.file import iter_record_frames, read_header
 
     try:
         header = read_header(folder.journal)
-        kinds = Counter(record.kind for _, records in record_frames(folder.journal) for record in records)
+        kinds = Counter(record.kind for _, records in iter_record_frames(folder.journal) for record in records)
     except (TapeError, OSError):
         return "", False
     if not kinds or Kind.RUN_ENDED in kinds:
@@ -365,7 +365,7 @@ def has_begun(folder: RunFolder) -> bool:
 
 def never_began(folder: RunFolder) -> bool:
     """Return whether a folder holds the remains of a run that ended before its first event."""
-    from workbench.tape.journal.file import record_frames
+    from workbench.tape.journal.file import iter_record_frames
 
     if not folder.config.exists() or is_written(folder):
         return False
@@ -375,7 +375,7 @@ def never_began(folder: RunFolder) -> bool:
     if not folder.journal.exists():
         return not folder.tape.exists()
     try:
-        return not any(records for _, records in record_frames(folder.journal))
+        return not any(records for _, records in iter_record_frames(folder.journal))
     except TapeError:
         return False
 

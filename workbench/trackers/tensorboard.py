@@ -15,7 +15,7 @@ import msgspec
 
 from workbench.algorithms.logged.scalars import ScalarReader
 from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, label_of
-from workbench.tape.journal.tail import JournalTail, place_digest
+from workbench.tape.journal.tail import JournalTail, digest_journal_at
 from workbench.tape.run_folder import RunFolder
 from workbench.utils.files import read_toml, write_private
 from workbench.utils.ownership import is_own, layout_at
@@ -177,7 +177,7 @@ class TensorBoardFollower:
             self._event_files = _own_event_files(logdir)
         self._writer.write(self._tail.records())
         sizes = {path.name: path.stat().st_size for path in self._event_files if path.exists()}
-        digest = place_digest(self._folder.journal, self._tail.offset)
+        digest = digest_journal_at(self._folder.journal, self._tail.offset)
         progress = LogProgress(self._tail.offset, digest, sizes, self._writer.merge_steps.recent())
         write_private(logdir / PROGRESS_FILE, msgspec.json.encode(progress))
 
@@ -185,7 +185,7 @@ class TensorBoardFollower:
         try:
             progress = msgspec.json.decode((logdir / PROGRESS_FILE).read_bytes(), type=LogProgress)
             has_files = all((logdir / name).stat().st_size >= size for name, size in progress.sizes.items())
-            has_journal = place_digest(self._folder.journal, progress.offset) == progress.journal_digest
+            has_journal = digest_journal_at(self._folder.journal, progress.offset) == progress.journal_digest
         except (OSError, ValueError, msgspec.MsgspecError):
             return None
         return progress if has_files and has_journal else None

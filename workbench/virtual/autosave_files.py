@@ -24,7 +24,7 @@ from workbench.errors import ConfigError
 from workbench.protocol.syncer.checkpoints import last_sound, next_to_complete
 from workbench.protocol.syncer.state import SyncerState
 from workbench.tape.checkpoints.resume_point import ResumableRun, checkpoint_numbers, slots_are_whole
-from workbench.tape.journal.tail import place_digest
+from workbench.tape.journal.tail import digest_journal_at
 from workbench.tape.run_files import check_unchanged, fragmentation_of_header
 from workbench.tape.run_folder import FileLock, RunFolder
 from workbench.training.checkpoints.checkpoint_files import (
@@ -78,7 +78,7 @@ def _write(
 ) -> None:
     sync_to_disk(folder.journal)  # after a power cut, no part may be ahead of it
     offset = folder.journal.stat().st_size
-    fields = {**manifest, "snapshot": offset, "journal": f"{place_digest(folder.journal, offset):016x}"}
+    fields = {**manifest, "snapshot": offset, "journal": f"{digest_journal_at(folder.journal, offset):016x}"}
     parent = folder.autosave / name
     for path in (folder.autosave, parent):
         path.mkdir(mode=0o700, exist_ok=True)
@@ -95,7 +95,7 @@ def _read(run: ResumableRun, name: str) -> AutosavePart | None:
     offset = max((number for number in list_checkpoints(parent) if number <= run.offset), default=0)
     if not offset:
         return None
-    expected = (run.history.syncer.state.epoch, f"{place_digest(run.folder.journal, offset):016x}")
+    expected = (run.history.syncer.state.epoch, f"{digest_journal_at(run.folder.journal, offset):016x}")
     try:
         manifest = read_manifest(parent, offset)
         if manifest.get("fields_digest") != _fields_digest(manifest):

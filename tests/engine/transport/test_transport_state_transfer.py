@@ -33,7 +33,7 @@ from workbench.engine.transport.frames import (
     check_learner_message,
     kind_of,
 )
-from workbench.engine.transport.shared_memory import StateBlocks, state_view
+from workbench.engine.transport.shared_memory import StateBlocks, map_state
 from workbench.engine.transport.tcp_info import received_bytes
 from workbench.engine.transport.transfers import ChannelFull, QueuedFrame, QueuedState, SendQueue, StagedBuffer
 from workbench.protocol.events import BytesArrived
@@ -186,19 +186,19 @@ def test_a_state_of_absurd_size_is_refused_before_anything_is_allocated() -> Non
 @pytest.mark.parametrize("name", ["../secret", "l-1.s", "l-1.sx", "u-1.s1", "l-1.b", "l-1.s1/../../x"])
 def test_no_other_file_is_read_for_a_state(tmp_path: Path, name: str) -> None:
     with pytest.raises(FrameError, match="reference"):
-        state_view(tmp_path, BlockDescriptor(name, 0, 1, 100))
+        map_state(tmp_path, BlockDescriptor(name, 0, 1, 100))
 
 
 def test_a_state_of_another_connection_is_none_of_this_one(tmp_path: Path) -> None:
     blocks = StateBlocks(tmp_path / "l-1")
     laid = blocks.put(state_of(1, 100))
     assert laid is not None
-    np.testing.assert_array_equal(state_view(tmp_path, laid, "l-1"), state_of(1, 100))
+    np.testing.assert_array_equal(map_state(tmp_path, laid, "l-1"), state_of(1, 100))
     with pytest.raises(FrameError, match="reference"):
-        state_view(tmp_path, laid, "l-2")
+        map_state(tmp_path, laid, "l-2")
     blocks.close()
     with pytest.raises(FrameError, match="late"):
-        state_view(tmp_path, laid, "l-1")
+        map_state(tmp_path, laid, "l-1")
     assert blocks.put(state_of(1, 100)) is None
 
 

@@ -19,7 +19,7 @@ from workbench.protocol.syncer.status import StatusTracker
 from workbench.supervisor.lease import CHECKPOINT, MirrorContents
 from workbench.tape.checkpoints import history_file
 from workbench.tape.checkpoints.history_file import foreign_checkpoints, history_to_store, read_history
-from workbench.tape.journal.file import HEAD, HEADER, Input, JournalWriter, frame, read_journal
+from workbench.tape.journal.file import HEAD, HEADER, Input, JournalWriter, pack_frame, read_journal
 from workbench.tape.mirror.bucket import Bucket
 from workbench.tape.mirror.uploads import Uploader
 from workbench.tape.run_folder import RunFolder
@@ -151,7 +151,7 @@ def folder(finished: Path, tmp_path: Path) -> RunFolder:
 
 def rewrite(path: Path, change) -> None:
     stored = msgspec.msgpack.decode(path.read_bytes()[HEAD.size :])
-    path.write_bytes(frame(HEADER, msgspec.msgpack.encode(stored | change(stored))))
+    path.write_bytes(pack_frame(HEADER, msgspec.msgpack.encode(stored | change(stored))))
 
 
 def without_a_field(stored):
@@ -167,7 +167,7 @@ UNUSABLE = {  # what happens to the file, and the lines that this is worth
     "cut": (lambda path: os.truncate(path, 100), 1),
     "empty": (lambda path: os.truncate(path, 0), 1),
     "altered": (lambda path: path.write_bytes(path.read_bytes().replace(b"declined", b"declines")), 1),
-    "of something else": (lambda path: path.write_bytes(frame(HEADER, b"\x01")), 1),
+    "of something else": (lambda path: path.write_bytes(pack_frame(HEADER, b"\x01")), 1),
 }
 
 

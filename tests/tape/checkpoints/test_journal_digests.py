@@ -25,7 +25,7 @@ from workbench.tape.checkpoints.resume_point import (
 )
 from workbench.tape.checkpoints.weights import stored_weights
 from workbench.tape.errors import JournalDamaged, StorageFull, TapeError
-from workbench.tape.journal.file import JournalWriter, header_end, read_journal
+from workbench.tape.journal.file import JournalWriter, find_header_end, read_journal
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import (
     ARRAYS,
@@ -142,7 +142,7 @@ def test_a_damaged_checkpoint_of_a_release_displaces_no_good_one(released):
 
 
 def test_no_checkpoint_follows_a_write_that_the_journal_has_lost(released):
-    overwrite_with_zeros(released.journal, header_end(released.journal), 100)
+    overwrite_with_zeros(released.journal, find_header_end(released.journal), 100)
     with pytest.raises(CheckpointDamaged):
         write_run_checkpoint(released.snapshots, 1, {}, {}, bool)
 

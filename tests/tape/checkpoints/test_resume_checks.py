@@ -20,7 +20,7 @@ from workbench.config import ConfigError, ModelConfig, to_toml
 from workbench.engine.resume import resume
 from workbench.protocol.records import Kind
 from workbench.tape.checkpoints.resume_point import checkpoint_numbers, choose_checkpoint, resumable
-from workbench.tape.journal.file import record_frames
+from workbench.tape.journal.file import iter_record_frames
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import initial_path, save_initial
 from workbench.training.initial_weights import initial_weights
@@ -199,7 +199,7 @@ def test_a_run_that_has_merged_nothing_needs_no_slots(virtual: Path, tmp_path: P
     shutil.copytree(virtual, run)
     RunFolder(run).slots.unlink()
     journal = RunFolder(run).journal
-    ends = takewhile(lambda frame: all(record.kind != Kind.MERGED for record in frame[1]), record_frames(journal))
+    ends = takewhile(lambda frame: all(record.kind != Kind.MERGED for record in frame[1]), iter_record_frames(journal))
     os.truncate(journal, max(end for end, _ in ends))
     stored = resumable(run)
     assert stored.merges == 0 and choose_checkpoint(stored, None) is None

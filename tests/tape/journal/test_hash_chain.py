@@ -8,8 +8,8 @@ import pytest
 from tests.analysis.runs import simulated
 from workbench.tape import Recorder, open_tape
 from workbench.tape.journal import hash_chain
-from workbench.tape.journal.file import RECORDS, JournalWriter, frame
-from workbench.tape.journal.hash_chain import ChainHead, extended, verify
+from workbench.tape.journal.file import RECORDS, JournalWriter, pack_frame
+from workbench.tape.journal.hash_chain import ChainHead, extend_chain, verify_chain
 
 
 def frames_of(data):
@@ -45,9 +45,9 @@ def test_the_tape_holds_the_chain_over_all_frames(recorded):
     journal, heads = recorded
     frames = list(frames_of(journal.read_bytes()))
     assert heads == [head_of(frames[:31]), head_of(frames)]
-    report = verify(journal, journal.stat().st_size, heads[1], expected=heads[0])
+    report = verify_chain(journal, journal.stat().st_size, heads[1], expected=heads[0])
     assert report == (heads[1], True, True, sum(map(len, frames[31:]))) and not report.is_broken
-    assert verify(journal, journal.stat().st_size, None) == (heads[1], None, None, 0)
+    assert verify_chain(journal, journal.stat().st_size, None) == (heads[1], None, None, 0)
 
 
 @pytest.mark.parametrize("block_bytes", [1, 17, 100, 1000])
@@ -57,14 +57,14 @@ def test_the_head_does_not_depend_on_where_blocks_end(recorded, block_bytes, tor
     journal, _ = recorded
     frames = list(frames_of(journal.read_bytes()))[:40]
     end = sum(map(len, frames))
-    assert extended(journal, ChainHead(), end + torn_bytes) == (head_of(frames), end)
-    assert verify(journal, end + torn_bytes, head_of(frames)).matches_tape
+    assert extend_chain(journal, ChainHead(), end + torn_bytes) == (head_of(frames), end)
+    assert verify_chain(journal, end + torn_bytes, head_of(frames)).matches_tape
 
 
 @pytest.mark.parametrize(
     "edit",
     [
-        lambda frames: [*frames[:5], frame(RECORDS, frames[5][16:-1] + b"\x01"), *frames[6:]],
+        lambda frames: [*frames[:5], pack_frame(RECORDS, frames[5][16:-1] + b"\x01"), *frames[6:]],
         lambda frames: [*frames[:5], *frames[6:]],
         lambda frames: [*frames[:5], frames[6], frames[5], *frames[7:]],
         lambda frames: frames[:20],
@@ -75,5 +75,5 @@ def test_an_edit_that_checksums_allow_breaks_the_chain(recorded, edit, tmp_path)
     journal, heads = recorded
     edited = tmp_path / "journal"
     edited.write_bytes(b"".join(edit(list(frames_of(journal.read_bytes())))))
-    report = verify(edited, journal.stat().st_size, heads[1], expected=heads[0])
+    report = verify_chain(edited, journal.stat().st_size, heads[1], expected=heads[0])
     assert (report.matches_tape, report.matches_expected, report.is_broken) == (False, False, True)

@@ -12,7 +12,7 @@ from zarr.storage import MemoryStore
 
 from workbench.tape.schema import GROUPS
 from workbench.tape.store.arrays import TableBuffer
-from workbench.tape.store.columns import StoredColumn, read
+from workbench.tape.store.columns import StoredColumn, read_columns
 from workbench.tape.store.repository import _put
 
 ROWS = 2500
@@ -63,7 +63,7 @@ def stored() -> dict[str, tuple[StoredColumn, Any]]:
 def test_rows_are_those_that_zarr_reads(stored: dict[str, tuple[StoredColumn, Any]], key: Any) -> None:
     columns = [column for column, _ in stored.values()]
     assert {len(column.shape) for column in columns} == {1, 2}
-    for actual, (column, array) in zip(read(columns, key), stored.values(), strict=True):
+    for actual, (column, array) in zip(read_columns(columns, key), stored.values(), strict=True):
         expected = np.asarray(array[...])[key]
         assert actual.dtype == column.dtype and actual.shape == expected.shape
         np.testing.assert_array_equal(actual, expected)

@@ -82,12 +82,12 @@ def other_script_warning(learner: int, difference: str) -> str:
 
 def other_script_warnings(tape: xr.DataTree) -> list[str]:
     """Return a line for each learner that has joined a run with another script."""
-    from workbench.tape.store.to_records import records
+    from workbench.tape.store.to_records import read_records
 
     if not tape.attrs.get("script"):
         return []
     events = np.flatnonzero(tape["events"]["kind"].values == Kind.LEARNER_JOINED).tolist()
-    joins = (record for event in events for record in records(tape, event, event + 1))
+    joins = (record for event in events for record in read_records(tape, event, event + 1))
     differences = {(join.peer, str(join.detail["other_script"])) for join in joins if "other_script" in join.detail}
     return [other_script_warning(learner_of(peer), difference) for peer, difference in sorted(differences)]
 

@@ -35,8 +35,8 @@ from workbench.engine.transport.frames import (
     sizes_digest,
 )
 from workbench.engine.transport.incoming_states import StateFolder
-from workbench.engine.transport.receiver import ReceivedPayloads, Receiver, as_elements
-from workbench.engine.transport.shared_memory import remove_states, state_view
+from workbench.engine.transport.receiver import ReceivedPayloads, Receiver, view_as_elements
+from workbench.engine.transport.shared_memory import map_state, remove_states
 from workbench.engine.transport.sockets import ReceivedFrame, Socket, block_name, nowhere, receive, transmit
 from workbench.engine.transport.transfers import BufferPool, ChannelFull, PeerUnreachable, QueuedFrame, SendQueue
 from workbench.protocol.messages import BULK, CONTROL, LearnerMessage, StateCopy
@@ -302,7 +302,7 @@ class Connections:
         if isinstance(message, StateCopy):
             if link.blocks is None or self._states is None:
                 raise FrameError("reference")
-            state = state_view(self._states.path, descriptor, link.blocks.name)
+            state = map_state(self._states.path, descriptor, link.blocks.name)
             free = partial(self._free, link, descriptor, descriptor.file)
             return self.payloads.keep(state, free, descriptor, self._states.path / descriptor.file)
         view = link.reader(descriptor, 4 * max(self._sizes)).view(descriptor)
@@ -312,7 +312,7 @@ class Connections:
         if message.codec in CODECS and view.nbytes % 2:
             self._free(link, descriptor)
             raise FrameError("size")
-        return self.payloads.keep(as_elements(message, view), partial(self._free, link, descriptor), descriptor)
+        return self.payloads.keep(view_as_elements(message, view), partial(self._free, link, descriptor), descriptor)
 
     def _free(self, link: OpenConnection, descriptor: BlockDescriptor, file: str = "") -> None:
         """Tell the owner of a block that its slot may be written again, with the next message or the next poll."""

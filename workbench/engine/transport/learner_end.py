@@ -32,7 +32,7 @@ from workbench.engine.transport.frames import (
     sizes_digest,
 )
 from workbench.engine.transport.receiver import ReceivedPayloads, Receiver
-from workbench.engine.transport.shared_memory import MappedCaptures, MappedUpdates, StateBlocks, put_state, state_view
+from workbench.engine.transport.shared_memory import MappedCaptures, MappedUpdates, StateBlocks, map_state, put_state
 from workbench.engine.transport.sockets import (
     GONE_EVENTS,
     ReceivedFrame,
@@ -341,7 +341,7 @@ class LearnerWire:
     def _mapped(self, message: Any, descriptor: BlockDescriptor) -> int:
         assert self._attempt is not None
         if isinstance(message, PeerState):
-            return self._payloads.keep(state_view(self._state_folder, descriptor), lambda: None)
+            return self._payloads.keep(map_state(self._state_folder, descriptor), lambda: None)
         if message.nbytes:  # the file has whole versions only
             raise FrameError("reference")
         size = self._sizes[message.fragment]

@@ -280,11 +280,11 @@ class Receiver:
     def _whole(self, arriving: IncomingTransfer) -> Any:
         message = arriving.message
         buffer = arriving.buffer
-        message.handle = self._payloads.keep(as_elements(message, buffer), lambda: self._pool.give(buffer))
+        message.handle = self._payloads.keep(view_as_elements(message, buffer), lambda: self._pool.give(buffer))
         return message
 
 
-def as_elements(message: Any, payload: np.ndarray) -> np.ndarray:
+def view_as_elements(message: Any, payload: np.ndarray) -> np.ndarray:
     """Return payload bytes as a vector of the codec's type; states, differences and other codecs stay bytes."""
     if isinstance(message, Update) and message.nbytes:
         return payload

@@ -106,12 +106,12 @@ class MappedUpdates:
 
 FILES_MAX = 64
 """Most states of one connection at a time."""
-MARK = ".s"
+STATE_INFIX = ".s"
 
 
 def is_state_file(name: str, of: str) -> bool:
     """Return whether a name belongs to a state of the connection whose block file is called ``of``."""
-    head, mark, number = name.rpartition(MARK)
+    head, mark, number = name.rpartition(STATE_INFIX)
     return head == of and bool(mark) and number.isascii() and number.isdigit() and len(number) < 10
 
 
@@ -134,7 +134,7 @@ class StateBlocks:
             if self._path is None or self._closed or len(self._files) >= FILES_MAX:
                 return None
             self._serial += 1
-            path = self._path.with_name(f"{self._path.name}{MARK}{self._serial}")
+            path = self._path.with_name(f"{self._path.name}{STATE_INFIX}{self._serial}")
         # Outside the lock: the file is as large as the model, and the network thread needs the lock for `free`.
         try:
             write_state(path, list(pieces))
@@ -168,7 +168,7 @@ class StateBlocks:
 
 def remove_states(folder: Path, block_name: str) -> None:
     """Remove the states of an ended connection whose block file has this name; existing mappings stay valid."""
-    for state in folder.glob(f"{block_name}{MARK}*"):
+    for state in folder.glob(f"{block_name}{STATE_INFIX}*"):
         remove_file(state)
 
 
@@ -184,14 +184,14 @@ def put_state(queue: SendQueue, message: StateCopy, payload: np.ndarray | BlockD
         queue.put_state(QueuedState(parts, reference, StagedBuffer(payload), message.number, message.snapshot))
 
 
-def state_view(folder: Path | None, descriptor: BlockDescriptor, of: str | None = None) -> np.ndarray:
+def map_state(folder: Path | None, descriptor: BlockDescriptor, of: str | None = None) -> np.ndarray:
     """Return the bytes (nbytes,) of a state in place, read-only.
 
     It must belong to the connection whose block file is called ``of``, if that is given. `FrameError` ``reference`` for
     a name that is none of a state, ``late`` if the file is not there any more, or another.
     """
     name = descriptor.file
-    head = name.rpartition(MARK)[0]
+    head = name.rpartition(STATE_INFIX)[0]
     of_a_learner = head.startswith("l-") and "/" not in name
     if folder is None or not (of_a_learner and is_state_file(name, head if of is None else of)):
         raise FrameError("reference")

@@ -71,7 +71,13 @@ from workbench.engine.transport.sockets import (
     make_socket,
 )
 from workbench.engine.transport.tcp_info import measured
-from workbench.engine.transport.transfers import QueuedFrame, QueuedState, StagedBuffer, UpdatePublisher, in_chunks
+from workbench.engine.transport.transfers import (
+    QueuedFrame,
+    QueuedState,
+    StagedBuffer,
+    UpdatePublisher,
+    stage_without_copy,
+)
 from workbench.errors import ConfigError
 from workbench.host.cores import usable_cores
 from workbench.protocol.events import BytesArrived
@@ -351,7 +357,7 @@ class SyncerWire:
                 raise ValueError(f"an update of fragment {message.fragment} without its payload")
             done = (message.fragment, message.version)
             if message.nbytes:
-                reference, staged = in_chunks(payload, link.queue)
+                reference, staged = stage_without_copy(payload, link.queue)
             else:
                 reference, staged = self._publisher.reference(*done, payload, link.queue, is_shared)
             link.queue.put(QueuedFrame((head, encode(reference)), reference, staged, done))

@@ -281,7 +281,7 @@ COMMITTED = "committed"
 """File name of the committed fragments in a `BlockDescriptor`; its slot is a fragment, its generation a version."""
 
 
-def in_chunks(payload: np.ndarray, queue: SendQueue) -> tuple[BlockDescriptor | Chunked, StagedBuffer | None]:
+def stage_without_copy(payload: np.ndarray, queue: SendQueue) -> tuple[BlockDescriptor | Chunked, StagedBuffer | None]:
     """Return the reference and the bytes for a payload that follows its message without a copy; it must not change."""
     return Chunked(queue.next_transfer(), payload.nbytes), StagedBuffer(payload.view(np.uint8))
 
@@ -307,7 +307,7 @@ class UpdatePublisher:
                 f"expected ({self._sizes[fragment]},) and float32"
             )
         if not is_shared:
-            return in_chunks(payload, queue)
+            return stage_without_copy(payload, queue)
         if self.committed:
             return BlockDescriptor(COMMITTED, fragment, version, payload.nbytes), None
         staged = self._staging.put(fragment, version, payload)

@@ -27,7 +27,7 @@ from workbench.replay.environment import check_training
 from workbench.replay.stored_checkpoints import StoredCheckpoints
 from workbench.tape import Input, TapeError, open_tape
 from workbench.tape.checkpoints.machine_states import JournalPlace, MachineStates, states_after
-from workbench.tape.journal.rerun import StoredLearner, decoded_input
+from workbench.tape.journal.rerun import StoredLearner, decode_syncer_input
 from workbench.tape.run_files import folder_of, layouts_of_header
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.saved_tables import decode_export
@@ -235,7 +235,7 @@ class ParentRun:
 
     def decoded(self, number: int) -> Any:
         """Return an input of the syncer's machine; raises `TapeError` if the tape is of another version."""
-        return decoded_input(self.inputs[number], number, "ask")
+        return decode_syncer_input(self.inputs[number], number, "ask")
 
 
 def open_parent(run: str | Path | xr.DataTree, path: str = "") -> tuple[xr.DataTree, str]:
@@ -265,8 +265,8 @@ def read_parent(
     if origin is not None and origin.place.events >= (events or tape_events):
         origin = None
     first = origin.place.events if origin else 0
-    records = to_records.records(tape, first, events)
-    inputs, positions = to_records.placed_inputs(tape, first, events)
+    records = to_records.read_records(tape, first, events)
+    inputs, positions = to_records.read_inputs_with_positions(tape, first, events)
     if not records or not inputs:
         raise TapeError(f"{tape.name} has no events; expected a run that its syncer has recorded")
     if origin is not None:

@@ -19,8 +19,15 @@ from workbench.errors import ConfigError
 from workbench.protocol.syncer.restart import CheckpointForgotten
 from workbench.tape.checkpoints.history import RunHistory, VersionDigests, empty_history
 from workbench.tape.errors import JournalDamaged, TapeError
-from workbench.tape.journal.file import HEADER, frame, header_end, next_frame, read_header, record_frames
-from workbench.tape.journal.tail import place_digest
+from workbench.tape.journal.file import (
+    HEADER,
+    find_header_end,
+    iter_record_frames,
+    pack_frame,
+    parse_frame,
+    read_header,
+)
+from workbench.tape.journal.tail import digest_journal_at
 from workbench.tape.run_files import fragmentation_of_header, with_place_of
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import (
@@ -51,7 +58,7 @@ class _StoredHistory(msgspec.Struct):
     format: int
     checkpoint: int
     offset: int  # end of the frame with the syncer's record of the cut [bytes]
-    journal_digest: int  # `place_digest` there
+    journal_digest: int  # `digest_journal_at` there
     history: bytes  # a `RunHistory`
 
 
@@ -98,14 +105,14 @@ def encode_history(history: RunHistory, journal: Path) -> bytes:
     history.syncer.forget_before(checkpoint)
     # Decoding gives every number the type of its field, so that `_decoded` gets the same bytes again.
     typed = msgspec.msgpack.decode(msgspec.msgpack.encode(history), type=RunHistory)
-    digest = place_digest(journal, history.offset)
+    digest = digest_journal_at(journal, history.offset)
     stored = _StoredHistory(FORMAT, checkpoint, history.offset, digest, msgspec.msgpack.encode(typed))
-    return frame(HEADER, msgspec.msgpack.encode(stored))
+    return pack_frame(HEADER, msgspec.msgpack.encode(stored))
 
 
 def digests_in(content: bytes) -> list[VersionDigests]:
     """Return the digests of each fragment in the checkpoint for which `history_to_store` has just made this file."""
-    parsed = next_frame(memoryview(content), 0)
+    parsed = parse_frame(memoryview(content), 0)
     assert parsed is not None
     stored = msgspec.msgpack.decode(parsed[1], type=_StoredHistory)
     return msgspec.msgpack.decode(stored.history, type=RunHistory).digests_at(stored.checkpoint)
@@ -139,7 +146,7 @@ def _read(folder: RunFolder, newest: int | None, until: int | None) -> HistoryRe
 
 def catch_up(history: RunHistory, journal: Path, until: int | None = None) -> None:
     """Advance a history to the journal's last whole frame, or to the frame with the cut of checkpoint ``until``."""
-    for end, records in record_frames(journal, history.offset):
+    for end, records in iter_record_frames(journal, history.offset):
         history.offset = end
         if records:
             history.advance(records)
@@ -164,7 +171,7 @@ def _starting_point(folder: RunFolder, newest: int | None) -> HistoryReading:
     # A simulated cluster has no model.
     sizes = fragmentation_of_header(header, config.fragments).sizes if header.get("manifest") else ()
     history = empty_history(config, sizes or [1] * config.fragments)
-    history.offset = header_end(folder.journal)
+    history.offset = find_header_end(folder.journal)
     return HistoryReading(history, 0, notes)
 
 
@@ -229,7 +236,7 @@ def _matching(folder: RunFolder, checkpoint: int) -> _StoredHistory | None:
     if not (content := _content(folder, checkpoint)):
         return None
     path = folder.snapshots / str(checkpoint) / HISTORY
-    parsed = next_frame(memoryview(content), 0)
+    parsed = parse_frame(memoryview(content), 0)
     if parsed is None:
         raise CheckpointDamaged(f"{path} differs from its hash")
     try:
@@ -243,7 +250,7 @@ def _matching(folder: RunFolder, checkpoint: int) -> _StoredHistory | None:
         raise CheckpointMismatch(f"it was saved as checkpoint {stored.checkpoint}")
     if not 0 < stored.offset <= size:
         raise CheckpointMismatch(f"it was taken at byte {stored.offset:,} of a journal, and this one has {size:,}")
-    if place_digest(folder.journal, stored.offset) != stored.journal_digest:
+    if digest_journal_at(folder.journal, stored.offset) != stored.journal_digest:
         raise CheckpointMismatch(f"it was taken of a journal with other records before byte {stored.offset:,}")
     return stored
 

@@ -17,7 +17,7 @@ def last_checkpoint_failure(tape: xr.DataTree) -> str:
     for event in reversed(np.flatnonzero(relevant).tolist()):
         if kinds[event] == Kind.SNAPSHOT_COMPLETED:
             break
-        (record,) = to_records.records(tape, event, event + 1)
+        (record,) = to_records.read_records(tape, event, event + 1)
         if record.kind == Kind.SYNCER_STARTED and record.reason == "resume":
             break
         if notice := notice_of(record):

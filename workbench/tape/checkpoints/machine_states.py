@@ -29,9 +29,9 @@ from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.machine import SyncerMachine, new_state
 from workbench.protocol.syncer.state import SyncerState
 from workbench.tape.errors import TapeError
-from workbench.tape.journal.file import HEADER, Input, frame, item_frames, next_frame, read_header
-from workbench.tape.journal.rerun import MAIL_KEPT, LearnerRerun, StoredLearner, decoded_input
-from workbench.tape.journal.tail import place_digest
+from workbench.tape.journal.file import HEADER, Input, iter_item_frames, pack_frame, parse_frame, read_header
+from workbench.tape.journal.rerun import MAIL_KEPT, LearnerRerun, StoredLearner, decode_syncer_input
+from workbench.tape.journal.tail import digest_journal_at
 from workbench.tape.run_files import layouts_of_header, with_place_of
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import MANIFEST_BYTES_MAX, list_checkpoints, read_manifest
@@ -108,7 +108,7 @@ class MachineStates(msgspec.Struct):
 
 class _StatesFile(msgspec.Struct):
     format: int
-    journal_digest: int  # `place_digest` at the states' place
+    journal_digest: int  # `digest_journal_at` at the states' place
     states: bytes
 
 
@@ -161,13 +161,16 @@ def read_states(folder: RunFolder, merges: int) -> MachineStates | None:
     """Return the stored states after so many merges, if they are sound, of this journal, and have today's fields."""
     path = folder.machines / str(merges)
     with suppress(OSError, TapeError, msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        if path.stat().st_size > MANIFEST_BYTES_MAX or (parsed := next_frame(memoryview(path.read_bytes()), 0)) is None:
+        if (
+            path.stat().st_size > MANIFEST_BYTES_MAX
+            or (parsed := parse_frame(memoryview(path.read_bytes()), 0)) is None
+        ):
             return None
         file = msgspec.msgpack.decode(parsed[1], type=_StatesFile)
         states = msgspec.msgpack.decode(file.states, type=MachineStates)
         is_current = file.format == FORMAT and msgspec.msgpack.encode(states) == file.states
         is_in_place = states.place.merges == merges and 0 < states.place.offset <= folder.journal.stat().st_size
-        if is_current and is_in_place and file.journal_digest == place_digest(folder.journal, states.place.offset):
+        if is_current and is_in_place and file.journal_digest == digest_journal_at(folder.journal, states.place.offset):
             return states
     return None
 
@@ -189,10 +192,10 @@ def _store(folder: RunFolder, states: MachineStates, merges: int) -> MachineStat
     states.counters = {number: counters for number, counters in states.counters.items() if number >= newest}
     # Decoding gives every number the type of its field, so that `read_states` gets the same bytes again.
     typed = msgspec.msgpack.decode(msgspec.msgpack.encode(states), type=MachineStates)
-    file = _StatesFile(FORMAT, place_digest(folder.journal, states.place.offset), msgspec.msgpack.encode(typed))
+    file = _StatesFile(FORMAT, digest_journal_at(folder.journal, states.place.offset), msgspec.msgpack.encode(typed))
     with suppress(OSError):  # the run may be somebody else's
         folder.machines.mkdir(mode=0o700, exist_ok=True)
-        write_private(folder.machines / str(merges), frame(HEADER, msgspec.msgpack.encode(file)))
+        write_private(folder.machines / str(merges), pack_frame(HEADER, msgspec.msgpack.encode(file)))
     return typed
 
 
@@ -214,7 +217,7 @@ class _MachineFollower:
         """Advance to the syncer's first input after so many merges."""
         states = self._states
         place = self._states.place
-        for end, items in item_frames(folder.journal, place.offset):
+        for end, items in iter_item_frames(folder.journal, place.offset):
             if place.merges >= merges and items and isinstance(items[0], Input) and items[0].process == SYNCER:
                 break
             for item in items:
@@ -239,7 +242,7 @@ class _MachineFollower:
             self._learner_inputs.append(item)
             return
         self._advance_learners()
-        event = decoded_input(item, place.inputs - 1)
+        event = decode_syncer_input(item, place.inputs - 1)
         place.syncer_inputs = place.syncer_inputs + 1
         place.time_ns = item.time_ns
         message = event.message if isinstance(event, Received) else None

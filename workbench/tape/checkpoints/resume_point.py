@@ -248,7 +248,7 @@ def set_tape_aside(run: ResumableRun) -> str:
     tape = run.folder.tape
     if not tape.exists():
         return ""
-    reach = int(repository.root_attributes(repository.open_repository(tape), tape)["journal_offset"])
+    reach = int(repository.read_root_attributes(repository.open_repository(tape), tape)["journal_offset"])
     if reach <= run.offset:
         return ""
     aside = next(path for n in count(1) if not (path := tape.with_name(f"tape.ahead-{n}")).exists())

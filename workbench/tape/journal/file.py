@@ -84,7 +84,7 @@ _inputs = msgspec.msgpack.Decoder(list[Input])
 _header = msgspec.msgpack.Decoder(dict[str, Any])
 
 
-def frame(kind: int, payload: bytes) -> bytes:
+def pack_frame(kind: int, payload: bytes) -> bytes:
     return HEAD.pack(len(payload), kind, b"\0\0\0", _checksum(kind, payload)) + payload
 
 
@@ -92,7 +92,7 @@ def _checksum(kind: int, payload: bytes | memoryview) -> int:
     return xxhash.xxh3_64_intdigest(payload, seed=len(payload) << 8 | kind)
 
 
-def next_frame(buffer: memoryview, at: int) -> tuple[int, memoryview, int] | None:
+def parse_frame(buffer: memoryview, at: int) -> tuple[int, memoryview, int] | None:
     """Return kind, payload and end of the frame at ``at``, or None if there is no whole, sound frame."""
     if at + HEAD.size > len(buffer):
         return None
@@ -125,7 +125,7 @@ def read_journal(path: str | Path, offset: int = 0, limit_bytes: int | None = No
         raise TapeError(f"{path} cannot be read as a journal: {error.strerror}") from error
 
 
-def record_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Record]]]:
+def iter_record_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Record]]]:
     """Yield the end [bytes] and the records of each whole frame from ``offset`` on, with one frame in memory.
 
     Inputs are checked, but not decoded: their frames have no records. Damage is refused as in `read_journal`.
@@ -134,7 +134,7 @@ def record_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Recor
         yield end, _decode(_records, payload, path) if kind == RECORDS else []
 
 
-def item_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Record] | list[Input]]]:
+def iter_item_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Record] | list[Input]]]:
     """Yield the same as `record_frames`, with the inputs."""
     decoders = {RECORDS: _records, INPUTS: _inputs}
     for end, kind, payload in _frames(path, offset):
@@ -154,9 +154,9 @@ def _frames(path: Path, offset: int) -> Iterator[tuple[int, int, memoryview]]:
                 head = file.read(HEAD.size)
                 end = at + _needed(memoryview(head))
                 is_inside = end <= min(size, at + HEAD.size + FRAME_BYTES_MAX)
-                parsed = next_frame(memoryview(head + file.read(end - at - HEAD.size)), 0) if is_inside else None
+                parsed = parse_frame(memoryview(head + file.read(end - at - HEAD.size)), 0) if is_inside else None
                 if parsed is None:
-                    check_torn(file, path, at, size)
+                    check_tail_is_torn(file, path, at, size)
                     return
                 at = end
                 yield at, parsed[0], parsed[1]
@@ -164,7 +164,7 @@ def _frames(path: Path, offset: int) -> Iterator[tuple[int, int, memoryview]]:
         raise TapeError(f"{path} cannot be read as a journal: {error.strerror}") from error
 
 
-def header_end(path: Path) -> int:
+def find_header_end(path: Path) -> int:
     """Return where the first frame after the header begins [bytes]."""
     with path.open("rb") as file:
         return _read_header(file, path, file.seek(0, 2))[1]
@@ -186,7 +186,7 @@ def _read_header(file: Any, path: Path, size: int) -> tuple[dict[str, Any], int]
     if len(head) == HEAD.size:
         length = HEAD.unpack(head)[0]
         if length <= min(HEADER_BYTES_MAX, size - HEAD.size):
-            parsed = next_frame(memoryview(head + file.read(length)), 0)
+            parsed = parse_frame(memoryview(head + file.read(length)), 0)
     if parsed is None or parsed[0] != HEADER:
         raise TapeError(f"{path} is not a journal of this workbench, or its header is damaged")
     header = _decode(_header, parsed[1], path)
@@ -209,7 +209,7 @@ def _read_frames(
     buffer = memoryview(file.read(take))
     at = 0
     while True:
-        parsed = next_frame(buffer, at)
+        parsed = parse_frame(buffer, at)
         if parsed is None and at == 0 and take < (need := _needed(buffer)) <= available:
             # a first frame larger than the limit: it is inside the file, so reading it is bounded
             buffer = memoryview(bytes(buffer) + file.read(need - take))
@@ -227,7 +227,7 @@ def _read_frames(
     # a frame that the limit cut is judged by the next reading, which begins with it
     dropped = size - start - at if take == available or at == 0 else 0
     if dropped:
-        check_torn(file, path, start + at, size)
+        check_tail_is_torn(file, path, start + at, size)
     return JournalContents(header, records, inputs, positions, start + at, dropped)
 
 
@@ -236,7 +236,7 @@ def _needed(buffer: memoryview) -> int:
     return HEAD.size + (HEAD.unpack_from(buffer, 0)[0] if len(buffer) >= HEAD.size else 0)
 
 
-def check_torn(file: Any, path: Path, at: int, size: int) -> None:
+def check_tail_is_torn(file: Any, path: Path, at: int, size: int) -> None:
     """Accept a torn end of the file, and refuse other damage; at ``at`` there is no whole, sound frame.
 
     A write that a crash cut leaves a last frame that reaches past the end of the file, a last frame with a wrong
@@ -270,7 +270,7 @@ def _sound_frame(buffer: memoryview) -> int | None:
         if start + HEAD.size + length > len(data) or length > left:
             continue
         left -= length
-        if next_frame(buffer, start) is not None:
+        if parse_frame(buffer, start) is not None:
             return start
     return None
 
@@ -282,7 +282,7 @@ def _decode(decoder: Any, payload: memoryview, path: Path) -> Any:
         raise TapeError(f"{path} holds a sound frame with unknown contents: {first_line(error)}") from error
 
 
-def batches(items: Sequence[Record | Input]) -> list[tuple[int, list[Record | Input]]]:
+def group_by_frame_kind(items: Sequence[Record | Input]) -> list[tuple[int, list[Record | Input]]]:
     """Return runs of items of one kind in order, as (frame kind, items)."""
     runs: list[tuple[int, list[Record | Input]]] = []
     for item in items:
@@ -344,13 +344,13 @@ class JournalWriter:
         if len(payload) > HEADER_BYTES_MAX:
             raise TapeError(f"the journal's header has {len(payload)} bytes; allowed: up to {HEADER_BYTES_MAX}")
         self.offset = 0
-        self._write(frame(HEADER, payload))
+        self._write(pack_frame(HEADER, payload))
 
     def _continue(self, header: Mapping[str, Any], sound_bytes: int) -> None:
         wanted = header.get("run_id")
         actual = read_header(self.path).get("run_id")
-        self.offset = max(sound_bytes, header_end(self.path))
-        for end, _ in record_frames(self.path, self.offset):
+        self.offset = max(sound_bytes, find_header_end(self.path))
+        for end, _ in iter_record_frames(self.path, self.offset):
             self.offset = end
         self.dropped_bytes = os.fstat(self._fd).st_size - self.offset
         if wanted is not None and wanted != actual:
@@ -382,7 +382,7 @@ class JournalWriter:
             return self.offset
         for item in items:
             _check(item)
-        parts = [frame(kind, self._encode(run)) for kind, run in batches(items)]
+        parts = [pack_frame(kind, self._encode(run)) for kind, run in group_by_frame_kind(items)]
         if max(map(len, parts)) > FRAME_BYTES_MAX:
             raise TapeError(f"one append of {max(map(len, parts))} bytes; allowed: up to {FRAME_BYTES_MAX}, split it")
         return self._write(b"".join(parts))
@@ -391,7 +391,7 @@ class JournalWriter:
         """Append many records as `append` does."""
         for record in bulk.others:
             _check(record)
-        return self._write(b"".join(frame(RECORDS, payload) for payload in bulk.payloads(self._encode)))
+        return self._write(b"".join(pack_frame(RECORDS, payload) for payload in bulk.payloads(self._encode)))
 
     def _encode(self, value: Any) -> bytes:
         try:

@@ -23,7 +23,7 @@ class ChainHead(NamedTuple):
     offset: int = 0
 
 
-def links(journal: Path, start: ChainHead, end: int) -> Iterator[ChainHead]:
+def iter_chain_heads(journal: Path, start: ChainHead, end: int) -> Iterator[ChainHead]:
     """Yield the link after each frame between ``start`` and byte ``end``, as far as the file has whole frames."""
     head = bytes.fromhex(start.head)
     offset = start.offset
@@ -34,7 +34,7 @@ def links(journal: Path, start: ChainHead, end: int) -> Iterator[ChainHead]:
             yield ChainHead(head.hex(), offset)
 
 
-def extended(journal: Path, start: ChainHead, end: int) -> ChainHead:
+def extend_chain(journal: Path, start: ChainHead, end: int) -> ChainHead:
     """Return the last of `links`, or ``start`` if there is none.
 
     It builds none of the others, which would take longer than the hashing: a branch hashes its parent's whole past.
@@ -87,11 +87,11 @@ class ChainReport(NamedTuple):
         return False in (self.matches_tape, self.matches_expected)
 
 
-def verify(journal: Path, end: int, recorded: str | None, expected: str | None = None) -> ChainReport:
+def verify_chain(journal: Path, end: int, recorded: str | None, expected: str | None = None) -> ChainReport:
     """Hash a journal up to byte ``end``, and compare it with the tape's head and with an ``expected`` one."""
     last = ChainHead()
     expected_at = None
-    for last in links(journal, ChainHead(), end):
+    for last in iter_chain_heads(journal, ChainHead(), end):
         if last.head == expected:
             expected_at = last.offset
     return ChainReport(

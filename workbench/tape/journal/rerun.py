@@ -35,7 +35,7 @@ class StoredLearner(msgspec.Struct):
     unjournalled: list[Record]
 
 
-def decoded(decode: Callable[[bytes], Any], data: bytes, what: str, then: str = "run the machines") -> Any:
+def decode_input(decode: Callable[[bytes], Any], data: bytes, what: str, then: str = "run the machines") -> Any:
     """Decode an input of a machine; `TapeError` if another version has recorded it."""
     try:
         return decode(data)
@@ -45,9 +45,9 @@ def decoded(decode: Callable[[bytes], Any], data: bytes, what: str, then: str = 
         ) from error
 
 
-def decoded_input(item: Input, number: int, then: str = "run the machines") -> Any:
+def decode_syncer_input(item: Input, number: int, then: str = "run the machines") -> Any:
     """Return an input of the syncer's machine."""
-    return decoded(_decode, item.data, f"input {number} of {label_of(item.process)}", then)
+    return decode_input(_decode, item.data, f"input {number} of {label_of(item.process)}", then)
 
 
 class LearnerRerun:
@@ -79,7 +79,7 @@ class LearnerRerun:
 
         An input without its record is skipped: the syncer died while writing, and both follow again.
         """
-        entry = decoded(stored, item.data, f"an input of {label_of(process_of(self.learner))}")
+        entry = decode_input(stored, item.data, f"an input of {label_of(process_of(self.learner))}")
         following = self._at + len(self.made)
         if isinstance(entry, Begun):
             return self._begin(entry, item)

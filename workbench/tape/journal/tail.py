@@ -8,16 +8,16 @@ from pathlib import Path
 import xxhash
 
 from workbench.protocol.records import Record
-from workbench.tape.journal.file import header_end, read_journal
+from workbench.tape.journal.file import find_header_end, read_journal
 
 SLICE_BYTES = 8 << 20
 COMPARED_BYTES = 64 << 10
 """Bytes before a place by which a journal is recognised. They hold times, clocks and digests."""
 
 
-def place_digest(journal: Path, offset: int) -> int:
+def digest_journal_at(journal: Path, offset: int) -> int:
     """Return the xxh3-64 of a journal's header, and of the `COMPARED_BYTES` before ``offset``."""
-    header_bytes = header_end(journal)
+    header_bytes = find_header_end(journal)
     with journal.open("rb") as file:
         hasher = xxhash.xxh3_64(file.read(header_bytes))
         start = file.seek(max(0, offset - COMPARED_BYTES))

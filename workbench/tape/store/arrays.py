@@ -212,12 +212,12 @@ class TableBuffer:
     def _encode(self, key: str, column: ColumnBuffer, start: int, stop: int) -> Iterator[StoreItem]:
         rows = column.rows(start, stop)
         if not column.variable.axis:
-            yield key, encode(rows, (self.chunk,), column.variable)
+            yield key, encode_chunk(rows, (self.chunk,), column.variable)
             return
         shape = (self.chunk, self.chunk_width)
         for j in range(-(-self.width // self.chunk_width)):
             part = rows[:, j * self.chunk_width : (j + 1) * self.chunk_width]
-            yield f"{key}/{j}", encode(part, shape, column.variable)
+            yield f"{key}/{j}", encode_chunk(part, shape, column.variable)
 
     def _array_metadata(self, variable: VariableSpec, words: list[str]) -> bytes:
         shape = [self.rows]
@@ -227,10 +227,10 @@ class TableBuffer:
             shape = [*shape, self.width]
             chunks = [*chunks, self.chunk_width]
             names = [*names, variable.axis]
-        return array_metadata(variable, shape, chunks, names, words)
+        return encode_array_metadata(variable, shape, chunks, names, words)
 
 
-def encode(rows: np.ndarray[Any, Any], shape: tuple[int, ...], variable: VariableSpec) -> bytes:
+def encode_chunk(rows: np.ndarray[Any, Any], shape: tuple[int, ...], variable: VariableSpec) -> bytes:
     """Return the bytes of one chunk: ``rows`` in its corner, the fill value around them."""
     chunk = rows
     if rows.shape != shape:
@@ -241,7 +241,7 @@ def encode(rows: np.ndarray[Any, Any], shape: tuple[int, ...], variable: Variabl
     return bytes(_zstd.encode(np.ascontiguousarray(chunk, variable.numpy.newbyteorder("<"))))
 
 
-def decode(data: bytes | None, shape: tuple[int, ...], variable: VariableSpec) -> np.ndarray[Any, Any]:
+def decode_chunk(data: bytes | None, shape: tuple[int, ...], variable: VariableSpec) -> np.ndarray[Any, Any]:
     """Return the chunk that `encode` wrote, read-only; one that was never written holds the fill value."""
     if data is None:
         return np.full(shape, variable.fill, variable.numpy)
@@ -250,7 +250,7 @@ def decode(data: bytes | None, shape: tuple[int, ...], variable: VariableSpec) -
     return np.frombuffer(_zstd.decode(data), variable.numpy.newbyteorder("<")).reshape(shape)
 
 
-def array_metadata(
+def encode_array_metadata(
     variable: VariableSpec, shape: Iterable[int], chunks: Iterable[int], names: Iterable[str], words: list[str]
 ) -> bytes:
     fill = "NaN" if isinstance(variable.fill, float) and math.isnan(variable.fill) else variable.fill
@@ -277,5 +277,5 @@ def array_metadata(
     ).encode()
 
 
-def group_metadata(attrs: Mapping[str, Any]) -> bytes:
+def encode_group_metadata(attrs: Mapping[str, Any]) -> bytes:
     return msgspec.json.encode({"zarr_format": 3, "node_type": "group", "attributes": dict(attrs)})

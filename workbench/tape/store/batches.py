@@ -14,7 +14,7 @@ from workbench.tape.schema import EVENTS, NO_WORD, WORD_LENGTH_MAX, WORDS_MAX
 from workbench.tape.store.seq_index import SeqIndex
 
 Array = np.ndarray[Any, Any]
-PLAIN = tuple(v.name for v in EVENTS.variables if v.name not in ("cause", "reason", "clock"))
+COPIED_COLUMNS = tuple(v.name for v in EVENTS.variables if v.name not in ("cause", "reason", "clock"))
 FRAME_BYTES = 2 << 20
 """Size from which on encoded records make a frame of their own."""
 
@@ -27,11 +27,11 @@ class EventColumns(NamedTuple):
     causes: Array
 
 
-def columns_of(records: Sequence[Record], width: int, words: StringTable) -> EventColumns:
+def convert_to_columns(records: Sequence[Record], width: int, words: StringTable) -> EventColumns:
     """Return the columns of records; the clock's has at least ``width`` processes."""
     fields = Record.__struct_fields__
     by_field = dict(zip(fields, zip(*map(msgspec.structs.astuple, records), strict=True), strict=True))
-    columns = {name: np.array(by_field[name], EVENTS.variable(name).numpy) for name in PLAIN}
+    columns = {name: np.array(by_field[name], EVENTS.variable(name).numpy) for name in COPIED_COLUMNS}
     columns["reason"] = np.array(words.codes(by_field["reason"]), np.int32)
     columns["clock"] = _clocks(by_field["clock"], width)
     causes = by_field["cause"]
@@ -156,12 +156,12 @@ class ColumnarRecords:
     def columns(self, width: int, words: StringTable) -> EventColumns:
         """Return what `columns_of` does for the same records."""
         widths = [width, *(part.clock.shape[1] for part in self._steps)]
-        others = columns_of(self.others, max(widths), words) if self.others else None
+        others = convert_to_columns(self.others, max(widths), words) if self.others else None
         step = self._is_step
         rest = ~self._is_step
         arrays = {}
         fixed = {"kind": int(Kind.STEP_ENDED), "steps": 1}
-        for name in (*PLAIN, "reason"):
+        for name in (*COPIED_COLUMNS, "reason"):
             variable = EVENTS.variable(name)
             column = arrays[name] = np.full(len(self), fixed.get(name, variable.fill), variable.numpy)
             if self._steps and name in self._steps[0].columns:
@@ -246,7 +246,7 @@ class RecordBatch(NamedTuple):
         return np.flatnonzero(lost).tolist()
 
 
-def event_columns(
+def build_record_batch(
     records: Sequence[Record] | ColumnarRecords, first: int, width: int, words: StringTable, seqs: SeqIndex
 ) -> RecordBatch:
     """Return the columns of records, which become the events from ``first`` on.
@@ -254,7 +254,9 @@ def event_columns(
     The clock column is at least as wide as the ``width`` processes known so far. ``words`` and ``seqs`` are extended.
     """
     converted = (
-        records.columns(width, words) if isinstance(records, ColumnarRecords) else columns_of(records, width, words)
+        records.columns(width, words)
+        if isinstance(records, ColumnarRecords)
+        else convert_to_columns(records, width, words)
     )
     columns, caused, causes = converted
     seqs.add(columns["process"].astype(np.int64), columns["seq"], first)

@@ -21,7 +21,7 @@ from zarr.core.sync import sync
 from workbench.tape.errors import TapeError, damaged
 from workbench.tape.journal.file import PROCESSES_MAX
 from workbench.tape.schema import FORMAT_NAME, GROUPS, SCHEMA_VERSION, GroupSpec, VariableSpec
-from workbench.tape.store.arrays import array_metadata, decode
+from workbench.tape.store.arrays import decode_chunk, encode_array_metadata
 from workbench.tape.store.row_builders import FRAGMENTS_MAX
 
 CHUNK_BYTES_MAX = 1 << 30
@@ -77,7 +77,7 @@ class StoredColumn:
         return math.prod(self.shape) * self.dtype.itemsize
 
     def __getitem__(self, key: RowSelector | tuple[RowSelector, ...]) -> np.ndarray[Any, Any]:
-        return read([self], key)[0]
+        return read_columns([self], key)[0]
 
     def keys(self, numbers: Iterable[int]) -> list[str]:
         """Return the places of chunks, given their numbers along the rows."""
@@ -94,11 +94,11 @@ class StoredColumn:
         for number, chunk in enumerate(chunks):
             row, column = divmod(number, across)
             place = slice(row * high, (row + 1) * high), *(slice(column * w, (column + 1) * w) for w in wide)
-            joined[place] = decode(chunk, self.chunks, self.variable)
+            joined[place] = decode_chunk(chunk, self.chunks, self.variable)
         return joined
 
 
-def read(
+def read_columns(
     columns: Sequence[StoredColumn],
     key: RowSelector | tuple[RowSelector, ...] = slice(None),
     at_once: bool = False,
@@ -167,7 +167,7 @@ async def _fetch_at_once(places: Sequence[tuple[Any, str]]) -> list[bytes | None
     return [next(again) if buffer is None else buffer.to_bytes() for buffer in buffers]
 
 
-def attributes_of(store: Any, paths: Sequence[str]) -> list[dict[str, Any]]:
+def read_group_attributes(store: Any, paths: Sequence[str]) -> list[dict[str, Any]]:
     """Return the attributes of groups; "" is the root. A group that is not there has none."""
     documents = sync(_fetch([(store, f"{path}/zarr.json".lstrip("/")) for path in paths]))
     return [{} if text is None else dict(json.loads(text)["attributes"]) for text in documents]
@@ -195,7 +195,7 @@ def open_columns(
     for (name, group, variable, claimed), text in zip(wanted, texts, strict=True):
         if text is None and (variable.added or (group.added and not claimed)):  # an older tape
             dims = (group.dim, variable.axis) if variable.axis else (group.dim,)
-            text = array_metadata(variable, [claimed, 0][: len(dims)], [group.chunk, 8][: len(dims)], dims, [])
+            text = encode_array_metadata(variable, [claimed, 0][: len(dims)], [group.chunk, 8][: len(dims)], dims, [])
         if text is None:
             raise damaged(path, f"/{name} is missing")
         metadata = json.loads(text)
@@ -246,17 +246,17 @@ def _stored_chunks(column: StoredColumn) -> int:
 _NEEDED = ("run_id", "words", "rows", "journal_offset", "closed")
 
 
-def header_attributes(header: Mapping[str, Any]) -> dict[str, msgspec.Raw]:
+def encode_header_attributes(header: Mapping[str, Any]) -> dict[str, msgspec.Raw]:
     """Return a journal's header for `root_attributes`, encoded once for all commits: a manifest can be megabytes long.
 
     The header brings ``run_id``, ``config`` (TOML), ``seeds`` by name, ``code_version``, ``manifest`` (tensor: shape,
     dtype, kind, fragment), ``initial_digest``, ``data_manifest`` and ``parent``.
     """
     run = {key: value for key, value in header.items() if key not in ("magic", "format")}
-    return {key: msgspec.Raw(msgspec.json.encode(plain(value))) for key, value in run.items()}
+    return {key: msgspec.Raw(msgspec.json.encode(make_json_safe(value))) for key, value in run.items()}
 
 
-def root_attributes(
+def build_root_attributes(
     header: Mapping[str, msgspec.Raw], *, words: list[str], journal_offset: int, rows: dict[str, int], closed: bool
 ) -> dict[str, Any]:
     """Return the attributes of the root group: the journal's header (`header_attributes`), and the tape's own."""
@@ -272,14 +272,14 @@ def root_attributes(
     }
 
 
-def plain(value: Any) -> Any:
+def make_json_safe(value: Any) -> Any:
     """Return a value for JSON: bytes as hex, numbers that JSON lacks as text."""
     if isinstance(value, str | int):  # most of a long manifest
         return value
     if isinstance(value, Mapping):
-        return {str(key): plain(item) for key, item in value.items()}
+        return {str(key): make_json_safe(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [plain(item) for item in value]
+        return [make_json_safe(item) for item in value]
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, float) and not math.isfinite(value):

@@ -17,7 +17,7 @@ SEARCH_ROWS = 1 << 13
 Array = np.ndarray[Any, Any]
 
 
-def rows_before(column: xr.DataArray, value: int) -> int:
+def count_rows_below(column: xr.DataArray, value: int) -> int:
     """Return how many rows of an ascending column (row,) are below a value."""
     stored = column.variable
     blocks = range(0, len(stored), SEARCH_ROWS)
@@ -28,12 +28,12 @@ def rows_before(column: xr.DataArray, value: int) -> int:
     return start + int(np.searchsorted(stored[start : start + SEARCH_ROWS].values, value))
 
 
-def rows_between(column: xr.DataArray, first: int, stop: int) -> slice:
+def find_rows_between(column: xr.DataArray, first: int, stop: int) -> slice:
     """Return the rows of an ascending column (row,) whose values are from ``first`` up to ``stop``, exclusive."""
-    return slice(rows_before(column, first), rows_before(column, stop))
+    return slice(count_rows_below(column, first), count_rows_below(column, stop))
 
 
-def rows_where(column: xr.DataArray, condition: Callable[[Array], Array]) -> Array:
+def find_rows_where(column: xr.DataArray, condition: Callable[[Array], Array]) -> Array:
     """Return the rows of a column (row,) whose values meet an elementwise condition, ascending."""
     stored = column.variable
     starts = range(0, len(stored), SCAN_ROWS)

@@ -24,8 +24,8 @@ from zarr.core.sync import sync
 
 from workbench.tape.errors import StorageFull, TapeError, first_line, reading
 from workbench.tape.schema import GROUPS
-from workbench.tape.store.arrays import StoreItem, array_metadata, encode
-from workbench.tape.store.columns import attributes_of
+from workbench.tape.store.arrays import StoreItem, encode_array_metadata, encode_chunk
+from workbench.tape.store.columns import read_group_attributes
 
 BRANCH = "main"
 
@@ -62,7 +62,7 @@ def create(path: Path | None) -> Any:
     )
     check_fork()
     storage = icechunk.in_memory_storage() if path is None else icechunk.local_filesystem_storage(str(path))
-    with writing(path or "memory"):
+    with translate_write_errors(path or "memory"):
         return icechunk.Repository.create(storage, **more)
 
 
@@ -105,10 +105,10 @@ def read_store(repository: Any) -> Any:
     return repository.readonly_session(BRANCH).store
 
 
-def root_attributes(repository: Any, path: Path) -> dict[str, Any]:
+def read_root_attributes(repository: Any, path: Path) -> dict[str, Any]:
     """Return the attributes of the root group in the newest commit."""
     with reading(path):
-        return attributes_of(read_store(repository), [""])[0]
+        return read_group_attributes(read_store(repository), [""])[0]
 
 
 class ClockStepped(TapeError):
@@ -116,7 +116,7 @@ class ClockStepped(TapeError):
 
 
 @contextmanager
-def writing(what: Any) -> Any:
+def translate_write_errors(what: Any) -> Any:
     """Turn every error of the store into a `TapeError` while it is written."""
     try:
         yield
@@ -136,7 +136,7 @@ def writing(what: Any) -> Any:
 
 def commit(repository: Any, metadata: Iterable[StoreItem], chunks: Iterable[StoreItem], message: str) -> None:
     """Write metadata, then chunks, and commit them as one transaction."""
-    with writing("its folder"):
+    with translate_write_errors("its folder"):
         session = repository.writable_session(BRANCH)
         sync(_put(session.store, metadata))
         sync(_put(session.store, chunks))
@@ -152,7 +152,7 @@ def rechunk(repository: Any, words: list[str], tables: list[str]) -> None:
     """Rewrite the arrays of these tables, which have several chunks, with larger ones, in one transaction."""
     if not tables:
         return
-    with writing("its folder"):
+    with translate_write_errors("its folder"):
         session = repository.writable_session(BRANCH)
         root = zarr.open_group(read_store(repository), mode="r")  # the last commit, which the session leaves as it is
         done = [
@@ -162,7 +162,7 @@ def rechunk(repository: Any, words: list[str], tables: list[str]) -> None:
             session.commit("rechunk")
 
 
-def final_chunk(rows: int, usual: int, width: int = 1) -> int:
+def choose_final_chunk_rows(rows: int, usual: int, width: int = 1) -> int:
     """Return the rows of a chunk for a table that no longer grows; ``usual`` applied while it grew.
 
     >>> final_chunk(1000, 8192), final_chunk(1_000_000, 8192), final_chunk(10**9, 8192, width=1000)
@@ -179,17 +179,17 @@ def _rechunk_array(store: Any, root: Any, group_name: str, name: str, words: lis
     if variable.added and path not in root:
         return False
     array = root[path]
-    final = final_chunk(array.shape[0], group.chunk, *array.shape[1:])
+    final = choose_final_chunk_rows(array.shape[0], group.chunk, *array.shape[1:])
     if array.chunks[0] >= final:
         return False
     chunk = (final, *(max(8, -(-n // 8) * 8) for n in array.shape[1:]))
-    metadata = array_metadata(variable, array.shape, chunk, [group.dim, variable.axis][: array.ndim], words)
+    metadata = encode_array_metadata(variable, array.shape, chunk, [group.dim, variable.axis][: array.ndim], words)
     suffix = "/0" * (array.ndim - 1)
     sync(store.delete_dir(path))
     sync(_put(store, [(f"{path}/zarr.json", metadata)]))
     for number, start in enumerate(range(0, array.shape[0], final)):  # one chunk in memory, however long the column
         values = np.asarray(array[start : start + final], variable.numpy)
-        sync(_put(store, [(f"{path}/c/{number}{suffix}", encode(values, chunk, variable))]))
+        sync(_put(store, [(f"{path}/c/{number}{suffix}", encode_chunk(values, chunk, variable))]))
     return True
 
 
@@ -200,7 +200,7 @@ def now() -> datetime:
 
 def compact(repository: Any, before: datetime) -> None:
     """Drop commits with an earlier time stamp, and the files that only they use."""
-    with writing("its folder"):
+    with translate_write_errors("its folder"):
         repository.expire_snapshots(before)
         repository.garbage_collect(before)
 

@@ -15,7 +15,7 @@ from workbench.tape.schema import VariableSpec
 from workbench.tape.store.arrays import TableBuffer
 from workbench.tape.store.batches import ColumnarRecords, RecordBatch
 
-KINDS = (
+LIFECYCLE_KINDS = (
     Kind.SYNCER_STARTED,
     Kind.LEARNER_JOINED,
     Kind.LEARNER_LOST,
@@ -63,10 +63,10 @@ class IncarnationRows:
             batch.columns["incarnation"].astype(np.int64) & 0xFFFFFFFF
         )
         firsts = set(np.unique(incarnation, return_index=True)[1].tolist())
-        is_lifecycle = np.isin(batch.columns["kind"], np.array(KINDS, np.int16))
+        is_lifecycle = np.isin(batch.columns["kind"], np.array(LIFECYCLE_KINDS, np.int16))
         for index in sorted(firsts | set(np.flatnonzero(is_lifecycle).tolist())):
             record = batch.records[index]
-            if record.kind in KINDS:
+            if record.kind in LIFECYCLE_KINDS:
                 self._add_lifecycle_record(record, batch.first + index)
             if index in firsts and (record.process, record.incarnation) not in self._row:
                 self._begin(record.process, record.incarnation, record, batch.first + index)
@@ -138,7 +138,7 @@ class IncarnationRows:
         if isinstance(detail.get("pid"), int) and 0 <= detail["pid"] < 2**63:
             self.incarnations.put(row, "pid", detail["pid"])
         if detail.get("fingerprint"):
-            self.incarnations.put(row, "fingerprint", as_json(detail["fingerprint"]))
+            self.incarnations.put(row, "fingerprint", encode_json(detail["fingerprint"]))
 
     def _end(self, row: int, record: Record, event: int) -> None:
         if row >= 0 and self.incarnations.unset(row, "end_event"):
@@ -147,7 +147,7 @@ class IncarnationRows:
             self.incarnations.put(row, "why_ended", record.reason)
 
 
-def as_json(value: Any) -> str:
+def encode_json(value: Any) -> str:
     """Return a value as JSON text; bytes as hex."""
     return json.dumps(value, sort_keys=True, default=lambda v: v.hex() if isinstance(v, bytes) else str(v))
 
@@ -232,7 +232,7 @@ def _step_details(table: TableBuffer, details: list[Mapping[str, Any]]) -> tuple
     columns = {name: np.full(len(details), -1, np.int64) for name in STEP_COLUMNS}
     rest: Leftover = {}
     for i, detail in enumerate(details):
-        fields, left = split(table, detail, STEP_COLUMNS)
+        fields, left = split_detail(table, detail, STEP_COLUMNS)
         for name, value in fields.items():
             columns[name][i] = value
         if left:
@@ -245,13 +245,13 @@ ExtraDetails = tuple[Mapping[str, Any], list[str]]
 
 
 def add_fold(table: TableBuffer, record: Record, event: int, reason: int) -> ExtraDetails:
-    columns, rest = split(table, record.detail, FOLD_COLUMNS)
+    columns, rest = split_detail(table, record.detail, FOLD_COLUMNS)
     table.append_row(event=event, **columns)
     return rest, []
 
 
 def add_eval(table: TableBuffer, record: Record, event: int, reason: int) -> ExtraDetails:
-    columns, rest = split(table, record.detail, EVAL_COLUMNS)
+    columns, rest = split_detail(table, record.detail, EVAL_COLUMNS)
     row = table.append_row(
         event=event, time_ns=record.time_ns, merges=record.steps, tokens=record.tokens, loss=record.value, **columns
     )
@@ -265,7 +265,7 @@ def _put_versions(table: TableBuffer, row: int, versions: Any) -> bool:
     variable = table.group.variable("versions")
     if not isinstance(versions, list | tuple) or not 0 < len(versions) <= FRAGMENTS_MAX:
         return False
-    if not all(fits(variable, version) for version in versions):
+    if not all(can_hold(variable, version) for version in versions):
         return False
     table.widen(len(versions))
     table.get(row, "versions")[: len(versions)] = versions
@@ -285,7 +285,7 @@ def add_setting(table: TableBuffer, record: Record, event: int, reason: int) -> 
         table.append_row(
             revision=record.setting,
             key=str(key),
-            value=as_json(value),
+            value=encode_json(value),
             who=str(record.detail.get("who", "")),
             event=event,
             time_ns=record.time_ns,
@@ -310,7 +310,7 @@ _INT64 = (-(2**63), 2**63 - 1)
 _UINT64 = (0, 2**64 - 1)
 
 
-def fits(variable: VariableSpec, value: Any) -> bool:
+def can_hold(variable: VariableSpec, value: Any) -> bool:
     """Return whether the column returns ``value`` as an equal value that is not its fill."""
     if variable.dtype == "float64":
         return (isinstance(value, float) and value == value) or (isinstance(value, int) and abs(value) <= 2**53)
@@ -320,11 +320,11 @@ def fits(variable: VariableSpec, value: Any) -> bool:
     return low <= value <= high and value != variable.fill
 
 
-def split(
+def split_detail(
     table: TableBuffer, detail: Mapping[str, Any], names: Collection[str]
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Split a detail into the values of the columns with these names, and the rest."""
-    columns = {k: v for k, v in detail.items() if k in names and fits(table.columns[k].variable, v)}
+    columns = {k: v for k, v in detail.items() if k in names and can_hold(table.columns[k].variable, v)}
     return columns, {key: value for key, value in detail.items() if key not in columns}
 
 

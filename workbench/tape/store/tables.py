@@ -13,7 +13,7 @@ from workbench.protocol.records import FIRST_LEARNER, Kind, Record, learner_of
 from workbench.tape.journal.file import PROCESSES_MAX, JournalContents
 from workbench.tape.schema import ABORTED, DROPPED, FORGOTTEN, GROUPS, MERGED, OPEN, SKIPPED
 from workbench.tape.store.arrays import StoreItem, TableBuffer
-from workbench.tape.store.batches import RecordBatch, StringTable, event_columns
+from workbench.tape.store.batches import RecordBatch, StringTable, build_record_batch
 from workbench.tape.store.row_builders import (
     CHECKPOINT_KINDS,
     SETTING_KINDS,
@@ -24,8 +24,8 @@ from workbench.tape.store.row_builders import (
     add_fold,
     add_setting,
     add_steps,
-    fits,
-    split,
+    can_hold,
+    split_detail,
 )
 from workbench.tape.store.seq_index import SeqIndex, StoredSeqs
 
@@ -80,7 +80,7 @@ class RoundRows:
         self._open.setdefault((round_, fragment), {})[learner] = row
 
     def _row_of(self, record: Record, event: int) -> tuple[int, dict[str, Any]]:
-        columns, rest = split(self.contributions, record.detail, ARRIVAL_COLUMNS)
+        columns, rest = split_detail(self.contributions, record.detail, ARRIVAL_COLUMNS)
         learner = learner_of(record.peer)
         arrival_ns = record.detail.get("buffered_ns", record.time_ns)
         row = self.contributions.append_row(
@@ -130,7 +130,7 @@ class RoundRows:
         self.contributions.put(row, "reason", reason)
 
     def merged(self, record: Record, event: int, reason: int) -> ExtraDetails:
-        columns, rest = split(self.merges, record.detail, MERGE_COLUMNS)
+        columns, rest = split_detail(self.merges, record.detail, MERGE_COLUMNS)
         merge = self.merges.append_row(
             event=event,
             round=record.round,
@@ -184,7 +184,7 @@ class RoundRows:
         exact = True
         for row, value in zip(rows, values, strict=True):
             stored = cells[row - column.base].item()
-            if not fits(variable, value):
+            if not can_hold(variable, value):
                 exact = False
             elif stored == variable.fill or stored != stored:
                 self.contributions.put(row, name, value)
@@ -305,7 +305,7 @@ class TapeTables:
 
     def _enter_records(self, contents: JournalContents) -> None:
         events = self.tables["events"]
-        batch = event_columns(contents.records, events.rows, events.width, self.words, self._seqs)
+        batch = build_record_batch(contents.records, events.rows, events.width, self.words, self._seqs)
         processes = self._incarnations.count(batch)
         self.tables["merges"].widen(max(0, processes - FIRST_LEARNER))
         events.widen(processes)

@@ -14,7 +14,7 @@ from workbench.protocol.records import Kind, Record
 from workbench.tape.errors import TapeError, first_line
 from workbench.tape.journal.file import Input
 from workbench.tape.schema import EVENTS, GROUPS, NO_WORD
-from workbench.tape.store.ranges import rows_between, rows_where
+from workbench.tape.store.ranges import find_rows_between, find_rows_where
 from workbench.tape.store.row_builders import EVAL_COLUMNS, FOLD_COLUMNS, STEP_COLUMNS, STEP_METRICS
 from workbench.tape.store.tables import ARRIVAL_COLUMNS, LIST_COLUMNS, MERGE_COLUMNS
 from workbench.utils.unvalidated import Unvalidated
@@ -38,9 +38,9 @@ class _EventRange:
             return slice(0, None)
         if name not in self._rows:
             table = self.tree[name].dataset
-            rows = rows_between(table["event"], self.first, self.stop)
+            rows = find_rows_between(table["event"], self.first, self.stop)
             if name == "contributions":  # one that arrived earlier may be merged or dropped here
-                decided = rows_where(table["fate_event"], lambda events: events >= self.first)
+                decided = find_rows_where(table["fate_event"], lambda events: events >= self.first)
                 rows = slice(int(decided.min(initial=rows.start)), rows.stop)
             self._rows[name] = rows
         return self._rows[name]
@@ -60,7 +60,7 @@ class _EventRange:
         return {**table, "offset": table["offset"] - start}, data[start:end].values.tobytes()
 
 
-def records(tree: xr.DataTree, first: int = 0, stop: int | None = None) -> list[Record]:
+def read_records(tree: xr.DataTree, first: int = 0, stop: int | None = None) -> list[Record]:
     """Return the records of a tape, equal to those that were journaled: all, or events ``first`` to ``stop - 1``."""
     part = _EventRange(tree, first, stop)
     if part.stop <= first:
@@ -104,12 +104,14 @@ def _record(lists: dict[str, list[Any]], row: int, cause: Any, reason: str, deta
     return Record(**plain, clock=tuple(clock), cause=cause, reason=reason, detail=detail)
 
 
-def inputs(tree: xr.DataTree, first: int = 0, stop: int | None = None) -> list[Input]:
+def read_inputs(tree: xr.DataTree, first: int = 0, stop: int | None = None) -> list[Input]:
     """Return the inputs of a tape: all, or those that have from ``first`` to ``stop - 1`` events before them."""
-    return placed_inputs(tree, first, stop)[0]
+    return read_inputs_with_positions(tree, first, stop)[0]
 
 
-def placed_inputs(tree: xr.DataTree, first: int = 0, stop: int | None = None) -> tuple[list[Input], list[int]]:
+def read_inputs_with_positions(
+    tree: xr.DataTree, first: int = 0, stop: int | None = None
+) -> tuple[list[Input], list[int]]:
     """Return `inputs`, and for each the number of events before it."""
     part = _EventRange(tree, first, stop)
     if stop is None:
@@ -270,7 +272,7 @@ def _merge_lists(part: _EventRange, result: DetailsByEvent) -> None:
         detail.update({key: values[start:stop] for key, values in columns.items()})
 
 
-def origin_ns(kinds: np.ndarray[Any, Any], times: np.ndarray[Any, Any]) -> int:
+def find_origin_ns(kinds: np.ndarray[Any, Any], times: np.ndarray[Any, Any]) -> int:
     """Return the start of training [ns of a process's clock].
 
     Until training has started, this is the first join of a learner, or else the first event.
