@@ -8,7 +8,8 @@ from hypothesis.extra import numpy as hnp
 
 from tests.algorithms import oracle
 from workbench.algorithms.codecs import CODECS, decode, encode, encode_contribution, load_codec
-from workbench.algorithms.custom_parts import RuleFailed, unpack
+from workbench.algorithms.custom_parts import RuleFailed
+from workbench.algorithms.packed_states import unpack
 from workbench.config import ConfigError
 from workbench.config.keys import CHOICES
 from workbench.config.registry import custom_part

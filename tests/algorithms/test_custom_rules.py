@@ -14,18 +14,9 @@ import pytest
 
 from tests.algorithms.merge_helpers import advance, syncer, vectors
 from workbench.algorithms import custom_parts, time_limit
-from workbench.algorithms.custom_parts import (
-    RuleFailed,
-    apply_outer,
-    apply_rule,
-    joined,
-    merge_rule,
-    pack,
-    parted,
-    unpack,
-    weight_rule,
-)
+from workbench.algorithms.custom_parts import RuleFailed, apply_outer, apply_rule, merge_rule, weight_rule
 from workbench.algorithms.fragment_slots import RuleMemory
+from workbench.algorithms.packed_states import join_states, pack, split_states, unpack
 from workbench.algorithms.syncer_arithmetic import MergeSettings
 from workbench.config import ConfigError, RunConfig
 from workbench.config.registry import custom_part, read_part
@@ -205,8 +196,11 @@ def test_an_optimizer_with_a_state_of_several_arrays_repeats() -> None:
 
 
 def test_joined_rule_states_split_back_into_their_parts() -> None:
-    assert parted(joined(b"a", b"bc")) == (b"a", b"bc") and parted(joined(b"", b"bc")) == (b"", b"bc")
-    assert joined(b"a", b"") == b"a" and parted(b"") == (b"", b"")
+    assert split_states(join_states(b"a", b"bc")) == (b"a", b"bc") and split_states(join_states(b"", b"bc")) == (
+        b"",
+        b"bc",
+    )
+    assert join_states(b"a", b"") == b"a" and split_states(b"") == (b"", b"")
 
 
 def test_invalid_results_of_a_custom_optimizer_or_weight_are_refused() -> None:
@@ -236,7 +230,7 @@ def test_blas_has_one_thread_until_the_last_of_overlapping_calls_ends() -> None:
         return {library["num_threads"] for library in blas.info()}
 
     blas = custom_parts._blas().select(user_api="blas")
-    first, second = (custom_parts.running("aggregators", read_part("mean")) for _ in range(2))
+    first, second = (custom_parts.run_part("aggregators", read_part("mean")) for _ in range(2))
     with blas.limit(limits=2):
         before = threads()
         first.__enter__()

@@ -7,7 +7,7 @@ from optax.contrib import schedule_free_eval_params, schedule_free_sgd
 
 from workbench.algorithms.custom_parts import RuleFailed, outer_step
 from workbench.algorithms.eval_memory import prepend_eval_params, split_eval_params
-from workbench.algorithms.fragment_slots import RuleMemory, allocate_slots, read_judged
+from workbench.algorithms.fragment_slots import RuleMemory, allocate_slots, read_eval_params
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
@@ -112,9 +112,9 @@ def test_a_reader_gets_nothing_in_place_of_lost_ones(tmp_path):
     memory = RuleMemory(tmp_path)
     syncer = SyncerArithmetic(FRAGMENTATION, [THETA], [slots], memory=memory)
     merge(syncer, DELTAS[0])
-    np.testing.assert_array_equal(read_judged(slots, memory, 0, 0), THETA)
+    np.testing.assert_array_equal(read_eval_params(slots, memory, 0, 0), THETA)
     (tmp_path / "0-1").unlink()
-    assert read_judged(slots, memory, 0, 1) is None
+    assert read_eval_params(slots, memory, 0, 1) is None
 
 
 def test_misshapen_ones_fail_the_merge_and_other_states_are_left_alone():

@@ -8,7 +8,7 @@ import optax
 import pytest
 from optax.contrib import schedule_free_eval_params, schedule_free_sgd
 
-from workbench.algorithms.eval_params import averages, eval_params_of
+from workbench.algorithms.eval_params import compute_eval_params, has_eval_params
 
 PARAMS = {"head": {"bias": np.ones(3, np.float32)}, "trunk": np.full((2, 3), 2, np.float32)}
 SCHEDULE_FREE = schedule_free_sgd(0.1)
@@ -46,13 +46,13 @@ def expected():
     ],
 )
 def test_schedule_free_is_found_inside_wrappers(optimizer, expected):
-    eval_params = jax.jit(eval_params_of)(*train(optimizer))
+    eval_params = jax.jit(compute_eval_params)(*train(optimizer))
     jax.tree.map(lambda a, b: np.testing.assert_allclose(a, b, rtol=1e-6), eval_params, expected)
 
 
 def test_masked_tensors_keep_their_params(expected):
     opt_state, params = train(optax.masked(SCHEDULE_FREE, {"head": False, "trunk": True}))
-    eval_params = eval_params_of(opt_state, params)
+    eval_params = compute_eval_params(opt_state, params)
     assert eval_params["head"]["bias"] is params["head"]["bias"]
     np.testing.assert_allclose(eval_params["trunk"], expected["trunk"], rtol=1e-6)
 
@@ -60,13 +60,13 @@ def test_masked_tensors_keep_their_params(expected):
 @pytest.mark.parametrize("state_of", [AverageState, dict])
 def test_a_custom_state_declares_them(state_of):
     halved = jax.tree.map(lambda param: param / 2, PARAMS)
-    eval_params = eval_params_of((optax.EmptyState(), state_of(eval_params=halved)), PARAMS)
+    eval_params = compute_eval_params((optax.EmptyState(), state_of(eval_params=halved)), PARAMS)
     jax.tree.map(np.testing.assert_array_equal, eval_params, halved)
 
 
 def test_other_optimisers_have_none():
-    assert eval_params_of(optax.adam(0.1).init(PARAMS), PARAMS) is None
-    assert averages(jax.eval_shape(SCHEDULE_FREE.init, PARAMS))
+    assert compute_eval_params(optax.adam(0.1).init(PARAMS), PARAMS) is None
+    assert has_eval_params(jax.eval_shape(SCHEDULE_FREE.init, PARAMS))
 
 
 @pytest.mark.parametrize(
@@ -80,4 +80,4 @@ def test_other_optimisers_have_none():
 )
 def test_misshapen_or_ambiguous_ones_are_refused(opt_state):
     with pytest.raises(ValueError, match="params"):
-        eval_params_of(opt_state, PARAMS)
+        compute_eval_params(opt_state, PARAMS)

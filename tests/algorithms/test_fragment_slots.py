@@ -12,7 +12,7 @@ import pytest
 
 from tests.algorithms.merge_helpers import NESTEROV, advance, rows_of, syncer, vectors
 from workbench.algorithms.digest import digest
-from workbench.algorithms.fragment_slots import VERSION, FragmentSlots, allocate_slots, mapped_slots, read_slots
+from workbench.algorithms.fragment_slots import VERSION, FragmentSlots, allocate_slots, map_slots, read_slots
 from workbench.algorithms.fragments import Fragmentation, TensorSpec, fragment_model
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config import ConfigError
@@ -79,7 +79,7 @@ def test_slots_of_another_size_are_refused() -> None:
 
 def test_storage_may_be_a_mapped_file_whose_old_versions_leave_the_memory(tmp_path: Path) -> None:
     fragmentation, storage = shared(5000)
-    mapped = mapped_slots(tmp_path / "slots", [5000], 2, 1)
+    mapped = map_slots(tmp_path / "slots", [5000], 2, 1)
     inside, outside = (SyncerArithmetic(fragmentation, [np.ones(5000, np.float32)], s) for s in (mapped, storage))
     for seed in range(3):
         assert advance(inside, 0, vectors(seed, 2, 5000)) == advance(outside, 0, vectors(seed, 2, 5000))
@@ -91,8 +91,8 @@ SIZES = [10, 17, 1]
 WRITE_AND_DIE = """
 import os, sys
 from pathlib import Path
-from workbench.algorithms.fragment_slots import mapped_slots
-slots = mapped_slots(Path(sys.argv[1]), [10, 17, 1], 2, 1)[1]
+from workbench.algorithms.fragment_slots import map_slots
+slots = map_slots(Path(sys.argv[1]), [10, 17, 1], 2, 1)[1]
 slots.theta[1] = 3
 slots.outer[1, 0] = 4
 slots.header[1, 0] = 8
@@ -101,7 +101,7 @@ os.kill(os.getpid(), 9)
 
 
 def test_blank_slots_have_the_shapes_of_those_in_memory(tmp_path: Path) -> None:
-    for size, slots in zip(SIZES, mapped_slots(tmp_path / "c", SIZES, 3, 2), strict=True):
+    for size, slots in zip(SIZES, map_slots(tmp_path / "c", SIZES, 3, 2), strict=True):
         other = allocate_slots(size, 3, 2)
         for mapped, fresh in zip(slots[:3], other[:3], strict=True):
             assert mapped.shape == fresh.shape and mapped.dtype == fresh.dtype and not mapped.any()
@@ -115,14 +115,14 @@ def test_blank_slots_have_the_shapes_of_those_in_memory(tmp_path: Path) -> None:
 def test_committed_slots_survive_a_kill(tmp_path: Path) -> None:
     ended = subprocess.run([sys.executable, "-c", WRITE_AND_DIE, str(tmp_path / "c")], check=False)
     assert ended.returncode == -signal.SIGKILL
-    slots = mapped_slots(tmp_path / "c", SIZES, 2, 1)
+    slots = map_slots(tmp_path / "c", SIZES, 2, 1)
     assert slots[1].find(7) == 1
     assert (slots[1].theta == [[0] * 17, [3] * 17]).all() and (slots[1].outer[1] == 4).all()
     assert not slots[0].theta.any() and not slots[2].outer.any()
 
 
 def test_a_reader_sees_the_writer_and_cannot_write(tmp_path: Path) -> None:
-    writer = mapped_slots(tmp_path / "c", SIZES, 2, 1)
+    writer = map_slots(tmp_path / "c", SIZES, 2, 1)
     reader = read_slots(tmp_path / "c", SIZES)
     writer[2].theta[0] = 5
     writer[2].header[0, VERSION] = 1
@@ -133,11 +133,11 @@ def test_a_reader_sees_the_writer_and_cannot_write(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("other", [([10, 17, 2], 2, 1), ([17, 10, 1], 2, 1), (SIZES, 3, 1), (SIZES, 2, 2)])
 def test_a_file_of_other_sizes_is_refused(tmp_path: Path, other: tuple[list[int], int, int]) -> None:
-    slots = mapped_slots(tmp_path / "c", SIZES, 2, 1)
+    slots = map_slots(tmp_path / "c", SIZES, 2, 1)
     slots[0].theta[0] = 1
     with pytest.raises(ConfigError, match="another config"):
-        mapped_slots(tmp_path / "c", *other)
-    assert (mapped_slots(tmp_path / "c", SIZES, 2, 1)[0].theta[0] == np.ones(10)).all()
+        map_slots(tmp_path / "c", *other)
+    assert (map_slots(tmp_path / "c", SIZES, 2, 1)[0].theta[0] == np.ones(10)).all()
 
 
 def test_a_reader_does_not_make_the_file(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from workbench.algorithms.context import EncodeContext
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import RuleMemory
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
-from workbench.algorithms.gathered_updates import payload_for, repeat_merge
+from workbench.algorithms.gathered_updates import build_update_payload, repeat_merge
 from workbench.algorithms.recent_differences import RecentDifferences
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.algorithms.update_coding import follow_differences
@@ -91,7 +91,7 @@ def test_a_contributor_needs_only_the_payloads_of_the_others():
     recent.add(0, 1, syncer.difference(0), THETA.nbytes)
     for learner, own_bytes in metrics["gathered_bytes"]:
         nbytes = metrics["update_bytes"] - own_bytes
-        payload = payload_for(recent, 0, 0, 1, nbytes, learner)
+        payload = build_update_payload(recent, 0, 0, 1, nbytes, learner)
         assert (own_bytes, payload.nbytes) == (payloads[learner].nbytes, nbytes)
         assert followed(payload, own_payloads=[payloads[learner]])[0].tobytes() == syncer.theta(0).tobytes()
         with pytest.raises(ValueError):

@@ -12,7 +12,7 @@ import xxhash
 from tests.algorithms.merge_helpers import advance, syncer, vectors
 from workbench.algorithms import contribution_norm
 from workbench.algorithms.digest import UNLOCKED_BYTES, digest
-from workbench.algorithms.fragment_slots import HUGE_FROM, mapped_slots, outer_digest
+from workbench.algorithms.fragment_slots import HUGE_FROM, map_slots, outer_digest
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import PIECE, MergeSettings
 from workbench.algorithms.pages import POPULATE_BYTES, make_writable
@@ -50,7 +50,7 @@ def test_a_merge_into_a_file_is_that_in_memory_and_its_digests_cover_it(
     tensors = tuple(TensorSpec(f"t{i}", (size,), "float32", kind) for i, (kind, size) in enumerate(SIZES.items()))
     fragmentation = Fragmentation(tensors, (0,) * len(tensors), 1)
     initial = vectors(9, 1, SIZE)
-    in_file = SyncerArithmetic(fragmentation, initial, mapped_slots(tmp_path / "slots", [SIZE], 2, 1))
+    in_file = SyncerArithmetic(fragmentation, initial, map_slots(tmp_path / "slots", [SIZE], 2, 1))
     in_memory = SyncerArithmetic(fragmentation, initial)
     statistic = slice(SIZES["matrix"], SIZES["matrix"] + SIZES["statistic"])
     for steps in (1, 2):

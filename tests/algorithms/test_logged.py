@@ -9,7 +9,7 @@ import pytest
 
 import workbench as wb
 from workbench.algorithms.logged.collector import IN_TRANSFORMATION, LogCollector
-from workbench.algorithms.logged.entries import NAMES_MAX, NUMBERS_MAX, LogChecker, averaged, values_in
+from workbench.algorithms.logged.entries import NAMES_MAX, NUMBERS_MAX, LogChecker, average_entries, read_values
 from workbench.algorithms.logged.traced import TracedCollector, split_outputs
 
 
@@ -33,7 +33,7 @@ def test_values_survive_strict_json(entries_of):
     values = {"flag": True, "half": jnp.bfloat16(0.5), "odd": [[np.nan, -np.inf]], "by": {np.int64(3): 1, "a": np.inf}}
     entries = entries_of(**values, empty={})
     assert json.loads(json.dumps(entries, allow_nan=False)) == entries
-    np.testing.assert_equal(values_in({"logged": entries}), values | {"half": 0.5})
+    np.testing.assert_equal(read_values({"logged": entries}), values | {"half": 0.5})
 
 
 BAD = ["1", None, 1j, [1, [2]], {1}, {"a": {"b": 1}}, {1.5: 1}, {"a": 1, "b": [1]}, np.ones(NUMBERS_MAX + 1), 10**400]
@@ -44,7 +44,7 @@ BAD = ["1", None, 1j, [1, [2]], {1}, {"a": {"b": 1}}, {1.5: 1}, {"a": 1, "b": [1
 def test_a_bad_value_is_refused_alone(entries_of, value):
     entries = entries_of(bad=value, good=1)
     assert [entry["name"] for entry in entries if "refused" in entry] == ["bad"]
-    assert values_in({"logged": entries}) == {"good": 1}
+    assert read_values({"logged": entries}) == {"good": 1}
 
 
 @pytest.mark.parametrize("name", ["", "a\nb", "\ud800", "x" * 201], ids=range(4))
@@ -79,5 +79,5 @@ def test_a_run_keeps_shapes_and_limits_names():
 
 
 def test_a_mean_is_over_the_batches_that_have_a_key():
-    entries = averaged(eager(x=1, by={"a": 1, "b": 5}) + eager(x=2, by={"a": 3}))
-    assert values_in({"logged": entries}) == {"x": 1.5, "by": {"a": 2, "b": 5}}
+    entries = average_entries(eager(x=1, by={"a": 1, "b": 5}) + eager(x=2, by={"a": 3}))
+    assert read_values({"logged": entries}) == {"x": 1.5, "by": {"a": 2, "b": 5}}

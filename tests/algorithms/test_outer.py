@@ -11,7 +11,7 @@ from tests.algorithms import oracle
 from workbench.algorithms.custom_parts import apply_outer
 from workbench.algorithms.interfaces import OuterGradient, OuterStep
 from workbench.algorithms.outer import OUTER_OPTIMIZERS
-from workbench.algorithms.syncer_arithmetic import load_parts
+from workbench.algorithms.part_loading import load_parts
 from workbench.config import ConfigError, RunConfig, flatten
 from workbench.config.keys import CHOICES
 from workbench.config.registry import complete, read_part
@@ -106,7 +106,7 @@ def test_an_optimizer_that_cannot_step_is_refused_before_a_run(value: str, messa
 
 
 def test_the_default_parts_are_not_tried_while_a_run_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("workbench.algorithms.syncer_arithmetic.apply_rule", None)
+    monkeypatch.setattr("workbench.algorithms.part_loading.apply_rule", None)
     load_parts(flatten(RunConfig()))
 
 

@@ -10,10 +10,12 @@ import optax
 import pytest
 
 from workbench.algorithms import buffer_size
-from workbench.algorithms.custom_parts import discount_of, merge_rule, parted, unpack, weight_rule
+from workbench.algorithms.custom_parts import merge_rule, staleness_discount, weight_rule
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
-from workbench.algorithms.syncer_arithmetic import SyncerArithmetic, load_parts
+from workbench.algorithms.packed_states import split_states, unpack
+from workbench.algorithms.part_loading import load_parts
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config import ConfigError, RunConfig
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 
@@ -53,7 +55,7 @@ def test_fedasync_mixes_the_model_in_by_its_discounted_rate() -> None:
     for _ in range(3):
         merge(syncer, FIRST)
     before = syncer.theta(0).copy()
-    scale = discount_of([weight_rule(config.weights)(7, 70, 3)], [weight_rule(config.weights)(7, 70, 0)])
+    scale = staleness_discount([weight_rule(config.weights)(7, 70, 3)], [weight_rule(config.weights)(7, 70, 0)])
     merge(syncer, SECOND, correct=config.correct, scale=scale, outer_rate=0.6)
     alpha = 0.6 * (1 + 3) ** -0.5
     assert syncer.theta(0) == pytest.approx((1 - alpha) * before + alpha * -SECOND, abs=1e-5)
@@ -71,7 +73,7 @@ def by_steps(steps, tokens, age):
 def test_a_custom_discount_shrinks_the_step_like_the_built_in_one(function: Any, scale: float) -> None:
     weights = [function(1, 10, 0), function(3, 30, 2)]
     rule = weight_rule(RunConfig(weights=function).weights)
-    assert discount_of(weights, [rule(1, 10, 0), rule(3, 30, 0)]) == scale
+    assert staleness_discount(weights, [rule(1, 10, 0), rule(3, 30, 0)]) == scale
 
 
 def test_heloco_keeps_its_promises_for_each_tensor() -> None:
@@ -124,7 +126,7 @@ def test_a_rule_sees_its_context() -> None:
         syncer = new_syncer()
         for v in (FIRST, SECOND):
             merge(syncer, v, learner=5, merge=rule, outer="nesterov", seed=seed)
-            shapes, by_learner, momentum, key = unpack(parted(syncer.outer_state(0).memory)[0])[1]
+            shapes, by_learner, momentum, key = unpack(split_states(syncer.outer_state(0).memory)[0])[1]
             keys.append(tuple(key))
     assert shapes == {"bias": (1, 4), "kernel": (1, 3, 4)}
     assert np.ravel(by_learner).tolist() == [5, 1, 7, 3.0]

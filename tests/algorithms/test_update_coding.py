@@ -15,7 +15,7 @@ from workbench.algorithms.fragment_slots import RuleMemory
 from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.algorithms.norms import norm
-from workbench.algorithms.recent_differences import DIFFERENCES_MAX, RecentDifferences, worth_keeping
+from workbench.algorithms.recent_differences import DIFFERENCES_MAX, RecentDifferences, count_worth_keeping
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.algorithms.update_coding import apply_differences
 from workbench.config.registry import complete, members
@@ -154,7 +154,7 @@ def test_differences_are_kept_while_they_are_smaller_than_the_fragment_and_not_r
     recent.add(0, 4, np.zeros(3, np.uint8), whole_bytes=10)
     assert recent.payload(0, 2, 4, 6).tolist() == [3, 3, 3, 0, 0, 0]
     assert recent.payload(0, 4, 5, 3) is None
-    assert worth_keeping([1] * 100, 1000) == DIFFERENCES_MAX
+    assert count_worth_keeping([1] * 100, 1000) == DIFFERENCES_MAX
 
 
 @pytest.mark.parametrize("codec", ["bf16", "int4", "int4(block=6)", "int8", "one_bit", "two_bit"])

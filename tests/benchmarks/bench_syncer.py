@@ -29,7 +29,7 @@ import numpy as np
 
 from tests.benchmarks.rows import Row, print_rows
 from workbench.algorithms.digest import digest
-from workbench.algorithms.fragment_slots import mapped_slots
+from workbench.algorithms.fragment_slots import map_slots
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, PayloadCheck, SyncerArithmetic, warm_up
 from workbench.engine.runtime_folder import RuntimeFolder
@@ -80,7 +80,7 @@ def _arithmetic(size: int, folder: Path) -> SyncerArithmetic:
     owners = tuple(p for p in range(FRAGMENTS) for _ in range(size // SIDE**2))
     tensors = tuple(TensorSpec(f"{i:04}", (SIDE, SIDE), "float32", "matrix", p) for i, p in enumerate(owners))
     fragmentation = Fragmentation(tensors, owners, FRAGMENTS)
-    slots = mapped_slots(folder / "slots", fragmentation.sizes, 2, OUTER_VECTORS)
+    slots = map_slots(folder / "slots", fragmentation.sizes, 2, OUTER_VECTORS)
     theta = np.random.default_rng(0).standard_normal(size, np.float32)
     return SyncerArithmetic(fragmentation, [theta] * FRAGMENTS, slots)
 

@@ -16,7 +16,7 @@ from statistics import median
 import numpy as np
 
 from tests.benchmarks.rows import Row, print_rows
-from workbench.algorithms.fragment_slots import mapped_slots
+from workbench.algorithms.fragment_slots import map_slots
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeInfo, MergeRow, MergeSettings
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
@@ -62,7 +62,7 @@ def run() -> list[Row]:
         syncers = []
         for threads in (1, 2):
             path = Path(folder, f"slots-{threads}")
-            slots = mapped_slots(path, fragmentation.sizes, 2, OUTER_VECTORS)
+            slots = map_slots(path, fragmentation.sizes, 2, OUTER_VECTORS)
             syncers.append((SyncerArithmetic(fragmentation, [theta], slots, threads=threads), path))
         for _ in range(WARM_UP + PAIRS):
             (serial_s, serial), (threaded_s, threaded) = (timed_merge(*syncer, contributions) for syncer in syncers)

@@ -18,7 +18,7 @@ from statistics import median
 import numpy as np
 
 from tests.benchmarks.rows import Row, print_rows
-from workbench.algorithms.fragment_slots import RuleMemory, mapped_slots
+from workbench.algorithms.fragment_slots import RuleMemory, map_slots
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
@@ -46,7 +46,7 @@ def run(learners: int = 8) -> list[Row]:
 
 
 def _syncer(codec: str, theta: np.ndarray, folder: Path) -> SyncerArithmetic:
-    slots = mapped_slots(folder / f"slots-{codec}", FRAGMENTATION.sizes, 2, OUTER_VECTORS)
+    slots = map_slots(folder / f"slots-{codec}", FRAGMENTATION.sizes, 2, OUTER_VECTORS)
     memory = RuleMemory(folder / f"memory-{codec}")
     update_codec = RunConfig(update_codec=codec).update_codec
     return SyncerArithmetic(FRAGMENTATION, [theta], slots, memory=memory, update_codec=update_codec, threads=1)

@@ -20,7 +20,7 @@ import numpy as np
 
 from workbench.algorithms import codecs
 from workbench.algorithms.digest import digest
-from workbench.algorithms.fragment_slots import mapped_slots
+from workbench.algorithms.fragment_slots import map_slots
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
@@ -64,7 +64,7 @@ def measure(path: Path) -> RoundCost:
     tensors = tuple(TensorSpec(f"{i:04}", (SIDE, SIDE), "float32", "matrix", 0) for i in range(MATRICES))
     fragmentation = Fragmentation(tensors, (0,) * MATRICES, 1)
     theta = np.random.default_rng(0).standard_normal(MATRICES * SIDE**2, np.float32)
-    arithmetic = SyncerArithmetic(fragmentation, [theta], mapped_slots(path, fragmentation.sizes, SLOTS, OUTER_VECTORS))
+    arithmetic = SyncerArithmetic(fragmentation, [theta], map_slots(path, fragmentation.sizes, SLOTS, OUTER_VECTORS))
     payloads = [codecs.encode(0, theta + np.roll(theta, m + 1) / 100, theta, CODEC) for m in range(LEARNERS)]
     # A turn merges once into each slot, because the system may cache the slots in pages of different sizes.
     turns = [np.mean([one_round(arithmetic, payloads, path) for _ in range(SLOTS)], axis=0) for _ in range(1 + TURNS)]

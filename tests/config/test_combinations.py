@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from workbench.algorithms.syncer_arithmetic import load_parts
+from workbench.algorithms.part_loading import load_parts
 from workbench.config import ConfigError, RunConfig, flatten, from_toml, to_toml
 from workbench.config.keys import parse
 from workbench.config.methods import COORDINATION, METHODS, method_of

@@ -13,7 +13,7 @@ import workbench as wb
 from tests.training import author_models as kinds
 from tests.training.test_custom_models import config_of, learner_of
 from tests.training.test_plain_loop import pure
-from workbench.algorithms.logged.entries import value_of
+from workbench.algorithms.logged.entries import read_value
 from workbench.models.batch_weights import read_count
 from workbench.training.optimizer_warnings import optimizer_warnings
 
@@ -92,7 +92,7 @@ def test_a_metric_that_is_a_mean_over_tokens_is_weighted_and_a_sum_is_not():
     scores = program.scores(learner.weights())
     step = learner.step(1, 0)
     for loss, entries, stream in [(scores.loss, scores.logged, -1), (step.loss, step.measures["logged"], 0)]:
-        count, mean = map(value_of, entries)
+        count, mean = map(read_value, entries)
         assert mean == pytest.approx(2 * loss, rel=1e-6)
         assert count == np.mean([kinds.mask_of(stream, n).sum() for n in (1, 2)])
 

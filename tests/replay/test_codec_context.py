@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 
 from tests.replay.runs import config_of, live, replayed
-from workbench.algorithms.syncer_arithmetic import load_parts
+from workbench.algorithms.part_loading import load_parts
 from workbench.protocol.records import Kind
 
 

@@ -6,7 +6,7 @@ import pytest
 import workbench as wb
 from tests.replay.runs import config_of
 from workbench.algorithms.kept_steps import find_kept_steps
-from workbench.algorithms.syncer_arithmetic import load_parts
+from workbench.algorithms.part_loading import load_parts
 from workbench.analysis.metrics.lost_work import lost_work
 from workbench.analysis.tables import tables_of
 from workbench.config import RunConfig

@@ -27,8 +27,8 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.context import NotLogged, SteeringContext
-from workbench.algorithms.custom_parts import RuleFailed, call_part, for_journal
-from workbench.algorithms.part_errors import expecting
+from workbench.algorithms.custom_parts import RuleFailed, call_part, check_recordable
+from workbench.algorithms.part_errors import expect_errors
 from workbench.config.aliases import documented_key, known_key, with_known_keys
 from workbench.config.budgets import NO_LIMIT
 from workbench.config.keys import (
@@ -172,7 +172,7 @@ def call_policy(policy: str, ctx: WorkContext, memory: bytes = b"", may_steer: b
         return may_steer and ctx.last_merge is None and _needs_merge(error)
 
     try:
-        with expecting(is_too_early):
+        with expect_errors(is_too_early):
             result, memory = call_part(FOLDER, part, (), ctx, memory)
     except RuleFailed as error:
         if not is_too_early(error.__cause__):
@@ -190,7 +190,7 @@ def call_policy(policy: str, ctx: WorkContext, memory: bytes = b"", may_steer: b
         raise IllegalSetting.of(policy, error) from error
     except (TypeError, ValueError) as error:
         raise RuleFailed(f"{where(FOLDER, part)}: {error}") from error
-    return PolicyResult(assignments, settings, for_journal(FOLDER, part, memory))
+    return PolicyResult(assignments, settings, check_recordable(FOLDER, part, memory))
 
 
 def _needs_merge(error: BaseException | None) -> bool:

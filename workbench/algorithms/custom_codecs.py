@@ -33,11 +33,18 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.algorithms.context import EncodeContext, TensorContext, trial_context
-from workbench.algorithms.custom_parts import RuleFailed, memory_of, packed, running, unpack, vector_of
+from workbench.algorithms.custom_parts import (
+    RuleFailed,
+    convert_to_vector,
+    pack_part_state,
+    run_part,
+    unpack_part_state,
+)
 from workbench.algorithms.factory_variables import FactoryVariables
 from workbench.algorithms.jit import flush_to_zero
-from workbench.algorithms.logged.collector import LogCollector, setting_up
+from workbench.algorithms.logged.collector import LogCollector, suspend_logging
 from workbench.algorithms.norms import norm
+from workbench.algorithms.packed_states import unpack
 from workbench.config.calling import STATE, Arguments, binding_of, call
 from workbench.config.registry import function_of, members, read_part, where
 from workbench.errors import ConfigError
@@ -45,7 +52,7 @@ from workbench.errors import ConfigError
 logger = logging.getLogger(__name__)
 
 
-def elements(payload: Any, dtype: np.dtype[Any], base: np.ndarray | None) -> np.ndarray:
+def view_payload(payload: Any, dtype: np.dtype[Any], base: np.ndarray | None) -> np.ndarray:
     """Return a payload (array or any buffer) as a vector of ``dtype`` and of the base's size, without a copy."""
     raw = np.frombuffer(np.ascontiguousarray(payload) if isinstance(payload, np.ndarray) else payload, np.uint8)
     expected = raw.nbytes // dtype.itemsize if base is None else base.size
@@ -57,7 +64,7 @@ def elements(payload: Any, dtype: np.dtype[Any], base: np.ndarray | None) -> np.
     return raw.view(dtype)
 
 
-def needed(base: np.ndarray | None, codec: str) -> np.ndarray:
+def require_base(base: np.ndarray | None, codec: str) -> np.ndarray:
     """Return the base of a difference; raise `ValueError` if there is none."""
     if base is None:
         raise ValueError(f"codec {codec} codes the difference to a base; expected the base version's values, not None")
@@ -71,7 +78,7 @@ def check_block(block: int) -> None:
 
 
 class BlockCodec(NamedTuple):
-    """A codec whose blocks do not depend on each other; see `in_blocks`."""
+    """A codec whose blocks do not depend on each other; see `make_block_codec`."""
 
     block: int
     section_bytes: tuple[int, ...]
@@ -99,7 +106,7 @@ class BlockCodec(NamedTuple):
         return self.decode_rows(data, self.blocks(size)).reshape(-1)[:size]
 
 
-def in_blocks(
+def make_block_codec(
     block: int,
     nbytes: int | tuple[int, ...],
     encode: Callable[[np.ndarray, int], bytes],
@@ -160,7 +167,7 @@ def _functions_of(value: str) -> _CodecFunctions:
 def _made_functions(value: str, instance: Callable[..., Any] | None) -> _CodecFunctions:
     """Call a codec's factory, once for each ``instance`` of a custom one."""
     part = read_part(value)
-    with setting_up():
+    with suspend_logging():
         functions = (instance or function_of(FOLDER, part))(**part.options)
     if type(functions) is not tuple or len(functions) not in (2, 3) or not all(map(callable, functions)):
         raise TypeError("it returned something else than the functions encode, decode and, if wanted, max_bytes")
@@ -177,8 +184,8 @@ def payload_bound(value: str, size: int) -> int:
 
 
 @functools.lru_cache(maxsize=64)
-def block_codec_of(value: str) -> BlockCodec | None:
-    """Return a built-in codec that is made by `in_blocks`; None for any other function."""
+def find_block_codec(value: str) -> BlockCodec | None:
+    """Return a built-in codec that is made by `make_block_codec`; None for any other function."""
     if read_part(value).digest:
         return None
     owner = getattr(_functions_of(value).max_bytes, "__self__", None)
@@ -222,7 +229,7 @@ def _try_floats(value: str, key: str) -> None:
 
 
 @functools.lru_cache(maxsize=256)
-def names_codec(value: str) -> bool:
+def is_codec_name(value: str) -> bool:
     """Return whether a text from another process can be a codec, without executing anything."""
     try:
         part = read_part(value if len(value) <= TEXT_MAX else "")
@@ -243,9 +250,9 @@ def encode_custom(
         v = base - values
         if not np.isfinite(v).all():
             return EncodedContribution(np.array([NOT_FINITE], np.uint8), memory)
-        with running(FOLDER, part):
+        with run_part(FOLDER, part):
             codec = _functions_of(value)
-            data, state = call(codec.encode, _ENCODE, (v.copy(),), ctx, memory_of(part, memory))
+            data, state = call(codec.encode, _ENCODE, (v.copy(),), ctx, unpack_part_state(part, memory))
             raw = np.frombuffer(data, np.uint8)
             most = min(int(codec.max_bytes(v.size)), bytes_max(v.size) - 1)
             if raw.size > most:
@@ -256,7 +263,9 @@ def encode_custom(
         lost = norm(v, minus=decoded)
         total_norm = norm(v)
     return EncodedContribution(
-        payload, b"" if state is None else packed(FOLDER, part, state), lost / total_norm if total_norm else 0.0
+        payload,
+        b"" if state is None else pack_part_state(FOLDER, part, state),
+        lost / total_norm if total_norm else 0.0,
     )
 
 
@@ -269,11 +278,11 @@ def decode_custom(value: str, payload: Any, base: np.ndarray, ctx: TensorContext
 
 def _decoded(value: str, payload: Any, size: int, ctx: TensorContext) -> np.ndarray:
     part = read_part(value)
-    raw = elements(payload, np.dtype(np.uint8), None)
+    raw = view_payload(payload, np.dtype(np.uint8), None)
     if not raw.size or raw[-1] not in (FINITE, NOT_FINITE):
         raise RuleFailed(f"{part.name}: a payload of {raw.size} bytes is damaged")
     if raw[-1] == NOT_FINITE:
         return np.full(size, np.nan, np.float32)
-    with running(FOLDER, part):
+    with run_part(FOLDER, part):
         decoded, _ = call(_functions_of(value).decode, _DECODE, (raw[:-1], size), ctx)
-    return vector_of(FOLDER, part, decoded, size, finite=False)
+    return convert_to_vector(FOLDER, part, decoded, size, finite=False)

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from workbench.algorithms.context import PartContext
-from workbench.algorithms.custom_parts import call_part, vector_of
+from workbench.algorithms.custom_parts import call_part, convert_to_vector
 from workbench.algorithms.jit import flush_to_zero
 from workbench.config.registry import read_part
 
@@ -55,4 +55,4 @@ def apply_fold(
     was_finite = bool(np.isfinite(local).all())  # else the learner is at fault, and the guards must see that
     with flush_to_zero(), np.errstate(all="ignore"):
         folded, memory = call_part(FOLDER, part, (local, update), ctx, memory)
-        return vector_of(FOLDER, part, folded, update.size, finite=was_finite), memory
+        return convert_to_vector(FOLDER, part, folded, update.size, finite=was_finite), memory

@@ -28,15 +28,15 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-import msgspec
 import numpy as np
 from threadpoolctl import ThreadpoolController
 
 from workbench.algorithms.context import MergeContext, PartContext
-from workbench.algorithms.eval_params import averages, eval_params_of
+from workbench.algorithms.eval_params import compute_eval_params, has_eval_params
 from workbench.algorithms.logged.collector import separate_call
+from workbench.algorithms.packed_states import pack, unpack
 from workbench.algorithms.part_errors import note_error
-from workbench.algorithms.time_limit import TimeLimitExceeded, limited
+from workbench.algorithms.time_limit import TimeLimitExceeded, enforce_time_limit
 from workbench.algorithms.weights import WEIGHTS, WeightRule
 from workbench.config.calling import ARGUMENTS, Arguments, binding_of, call, is_state_or_context
 from workbench.config.custom_code.inspection import plain, signature_of
@@ -55,91 +55,29 @@ from workbench.utils.call_scope import call_setup
 logger = logging.getLogger(__name__)
 
 _ABSENT = object()
-_PLAIN = (type(None), bool, int, float, str)
 RECORDED_BYTES_MAX = 1 << 14
 """Largest packed state of a part that the syncer's machine calls."""
-_BOTH = b"\xc1"
-"""Start of two joined memories; no packed state starts with it."""
-WITH_CORRECTION = b"\xc0"
-"""The same for the memories of a merge rule and a correction."""
-
-
-def pack(state: Any) -> bytes:
-    """Return a state (numbers, text and arrays in tuples, lists and dicts) as bytes for `unpack`."""
-    return msgspec.msgpack.encode(_tagged(state))
-
-
-def unpack(data: Any) -> Any:
-    """Return a packed state; its arrays are new and writable."""
-    return _plain(msgspec.msgpack.decode(data))
-
-
-def _tagged(value: Any) -> list[Any]:
-    kind = type(value)
-    if kind in _PLAIN:
-        return ["value", value]
-    if kind in (tuple, list):
-        return [kind.__name__, [_tagged(item) for item in value]]
-    if kind is dict:
-        return ["dict", [[_tagged(key), _tagged(item)] for key, item in value.items()]]
-    if hasattr(value, "__array__") and hasattr(value, "dtype"):
-        array = np.asarray(value)
-        if array.dtype.kind in "biufc":
-            return ["array", array.dtype.str, list(array.shape), array.tobytes()]
-    raise TypeError(f"its state holds a {kind.__name__}; allowed: numbers, text, arrays; tuples, lists, dicts of them")
-
-
-def _plain(tagged: list[Any]) -> Any:
-    kind, value, *more = tagged
-    if kind == "value":
-        return value
-    if kind == "array":
-        return np.frombuffer(more[1], np.dtype(value)).reshape(more[0]).copy()
-    if kind == "dict":
-        return {_hashable(_plain(key)): _plain(item) for key, item in value}
-    items = [_plain(item) for item in value]
-    return tuple(items) if kind == "tuple" else items
-
-
-def _hashable(key: Any) -> Any:
-    """Return the key of a dict; a numpy scalar, such as an element of ``ctx.learners``, was packed as an array."""
-    if isinstance(key, tuple):
-        return tuple(map(_hashable, key))
-    return key[()] if isinstance(key, np.ndarray) else key
-
-
-def joined(first: bytes, second: bytes, mark: bytes = _BOTH) -> bytes:
-    """Join two packed states, which `parted` separates again; return the first itself if the second is empty."""
-    return mark + len(first).to_bytes(8, "little") + first + second if second else first
-
-
-def parted(memory: bytes, mark: bytes = _BOTH) -> tuple[bytes, bytes]:
-    """Return the two packed states of `joined`."""
-    if not memory.startswith(mark):
-        return memory, b""
-    end = 9 + int.from_bytes(memory[1:9], "little")
-    return memory[9:end], memory[end:]
 
 
 class RuleFailed(ValueError):
     """Error in a custom function, or in its result; the message names function, line and reason."""
 
 
-def memory_of(part: PartSpec, memory: bytes) -> Any:
+def unpack_part_state(part: PartSpec, memory: bytes) -> Any:
     """Return the state that a function returned before; None if it is from another function."""
     owner, state = unpack(memory) if memory else ("", None)
     return state if owner == without_options(str(part)) else None
 
 
-def packed(folder: str, part: PartSpec, state: Any) -> bytes:
-    """Return a part's state as bytes that `memory_of` reads."""
+def pack_part_state(folder: str, part: PartSpec, state: Any) -> bytes:
+    """Return a part's state as bytes that `unpack_part_state` reads."""
     try:
         return pack((without_options(str(part)), state))
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise RuleFailed(f"{where(folder, part)}: {error}") from error
 
 
-def vector_of(folder: str, part: PartSpec, returned: Any, size: int, finite: bool = True) -> np.ndarray:
+def convert_to_vector(folder: str, part: PartSpec, returned: Any, size: int, finite: bool = True) -> np.ndarray:
     """Return a function's result as float32 (size,); raise `RuleFailed` for another shape or, if asked, NaN."""
     try:
         if returned is None or np.iscomplexobj(returned):
@@ -164,7 +102,7 @@ def vector_of(folder: str, part: PartSpec, returned: Any, size: int, finite: boo
 
 
 @contextlib.contextmanager
-def running(folder: str, part: PartSpec) -> Iterator[Callable[..., Any]]:
+def run_part(folder: str, part: PartSpec) -> Iterator[Callable[..., Any]]:
     """Yield the function of a part; calls in this context run on the host.
 
     They use one BLAS thread, because sums by several threads differ from run to run.
@@ -173,7 +111,7 @@ def running(folder: str, part: PartSpec) -> Iterator[Callable[..., Any]]:
         function = function_of(folder, part)
         jax = sys.modules.get("jax")
         host = jax.default_device(call_setup().host_device) if jax else contextlib.nullcontext()
-        with _one_blas_thread, host, limited(), separate_call():
+        with _one_blas_thread, host, enforce_time_limit(), separate_call():
             yield function
     except TimeLimitExceeded as error:
         raise RuleFailed(f"{where(folder, part, error)}: it ran for longer than machine.call_limit_s allows") from error
@@ -188,13 +126,13 @@ def call_part(folder: str, part: PartSpec, inputs: Sequence[Any], ctx: Any, memo
     ``memory`` is the packed state of the call before; that of another function is ignored. Without a state it is empty.
     `RuleFailed` if the function raises, or returns a state that cannot be kept.
     """
-    state = memory_of(part, memory)
-    with running(folder, part) as function:
+    state = unpack_part_state(part, memory)
+    with run_part(folder, part) as function:
         result, state = call(function, ARGUMENTS[folder], inputs, ctx, state, part.options)
-    return result, b"" if state is None else packed(folder, part, state)
+    return result, b"" if state is None else pack_part_state(folder, part, state)
 
 
-def for_journal(folder: str, part: PartSpec, memory: bytes) -> bytes:
+def check_recordable(folder: str, part: PartSpec, memory: bytes) -> bytes:
     """Return a packed state that goes into a record at every change; `RuleFailed` if it is too large for that."""
     if len(memory) > RECORDED_BYTES_MAX:
         raise RuleFailed(
@@ -281,17 +219,17 @@ def apply_correction(
     part: PartSpec, v: Sequence[np.ndarray], contexts: Sequence[MergeContext], memory: bytes
 ) -> tuple[list[np.ndarray], bytes]:
     """Correct the differences (n,) of a merge; return them, and the packed states, one for each learner."""
-    states = memory_of(part, memory) or {}
+    states = unpack_part_state(part, memory) or {}
     corrected = []
     for difference, ctx in zip(v, contexts, strict=True):
         learner = int(ctx.learners[ctx.index])
-        with separate_call(learner), running(CORRECTIONS, part) as function:
+        with separate_call(learner), run_part(CORRECTIONS, part) as function:
             state = states.pop(learner, None)
             result, state = call(function, ARGUMENTS[CORRECTIONS], (difference,), ctx, state, part.options, _ABSENT)
         if state is not _ABSENT:  # stored digests tell a state of None from none
             states[learner] = state
-        corrected.append(vector_of(CORRECTIONS, part, result, difference.size))
-    return corrected, packed(CORRECTIONS, part, states) if states else b""
+        corrected.append(convert_to_vector(CORRECTIONS, part, result, difference.size))
+    return corrected, pack_part_state(CORRECTIONS, part, states) if states else b""
 
 
 def apply_rule(
@@ -304,7 +242,7 @@ def apply_rule(
     `RuleFailed` if the rule does, or returns another shape, values that are not finite, or a state that cannot be kept.
     """
     delta, kept = call_part(FOLDER, part, (v, w), ctx, memory)
-    return vector_of(FOLDER, part, delta, v.shape[1]), kept
+    return convert_to_vector(FOLDER, part, delta, v.shape[1]), kept
 
 
 class OuterResult(NamedTuple):
@@ -343,9 +281,9 @@ def outer_step(
     errors are as in `apply_rule`. With ``shaped`` an optax optimiser gets the tensors of ``ctx``, not one vector.
     Without ``keeps_eval_params``, as in old runs, an optimiser that averages only causes a warning.
     """
-    state = memory_of(part, memory)
+    state = unpack_part_state(part, memory)
     tensors = None
-    with running(OUTER, part) as function:
+    with run_part(OUTER, part) as function:
         if returns_another(function):
             optimizer, _ = call(function, Arguments(()), (), ctx, None, part.options)
             tensors = ctx if shaped else None
@@ -353,8 +291,8 @@ def outer_step(
         else:
             after, state = call(function, ARGUMENTS[OUTER], (theta, delta), ctx, state, part.options)
             opt_state = state
-    result = OuterResult(vector_of(OUTER, part, after, theta.size), packed(OUTER, part, state), None)
-    if not averages(opt_state):
+    result = OuterResult(convert_to_vector(OUTER, part, after, theta.size), pack_part_state(OUTER, part, state), None)
+    if not has_eval_params(opt_state):
         return result
     if not keeps_eval_params:
         _warn_of_training_params(part.name)
@@ -364,11 +302,11 @@ def outer_step(
 
 def _flat_eval_params(part: PartSpec, opt_state: Any, theta: np.ndarray, ctx: MergeContext | None) -> np.ndarray:
     """Return the evaluation params (n,) of an opt_state whose params are the tensors of ``ctx``, or else one vector."""
-    with running(OUTER, part):
-        eval_params: Any = eval_params_of(opt_state, theta if ctx is None else ctx.unflatten(theta))
+    with run_part(OUTER, part):
+        eval_params: Any = compute_eval_params(opt_state, theta if ctx is None else ctx.unflatten(theta))
         flat = eval_params if ctx is None else ctx.flatten(eval_params)
     # NaN shows in the validation loss. Refusing it would skip the round, and so change the training.
-    return vector_of(OUTER, part, flat, theta.size, finite=False).copy()
+    return convert_to_vector(OUTER, part, flat, theta.size, finite=False).copy()
 
 
 @functools.cache
@@ -399,11 +337,6 @@ def _transformed(
     return theta + step, opt_state, [np.asarray(leaf) for leaf in leaves]
 
 
-def owner_of(memory: bytes) -> str:
-    """Return the name and digest of the function that returned a packed state; empty for no state."""
-    return str(unpack(memory)[0]) if memory else ""
-
-
 def weight_rule(value: str) -> WeightRule:
     """Return the function of a rule that `weighs_by_counts`; a custom function raises `RuleFailed` on errors."""
     return WEIGHTS[value] if value in WEIGHTS else functools.partial(_weight, read_part(value))
@@ -414,11 +347,11 @@ def weighs_by_counts(value: str) -> bool:
     part = read_part(value)
     if not part.digest:
         return True
-    with running(WEIGHT, part) as function:
+    with run_part(WEIGHT, part) as function:
         return binding_of(function, ARGUMENTS[WEIGHT]).takes_only_inputs
 
 
-def discount_of(weights: Sequence[float], fresh_weights: Sequence[float]) -> float:
+def staleness_discount(weights: Sequence[float], fresh_weights: Sequence[float]) -> float:
     """Return the factor on the outer gradient, from the weights of its contributions and those at age 0.
 
     It is the ratio of their sums, which normalisation would cancel, and at most 1.
@@ -440,7 +373,7 @@ def call_weights(
         raise RuleFailed(f"{where(WEIGHT, part)}: it returned {type(result).__name__}; {expected}") from error
     if not 0 <= weight <= WEIGHT_MAX:
         raise RuleFailed(f"{where(WEIGHT, part)}: it returned {weight}; {expected}")
-    return weight, for_journal(WEIGHT, part, memory)
+    return weight, check_recordable(WEIGHT, part, memory)
 
 
 def _weight(part: PartSpec, steps: int, tokens: int, age: int) -> float:

@@ -41,7 +41,7 @@ def split_eval_params(memory: bytes | memoryview) -> tuple[np.ndarray | None, by
     return np.frombuffer(memory, np.float32, size, _HEAD.size), memoryview(memory)[end:]
 
 
-def judged_at(theta: np.ndarray, memory: bytes | memoryview) -> np.ndarray:
+def select_eval_params(theta: np.ndarray, memory: bytes | memoryview) -> np.ndarray:
     """Return the params (size,) at which a version is judged: a copy of those in its memory, or else ``theta``."""
     eval_params, _ = split_eval_params(memory)
     return theta if eval_params is None else eval_params.copy()

@@ -17,12 +17,12 @@ EVAL_PARAMS = "eval_params"
 """Dict key or field of a state that holds the evaluation params, shaped as the params."""
 
 
-def averages(opt_state: Any) -> bool:
+def has_eval_params(opt_state: Any) -> bool:
     """Return whether an opt_state has evaluation params. Its leaves may be mere shapes."""
     return bool(_averaging_states(opt_state))
 
 
-def eval_params_of(opt_state: Any, params: Any) -> Any | None:
+def compute_eval_params(opt_state: Any, params: Any) -> Any | None:
     """Return the params at which an optimiser is judged, or None if it does not average. It can be traced.
 
     Parameters
@@ -44,7 +44,7 @@ def eval_params_of(opt_state: Any, params: Any) -> Any | None:
 
     Examples
     --------
-    >>> eval_params_of(({"count": 3}, {"eval_params": np.ones(2)}), np.zeros(2))
+    >>> compute_eval_params(({"count": 3}, {"eval_params": np.ones(2)}), np.zeros(2))
     array([1., 1.])
     """
     states = _averaging_states(opt_state)

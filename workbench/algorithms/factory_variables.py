@@ -15,7 +15,7 @@ from contextlib import suppress
 from types import CellType, FunctionType
 from typing import Any
 
-from workbench.algorithms.custom_parts import pack, unpack
+from workbench.algorithms.packed_states import pack, unpack
 
 
 class FactoryVariables:

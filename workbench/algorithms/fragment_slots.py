@@ -171,7 +171,7 @@ class RuleMemory:
             draft.rename(self._folder / f"{p}-{version}")
 
 
-def read_judged(
+def read_eval_params(
     slots: FragmentSlots, memory: RuleMemory, p: int, version: int, theta: np.ndarray | None = None
 ) -> np.ndarray | None:
     """Return a copy (size,) of the params at which a version of fragment ``p`` is judged: by default its Theta.
@@ -203,7 +203,7 @@ HUGE_FROM = 1 << 20
 """Parameters of a fragment from which the file is cached in huge pages; the system saves such a page as a whole."""
 
 
-def mapped_slots(path: Path, sizes: Sequence[int], slot_count: int, outer_vectors: int) -> list[FragmentSlots]:
+def map_slots(path: Path, sizes: Sequence[int], slot_count: int, outer_vectors: int) -> list[FragmentSlots]:
     """Return the slots of every fragment in the file at ``path``, which is created if it is missing.
 
     ``sizes`` are the parameters of each fragment, ``outer_vectors`` those of outer state in a slot. The whole file is

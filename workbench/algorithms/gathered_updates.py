@@ -32,7 +32,7 @@ from workbench.algorithms.merging import (
     scratch_size,
 )
 from workbench.algorithms.recent_differences import RecentDifferences
-from workbench.algorithms.update_coding import differences_in, framed
+from workbench.algorithms.update_coding import frame_difference, split_differences
 from workbench.config.registry import read_part
 
 RECIPE_BLOCK = 512
@@ -77,7 +77,9 @@ class _GatheredRow(NamedTuple):
     nbytes: int  # of the payload; 0 if it is left out, since the addressee has sent it
 
 
-def gather(job: MergeJob, info: MergeInfo, payloads: Mapping[int, ReceivedPayload]) -> tuple[MergeInfo, bytes]:
+def gather_contributions(
+    job: MergeJob, info: MergeInfo, payloads: Mapping[int, ReceivedPayload]
+) -> tuple[MergeInfo, bytes]:
     """Return the ``info`` of a finished merge with the sizes of its difference, and that difference.
 
     ``payloads`` are by learner. The difference is empty, and ``info`` unchanged, if a learner cannot repeat the merge
@@ -98,7 +100,7 @@ def gather(job: MergeJob, info: MergeInfo, payloads: Mapping[int, ReceivedPayloa
         _GatheredRow(learner, codec_names.index(payload.codec), weight, steps, payload.digest, len(payload.data))
         for learner, weight, steps, payload in columns
     ]
-    difference = framed(job.version, info.digest, _pack(recipe, rows, [payload.data for payload in merged]))
+    difference = frame_difference(job.version, info.digest, _pack(recipe, rows, [payload.data for payload in merged]))
     metrics = {
         "update_bytes": len(difference),
         "whole_bytes": job.theta.nbytes,
@@ -117,7 +119,7 @@ def _is_repeatable(job: MergeJob) -> bool:
     return not is_custom and not len(job.state) and not any(job.ages)
 
 
-def payload_for(
+def build_update_payload(
     recent: RecentDifferences, p: int, base_version: int, version: int, nbytes: int, sender: int
 ) -> np.ndarray | None:
     """Return the payload of an UPDATE, uint8 (nbytes,); None if its differences are not kept.
@@ -129,11 +131,11 @@ def payload_for(
     difference = recent.get(p, version)
     if difference is None or not difference.size:
         return None
-    _, theta_digest, body = next(differences_in(difference))
+    _, theta_digest, body = next(split_differences(difference))
     recipe, rows, payloads = _unpack(body)
     of_others = [payload.data for row, payload in zip(rows, payloads, strict=True) if row.learner != sender]
     rows = [row._replace(nbytes=0) if row.learner == sender else row for row in rows]
-    return np.frombuffer(framed(version, theta_digest, _pack(recipe, rows, of_others)), np.uint8)
+    return np.frombuffer(frame_difference(version, theta_digest, _pack(recipe, rows, of_others)), np.uint8)
 
 
 def repeat_merge(

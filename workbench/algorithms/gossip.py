@@ -13,7 +13,6 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.custom_parts import joined, pack, parted, unpack
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import STATISTIC, FragmentLayout
@@ -26,15 +25,16 @@ from workbench.algorithms.merging import (
     normalize_weights,
     read_only,
 )
+from workbench.algorithms.packed_states import join_states, pack, split_states, unpack
 from workbench.algorithms.topology import Mixing, layer_names
 from workbench.config.registry import without_options
 
 ROWS = "rows"
 
 
-def rows_in(memory: bytes) -> dict[int, np.ndarray]:
+def unpack_rows(memory: bytes) -> dict[int, np.ndarray]:
     """Return the params (size,) of each learner in a fragment's packed memory; none before the first merge."""
-    packed = parted(memory)[0]
+    packed = split_states(memory)[0]
     return {learner: read_only(row) for learner, row in unpack(packed)[1].items()} if packed else {}
 
 
@@ -44,7 +44,7 @@ def merge_rows(job: MergeJob, mixing: Mixing, scratch: np.ndarray) -> MergeInfo:
     mean_settings = job.settings._replace(outer="sgd")
     geometry = merge_fragment(job._replace(settings=mean_settings, state_out=job.state_out[:0]), scratch, digests=False)
     differences = [row - values for row, values in zip(job.anchors, job.values, strict=True)]
-    packed = parted(job.memory)[1]
+    packed = split_states(job.memory)[1]
     before = unpack(packed)[1] if packed else {}
     own_memories = {learner: bytes(memory) for learner, (_, memory) in before.items()}
     states = [before[learner][0] if learner in before else job.state for learner in job.learners]
@@ -76,7 +76,7 @@ def merge_rows(job: MergeJob, mixing: Mixing, scratch: np.ndarray) -> MergeInfo:
     job.theta_out[:] = _weighted(shares, rows)
     job.state_out[:] = _weighted(shares, [state for state, _ in outer_states.values()])
     outer = without_options(job.settings.outer)
-    memory = joined(pack((ROWS, dict(zip(job.learners, rows, strict=True)))), pack((outer, outer_states)))
+    memory = join_states(pack((ROWS, dict(zip(job.learners, rows, strict=True)))), pack((outer, outer_states)))
     variance = math.fsum(share * _square(row - job.theta_out) for share, row in zip(shares, rows, strict=True))
     rows_digest = digest(memory)
     metrics = {"consensus_distance": math.sqrt(variance), "mixed_norms": mixed_norms, "rows_digest": rows_digest}
@@ -136,8 +136,8 @@ def _mixed_memory(weights: np.ndarray, memories: Sequence[bytes]) -> bytes:
     mixed = [(weight, memory) for weight, memory in zip(weights, memories, strict=True) if weight]
     if len({memory for _, memory in mixed}) == 1:
         return mixed[0][1]
-    states = [unpack(parted(memory)[1]) for _, memory in mixed]
-    return joined(b"", pack(_mixed_state(np.array([weight for weight, _ in mixed]), states)))
+    states = [unpack(split_states(memory)[1]) for _, memory in mixed]
+    return join_states(b"", pack(_mixed_state(np.array([weight for weight, _ in mixed]), states)))
 
 
 def _mixed_state(weights: np.ndarray, states: Sequence[Any]) -> Any:

@@ -14,7 +14,7 @@ import numpy as np
 
 from workbench.algorithms.context import trial_context
 from workbench.algorithms.custom_folds import FOLDER, FoldContext
-from workbench.algorithms.custom_parts import running, vector_of
+from workbench.algorithms.custom_parts import convert_to_vector, run_part
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.config.calling import ARGUMENTS, call
 from workbench.config.custom_code.loading import new_instance
@@ -56,7 +56,7 @@ def find_kept_steps(value: str) -> KeptSteps:
 def _try_fold(part: PartSpec) -> KeptSteps:
     is_kept = {True: False, False: False}  # by whether the update holds a contribution
     errors = []
-    with LogCollector(), running(FOLDER, part), np.errstate(all="ignore"):
+    with LogCollector(), run_part(FOLDER, part), np.errstate(all="ignore"):
         fold = new_instance(part.name, part.digest)  # a trial must change no variable of the run's instance
         for has_sent in is_kept:
             try:
@@ -87,7 +87,7 @@ def _measure_kept_share(fold: Callable[..., Any], part: PartSpec, has_sent: bool
         for _ in range(2):  # the first call may only set up a state
             inputs = (local.copy(), local + disagreement)
             folded, state = call(fold, ARGUMENTS[FOLDER], inputs, ctx, state, part.options)
-        return vector_of(FOLDER, part, folded, TRIAL_SIZE).astype(np.float64)
+        return convert_to_vector(FOLDER, part, folded, TRIAL_SIZE).astype(np.float64)
 
     added = fold_from(local - 2 * progress) - fold_from(local - progress)
     return round(float(added @ progress / (progress @ progress)), 3)  # so that no machine's last bits decide

@@ -18,16 +18,7 @@ import xxhash
 
 from workbench.algorithms.aggregators import AGGREGATORS
 from workbench.algorithms.context import MergeContext
-from workbench.algorithms.custom_parts import (
-    WITH_CORRECTION,
-    apply_correction,
-    apply_rule,
-    joined,
-    outer_step,
-    pack,
-    parted,
-    unpack,
-)
+from workbench.algorithms.custom_parts import apply_correction, apply_rule, outer_step
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import outer_digest
 from workbench.algorithms.fragments import STATISTIC, FragmentLayout
@@ -35,6 +26,7 @@ from workbench.algorithms.interfaces import Aggregator, AggregatorInputs, Geomet
 from workbench.algorithms.jit import addresses, flush_to_zero
 from workbench.algorithms.kernels import BLOCK, average_geometry
 from workbench.algorithms.outer import OUTER_OPTIMIZERS
+from workbench.algorithms.packed_states import WITH_CORRECTION, join_states, pack, split_states, unpack
 from workbench.algorithms.pages import make_writable
 from workbench.algorithms.rng import sub_seed
 from workbench.config.registry import read_part, without_options
@@ -148,7 +140,7 @@ class MergeJob(NamedTuple):
     steps: int  # outer steps so far
     theta_out: np.ndarray
     state_out: np.ndarray
-    memory: bytes = b""  # packed state after the previous merge (`joined`)
+    memory: bytes = b""  # packed state after the previous merge (`join_states`)
     fragment: int = 0  # this and the rest are only for `MergeContext`
     version: int = 0
     ages: tuple[int, ...] = ()
@@ -280,8 +272,8 @@ def _merge_whole(job: MergeJob, shares: np.ndarray, total: _MergeTotals) -> Merg
     """Merge and step with plain functions, which need the whole fragment at once."""
     size = job.theta.size
     delta = np.empty(size, np.float32)
-    of_rule, of_outer = parted(job.memory)
-    of_rule, of_correction = parted(of_rule, WITH_CORRECTION)
+    of_rule, of_outer = split_states(job.memory)
+    of_rule, of_correction = split_states(of_rule, WITH_CORRECTION)
     anchor_rows, value_rows, of_correction = _corrected(job, of_correction)
     anchors = addresses(anchor_rows)
     values = addresses(value_rows)
@@ -321,7 +313,7 @@ def _merge_whole(job: MergeJob, shares: np.ndarray, total: _MergeTotals) -> Merg
         )
     _average_statistics(job, shares, 0, size)
     total.hash(0, size)
-    info = total.info(joined(joined(of_rule, of_correction, WITH_CORRECTION), of_outer))
+    info = total.info(join_states(join_states(of_rule, of_correction, WITH_CORRECTION), of_outer))
     return info._replace(eval_params=copy_statistics(job, eval_params))
 
 

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from workbench.algorithms.context import PartContext
-from workbench.algorithms.custom_parts import OUTER, RuleFailed, running
+from workbench.algorithms.custom_parts import OUTER, RuleFailed, run_part
 from workbench.config.calling import ARGUMENTS, call
 from workbench.config.keys import SETTINGS, span
 from workbench.config.outer_schedule import FOLDER, KEY
@@ -24,7 +24,7 @@ from workbench.config.registry import read_part, returns_another, where
 def scheduled_rate(schedule: str, count: int, ctx: PartContext) -> float:
     """Return the learning rate after ``count`` rounds; `RuleFailed` unless it is a legal one."""
     part = read_part(schedule)
-    with running(FOLDER, part) as function:
+    with run_part(FOLDER, part) as function:
         if returns_another(function):
             result, state = call(function(**part.options), ARGUMENTS[FOLDER], (count,), ctx)
         else:
@@ -56,7 +56,7 @@ def _has_schedule(outer: str) -> bool:
     if not part.digest:
         return False
     try:
-        with running(OUTER, part) as function:
+        with run_part(OUTER, part) as function:
             return returns_another(function) and _counts_for_schedule(function(**part.options))
     except RuleFailed:  # it needs the tensors of a real merge
         return False

@@ -13,7 +13,7 @@ _is_expected: ContextVar[Callable[[BaseException], bool]] = ContextVar("is_expec
 
 
 def note_error(error: BaseException) -> None:
-    """Pass an error to whoever is `keeping_last_error`; nobody else should hold on to the arrays in its frames."""
+    """Pass an error to whoever is `keep_last_error`; nobody else should hold on to the arrays in its frames."""
     if _is_expected.get()(error):
         return
     for queue in list(_queues.values()):
@@ -21,7 +21,7 @@ def note_error(error: BaseException) -> None:
 
 
 @contextmanager
-def expecting(is_expected: Callable[[BaseException], bool]) -> Iterator[None]:
+def expect_errors(is_expected: Callable[[BaseException], bool]) -> Iterator[None]:
     """Keep the errors that the caller handles from taking the place of a real one."""
     token = _is_expected.set(is_expected)
     try:
@@ -31,7 +31,7 @@ def expecting(is_expected: Callable[[BaseException], bool]) -> Iterator[None]:
 
 
 @contextmanager
-def keeping_last_error() -> Iterator[deque[BaseException]]:
+def keep_last_error() -> Iterator[deque[BaseException]]:
     """Yield a queue for the last error of a part in any thread. ``%debug`` and ``pdb.pm()`` open it afterwards."""
     queue: deque[BaseException] = deque(maxlen=1)
     _queues[id(queue)] = queue

@@ -9,10 +9,11 @@ import numpy as np
 from workbench.algorithms import codecs
 from workbench.algorithms.aggregators import AGGREGATORS
 from workbench.algorithms.context import trial_context
-from workbench.algorithms.custom_parts import OUTER, RuleFailed, memory_of, parted
+from workbench.algorithms.custom_parts import OUTER, RuleFailed, unpack_part_state
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.algorithms.outer import OUTER_OPTIMIZERS, count_state_vectors
+from workbench.algorithms.packed_states import split_states
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config.calling import ARGUMENTS, STATE, binding_of
 from workbench.config.keys import SETTINGS
@@ -57,8 +58,8 @@ def _outer_keeps_state(value: str) -> bool:
     part = read_part(value)
     if returns_another(function_of(OUTER, part)):  # calling it would let JAX take this machine's accelerators
         return True
-    _, memory = parted(_memory_after(MergeSettings(merge="mean", outer=value)))
-    return memory_of(part, memory) is not None
+    _, memory = split_states(_memory_after(MergeSettings(merge="mean", outer=value)))
+    return unpack_part_state(part, memory) is not None
 
 
 def _memory_after(settings: MergeSettings) -> bytes:

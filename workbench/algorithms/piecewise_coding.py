@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import numpy as np
 
 from workbench.algorithms.codecs import bf16
-from workbench.algorithms.custom_codecs import FINITE, BlockCodec, block_codec_of
+from workbench.algorithms.custom_codecs import FINITE, BlockCodec, find_block_codec
 from workbench.algorithms.jit import flush_to_zero
 
 PIECE = 1 << 16
@@ -18,7 +18,7 @@ def payload_bytes(codec: str, size: int) -> int | None:
     """Return the length of the payload of ``size`` finite values; None if the codec needs all of them at once."""
     if codec == "bf16":
         return size * bf16.DTYPE.itemsize
-    block_codec = block_codec_of(codec)
+    block_codec = find_block_codec(codec)
     return None if block_codec is None else block_codec.max_bytes(size) + 1
 
 
@@ -32,7 +32,7 @@ def round_trip(codec: str, values: np.ndarray, base: np.ndarray, payload: np.nda
         bf16.encode_into(values, base, payload.view(bf16.DTYPE))
         bf16.decode_into(payload.view(bf16.DTYPE), base, decoded)
         return True
-    block_codec = block_codec_of(codec)
+    block_codec = find_block_codec(codec)
     assert block_codec is not None
     piece_size = block_codec.blocks(PIECE) * block_codec.block
     sections = list(_sections(block_codec, payload, base.size))

@@ -13,10 +13,10 @@ DIFFERENCES_MAX = 16
 """Most differences in one UPDATE: however few its bytes, each costs the learner a pass over the fragment."""
 
 
-def worth_keeping(sizes: Sequence[int], whole_bytes: int) -> int:
+def count_worth_keeping(sizes: Sequence[int], whole_bytes: int) -> int:
     """Return how many of the newest differences, of these sizes [bytes], are together smaller than the fragment.
 
-    >>> worth_keeping([30, 30, 30, 30], 100), worth_keeping([30, 100], 100)
+    >>> count_worth_keeping([30, 30, 30, 30], 100), count_worth_keeping([30, 100], 100)
     (3, 0)
     """
     totals = np.cumsum(sizes[::-1][:DIFFERENCES_MAX])
@@ -33,7 +33,7 @@ class RecentDifferences:
         """Keep the difference to a committed version; those to later ones were rolled back."""
         earlier = {v: kept for v, kept in self._by_fragment.get(p, {}).items() if v < version}
         differences = earlier | {version: difference}
-        count = worth_keeping([kept.nbytes for kept in differences.values()], whole_bytes)
+        count = count_worth_keeping([kept.nbytes for kept in differences.values()], whole_bytes)
         self._by_fragment[p] = {v: kept for v, kept in differences.items() if v > version - count}
 
     def get(self, p: int, version: int) -> np.ndarray | None:

@@ -7,32 +7,21 @@ It imports no model code. Only one thread may use an object at a time, but other
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
-from workbench.algorithms import codecs, custom_folds
+from workbench.algorithms import codecs
 from workbench.algorithms.aggregators import AGGREGATORS
-from workbench.algorithms.codecs import CODECS, load_codec
+from workbench.algorithms.codecs import CODECS
 from workbench.algorithms.context import TensorContext
 from workbench.algorithms.contribution_norm import square_and_digest
 from workbench.algorithms.custom_parts import (
-    CORRECTIONS,
-    FOLDER,
-    OUTER,
-    WEIGHT,
     RuleFailed,
-    apply_outer,
-    apply_rule,
-    joined,
-    owner_of,
-    parted,
-    weight_rule,
 )
 from workbench.algorithms.digest import digest
-from workbench.algorithms.dry_run import try_coordination
 from workbench.algorithms.eval_memory import eval_tag, prepend_eval_params, split_eval_params
 from workbench.algorithms.fragment_slots import (
     EVAL,
@@ -43,12 +32,12 @@ from workbench.algorithms.fragment_slots import (
     RuleMemory,
     allocate_slots,
     fence,
-    read_judged,
+    read_eval_params,
     rule_tag,
 )
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
-from workbench.algorithms.gathered_updates import ReceivedPayload, gather
-from workbench.algorithms.gossip import merge_rows, rows_in
+from workbench.algorithms.gathered_updates import ReceivedPayload, gather_contributions
+from workbench.algorithms.gossip import merge_rows, unpack_rows
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import with_entries
@@ -66,11 +55,11 @@ from workbench.algorithms.merging import (
     select_rows_to_merge,
 )
 from workbench.algorithms.outer import OUTER_OPTIMIZERS, count_state_vectors
+from workbench.algorithms.packed_states import join_states, read_state_owner, split_states
 from workbench.algorithms.topology import Mixing
-from workbench.algorithms.update_coding import CodingBuffer, compress, difference_in, split_memory
-from workbench.config.registry import PartSpec, complete, function_of, read_part, takes_context, without_options
+from workbench.algorithms.update_coding import CodingBuffer, compress_update, read_newest_difference, split_memory
+from workbench.config.registry import read_part, without_options
 from workbench.config.requirements import WHOLE
-from workbench.errors import ConfigError
 from workbench.host.cores import usable_cores
 
 
@@ -270,7 +259,7 @@ class SyncerArithmetic:
         """
         if not self._slots[p].header[self._slot(p), EVAL]:
             return None
-        eval_params = read_judged(self._slots[p], self._memory, p, self.version(p))
+        eval_params = read_eval_params(self._slots[p], self._memory, p, self.version(p))
         if eval_params is None:
             raise LookupError(f"the evaluation params of version {self.version(p)} of fragment {p} are damaged")
         return eval_params
@@ -291,7 +280,7 @@ class SyncerArithmetic:
         version = self.version(p)
         cached = self._rows.get(p)
         if cached is None or cached[0] != version:
-            self._rows[p] = cached = (version, rows_in(bytes(self._training_memory(p, version))))
+            self._rows[p] = cached = (version, unpack_rows(bytes(self._training_memory(p, version))))
         return cached[1]
 
     def params_for(self, p: int, learner: int) -> np.ndarray:
@@ -308,7 +297,7 @@ class SyncerArithmetic:
         """Return the difference, uint8, that leads to the current version of fragment ``p``; empty if there is none."""
         if self._gathered is not None:
             return np.frombuffer(self._gathered.get(p, self.version(p)), np.uint8)
-        return difference_in(self._training_memory(p, self.version(p)), self._layouts[p].size)
+        return read_newest_difference(self._training_memory(p, self.version(p)), self._layouts[p].size)
 
     def version(self, p: int) -> int:
         return self._slots[p].version(self._slot(p))
@@ -326,7 +315,7 @@ class SyncerArithmetic:
         slots = self._slots[p]
         memory = self._memory.get(p, version)
         rule_memory, _ = split_memory(split_eval_params(memory)[1])
-        own = owner_of(parted(rule_memory)[1])
+        own = read_state_owner(split_states(rule_memory)[1])
         names = {rule_tag(name): name for name in (*OUTER_OPTIMIZERS, own) if name}
         rule = names.get(int(slots.header[slot, RULE]), "")
         return OuterState(rule, int(slots.header[slot, STEPS]), slots.outer[slot, : count_state_vectors(rule)], memory)
@@ -469,9 +458,9 @@ class SyncerArithmetic:
         else:
             info = merge_fragment(job, self._scratch, more_scratch=self._more_scratch)
         if self.update_codec != WHOLE:
-            info = compress(job, info, self.update_codec, coding_memory, self._coding_buffer)
+            info = compress_update(job, info, self.update_codec, coding_memory, self._coding_buffer)
         if self._gathered is not None:
-            info, difference = gather(job, info, payloads or {})
+            info, difference = gather_contributions(job, info, payloads or {})
             self._gathered.put(p, new_version, difference)
         # The machine records the time only for the parts in its own settings.
         if job.tells_inner_step_time or (settings.time_s is not None and read_part(self.update_codec).digest):
@@ -518,7 +507,7 @@ class SyncerArithmetic:
             steps=0 if fresh else int(slots.header[current, STEPS]),
             theta_out=slots.theta[slot],
             state_out=slots.outer[slot, :vectors],
-            memory=joined(parted(memory)[0], b"") if fresh else memory,
+            memory=join_states(split_states(memory)[0], b"") if fresh else memory,
             fragment=p,
             version=new_version,
             ages=tuple(new_version - 1 - row.base_version for row in rows),
@@ -572,52 +561,6 @@ def _check_slots(p: int, size: int, slots: FragmentSlots) -> None:
             f"slots of fragment {p} have shapes {slots.theta.shape} and {slots.outer.shape}; expected "
             f"({count}, {size}) and ({count}, vectors, {size}) with at least 2 slots"
         )
-
-
-def _try_merge(settings: MergeSettings) -> None:
-    fragmentation = Fragmentation((TensorSpec("a", (2,), "float32", "vector"),), (0,), 1)
-    rows = [MergeRow(0, _FEW[1], 1.0, 0)]
-    SyncerArithmetic(fragmentation, [_FEW[0]]).merge(0, 1, rows, settings)
-
-
-def _try_rule(part: PartSpec) -> None:
-    if takes_context(function_of(FOLDER, part)):
-        _try_merge(MergeSettings(merge=str(part)))
-    else:
-        apply_rule(part, _FEW, np.full(3, 1 / 3, np.float32), b"")
-
-
-_FEW = np.zeros((3, 2), np.float32)
-_TRIALS: dict[str, tuple[str, Callable[[PartSpec], Any]]] = {
-    "merge": (FOLDER, _try_rule),
-    "outer": (OUTER, lambda part: part.name in OUTER_OPTIMIZERS or apply_outer(part, _FEW[0], _FEW[1], b"")),
-    "correct": (CORRECTIONS, lambda part: _try_merge(MergeSettings(merge="mean", correct=str(part)))),
-    "weights": (WEIGHT, lambda part: weight_rule(str(part))(1, 1, 0)),
-    "fold": (custom_folds.FOLDER, lambda part: None),  # no built-in one has options
-}
-
-
-def load_parts(settings: Mapping[str, Any]) -> None:
-    """Load the functions in some settings before a run or a change begins, so that errors show early; ignore other
-    settings.
-
-    Built-in parts with options are called with a few zeros, to check those. Without options there is nothing to check,
-    and the run would wait until their kernels are loaded.
-    """
-    for key in _TRIALS.keys() & settings.keys():
-        folder, trial = _TRIALS[key]
-        part = read_part(complete(folder, key, settings[key]))
-        try:
-            if part.digest:
-                function_of(folder, part)
-            elif part.options:
-                trial(part)
-        except RuleFailed as error:
-            raise ConfigError(str(error), key=key) from error
-    for key in ("codec", "update_codec"):
-        if key in settings:
-            load_codec(settings[key], key)
-    try_coordination(settings)
 
 
 def warm_up() -> None:

@@ -58,7 +58,7 @@ def limit_calls(limit_s: float) -> None:
 
 
 @contextlib.contextmanager
-def limited() -> Iterator[None]:
+def enforce_time_limit() -> Iterator[None]:
     """Raise `TimeLimitExceeded` in this context at the time limit, at the next Python instruction."""
     if not _watch.limit_s:
         yield

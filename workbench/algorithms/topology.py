@@ -17,7 +17,7 @@ import numpy as np
 
 from workbench.algorithms import rng
 from workbench.algorithms.context import PartContext
-from workbench.algorithms.custom_parts import RuleFailed, call_part, for_journal
+from workbench.algorithms.custom_parts import RuleFailed, call_part, check_recordable
 from workbench.config.registry import read_part, where
 
 FOLDER = "topologies"
@@ -109,7 +109,7 @@ def plan_exchange(value: str, ctx: TopologyContext, memory: bytes = b"") -> Exch
         mixing = _checked(result, ctx)
     except (TypeError, ValueError) as error:
         raise RuleFailed(f"{where(FOLDER, part)}: {error}") from error
-    return Exchange(mixing, _traffic(mixing, ctx.nbytes), for_journal(FOLDER, part, memory))
+    return Exchange(mixing, _traffic(mixing, ctx.nbytes), check_recordable(FOLDER, part, memory))
 
 
 def _checked(result: Any, ctx: TopologyContext) -> Mixing:

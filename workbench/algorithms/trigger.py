@@ -21,14 +21,13 @@ from workbench.algorithms.context import PartContext
 from workbench.algorithms.custom_parts import (
     RuleFailed,
     call_part,
-    for_journal,
-    joined,
-    memory_of,
-    packed,
-    parted,
-    running,
+    check_recordable,
+    pack_part_state,
+    run_part,
+    unpack_part_state,
 )
 from workbench.algorithms.factory_variables import FactoryVariables
+from workbench.algorithms.packed_states import join_states, split_states
 from workbench.config.calling import ARGUMENTS, CTX, Arguments, binding_of, call
 from workbench.config.custom_code.equivalence import first_difference
 from workbench.config.registry import PartSpec, read_part, where
@@ -71,7 +70,7 @@ def reads_drift(value: str) -> bool:
     part = read_part(value)
     if not part.digest:
         return True
-    with running(FOLDER, part) as function:
+    with run_part(FOLDER, part) as function:
         return binding_of(function, ARGUMENTS[FOLDER]).takes_only_inputs
 
 
@@ -85,7 +84,7 @@ def summary_of(
     part = read_part(value)
     with np.errstate(all="ignore"):
         result, memory = _call_half(part, _SUMMARIZE, drift, ctx, memory, keeps_variables)
-        with running(FOLDER, part):
+        with run_part(FOLDER, part):
             summary = np.asarray(result, np.float64).astype(np.float32).ravel()
     if not 1 <= summary.size <= NUMBERS_MAX:
         raise RuleFailed(
@@ -110,12 +109,12 @@ def decision_of(
         answer, memory = call_part(FOLDER, part, (), ctx, memory)
     if not isinstance(answer, bool | np.bool_):
         raise RuleFailed(f"{where(FOLDER, part)}: it returned {type(answer).__name__}; expected True or False")
-    return bool(answer), for_journal(FOLDER, part, memory)
+    return bool(answer), check_recordable(FOLDER, part, memory)
 
 
 def has_variables(memory: bytes) -> bool:
     """Return whether a packed state holds variables of the factory."""
-    return bool(parted(memory)[1])
+    return bool(split_states(memory)[1])
 
 
 def lost_variable(value: str, drift: np.ndarray, drift_ctx: DriftContext, decision_ctx: PartContext) -> str:
@@ -123,7 +122,7 @@ def lost_variable(value: str, drift: np.ndarray, drift_ctx: DriftContext, decisi
     part = read_part(value)
     summaries = [np.array(summary_of(value, drift, drift_ctx)[0])] * 2
     for half, argument, ctx in ((_SUMMARIZE, drift, drift_ctx), (_SHOULD_MERGE, summaries, decision_ctx)):
-        with running(FOLDER, part) as factory, np.errstate(all="ignore"):
+        with run_part(FOLDER, part) as factory, np.errstate(all="ignore"):
             called = _function_of(factory, part, half)
             variables = FactoryVariables(called)
             call(called, half.arguments, (argument,), ctx)
@@ -145,11 +144,11 @@ def _call_half(
     part: PartSpec, half: _Half, argument: Any, ctx: PartContext, memory: bytes, keeps_variables: bool
 ) -> tuple[Any, bytes]:
     """Call one function of a factory; return its result, and its state joined with the factory's variables."""
-    of_state, of_variables = parted(memory)
-    with running(FOLDER, part) as factory:
+    of_state, of_variables = split_states(memory)
+    with run_part(FOLDER, part) as factory:
         function = _function_of(factory, part, half)
         variables = FactoryVariables(function)
         variables.restore(of_variables)
-        result, state = call(function, half.arguments, (argument,), ctx, memory_of(part, of_state))
-    of_state = b"" if state is None else packed(FOLDER, part, state)
-    return result, joined(of_state, variables.changed() if keeps_variables else b"")
+        result, state = call(function, half.arguments, (argument,), ctx, unpack_part_state(part, of_state))
+    of_state = b"" if state is None else pack_part_state(FOLDER, part, state)
+    return result, join_states(of_state, variables.changed() if keeps_variables else b"")

@@ -45,20 +45,20 @@ NextVersion = Callable[[np.ndarray, int, np.ndarray], np.ndarray]
 """Function from a version (size,), the number of the next and the body of its difference, to that version (size,)."""
 
 
-def framed(version: int, theta_digest: int, body: bytes) -> bytes:
+def frame_difference(version: int, theta_digest: int, body: bytes) -> bytes:
     """Return the difference with this body, which leads to a version with this xxh3-64."""
     return _HEAD.pack(version, theta_digest, len(body)) + body
 
 
 def split_memory(memory: bytes | memoryview) -> tuple[bytes, memoryview]:
-    """Return the two parts of a fragment's packed memory: that of its rules, and a view of that of `compress`."""
+    """Return both parts of a fragment's packed memory: that of its rules, and a view of that of `compress_update`."""
     if memory[:1] != _WITH_CODING:
         return bytes(memory), memoryview(b"")
     end = _MEMORY_HEAD.size + int.from_bytes(memory[1 : _MEMORY_HEAD.size], "little")
     return bytes(memory[_MEMORY_HEAD.size : end]), memoryview(memory)[end:]
 
 
-def difference_in(memory: bytes | memoryview, size: int) -> np.ndarray:
+def read_newest_difference(memory: bytes | memoryview, size: int) -> np.ndarray:
     """Return the newest difference, uint8, in the packed memory of a fragment of ``size`` parameters; empty if none."""
     return np.frombuffer(bytes(split_memory(memory)[1][4 * size :]), np.uint8)
 
@@ -135,7 +135,9 @@ def _split_off_remainder(target, decoded):  # type: ignore[no-untyped-def]
         target[j] = theta
 
 
-def compress(job: MergeJob, info: MergeInfo, codec: str, coding_memory: memoryview, buffer: CodingBuffer) -> MergeInfo:
+def compress_update(
+    job: MergeJob, info: MergeInfo, codec: str, coding_memory: memoryview, buffer: CodingBuffer
+) -> MergeInfo:
     """Replace the result of a merge by the version that its compressed difference gives; return the new ``info``.
 
     ``coding_memory`` is the second part of `split_memory` before the merge. The new ``memory`` is valid until the
@@ -194,7 +196,7 @@ def follow_differences(
     theta = base
     version = base_version
     expected_digest = None
-    for leads_to, its_digest, body in differences_in(payload):
+    for leads_to, its_digest, body in split_differences(payload):
         if leads_to == version + 1:
             theta = next_version(theta, leads_to, body)
             version = leads_to
@@ -206,7 +208,7 @@ def follow_differences(
     return theta, version
 
 
-def differences_in(payload: np.ndarray) -> Iterator[tuple[int, int, np.ndarray]]:
+def split_differences(payload: np.ndarray) -> Iterator[tuple[int, int, np.ndarray]]:
     """Yield version, digest and body of each difference in a payload."""
     rest = payload
     while rest.size:

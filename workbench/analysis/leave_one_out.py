@@ -11,8 +11,8 @@ from typing import Any
 import numpy as np
 import xarray as xr
 
-from workbench.algorithms.custom_parts import RuleFailed, discount_of, weighs_by_counts, weight_rule
-from workbench.algorithms.eval_memory import judged_at
+from workbench.algorithms.custom_parts import RuleFailed, staleness_discount, weighs_by_counts, weight_rule
+from workbench.algorithms.eval_memory import select_eval_params
 from workbench.algorithms.merging import MergeRow, MergeSettings
 from workbench.analysis.tables import config_of, tables_of, yardstick
 from workbench.config.combinations import has_rows
@@ -153,7 +153,7 @@ class _LeaveOneOutReplay:
     def _loss_at(self, versions: Sequence[int]) -> float | None:
         kept = self._syncer.arithmetic.kept(versions)
         assert kept is not None, "current versions and the one just merged are in their slots"
-        judged = [judged_at(theta, outer.memory) for theta, outer in zip(*kept, strict=True)]
+        judged = [select_eval_params(theta, outer.memory) for theta, outer in zip(*kept, strict=True)]
         loss = self._program.scores(judged).loss
         return loss if math.isfinite(loss) else None
 
@@ -169,7 +169,7 @@ def _merges_without_each(
         fresh_weights = detail.get("fresh_weights", detail["weights"])
 
     def discount(places: Sequence[int]) -> float:
-        return discount_of([rows[place].weight for place in places], [fresh_weights[place] for place in places])
+        return staleness_discount([rows[place].weight for place in places], [fresh_weights[place] for place in places])
 
     places = range(len(rows))
     is_discounted = discount(places) == settings.scale  # false under the rules of old runs, which had no discount

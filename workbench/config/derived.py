@@ -45,13 +45,13 @@ def loss_unit(model: Any, data: Any, script: Any = None) -> str:
     return LOSS_UNITS["decoder" if model.own else model.kind]
 
 
-def completed(given: Mapping[str, Any]) -> dict[str, Any]:
+def add_implied_settings(given: Mapping[str, Any]) -> dict[str, Any]:
     """Add the settings that a kind of model needs to those that a user gave, by dotted key.
 
     A vision transformer needs pictures, their classes, and patches that fill them. A checkpoint brings its
     architecture and tokenizer.
 
-    >>> completed({"model.kind": "vit"})
+    >>> add_implied_settings({"model.kind": "vit"})
     {'data.source': 'digits', 'data.holdout_every': 5, 'eval_batches': 45, 'model.context': 16, 'model.kind': 'vit'}
     """
     if given.get("script.command"):
@@ -111,7 +111,7 @@ def implied_changes(
         if changes.get("model.pretrained") not in (None, current["model.pretrained"]):
             stale |= {"data.bos_token", "data.eos_token"}
     given = {key: value for key, value in chosen.items() if key not in stale} | dict(changes)
-    settings = {key: defaults[key] for key in stale} | completed(given)
+    settings = {key: defaults[key] for key in stale} | add_implied_settings(given)
     return {key: value for key, value in settings.items() if key in changes or value != current.get(key)}
 
 

@@ -23,7 +23,7 @@ from workbench.config.derived import (
     HUB,
     SCRIPT_CHECKPOINTS,
     SCRIPT_DEFAULTS,
-    completed,
+    add_implied_settings,
     implied_changes,
     implied_numerics,
     needs_completing,
@@ -108,7 +108,7 @@ def load(
     if {**file, **typed}.get(COMMAND):
         file = _beside_a_script(file, typed)
     base = _base_of({**file, **typed})
-    layers = _completed(layers_of(base, file, typed))
+    layers = _complete_layers(layers_of(base, file, typed))
     if METHOD not in layers.changes and not layers.described:
         return _build({**base, **layers.changes}, ChosenMethod())
     before, stored = described_settings(base, layers.described)
@@ -136,9 +136,9 @@ def _base_of(values: Mapping[str, Any]) -> dict[str, Any]:
     return flatten(build(preset_values(values.get("preset", ""))))
 
 
-def _completed(layers: SettingLayers) -> SettingLayers:
+def _complete_layers(layers: SettingLayers) -> SettingLayers:
     """Add the settings that follow from the model and the data of both layers together."""
-    values = completed({**layers.described, **layers.changes})
+    values = add_implied_settings({**layers.described, **layers.changes})
     if not layers.described:
         return SettingLayers({}, values)
     changes = {key: values.pop(key) for key in layers.changes}
@@ -395,7 +395,9 @@ def asked(values: Mapping[str, Any]) -> dict[str, Any]:
     Only here ``merge = "rules.py:trimmed"`` runs a file. Never call it with values from a tape or a message.
     """
     typed = _as_asked(values)
-    return typed if typed.get(COMMAND) else completed(typed)  # `updated` knows whether a limit has been chosen
+    return (
+        typed if typed.get(COMMAND) else add_implied_settings(typed)
+    )  # `updated` knows whether a limit has been chosen
 
 
 def _as_asked(values: Mapping[str, Any]) -> dict[str, Any]:

@@ -103,7 +103,7 @@ def _loaded(config: ModelConfig) -> CustomModel:
     axes = LogicalAxes()
 
     def load() -> CustomModel:
-        model, adapter = _adapted(factory, config)
+        model, adapter = _build_model_and_adapter(factory, config)
         specs = _manifest(model, adapter, recognise=numerics_of(config).recognises_tensor_kinds)
         rebuilt = adapter.variables.keys() - adapter.constants
         return CustomModel(
@@ -136,7 +136,7 @@ def _built(factory: Callable[..., Any], **arguments: Any) -> Model:
     return Model(module, loss)
 
 
-def _adapted(factory: Callable[..., Any], config: ModelConfig) -> tuple[Model, ModelAdapter]:
+def _build_model_and_adapter(factory: Callable[..., Any], config: ModelConfig) -> tuple[Model, ModelAdapter]:
     metrics = LossMetrics(config)
     keeps_state = numerics_of(config).keeps_written_variables
     if "rngs" in inspect.signature(factory).parameters:

@@ -7,7 +7,7 @@ from typing import Any
 
 import jax
 
-from workbench.algorithms.logged.collector import source_of
+from workbench.algorithms.logged.collector import locate_function
 from workbench.algorithms.logged.entries import LogEntry
 from workbench.algorithms.logged.traced import TracedCollector
 from workbench.config import ModelConfig
@@ -29,7 +29,7 @@ class LossMetrics:
 
     def wrap(self, loss: LossFn, written: Any) -> LossFn:
         """Return a loss with that result; ``written`` is the user's function, whose line a message names."""
-        source = source_of(written) or read_part(self._config.own).name
+        source = locate_function(written) or read_part(self._config.own).name
 
         def loss_and_metrics(model: Any, batch: Any, key: jax.Array, train: bool) -> tuple[Any, dict[str, Any]]:
             with TracedCollector(self._cached_refusals) as collector:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 import xarray as xr
 
-from workbench.algorithms.logged.entries import entries_in, values_in
+from workbench.algorithms.logged.entries import get_entries, read_values
 from workbench.protocol.records import EVALUATOR, Kind, Record, same
 from workbench.replay.program import ProgramStep
 from workbench.replay.report import DifferenceLog
@@ -25,7 +25,7 @@ def logged_evaluations(tape: xr.DataTree) -> EvaluationsByVersions:
     details = sliced(tape).details.of(np.sort(events))
     evaluations = defaultdict(list)
     for row, event in enumerate(events.tolist()):
-        if values_in(details.get(event, {})):
+        if read_values(details.get(event, {})):
             record = Record(Kind.EVALUATED, EVALUATOR, 0, 0, 0, value=float(evals["loss"][row]), detail=details[event])
             evaluations[tuple(evals["versions"].values[row].tolist())].append(ProgramStep(event, record))
     return dict(evaluations)
@@ -42,7 +42,7 @@ def compare_evaluations(
     """
     scores = evaluate()
     for step in steps:
-        recorded = entries_in(step.record.detail)
+        recorded = get_entries(step.record.detail)
         if not same(step.record.value, scores.loss) or same(recorded, scores.logged):
             continue
         repeated = evaluate().logged

@@ -16,7 +16,7 @@ import xarray as xr
 
 from workbench import display
 from workbench.algorithms.companions import with_eval_offsets
-from workbench.algorithms.eval_memory import judged_at
+from workbench.algorithms.eval_memory import select_eval_params
 from workbench.algorithms.flat_tensors import add_frozen_tensors
 from workbench.config import RunConfig, from_toml
 from workbench.config.footprint import Work
@@ -70,7 +70,7 @@ class KeptVersion(NamedTuple):
 
 def _versions_in(part: SyncerArrays) -> list[KeptVersion]:
     fragments = zip(part.thetas, part.outers, strict=True)
-    return [KeptVersion(theta, judged_at(theta, outer.memory)) for theta, outer in fragments]
+    return [KeptVersion(theta, select_eval_params(theta, outer.memory)) for theta, outer in fragments]
 
 
 class VersionCache:

@@ -10,7 +10,7 @@ from typing import Any, Protocol
 import numpy as np
 
 from workbench.algorithms.corruption import AFTER_CODEC
-from workbench.algorithms.logged.entries import LogEntry, entries_in, without_entries
+from workbench.algorithms.logged.entries import LogEntry, get_entries, without_entries
 from workbench.algorithms.trigger import HAS_VARIABLES, SUMMARY, SUMMARY_ERROR, SUMMARY_OF
 from workbench.config import RunConfig
 from workbench.protocol.actions import StartStep
@@ -261,8 +261,8 @@ class ReplayedLearner:
         self._compare_logged(step, done)
 
     def _compare_logged(self, step: ProgramStep, done: StepResult) -> None:
-        recorded = entries_in(step.record.detail)
-        computed = entries_in(done.measures)
+        recorded = get_entries(step.record.detail)
+        computed = get_entries(done.measures)
         if self._follows_checkpoint:  # whoever began there, this replay or a what-if, lacks the folds before it
             recorded = _of_common_folds(recorded, computed)
             computed = _of_common_folds(computed, recorded)
@@ -322,7 +322,7 @@ class ReplayedLearner:
         self.captures += self.findings.compares(step.event)
         self._copies[p].append(ReplayedCapture(step.event, r.round, r.step, r.base_version))
         same = self.findings.digests(step, PLACE, "hash of the payload", r.digest, captured.digest)
-        self.findings.logged(step, PLACE, entries_in(r.detail), captured.logged)
+        self.findings.logged(step, PLACE, get_entries(r.detail), captured.logged)
         if step.poison is None or step.poison.kind not in AFTER_CODEC:  # what its receiver could not read was not used
             self.syncer.captured(step, captured.payload, same)
 

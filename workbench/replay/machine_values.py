@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import xarray as xr
 
-from workbench.algorithms.logged.entries import LOGGED, entries_in
+from workbench.algorithms.logged.entries import LOGGED, get_entries
 from workbench.replay.machines import rerun_machines
 from workbench.replay.program import ProgramStep
 from workbench.replay.report import DifferenceLog
@@ -14,7 +14,7 @@ from workbench.tape.slices.tape import sliced
 def compare_machine_values(findings: DifferenceLog, tape: xr.DataTree) -> None:
     """Run the machines again if their parts logged anything: a replay of the arithmetic never calls those parts."""
     details = sliced(tape).details.mentioning(LOGGED)
-    if not any(entry.get("machine") for detail in details.values() for entry in entries_in(detail)):
+    if not any(entry.get("machine") for detail in details.values() for entry in get_entries(detail)):
         return
     report = rerun_machines(tape)
     if report.first_difference is not None:

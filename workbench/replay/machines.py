@@ -16,7 +16,7 @@ import msgspec
 import xarray as xr
 
 from workbench.algorithms.fragments import FragmentLayout
-from workbench.algorithms.logged.entries import values_in
+from workbench.algorithms.logged.entries import read_values
 from workbench.config import RunConfig, from_toml
 from workbench.config.custom_code.loading import discard_instances
 from workbench.protocol.actions import Action, Append, Send
@@ -290,8 +290,8 @@ def _difference(event: int, recorded: Record, recomputed: Record) -> str:
     column = first_unlike(recorded, recomputed)
     on_tape = getattr(recorded, column)
     here = getattr(recomputed, column)
-    logged_here = values_in(recomputed.detail)
-    for name, value in values_in(recorded.detail).items():
+    logged_here = read_values(recomputed.detail)
+    for name, value in read_values(recorded.detail).items():
         if column == "detail" and repr(value) != repr(logged_here.get(name)):
             column = f"logged value {name!r}"
             on_tape = value

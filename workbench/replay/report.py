@@ -13,7 +13,7 @@ from workbench.algorithms.companions import with_eval_offsets
 from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import add_frozen_tensors, tensors_by_name
 from workbench.algorithms.fragments import Fragmentation
-from workbench.algorithms.logged.entries import LogEntry, array_of
+from workbench.algorithms.logged.entries import LogEntry, read_array
 from workbench.config.registry import own_names
 from workbench.errors import ReplayDiffers
 from workbench.protocol.records import Kind, label_of
@@ -182,7 +182,7 @@ def _logged_numbers(entries: Sequence[LogEntry]) -> dict[str, list[float]]:
         if "refused" in entry or entry.get("machine"):
             continue
         keys = [f"[{label!r}]" for label in entry.get("labels", ())] or [""]
-        for key, values in zip(keys, np.split(array_of(entry).ravel(), len(keys)), strict=True):
+        for key, values in zip(keys, np.split(read_array(entry).ravel(), len(keys)), strict=True):
             numbers.setdefault(f"logged value {entry['name']!r}{key}", []).extend(values.tolist())
     return numbers
 

@@ -14,7 +14,7 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import slots_needed
 from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.logged.collector import LogCollector
-from workbench.algorithms.logged.entries import entries_in, without_entries
+from workbench.algorithms.logged.entries import get_entries, without_entries
 from workbench.algorithms.merging import MergeInfo, MergeRow
 from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmetic
 from workbench.config import RunConfig
@@ -351,7 +351,7 @@ class ReplayedSyncer:
             info = self.arithmetic.merge(p, r.version, rows, settings)
         self.arithmetic.commit(p, r.version)
         compare_merge(self.findings, step, info)
-        self.findings.logged(step, "merge", entries_in(d), collector.entries)
+        self.findings.logged(step, "merge", get_entries(d), collector.entries)
         self.versions[p] = r.version
         self.merges += 1
         self._keep_theta(p, r.version)

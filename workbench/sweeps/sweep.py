@@ -49,7 +49,7 @@ from workbench.sweeps.duration import workload_text
 from workbench.sweeps.evaluation_points import align_evaluations
 from workbench.sweeps.inputs import identities_of
 from workbench.sweeps.outdated import OUTDATED_BY, forget_outputs, mark_outdated, outdated_by, stored_runs
-from workbench.sweeps.paper.catalog import adapted, is_study, study_spec
+from workbench.sweeps.paper.catalog import adapt_study, is_study, study_spec
 from workbench.sweeps.paper.corpus import DICTIONARY, corpus_folder, write_corpus
 from workbench.sweeps.parity import checked_margin
 from workbench.sweeps.published import annotated
@@ -441,7 +441,7 @@ def _spec_with(source: Mapping[str, Any] | str | Path, fixed: Mapping[str, Any])
     if SCRIPT in settings:  # a typed command runs here, not in a folder that the file names
         settings = {"script.cwd": "", **settings}
     if is_study(source):
-        return adapted(study_spec(str(source)), settings, conditions)
+        return adapt_study(study_spec(str(source)), settings, conditions)
     if isinstance(source, Mapping):
         spec = SweepSpec(dict(source), {})
     else:

@@ -22,7 +22,7 @@ from workbench.algorithms.corruption import Corruption, corrupt_values
 from workbench.algorithms.flat_tensors import flatten, unflatten
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.logged.collector import LogCollector
-from workbench.algorithms.logged.entries import LogEntry, averaged, with_entries
+from workbench.algorithms.logged.entries import LogEntry, average_entries, with_entries
 from workbench.algorithms.logged.traced import split_outputs
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.config import InnerConfig
@@ -192,7 +192,7 @@ class JaxTrainer:
         with LogCollector() as collector:
             batch = self._program.batch(self._learner, n, sequences, accumulation)
         tokens = self._program.count_tokens(batch, sequences, accumulation)
-        return self._devices.put_batch(batch), tokens, averaged(collector.entries)
+        return self._devices.put_batch(batch), tokens, average_entries(collector.entries)
 
     def _put_params(self) -> None:
         """Move written tensors to the device; on a mesh the step does, shard by shard."""

@@ -11,8 +11,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from workbench.algorithms.eval_params import eval_params_of
-from workbench.algorithms.logged.collector import LogCollector, setting_up
+from workbench.algorithms.eval_params import compute_eval_params
+from workbench.algorithms.logged.collector import LogCollector, suspend_logging
 from workbench.config.calling import CTX
 from workbench.config.inner_optimizers import OPTIMIZER, has_own_learning_rate, optax_optimizers
 from workbench.config.registry import function_of, read_part, takes_context
@@ -96,14 +96,14 @@ class OptaxOptimizer:
     def eval_params(self, params: Parameters, opt_state: Any) -> Parameters | None:
         """Return the params at which it is judged; None if it does not average."""
         names = self.form(params)
-        averaged = eval_params_of(opt_state, _fill(names, params))
+        averaged = compute_eval_params(opt_state, _fill(names, params))
         return None if averaged is None else _by_name(names, averaged)
 
     def _fresh_state(self, inputs: OptimizerInputs, params: Parameters) -> Any:
         names = self.form(params)
         with LogCollector():  # each step calls the factory again, and records its values
             transformation = self._transformation(inputs, names)
-        with setting_up():
+        with suspend_logging():
             return transformation.init(_fill(names, params))
 
     def _transformation(self, inputs: OptimizerInputs, names: Any) -> optax.GradientTransformationExtraArgs:

@@ -20,7 +20,7 @@ from workbench.algorithms.companions import with_eval_offsets
 from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import tensors_by_name
 from workbench.algorithms.logged.collector import LogCollector
-from workbench.algorithms.logged.entries import LogEntry, of_validation
+from workbench.algorithms.logged.entries import LogEntry, average_validation_entries
 from workbench.algorithms.rng import sub_seed
 from workbench.config import InnerConfig, RunConfig, to_toml
 from workbench.config.load import settings_toml
@@ -250,7 +250,7 @@ class TrainingProgram:
         """Validation set: (batches, batch, context + 1), or a list of custom batches."""
         with LogCollector() as collector:
             batches = self._loader.validation_batches()
-        self._logged_by_data = of_validation(collector.entries)
+        self._logged_by_data = average_validation_entries(collector.entries)
         return batches
 
     def model_params(self, weights: list[np.ndarray]) -> Parameters:

@@ -11,7 +11,7 @@ import jax
 import numpy as np
 from jax.sharding import Mesh
 
-from workbench.algorithms.logged.entries import LogEntry, of_validation
+from workbench.algorithms.logged.entries import LogEntry, average_validation_entries
 from workbench.algorithms.logged.traced import split_outputs
 from workbench.config import ModelConfig, RunConfig
 from workbench.config.attention import CUDNN, SPLASH
@@ -112,4 +112,4 @@ def _mean_logged(
                 _, logged = split_outputs({name: value})
                 entries += logged
                 entry_weights += [weight] * len(logged)
-    return of_validation(entries, entry_weights)
+    return average_validation_entries(entries, entry_weights)

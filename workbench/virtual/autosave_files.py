@@ -18,7 +18,7 @@ import msgspec
 import numpy as np
 
 from workbench.algorithms.digest import digest
-from workbench.algorithms.fragment_slots import RuleMemory, mapped_slots, slots_needed
+from workbench.algorithms.fragment_slots import RuleMemory, map_slots, slots_needed
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
 from workbench.errors import ConfigError
 from workbench.protocol.syncer.checkpoints import last_sound, next_to_complete
@@ -151,7 +151,7 @@ def _restore_slots(run: ResumableRun, weights: AutosavePart) -> None:
     fragmentation = fragmentation_of_header(run.header, run.config.fragments)
     slot_count = slots_needed(run.config.anchor, run.config.anchors_kept)
     run.folder.slots.unlink(missing_ok=True)
-    slots = mapped_slots(run.folder.slots, fragmentation.sizes, slot_count, OUTER_VECTORS)
+    slots = map_slots(run.folder.slots, fragmentation.sizes, slot_count, OUTER_VECTORS)
     syncer = SyncerArithmetic(fragmentation, part.thetas, slots, memory=RuleMemory(run.folder.memory))
     for p, version in enumerate(weights.manifest["versions"]):
         syncer.install(p, version, part.thetas[p], part.outers[p])

@@ -12,9 +12,9 @@ import numpy as np
 from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import digest_of_weights
-from workbench.algorithms.fragment_slots import RuleMemory, mapped_slots, slots_needed
+from workbench.algorithms.fragment_slots import RuleMemory, map_slots, slots_needed
 from workbench.algorithms.fragments import FragmentLayout
-from workbench.algorithms.gathered_updates import payload_for
+from workbench.algorithms.gathered_updates import build_update_payload
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.pages import trim_heap
 from workbench.algorithms.recent_differences import RecentDifferences
@@ -104,7 +104,7 @@ class JaxBackend(PayloadStore):
         self.initial = program.initial_weights(config)
         count = slots_needed(config.anchor, config.anchors_kept)
         sizes = self.fragmentation.sizes
-        mapped = mapped_slots(slots, sizes, count, OUTER_VECTORS) if slots is not None else None
+        mapped = map_slots(slots, sizes, count, OUTER_VECTORS) if slots is not None else None
         memory = RuleMemory(None if slots is None else RunFolder(slots.parent).memory)
         self._seed = config.seed
         self._inner_step = inner_step_of(config, self.fragmentation)
@@ -241,7 +241,7 @@ class JaxBackend(PayloadStore):
         p = message.fragment
         payload = None
         if self.config.topology != ALL_GATHER or self.repeats_merges:
-            payload = payload_for(
+            payload = build_update_payload(
                 self._differences, p, message.base_version, message.version, message.nbytes, message.without
             )
         return self.keep(self.current[p] if payload is None else payload)

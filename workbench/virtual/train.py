@@ -19,8 +19,8 @@ from workbench import display
 from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.dry_run import part_notes
 from workbench.algorithms.logged.entries import LogChecker
-from workbench.algorithms.part_errors import keeping_last_error
-from workbench.algorithms.syncer_arithmetic import load_parts
+from workbench.algorithms.part_errors import keep_last_error
+from workbench.algorithms.part_loading import load_parts
 from workbench.config import RunConfig, flatten, registry
 from workbench.config.capabilities import opens_corpus, steps_in_process
 from workbench.config.continuation import continuation_warnings
@@ -501,7 +501,7 @@ def finish(
     try:
         world = build_world()
         writer.make_room = partial(_make_room, writer.folder, weakref.proxy(world))  # the world refers to its writer
-        with first_interrupt() as interrupted, keeping_last_error() as part_errors:
+        with first_interrupt() as interrupted, keep_last_error() as part_errors:
             cause = _go(world, writer, progress, interrupted, part_errors)
     except (KeyboardInterrupt, ScriptError):
         writer.close()

@@ -17,7 +17,7 @@ import pytest
 from tests.algorithms.merge_helpers import syncer
 from tests.engine.real_runs import until
 from workbench.algorithms.digest import digest
-from workbench.algorithms.fragment_slots import mapped_slots
+from workbench.algorithms.fragment_slots import map_slots
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, PayloadCheck, SyncerArithmetic
 from workbench.engine.syncer.mergers import MergeProcesses, Merger, MergeThread
@@ -56,7 +56,7 @@ def merged(folder: Path, count: int) -> tuple[list[Any], list[int]]:
     folder.mkdir()
     tensors = tuple(TensorSpec(f"t{p}", (SIZE,), "float32", "vector", p) for p in range(FRAGMENTS))
     fragmentation = Fragmentation(tensors, tuple(range(FRAGMENTS)), FRAGMENTS)
-    slots = mapped_slots(folder / "slots", fragmentation.sizes, 2, OUTER_VECTORS)
+    slots = map_slots(folder / "slots", fragmentation.sizes, 2, OUTER_VECTORS)
     arithmetic = SyncerArithmetic(fragmentation, [np.ones(SIZE, np.float32)] * FRAGMENTS, slots)
     mergers: MergeThread | MergeProcesses = MergeThread(arithmetic)
     if count > 1:

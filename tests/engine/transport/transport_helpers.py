@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.fragment_slots import VERSION, FragmentSlots, mapped_slots
+from workbench.algorithms.fragment_slots import VERSION, FragmentSlots, map_slots
 from workbench.engine.remote.auth import ClientKeys, ServerKeys, make_keys
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.transport.learner_end import LearnerWire
@@ -57,7 +57,7 @@ class Pair:
         self.committed: list[FragmentSlots] = []
         if transport == "mapped":
             file = folder.path / "slots"
-            self.committed = mapped_slots(file, SIZES, 2, 0)
+            self.committed = map_slots(file, SIZES, 2, 0)
             self.syncer = SyncerWire(RUN, SIZES, folder=folder.path, committed=file)
         else:
             own = make_keys()

@@ -5,7 +5,7 @@ import optax
 import pytest
 
 from workbench.algorithms.dry_run import part_notes, try_coordination
-from workbench.algorithms.part_errors import keeping_last_error
+from workbench.algorithms.part_errors import keep_last_error
 from workbench.config import ConfigError, RunConfig, flatten, from_toml, load, to_toml
 from workbench.config.learning_rates import needed_tuning
 from workbench.faults.kinds import FaultPlan
@@ -145,7 +145,7 @@ def test_a_policy_need_not_test_for_a_join():
 
     try_coordination(flatten(CONFIG.set(work=plain)))
     faults = [{"kind": "kill", "learner": 1, "at_s": 2.0, "down_s": 0.2}]
-    with keeping_last_error() as errors:
+    with keep_last_error() as errors:
         records = run(faults, work=plain)
     assert not errors and not any(map(failure_of, records))
     assert details(records, "outer_rate") == details(run(faults, work=careful), "outer_rate")

@@ -15,10 +15,10 @@ from workbench.algorithms.custom_codecs import (
     EncodedContribution,
     decode_custom,
     encode_custom,
+    is_codec_name,
     load_custom,
-    names_codec,
-    needed,
     payload_bound,
+    require_base,
 )
 from workbench.algorithms.interfaces import Codec
 from workbench.config.registry import complete, members, read_part
@@ -63,9 +63,9 @@ def encode_contribution(
     It raises `ValueError` if the codec is unknown, lacks its base (size,), the last version folded from the syncer, or
     failed.
     """
-    if codec in CODECS or not names_codec(codec):
+    if codec in CODECS or not is_codec_name(codec):
         return EncodedContribution(_coder(p, codec).encode(values, base))
-    return encode_custom(codec, values, needed(base, codec), memory, ctx or trial_context(values.size))
+    return encode_custom(codec, values, require_base(base, codec), memory, ctx or trial_context(values.size))
 
 
 def encode(p: int, host_copy: np.ndarray, base: np.ndarray | None, codec: str) -> np.ndarray:
@@ -75,9 +75,9 @@ def encode(p: int, host_copy: np.ndarray, base: np.ndarray | None, codec: str) -
 
 def decode(p: int, payload: Any, base: np.ndarray | None, codec: str, ctx: TensorContext | None = None) -> np.ndarray:
     """Return the parameters (size,), float32, of a payload of fragment ``p``; the inverse of `encode`."""
-    if codec in CODECS or not names_codec(codec):
+    if codec in CODECS or not is_codec_name(codec):
         return _coder(p, codec).decode(payload, base)
-    base = needed(base, codec)
+    base = require_base(base, codec)
     return decode_custom(codec, payload, base, ctx or trial_context(base.size))
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.custom_codecs import elements, needed
+from workbench.algorithms.custom_codecs import require_base, view_payload
 from workbench.algorithms.interfaces import Codec
 from workbench.algorithms.jit import aligned, flush_to_zero, kernel
 
@@ -34,7 +34,7 @@ def _subtract_halves(base, halves, out):  # type: ignore[no-untyped-def]
 
 def encode(values: np.ndarray, base: np.ndarray | None) -> np.ndarray:
     """Round base - theta to bfloat16 (nearest, ties to even: relative error at most 2**-8)."""
-    base = needed(base, "bf16")
+    base = require_base(base, "bf16")
     out = aligned((base.size,), DTYPE)
     encode_into(values, base, out)
     return out
@@ -48,8 +48,8 @@ def encode_into(values: np.ndarray, base: np.ndarray, out: np.ndarray) -> None:
 
 def decode(payload: Any, base: np.ndarray | None) -> np.ndarray:
     """Compute theta' = base - difference, in float32."""
-    base = needed(base, "bf16")
-    halves = elements(payload, DTYPE, base)
+    base = require_base(base, "bf16")
+    halves = view_payload(payload, DTYPE, base)
     out = aligned((base.size,))
     decode_into(halves, base, out)
     return out

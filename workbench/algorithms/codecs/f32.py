@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.custom_codecs import elements
+from workbench.algorithms.custom_codecs import view_payload
 from workbench.algorithms.interfaces import Codec
 from workbench.algorithms.jit import aligned
 
@@ -22,7 +22,7 @@ def encode(values: np.ndarray, base: np.ndarray | None) -> np.ndarray:
 
 def decode(payload: Any, base: np.ndarray | None) -> np.ndarray:
     """Return the payload itself."""
-    return elements(payload, DTYPE, base)
+    return view_payload(payload, DTYPE, base)
 
 
 F32 = Codec(encode, decode, DTYPE)

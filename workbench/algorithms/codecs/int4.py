@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.custom_codecs import in_blocks
+from workbench.algorithms.custom_codecs import make_block_codec
 from workbench.algorithms.jit import kernel
 
 
@@ -60,4 +60,4 @@ def int4(*, block: int = 64, feedback: bool = False) -> Any:
         _dequantize(data[: 4 * blocks].view(np.float32), packed, rows)
         return rows
 
-    return in_blocks(block, (4, block // 2), encode, decode, feedback=feedback)
+    return make_block_codec(block, (4, block // 2), encode, decode, feedback=feedback)

@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.custom_codecs import check_block, in_blocks
+from workbench.algorithms.custom_codecs import check_block, make_block_codec
 
 
 def int8(*, block: int = 64, feedback: bool = True) -> Any:
@@ -23,4 +23,4 @@ def int8(*, block: int = 64, feedback: bool = True) -> Any:
         steps = data[4 * blocks :].view(np.int8)
         return steps.reshape(blocks, block) * scales[:, None]
 
-    return in_blocks(block, (4, block), encode, decode, feedback=feedback)
+    return make_block_codec(block, (4, block), encode, decode, feedback=feedback)

@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.custom_codecs import check_block, in_blocks
+from workbench.algorithms.custom_codecs import check_block, make_block_codec
 
 
 def one_bit(*, block: int = 256, feedback: bool = True) -> Any:
@@ -25,4 +25,4 @@ def one_bit(*, block: int = 256, feedback: bool = True) -> Any:
         sizes = data[: 4 * blocks].view(np.float32)[:, None]
         return np.where(np.unpackbits(data[4 * blocks :]).reshape(blocks, block), sizes, -sizes)
 
-    return in_blocks(block, (4, block // 8), encode, decode, feedback=feedback)
+    return make_block_codec(block, (4, block // 8), encode, decode, feedback=feedback)

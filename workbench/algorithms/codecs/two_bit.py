@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from workbench.algorithms.custom_codecs import check_block, in_blocks
+from workbench.algorithms.custom_codecs import check_block, make_block_codec
 
 
 def two_bit(*, block: int = 256, feedback: bool = True) -> Any:
@@ -31,4 +31,4 @@ def two_bit(*, block: int = 256, feedback: bool = True) -> Any:
         sizes = np.where(large, high, low)
         return np.where(above, sizes, -sizes)
 
-    return in_blocks(block, (4, 4, block // 8, block // 8), encode, decode, feedback=feedback)
+    return make_block_codec(block, (4, 4, block // 8, block // 8), encode, decode, feedback=feedback)

@@ -25,8 +25,8 @@ from workbench.algorithms.logged.entries import (
     REPEATED,
     LogEntry,
     UsedNames,
+    encode_numbers,
     refusal_line,
-    stored_numbers,
 )
 from workbench.config.custom_code.loading import part_line_at
 
@@ -99,7 +99,7 @@ def _part_line(frame: FrameType | None) -> str:
     return ""
 
 
-def source_of(function: Any) -> str:
+def locate_function(function: Any) -> str:
     """Return the part and the first line of a function; empty if it is not in a part's stored code."""
     code = getattr(inspect.unwrap(function), "__code__", None)
     return part_line_at(code.co_filename, code.co_firstlineno) if code else ""
@@ -195,7 +195,7 @@ class LogCollector:
         return np.asarray(value)
 
     def _keep(self, entry: LogEntry, arrays: list[Any]) -> None:
-        entry["numbers"] = stored_numbers(arrays)
+        entry["numbers"] = encode_numbers(arrays)
         self.entries.append(entry)
 
 
@@ -252,7 +252,7 @@ def separate_call(learner: int | None = None) -> Iterator[None]:
 
 
 @contextmanager
-def setting_up() -> Iterator[None]:
+def suspend_logging() -> Iterator[None]:
     """Suspend the collector for a part's factory, whose result is cached: a replay would call it in another event."""
     token = _collector.set(None)
     try:

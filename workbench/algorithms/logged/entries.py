@@ -29,7 +29,7 @@ class LogEntry(TypedDict):
 
     name: str
     source: str  # part and line
-    numbers: NotRequired[list[float | str]]  # flat; see `stored_numbers`
+    numbers: NotRequired[list[float | str]]  # flat; see `encode_numbers`
     shape: NotRequired[list[int]]  # of the value, or of each value of a dict; absent for a scalar
     labels: NotRequired[list[str | int]]  # keys of a dict
     refused: NotRequired[str]  # in place of the three above
@@ -38,30 +38,30 @@ class LogEntry(TypedDict):
     fold: NotRequired[list[int]]  # in a step: fragment and version of the fold before it that logged the value
 
 
-def stored_numbers(values: Any) -> list[float | str]:
+def encode_numbers(values: Any) -> list[float | str]:
     """Return an array as a flat list. NaN and infinity become text: records must equal themselves, and pass as JSON.
 
-    >>> stored_numbers([[1, np.nan], [-np.inf, 0.5]])
+    >>> encode_numbers([[1, np.nan], [-np.inf, 0.5]])
     [1.0, 'nan', '-inf', 0.5]
     """
     numbers = np.asarray(values, np.float64).ravel().tolist()
     return [number if math.isfinite(number) else str(number) for number in numbers]
 
 
-def array_of(entry: LogEntry) -> np.ndarray:
+def read_array(entry: LogEntry) -> np.ndarray:
     """Return an entry's numbers as float64 (*shape), or for a dict (label, *shape)."""
     leading = [len(entry["labels"])] if "labels" in entry else []
     return np.array(entry["numbers"], np.float64).reshape([*leading, *entry.get("shape", ())])
 
 
-def value_of(entry: LogEntry) -> Any:
+def read_value(entry: LogEntry) -> Any:
     """Return the value as it was logged: a float, an array, or a dict of them."""
-    array = array_of(entry)
+    array = read_array(entry)
     values = array if "shape" in entry else array.tolist()
     return dict(zip(entry["labels"], values, strict=True)) if "labels" in entry else values
 
 
-def entries_in(detail: Mapping[str, Any]) -> Sequence[LogEntry]:
+def get_entries(detail: Mapping[str, Any]) -> Sequence[LogEntry]:
     """Return the entries in the detail of any record, or in the metrics of a step or merge."""
     metrics = detail.get("measures")
     return _own_entries(metrics if isinstance(metrics, dict) else detail)
@@ -72,14 +72,14 @@ def _own_entries(detail: Mapping[str, Any]) -> Sequence[LogEntry]:
     return entries if isinstance(entries, list) else ()  # a script may have a metric of that name
 
 
-def values_in(detail: Mapping[str, Any]) -> dict[str, Any]:
+def read_values(detail: Mapping[str, Any]) -> dict[str, Any]:
     """Return the values in a detail by name; of a name that was logged for several learners, the last."""
     values: dict[str, Any] = {}
-    for entry in entries_in(detail):
+    for entry in get_entries(detail):
         if "refused" not in entry:
             earlier = values.get(entry["name"])
             is_continued = "labels" in entry and isinstance(earlier, dict)
-            values[entry["name"]] = earlier | value_of(entry) if is_continued else value_of(entry)
+            values[entry["name"]] = earlier | read_value(entry) if is_continued else read_value(entry)
     return values
 
 
@@ -92,20 +92,20 @@ def without_entries(detail: Mapping[str, Any]) -> Any:
     return {key: value for key, value in detail.items() if key != LOGGED}
 
 
-def form_of(entry: LogEntry) -> str:
+def describe_form(entry: LogEntry) -> str:
     """Return in words what must stay the same for a name."""
     form = f"shape {tuple(entry['shape'])}" if "shape" in entry else "a scalar"
     return f"a dict with {form} for each key" if "labels" in entry else form
 
 
-def averaged(entries: Iterable[LogEntry], weights: Iterable[float] | None = None) -> list[LogEntry]:
+def average_entries(entries: Iterable[LogEntry], weights: Iterable[float] | None = None) -> list[LogEntry]:
     """Return the mean of each value over the batches that logged it; in a dict, over those that have the key.
 
     ``weights`` has one for each entry; by default they are equal.
     """
     groups: dict[tuple[str, ...], list[tuple[LogEntry, float]]] = defaultdict(list)
     for entry, weight in zip(entries, itertools.repeat(1.0) if weights is None else weights, strict=False):
-        groups[entry["name"], form_of(entry), entry.get("refused", "")].append((entry, weight))
+        groups[entry["name"], describe_form(entry), entry.get("refused", "")].append((entry, weight))
     return list(map(_mean, groups.values()))
 
 
@@ -115,14 +115,14 @@ def _mean(group: list[tuple[LogEntry, float]]) -> LogEntry:
         return first
     with np.errstate(all="ignore"):
         if "labels" not in first:
-            mean = _weighted_mean([(array_of(entry), weight) for entry, weight in group])
-            return {**first, "numbers": stored_numbers(mean)}
+            mean = _weighted_mean([(read_array(entry), weight) for entry, weight in group])
+            return {**first, "numbers": encode_numbers(mean)}
         by_label = defaultdict(list)
         for entry, weight in group:
-            for label, value in value_of(entry).items():
+            for label, value in read_value(entry).items():
                 by_label[label].append((value, weight))
         means = list(map(_weighted_mean, by_label.values()))
-    return {**first, "labels": list(by_label), "numbers": stored_numbers(means)}
+    return {**first, "labels": list(by_label), "numbers": encode_numbers(means)}
 
 
 def _weighted_mean(pairs: list[tuple[Any, float]]) -> Any:
@@ -132,9 +132,11 @@ def _weighted_mean(pairs: list[tuple[Any, float]]) -> Any:
     return np.average(values, axis=0, weights=weights)
 
 
-def of_validation(entries: Iterable[LogEntry], weights: Iterable[float] | None = None) -> tuple[LogEntry, ...]:
-    """Return what the batches of an evaluation logged as the entries of its record; see `averaged`."""
-    return tuple({**entry, "name": VALIDATION_PREFIX + entry["name"]} for entry in averaged(entries, weights))
+def average_validation_entries(
+    entries: Iterable[LogEntry], weights: Iterable[float] | None = None
+) -> tuple[LogEntry, ...]:
+    """Return what the batches of an evaluation logged as the entries of its record; see `average_entries`."""
+    return tuple({**entry, "name": VALIDATION_PREFIX + entry["name"]} for entry in average_entries(entries, weights))
 
 
 def refusal_line(entry: LogEntry, reason: str) -> str:
@@ -159,7 +161,7 @@ class UsedNames:
 class LogChecker(msgspec.Struct):
     """Follows the entries of a run in their order."""
 
-    forms: dict[str, str] = {}  # `form_of` the first value, by name
+    forms: dict[str, str] = {}  # `describe_form` the first value, by name
     refusals: dict[str, str] = {}  # one message for each source that logged badly
 
     def accepted(self, entries: Sequence[LogEntry]) -> list[LogEntry]:
@@ -180,14 +182,14 @@ class LogChecker(msgspec.Struct):
     def new_refusals(self, details: Iterable[Mapping[str, Any]]) -> list[str]:
         """Follow the details of the next records, and return the messages that they add."""
         known = len(self.refusals)
-        for entries in filter(None, map(entries_in, details)):
+        for entries in filter(None, map(get_entries, details)):
             self.accepted(entries)
         return list(self.refusals.values())[known:]
 
     def _misfit(self, entry: LogEntry) -> str:
         if entry["name"] not in self.forms and len(self.forms) >= NAMES_MAX:
             return f"a run may log {NAMES_MAX:,} names; use the same names at every call"
-        form = form_of(entry)
+        form = describe_form(entry)
         first_form = self.forms.setdefault(entry["name"], form)
         if form == first_form:
             return ""

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from itertools import product
 from typing import Any
 
-from workbench.algorithms.logged.entries import LogChecker, LogEntry, entries_in
+from workbench.algorithms.logged.entries import LogChecker, LogEntry, get_entries
 
 ELEMENTS_MAX = 256
 """Most elements of one dict or array that become scalars. ``tape.wb.logged()`` has all."""
@@ -27,7 +27,7 @@ class ScalarReader:
 
     def of_detail(self, detail: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
         """Yield the scalars of a record. A name comes several times if it was logged for several learners."""
-        if entries := entries_in(detail):
+        if entries := get_entries(detail):
             for entry in self._checker.accepted(entries):
                 yield from self.of_entry(entry)
 

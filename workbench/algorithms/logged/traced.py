@@ -10,7 +10,7 @@ from typing import Any
 import jax.numpy as jnp
 
 from workbench.algorithms.logged.collector import IN_TRANSFORMATION, LogCollector, current_trace
-from workbench.algorithms.logged.entries import LogEntry, stored_numbers
+from workbench.algorithms.logged.entries import LogEntry, encode_numbers
 
 _PREFIX = "logged:"
 """Start of an output's name. The rest is its entry as JSON, since a compiled function returns only arrays."""
@@ -56,7 +56,7 @@ def split_outputs(metrics: Mapping[str, Any]) -> tuple[dict[str, Any], list[LogE
         if name.startswith(_PREFIX):
             entry = _entry_of(name).copy()
             if "refused" not in entry:
-                entry["numbers"] = stored_numbers(value)
+                entry["numbers"] = encode_numbers(value)
             entries.append(entry)
         else:
             others[name] = value

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import xarray as xr
 
-from workbench.algorithms.logged.entries import LOGGED, LogChecker, LogEntry, array_of, entries_in
+from workbench.algorithms.logged.entries import LOGGED, LogChecker, LogEntry, get_entries, read_array
 from workbench.algorithms.row_blocks import whole_name
 from workbench.analysis.metrics.validation import merged_s, merges_behind, merges_done, processed_at_merges
 from workbench.analysis.tables import Array, Tables, TableSource, has_kept_weights, tables_of, variable
@@ -174,7 +174,7 @@ def _entries(tables: Tables, checker: LogChecker) -> Iterator[tuple[_LoggedRow, 
     kinds = tables.events["kind"][np.array(list(details), np.int64)].tolist()
     folds = cache(partial(_fold_events, tables))
     for kind, (event, detail) in zip(kinds, details.items(), strict=True):
-        for entry in checker.accepted(entries_in(detail)):
+        for entry in checker.accepted(get_entries(detail)):
             if "fold" in entry:  # a fold is recorded before it is computed, so the next step has its values
                 events = folds()[int(tables.events["process"][event]), *entry["fold"]]
                 earlier = bisect_left(events, event)
@@ -218,7 +218,7 @@ def _variables(columns: Mapping[str, _Column], rows: list[_LoggedRow], tensors: 
         label_index = {str(label): index for index, label in enumerate(labels.get(label_dims.get(name, ""), ()))}
         for row, entry in column:
             places: Any = [label_index[str(label)] for label in entry["labels"]] if label_index else ...
-            values[row_index[row], places] = array_of(entry)
+            values[row_index[row], places] = read_array(entry)
         attrs = {"units": "1", "long_name": name, "source": column[0][1]["source"]}
         variables[name] = (tuple(sizes[name]), values, attrs)
     return xr.Dataset(variables, labels)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import numpy as np
 
-from workbench.algorithms.fragment_slots import FragmentSlots, RuleMemory, read_judged, read_slots
+from workbench.algorithms.fragment_slots import FragmentSlots, RuleMemory, read_eval_params, read_slots
 from workbench.datasets import corpus_of
 from workbench.engine.processes import child
 from workbench.engine.processes.arguments import ProcessArguments
@@ -142,7 +142,7 @@ class Evaluator:
             return load_initial(self.run, self.sizes)
         fragments = []
         for p, (slots, version) in enumerate(zip(self._slots, versions, strict=True)):
-            values = read_judged(slots, self._memory, p, version)
+            values = read_eval_params(slots, self._memory, p, version)
             if values is None:
                 return None
             fragments.append(values)

@@ -13,7 +13,7 @@ import msgspec
 
 from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.dry_run import part_notes
-from workbench.algorithms.syncer_arithmetic import load_parts
+from workbench.algorithms.part_loading import load_parts
 from workbench.config import flatten
 from workbench.config.footprint import Work
 from workbench.datasets import corpus_of

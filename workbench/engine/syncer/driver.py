@@ -13,7 +13,7 @@ import msgspec
 
 from workbench.algorithms.buffer_size import staleness_ceiling
 from workbench.algorithms.codecs import CODECS
-from workbench.algorithms.gathered_updates import payload_for
+from workbench.algorithms.gathered_updates import build_update_payload
 from workbench.algorithms.recent_differences import RecentDifferences
 from workbench.algorithms.syncer_arithmetic import PayloadCheck, SyncerArithmetic
 from workbench.engine.processes.checkpoint_writer import CheckpointCollector
@@ -337,7 +337,9 @@ class SyncerDriver:
         where = (action.connection, action.channel, message)
         if message.nbytes:
             versions = (message.base_version, message.version)
-            payload = payload_for(self._differences, message.fragment, *versions, message.nbytes, message.without)
+            payload = build_update_payload(
+                self._differences, message.fragment, *versions, message.nbytes, message.without
+            )
             if payload is None:
                 raise FatalSyncerError(
                     f"the difference to version {message.version} of fragment {message.fragment} is not in the run's "

@@ -29,7 +29,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from workbench.algorithms.fragment_slots import RuleMemory, mapped_slots, slots_needed
+from workbench.algorithms.fragment_slots import RuleMemory, map_slots, slots_needed
 from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, DecodedContribution, PayloadCheck, SyncerArithmetic
 from workbench.config import RunConfig, registry
@@ -66,7 +66,7 @@ def mapped_arithmetic(
     """
     count = slots_needed(config.anchor, config.anchors_kept)
     working = working_folder(folder)
-    slots = mapped_slots(working.slots, fragmentation.sizes, count, OUTER_VECTORS)
+    slots = map_slots(working.slots, fragmentation.sizes, count, OUTER_VECTORS)
     initial = load_initial(folder.path, fragmentation.sizes)
     inner_step = inner_step_of(config, fragmentation)
     memory = RuleMemory(working.memory)

@@ -18,7 +18,8 @@ import msgspec
 
 from workbench.algorithms.buffer_size import check_buffer_fits
 from workbench.algorithms.fragments import Fragmentation
-from workbench.algorithms.syncer_arithmetic import SyncerArithmetic, load_parts
+from workbench.algorithms.part_loading import load_parts
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.algorithms.time_limit import limit_calls
 from workbench.config import RunConfig, registry
 from workbench.config.checkpoint_schedule import autosave_interval_s

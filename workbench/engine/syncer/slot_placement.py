@@ -13,7 +13,7 @@ from pathlib import Path
 
 import numpy as np
 
-from workbench.algorithms.fragment_slots import KEPT, VERSION, mapped_slots, read_slots
+from workbench.algorithms.fragment_slots import KEPT, VERSION, map_slots, read_slots
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
@@ -74,11 +74,11 @@ def _obstacle_in(root: Path, nbytes: int) -> str:
 def _fill(local: RunFolder, run: RunFolder, config: RunConfig, sizes: Sequence[int], versions: Sequence[int]) -> None:
     # Both files get their room now, so that no later write finds a full disk.
     slot_count = slots_needed(config.anchor, config.anchors_kept)
-    mapped_slots(local.slots, sizes, slot_count, OUTER_VECTORS)
+    map_slots(local.slots, sizes, slot_count, OUTER_VECTORS)
     if run.slots.exists():
         _copy_weights(run, local)
     else:
-        mapped_slots(run.slots, sizes, slot_count, OUTER_VECTORS)
+        map_slots(run.slots, sizes, slot_count, OUTER_VECTORS)
     copied = np.stack([fragment.header for fragment in read_slots(local.slots, sizes)])
     # A merge that the journal lacks is made again, with the same header but other values.
     copied[copied[..., VERSION] - 1 > np.array(versions)[:, None]] = UNKNOWN

@@ -27,7 +27,7 @@ import msgspec
 import numpy as np
 
 from workbench.algorithms.codecs import CODECS
-from workbench.algorithms.custom_codecs import bytes_max, names_codec
+from workbench.algorithms.custom_codecs import bytes_max, is_codec_name
 from workbench.algorithms.digest import digest
 from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.protocol.details import Detail
@@ -326,7 +326,7 @@ def check_syncer_message(message: SyncerMessage, sizes: Sequence[int]) -> None:
     elif isinstance(message, Pull):
         _in_range(message.fragment, len(sizes))
         _numbers((message.round, message.base_version, message.origin, message.min_steps))
-        if not names_codec(message.codec):
+        if not is_codec_name(message.codec):
             raise FrameError("codec")
     elif isinstance(message, Update):
         _in_range(message.fragment, len(sizes))
@@ -392,7 +392,7 @@ def _identity(identity: Detail) -> None:
 
 def _fragment(message: Fragment, sizes: Sequence[int]) -> None:
     _in_range(message.fragment, len(sizes))
-    if not names_codec(message.codec):
+    if not is_codec_name(message.codec):
         raise FrameError("codec")
     m = message
     _numbers((m.nbytes, m.incarnation, m.round, m.base_version, m.step, m.steps, m.tokens, m.captured_ns, m.origin))

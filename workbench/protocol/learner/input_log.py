@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from workbench.algorithms.logged.entries import entries_in
+from workbench.algorithms.logged.entries import get_entries
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
 from workbench.protocol.learner.machine import LearnerMachine
@@ -193,7 +193,7 @@ _VALUES: Mapping[type, tuple[tuple[Kind, ...], Callable[[Record], dict[str, Any]
             "digest": r.digest,
             "nbytes": r.detail["bytes"],
             "error": r.value,
-            "logged": tuple(entries_in(r.detail)) or msgspec.UNSET,
+            "logged": tuple(get_entries(r.detail)) or msgspec.UNSET,
         },
     ),
     ev.Adopted: ((Kind.STATE_ADOPTED, Kind.RESTORED), lambda r: {"digest": r.digest}),

@@ -14,10 +14,10 @@ from workbench.algorithms.logged.entries import (
     NAMES_MAX,
     NUMBERS_MAX,
     LogEntry,
-    entries_in,
-    form_of,
-    stored_numbers,
-    value_of,
+    describe_form,
+    encode_numbers,
+    get_entries,
+    read_value,
     with_entries,
 )
 from workbench.config.combinations import FIXED
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 def latest(state: SyncerState) -> LatestValues:
     """Return the newest value of each name in the journal, of any process; a dict has the newest of each key."""
-    return LatestValues({name: value_of(entry) for name, entry in (state.logged or {}).items()})
+    return LatestValues({name: read_value(entry) for name, entry in (state.logged or {}).items()})
 
 
 def note(state: SyncerState, records: Iterable[Record]) -> None:
@@ -37,7 +37,7 @@ def note(state: SyncerState, records: Iterable[Record]) -> None:
     if state.fixed.work == FIXED and state.policy_view is msgspec.UNSET:
         return
     for record in records:
-        for entry in entries_in(record.detail):
+        for entry in get_entries(record.detail):
             if "refused" not in entry:
                 _keep(state, entry)
 
@@ -46,12 +46,12 @@ def _keep(state: SyncerState, entry: LogEntry) -> None:
     if state.logged is msgspec.UNSET:
         state.logged = {}
     earlier = state.logged.get(entry["name"])
-    is_refused = form_of(earlier) != form_of(entry) if earlier else len(state.logged) >= NAMES_MAX
+    is_refused = describe_form(earlier) != describe_form(entry) if earlier else len(state.logged) >= NAMES_MAX
     if is_refused:
         return
     if earlier and "labels" in entry and len(earlier["labels"]) <= NUMBERS_MAX:  # a merge has only some tensors
-        values = value_of(earlier) | value_of(entry)
-        entry = {**entry, "labels": list(values), "numbers": stored_numbers(list(values.values()))}
+        values = read_value(earlier) | read_value(entry)
+        entry = {**entry, "labels": list(values), "numbers": encode_numbers(list(values.values()))}
     state.logged[entry["name"]] = entry
 
 

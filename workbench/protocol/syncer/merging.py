@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import cast
 
-from workbench.algorithms.custom_parts import RuleFailed, discount_of, weighs_by_counts
+from workbench.algorithms.custom_parts import RuleFailed, staleness_discount, weighs_by_counts
 from workbench.algorithms.logged.collector import pass_on
-from workbench.algorithms.logged.entries import entries_in
+from workbench.algorithms.logged.entries import get_entries
 from workbench.algorithms.topology import TopologyContext, plan_exchange
 from workbench.config.combinations import STAR
 from workbench.config.registry import read_part
@@ -122,7 +122,7 @@ def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> Detai
         fresh_weights = weighing.fresh_weights(core, round_)
         if not weighs_by_counts(settings.weights):
             options["fresh_weights"] = fresh_weights
-        scale = discount_of(round_.weights, fresh_weights)
+        scale = staleness_discount(round_.weights, fresh_weights)
         if scale != 1.0:
             options["scale"] = scale
     if settings.outer not in (*WITH_MOMENTUM, "sgd"):  # an optax optimiser may depend on the shapes of tensors
@@ -212,7 +212,7 @@ def merge_done(core: SyncerCore, done: MergeDone) -> Round | None:
 def _skip_computed(core: SyncerCore, round_: Round, done: MergeDone, reason: str) -> None:
     """Skip a round whose merge is of no use. What its parts logged is kept, since it may show why."""
     with logged_values.holding(round_):
-        pass_on(entries_in(done.measures))
+        pass_on(get_entries(done.measures))
     skip(core, round_, reason, done.trouble)
 
 

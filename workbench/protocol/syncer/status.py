@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from workbench.algorithms.logged.entries import LogChecker, entries_in
+from workbench.algorithms.logged.entries import LogChecker, get_entries
 from workbench.protocol.records import (
     FIRST_LEARNER,
     NEVER,
@@ -159,7 +159,7 @@ class StatusTracker(msgspec.Struct):
     def note(self, records: Sequence[Record]) -> None:
         for record in records:
             self._note_opt_state(record)
-            if entries := entries_in(record.detail):
+            if entries := get_entries(record.detail):
                 self.log_checker = self.log_checker or LogChecker()
                 self.log_checker.accepted(entries)
             if record.kind == Kind.STEP_ENDED:

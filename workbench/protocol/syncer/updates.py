@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from workbench.algorithms.recent_differences import worth_keeping
+from workbench.algorithms.recent_differences import count_worth_keeping
 from workbench.config.requirements import ALL_GATHER
 from workbench.protocol.details import Detail
 from workbench.protocol.messages import Notice, Update
@@ -30,7 +30,7 @@ def note_difference(state: SyncerState, p: int, version: int, metrics: Detail) -
         by_learner = {pair[0]: pair[1] for pair in metrics["gathered_bytes"]}
         state.gathered_bytes = (state.gathered_bytes or {}) | {p: (version, by_learner)}
     sizes = by_fragment.get(p, {}) | {version: metrics["update_bytes"]}
-    count = worth_keeping(list(sizes.values()), metrics["whole_bytes"])
+    count = count_worth_keeping(list(sizes.values()), metrics["whole_bytes"])
     state.difference_bytes = by_fragment | {p: {v: nbytes for v, nbytes in sizes.items() if v > version - count}}
 
 

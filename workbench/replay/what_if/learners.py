@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from workbench.algorithms.logged.entries import LogEntry, entries_in, with_entries, without_entries
+from workbench.algorithms.logged.entries import LogEntry, get_entries, with_entries, without_entries
 from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 from workbench.protocol.actions import Adopt
@@ -366,7 +366,7 @@ class RecomputedLearner:
                 repeated.append([record.fragment, record.version])
             elif record.kind == Kind.STEP_ENDED:
                 return [
-                    entry for entry in entries_in(record.detail) if "fold" in entry and entry["fold"] not in repeated
+                    entry for entry in get_entries(record.detail) if "fold" in entry and entry["fold"] not in repeated
                 ]
         return []
 
@@ -390,7 +390,7 @@ class RecomputedLearner:
         self._c_steps = [c + 1 for c in self._c_steps]
         self._c_tokens = [c + done.tokens for c in self._c_tokens]
         self._count(r)
-        has_metrics = done.measures or FOLD_ERROR in d.get("measures", {}) or entries_in(d)
+        has_metrics = done.measures or FOLD_ERROR in d.get("measures", {}) or get_entries(d)
         return {"value": done.loss, "detail": {"measures": done.measures} if has_metrics else {}}
 
     def on_update_folded(self, step: ProgramStep, r: Record) -> RecordColumns:

@@ -57,7 +57,7 @@ def study_spec(name: str) -> SweepSpec:
     return _with_settings(study, lambda settings: {key: _located(value, FOLDER) for key, value in settings.items()})
 
 
-def adapted(study: SweepSpec, settings: Mapping[str, Any], conditions: Mapping[str, Any]) -> SweepSpec:
+def adapt_study(study: SweepSpec, settings: Mapping[str, Any], conditions: Mapping[str, Any]) -> SweepSpec:
     """Return a study with the user's settings and conditions, without those of its own that they replace.
 
     Raises ConfigError: they would undo what the study compares.

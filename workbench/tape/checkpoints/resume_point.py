@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from workbench.algorithms.digest import digest
 from workbench.algorithms.eval_memory import split_eval_params
-from workbench.algorithms.fragment_slots import EVAL, FragmentSlots, RuleMemory, read_judged, read_slots
+from workbench.algorithms.fragment_slots import EVAL, FragmentSlots, RuleMemory, read_eval_params, read_slots
 from workbench.config import RunConfig, from_toml, registry, to_toml
 from workbench.config.combinations import WHOLE, has_rows
 from workbench.config.keys import resolve_options
@@ -184,7 +184,7 @@ def replacements(run: ResumableRun, cut: CheckpointCut | None, settings: Mapping
     """Return live settings for a resume to change, as the syncer takes them; `ConfigError` if it would refuse one."""
     if not settings:
         return {}
-    from workbench.algorithms.syncer_arithmetic import load_parts
+    from workbench.algorithms.part_loading import load_parts
 
     state = run.history.recovered(cut).state
     in_force = values_in_force(run.config, state.book)
@@ -455,7 +455,7 @@ def _eval_params_are_whole(run: ResumableRun, slots: list[FragmentSlots]) -> boo
     """Return whether the evaluation params that the slots name, which lie in other files, are intact."""
     memory = RuleMemory(run.folder.memory)
     averaged = [p for p, fragment in enumerate(slots) if fragment.header[:, EVAL].any()]
-    return all(read_judged(slots[p], memory, p, run.versions[p]) is not None for p in averaged)
+    return all(read_eval_params(slots[p], memory, p, run.versions[p]) is not None for p in averaged)
 
 
 def _memory_is_whole(run: ResumableRun) -> bool:

@@ -13,7 +13,7 @@ import numpy as np
 
 from workbench.algorithms.companions import with_eval_offsets, without_companions
 from workbench.algorithms.digest import digest, digest_of_weights
-from workbench.algorithms.eval_memory import judged_at
+from workbench.algorithms.eval_memory import select_eval_params
 from workbench.algorithms.flat_tensors import add_frozen_tensors, assemble
 from workbench.config import RunConfig, from_toml, to_toml
 from workbench.config.hf.pretrained import EXPORT_FORMAT
@@ -284,12 +284,12 @@ def _copy_judged(
     folder: RunFolder, slots: Sequence[FragmentSlots], versions: Sequence[int], thetas: list[np.ndarray]
 ) -> list[np.ndarray] | None:
     """Return the fragments at which these versions are judged; None if some are gone or damaged."""
-    from workbench.algorithms.fragment_slots import RuleMemory, read_judged
+    from workbench.algorithms.fragment_slots import RuleMemory, read_eval_params
 
     memory = RuleMemory(folder.memory)
     judged = []
     for p, version in enumerate(versions):
-        flat = read_judged(slots[p], memory, p, version, thetas[p])
+        flat = read_eval_params(slots[p], memory, p, version, thetas[p])
         if flat is None:
             return None
         judged.append(flat)
@@ -324,7 +324,7 @@ def _read_checkpoint(folder: RunFolder, number: int, log: MergeLog) -> _StoredFr
         raise TapeError(f"checkpoint {number} of {folder.path} is not recorded as complete")
     thetas = [arrays[f"theta/{p}"].copy() for p in range(len(log.current))]
     memories = [arrays.get(f"outer/{p}/memory", np.zeros(0, np.uint8)).data for p in range(len(thetas))]
-    return _StoredFragments(thetas, list(map(judged_at, thetas, memories)))
+    return _StoredFragments(thetas, list(map(select_eval_params, thetas, memories)))
 
 
 def _initial_digests(

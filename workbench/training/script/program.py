@@ -18,7 +18,7 @@ import numpy as np
 
 from workbench.algorithms.digest import digest, digest_of_weights
 from workbench.algorithms.flat_tensors import tensors_by_name
-from workbench.algorithms.logged.entries import of_validation
+from workbench.algorithms.logged.entries import average_validation_entries
 from workbench.config import InnerConfig, RunConfig, ScriptConfig
 from workbench.config.placeholders import with_typed_batch
 from workbench.config.script_limits import check_abilities
@@ -240,7 +240,7 @@ class ScriptProgram:
         order: MessageHead = {"kind": "evaluate", "seed": EVALUATION_SEED}
         params = tensors_by_name(self.fragmentation, weights)
         evaluated = self._evaluator.ask(order, params, limit="startup_limit_s").head
-        logged = of_validation(logged_by(evaluated, "evaluate"))
+        logged = average_validation_entries(logged_by(evaluated, "evaluate"))
         return ValidationScores(evaluated["loss"], evaluated["measures"].get("accuracy"), logged)
 
     def finish(self, weights: list[np.ndarray], trainer: Trainer | None) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import numpy as np
 
-from workbench.algorithms.eval_memory import judged_at
+from workbench.algorithms.eval_memory import select_eval_params
 from workbench.errors import ConfigError
 from workbench.training.checkpoints.checkpoint_files import (
     SYNCER,
@@ -41,7 +41,7 @@ def has_weights(run: Path, checkpoint: int, weights: list[np.ndarray]) -> bool:
     with suppress(CheckpointDamaged):
         arrays = read_part(run / "snapshots", checkpoint, SYNCER)
         memories = [arrays.get(f"outer/{p}/memory", np.zeros(0, np.uint8)).data for p in range(len(weights))]
-        stored = [judged_at(arrays[f"theta/{p}"], memory) for p, memory in enumerate(memories)]
+        stored = [select_eval_params(arrays[f"theta/{p}"], memory) for p, memory in enumerate(memories)]
         return all(map(np.array_equal, stored, weights))
     return False
 
