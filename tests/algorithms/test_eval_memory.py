@@ -67,8 +67,8 @@ def test_they_are_those_of_a_plain_loop_except_for_statistics(outer):
         merge(syncer, deltas, outer=outer_of(outer))
     params, eval_params = plain_loop(DELTAS.mean(axis=1))
     np.testing.assert_allclose(syncer.theta(0)[:6], params[:6], atol=1e-5)
-    np.testing.assert_allclose(syncer.judged(0)[:6], eval_params[:6], atol=1e-5)
-    np.testing.assert_array_equal(syncer.judged(0)[6:], syncer.theta(0)[6:])
+    np.testing.assert_allclose(syncer.copy_params_to_evaluate(0)[:6], eval_params[:6], atol=1e-5)
+    np.testing.assert_array_equal(syncer.copy_params_to_evaluate(0)[6:], syncer.theta(0)[6:])
 
 
 def test_under_gossip_they_are_the_mean_of_the_learners():
@@ -77,8 +77,8 @@ def test_under_gossip_they_are_the_mean_of_the_learners():
     for deltas in DELTAS:
         merge(syncer, deltas, mixing=[unmixed, unmixed, 0.0, False])
     expected = np.mean([plain_loop(DELTAS[:, learner])[1] for learner in (0, 1)], axis=0)
-    np.testing.assert_allclose(syncer.judged(0)[:6], expected[:6], atol=1e-5)
-    np.testing.assert_array_equal(syncer.judged(0)[6:], syncer.theta(0)[6:])
+    np.testing.assert_allclose(syncer.copy_params_to_evaluate(0)[:6], expected[:6], atol=1e-5)
+    np.testing.assert_array_equal(syncer.copy_params_to_evaluate(0)[6:], syncer.theta(0)[6:])
 
 
 @pytest.mark.parametrize("update_codec", ["f32", "int4"])
@@ -99,7 +99,7 @@ def test_another_optimiser_drops_them_and_a_checkpoint_restores_them():
         merge(syncer, deltas)
     theta = syncer.theta(0).copy()
     outer = syncer.outer_state(0)
-    judged = syncer.judged(0)
+    judged = syncer.copy_params_to_evaluate(0)
     for deltas in DELTAS[2:]:
         assert not merge(syncer, deltas, outer="nesterov").measures
         assert syncer.eval_params(0) is None and not syncer.outer_state(0).memory

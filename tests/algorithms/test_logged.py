@@ -71,10 +71,10 @@ def test_each_trace_refuses_a_call_in_the_parts_own_jit():
 
 def test_a_run_keeps_shapes_and_limits_names():
     checker = LogChecker()
-    assert len(checker.accepted(eager(x=[1, 2]) + eager(x=[3, 4]))) == 1
-    assert not checker.accepted(eager(x=[1]) + eager(x={"a": [1, 2]}))
-    assert len(checker.accepted(eager(by={"a": 1}) + eager(by={"b": 1}) + eager(by={"a": 2}))) == 2
-    assert len(checker.accepted(eager(**dict.fromkeys(map(str, range(NAMES_MAX)), 1)))) == NAMES_MAX - 2
+    assert len(checker.accept_entries(eager(x=[1, 2]) + eager(x=[3, 4]))) == 1
+    assert not checker.accept_entries(eager(x=[1]) + eager(x={"a": [1, 2]}))
+    assert len(checker.accept_entries(eager(by={"a": 1}) + eager(by={"b": 1}) + eager(by={"a": 2}))) == 2
+    assert len(checker.accept_entries(eager(**dict.fromkeys(map(str, range(NAMES_MAX)), 1)))) == NAMES_MAX - 2
     assert len(checker.refusals) == 1
 
 

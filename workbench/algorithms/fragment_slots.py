@@ -82,12 +82,12 @@ class FragmentSlots(NamedTuple):
         fence()
         return self.version(slot) == version
 
-    def offset_of(self, view: np.ndarray) -> int:
+    def file_offset(self, view: np.ndarray) -> int:
         """Return where a view of one of the arrays begins in the mapped file [bytes]."""
         assert self.file is not None
         return view.ctypes.data - np.frombuffer(self.file, np.uint8).ctypes.data
 
-    def rest(self, slot: int) -> None:
+    def release_pages(self, slot: int) -> None:
         """Release this process's memory for a large slot in a file; it is read from there again when needed.
 
         A merge into it is faster then, too: pages that were written to the disk meanwhile need no fault each.
@@ -95,7 +95,7 @@ class FragmentSlots(NamedTuple):
         if self.file is None or self.theta[slot].nbytes < REST_BYTES:
             return
         for row in (self.theta[slot], *self.outer[slot]):
-            offset = self.offset_of(row)
+            offset = self.file_offset(row)
             low = -(-offset // mmap.PAGESIZE) * mmap.PAGESIZE
             high = (offset + row.nbytes) // mmap.PAGESIZE * mmap.PAGESIZE
             if low < high:

@@ -264,7 +264,7 @@ class SyncerArithmetic:
             raise LookupError(f"the evaluation params of version {self.version(p)} of fragment {p} are damaged")
         return eval_params
 
-    def judged(self, p: int) -> np.ndarray:
+    def copy_params_to_evaluate(self, p: int) -> np.ndarray:
         """Return a copy (size,) of the params at which fragment ``p`` is judged now."""
         eval_params = self.eval_params(p)
         return self.theta(p).copy() if eval_params is None else eval_params
@@ -320,7 +320,7 @@ class SyncerArithmetic:
         rule = names.get(int(slots.header[slot, RULE]), "")
         return OuterState(rule, int(slots.header[slot, STEPS]), slots.outer[slot, : count_state_vectors(rule)], memory)
 
-    def kept(self, versions: Sequence[int]) -> tuple[list[np.ndarray], list[OuterState]] | None:
+    def view_versions(self, versions: Sequence[int]) -> tuple[list[np.ndarray], list[OuterState]] | None:
         """Return Theta and outer state at exactly these versions, in place, or None if one is not there any more.
 
         A thread beside `merge` may copy them. What it has then is whole if they are still there afterwards.
@@ -483,7 +483,7 @@ class SyncerArithmetic:
         before = self._current[p]
         self._current[p] = slot
         if before != slot:
-            self._slots[p].rest(before)
+            self._slots[p].release_pages(before)
 
     def _job(
         self, p: int, new_version: int, rows: list[MergeRow], settings: MergeSettings, slot: int, memory: bytes

@@ -151,7 +151,7 @@ class _LeaveOneOutReplay:
         return self._current_loss[1]
 
     def _loss_at(self, versions: Sequence[int]) -> float | None:
-        kept = self._syncer.arithmetic.kept(versions)
+        kept = self._syncer.arithmetic.view_versions(versions)
         assert kept is not None, "current versions and the one just merged are in their slots"
         judged = [select_eval_params(theta, outer.memory) for theta, outer in zip(*kept, strict=True)]
         loss = self._program.scores(judged).loss

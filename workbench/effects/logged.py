@@ -27,14 +27,14 @@ class ArmLog:
 
     def add(self, detail: Mapping[str, Any]) -> None:
         """Take the detail of a record of training after the fork."""
-        for name, value in self._reader.of_detail(detail):
+        for name, value in self._reader.read_detail(detail):
             if not math.isnan(value):
                 self._sums[name] += value
                 self._counts[name] += 1
 
     def add_evaluation(self, merges: int, detail: Mapping[str, Any]) -> None:
         means = {name: self._sums[name] / count for name, count in self._counts.items()}
-        self._by_merges[merges] = dict(self._reader.of_detail(detail)) | means
+        self._by_merges[merges] = dict(self._reader.read_detail(detail)) | means
 
     def metrics(self, points: Sequence[ArmPoint]) -> dict[str, ArmMetric]:
         """Return the values by name, at those of the arm's points that have a loss."""

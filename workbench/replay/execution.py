@@ -149,7 +149,7 @@ class Execution:
     def _compare_evaluations(self) -> None:
         versions = tuple(self.syncer.versions)
         if steps := [step for step in self.evaluations.get(versions, ()) if self.here.compares(step.event)]:
-            weights = [self.syncer.arithmetic.judged(p) for p in range(len(versions))]
+            weights = [self.syncer.arithmetic.copy_params_to_evaluate(p) for p in range(len(versions))]
             compare_evaluations(self.here, steps, lambda: self._program.scores(weights))
 
     @cached_property

@@ -93,7 +93,7 @@ class ScalarWriter:
         step, scalars = next(self._scalars(record), (self.merge_steps.steps[-1], {}))
         learner = f"/{label_of(record.process)}" if record.process >= FIRST_LEARNER else ""
         logged = defaultdict(list)
-        for name, value in self._reader.of_detail(record.detail):
+        for name, value in self._reader.read_detail(record.detail):
             logged[f"logged/{name}{learner}"].append(value)
         if scalars or logged:
             yield step, scalars | {tag: sum(values) / len(values) for tag, values in logged.items()}

@@ -60,7 +60,7 @@ def write_opt_state(folder: RunFolder, state: SyncerState, learner: int, opt_sta
 
 def write_weights(folder: RunFolder, state: SyncerState, syncer: SyncerArithmetic) -> None:
     """Replace the syncer's part, or raise `OSError` and leave it; no merge may be waiting for its commit."""
-    kept = syncer.kept(state.versions)
+    kept = syncer.view_versions(state.versions)
     assert kept is not None
     part = SyncerArrays(*kept)
     manifest = {"epoch": state.epoch, "merges": state.merges, "versions": state.versions, "outer": part.rules}

@@ -169,4 +169,4 @@ def test_tensorboard_gets_logged_values(probed, tmp_path, monkeypatch):
 def test_keys_that_never_repeat_do_not_make_endless_names():
     reader = ScalarReader()
     entries = ({"name": "x", "source": "", "numbers": [1.0], "labels": [key]} for key in range(2 * ELEMENTS_MAX))
-    assert sum(len(list(reader.of_entry(entry))) for entry in entries) == ELEMENTS_MAX
+    assert sum(len(list(reader.read_entry(entry))) for entry in entries) == ELEMENTS_MAX

@@ -112,7 +112,7 @@ def test_slots_are_not_whole_without_their_momentum(released):
     assert slots_are_whole(run)
     slots = slots_of(run)[1]
     momentum = slots.outer[slots.find(run.versions[1]), 0]
-    overwrite_with_zeros(released.slots, slots.offset_of(momentum), momentum.nbytes)
+    overwrite_with_zeros(released.slots, slots.file_offset(momentum), momentum.nbytes)
     assert choose_checkpoint(run, None)["snapshot"] == 2
 
 

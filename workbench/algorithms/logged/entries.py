@@ -164,7 +164,7 @@ class LogChecker(msgspec.Struct):
     forms: dict[str, str] = {}  # `describe_form` the first value, by name
     refusals: dict[str, str] = {}  # one message for each source that logged badly
 
-    def accepted(self, entries: Sequence[LogEntry]) -> list[LogEntry]:
+    def accept_entries(self, entries: Sequence[LogEntry]) -> list[LogEntry]:
         """Return those entries of a record that have a value which fits the earlier ones."""
         names = UsedNames()
         fitting = []
@@ -183,7 +183,7 @@ class LogChecker(msgspec.Struct):
         """Follow the details of the next records, and return the messages that they add."""
         known = len(self.refusals)
         for entries in filter(None, map(get_entries, details)):
-            self.accepted(entries)
+            self.accept_entries(entries)
         return list(self.refusals.values())[known:]
 
     def _misfit(self, entry: LogEntry) -> str:

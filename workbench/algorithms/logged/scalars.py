@@ -17,7 +17,7 @@ class ScalarReader:
     """Follows the entries of a run in their order. An element is named as ``loss[code]`` or ``gram[0,1]``.
 
     >>> entry = {"name": "loss", "source": "", "numbers": [2.0, "nan"], "labels": ["code", "prose"]}
-    >>> list(ScalarReader().of_entry(entry))
+    >>> list(ScalarReader().read_entry(entry))
     [('loss[code]', 2.0), ('loss[prose]', nan)]
     """
 
@@ -25,13 +25,13 @@ class ScalarReader:
         self._checker = LogChecker()
         self._elements: dict[str, set[str]] = defaultdict(set)
 
-    def of_detail(self, detail: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
+    def read_detail(self, detail: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
         """Yield the scalars of a record. A name comes several times if it was logged for several learners."""
         if entries := get_entries(detail):
-            for entry in self._checker.accepted(entries):
-                yield from self.of_entry(entry)
+            for entry in self._checker.accept_entries(entries):
+                yield from self.read_entry(entry)
 
-    def of_entry(self, entry: LogEntry) -> Iterator[tuple[str, float]]:
+    def read_entry(self, entry: LogEntry) -> Iterator[tuple[str, float]]:
         """Yield the scalars of an entry that a `LogChecker` has accepted."""
         name = entry["name"]
         axes: list[Any] = [entry["labels"]] if "labels" in entry else []

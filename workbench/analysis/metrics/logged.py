@@ -174,7 +174,7 @@ def _entries(tables: Tables, checker: LogChecker) -> Iterator[tuple[_LoggedRow, 
     kinds = tables.events["kind"][np.array(list(details), np.int64)].tolist()
     folds = cache(partial(_fold_events, tables))
     for kind, (event, detail) in zip(kinds, details.items(), strict=True):
-        for entry in checker.accepted(get_entries(detail)):
+        for entry in checker.accept_entries(get_entries(detail)):
             if "fold" in entry:  # a fold is recorded before it is computed, so the next step has its values
                 events = folds()[int(tables.events["process"][event]), *entry["fold"]]
                 earlier = bisect_left(events, event)

@@ -68,7 +68,7 @@ def logged_series(tables: Tables) -> dict[str, LoggedSeries]:
     rows: dict[str, list[int]] = defaultdict(list)
     values: dict[str, list[float]] = defaultdict(list)
     for row, entry in enumerate(entries):
-        for name, value in reader.of_entry(entry):
+        for name, value in reader.read_entry(entry):
             if not coords["rolled_back"][row]:
                 rows[name].append(row)
                 values[name].append(value)

@@ -23,7 +23,7 @@ class RecentValues:
         self.points: dict[str, array[float]] = {}
 
     def add(self, record: Record, time_s: float) -> None:
-        for name, value in self._reader.of_detail(record.detail):
+        for name, value in self._reader.read_detail(record.detail):
             points = self.points.setdefault(name, array("d"))
             points.extend((time_s, value))
             kept = 2 * min(VALUES_KEPT_OF_NAME, VALUES_KEPT // len(self.points))

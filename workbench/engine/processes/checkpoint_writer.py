@@ -174,7 +174,7 @@ class CheckpointCollector:
         self._wake()
 
     def _copy_syncer_state(self, checkpoint: CheckpointParts, versions: list[int]) -> None:
-        kept = self._arithmetic.kept(versions)
+        kept = self._arithmetic.view_versions(versions)
         if kept is None:
             checkpoint.fault = OVERTAKEN
             return
@@ -183,12 +183,12 @@ class CheckpointCollector:
         arrays = SyncerArrays(thetas, outers).arrays()
         # Merges do not wait for a remote folder, so they would overtake every write from the slots to a slow one.
         copies = _copy_locally(arrays) if file_system_of(self._folder).is_remote else None
-        is_copied = copies is not None and self._arithmetic.kept(versions) is not None
+        is_copied = copies is not None and self._arithmetic.view_versions(versions) is not None
         arrays = copies or arrays
         checkpoint.syncer_digest = arrays_digest(arrays)
         checkpoint.write(SYNCER, arrays)
         # Checked again after the copy: merges go on meanwhile, and may have reused a slot.
-        if not is_copied and self._arithmetic.kept(versions) is None:
+        if not is_copied and self._arithmetic.view_versions(versions) is None:
             checkpoint.fault = checkpoint.fault or OVERTAKEN
 
     def _order(self, checkpoint: CheckpointParts, order: WriteCheckpoint) -> None:

@@ -83,13 +83,13 @@ class SlotCopier:
         if stale.version >= 0:
             self._copy_memory(stale.fragment, stale.version)
             for chunk in _chunks_of(slots, stale.slot):
-                _write_at(fd, chunk, slots.offset_of(chunk))
+                _write_at(fd, chunk, slots.file_offset(chunk))
                 if self._is_reused(stale):
                     break
-            slots.rest(stale.slot)
+            slots.release_pages(stale.slot)
         if self._is_reused(stale):
             return False
-        _write_at(fd, stale.header, slots.offset_of(slots.header[stale.slot]))
+        _write_at(fd, stale.header, slots.file_offset(slots.header[stale.slot]))
         return True
 
     def _is_reused(self, stale: StaleSlot) -> bool:
@@ -99,7 +99,7 @@ class SlotCopier:
     def _blank(self, fd: int, stale: StaleSlot) -> None:
         slots = self._slots[stale.fragment]
         self._copied[stale.fragment, stale.slot] = UNKNOWN
-        _write_at(fd, np.zeros_like(stale.header), slots.offset_of(slots.header[stale.slot]))
+        _write_at(fd, np.zeros_like(stale.header), slots.file_offset(slots.header[stale.slot]))
 
     def _copy_memory(self, p: int, version: int) -> None:
         """Copy a version's file of ``memory/``, and delete those of fragment ``p`` that the syncer has deleted."""

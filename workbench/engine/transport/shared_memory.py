@@ -101,7 +101,7 @@ class MappedUpdates:
             raise FrameError("late")
         slots = self._slots[fragment]
         for slot in range(len(slots.header)):  # a version is read once, and would stay mapped
-            slots.rest(slot)
+            slots.release_pages(slot)
 
 
 FILES_MAX = 64

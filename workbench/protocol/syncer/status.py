@@ -161,7 +161,7 @@ class StatusTracker(msgspec.Struct):
             self._note_opt_state(record)
             if entries := get_entries(record.detail):
                 self.log_checker = self.log_checker or LogChecker()
-                self.log_checker.accepted(entries)
+                self.log_checker.accept_entries(entries)
             if record.kind == Kind.STEP_ENDED:
                 self._stepped(record)
                 self.rule_failed = failure_of(record) or self.rule_failed
