@@ -61,7 +61,7 @@ BUGS: dict[str, tuple[Root, ModuleType, str, str, str]] = {
     "counters not reset on fold": (
         MERGING,
         folding,
-        "    state.c_steps[p], state.c_tokens[p] = counters\n",
+        "    state.c_steps[fragment] = kept_steps\n    state.c_tokens[fragment] = kept_tokens\n",
         "    pass\n",
         "7: counters differ",
     ),

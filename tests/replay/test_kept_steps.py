@@ -11,7 +11,7 @@ from workbench.analysis.metrics.lost_work import lost_work
 from workbench.analysis.tables import tables_of
 from workbench.config import RunConfig
 from workbench.datasets import open_text
-from workbench.protocol.learner.folding import counters_after, rule_of
+from workbench.protocol.learner.folding import choose_fold_rule, count_kept_work
 from workbench.protocol.records import KEPT_ALPHA, Kind
 from workbench.protocol.settings import learner_settings_of
 from workbench.replay.machines import rerun_machines
@@ -62,10 +62,10 @@ def test_no_outer_step_is_applied_twice(corpus_path):
     program = TrainingProgram(config, open_text(config.data))
     learner = LearnerArithmetic(config, 0, program, program.fragmentation)
     learner.load([np.zeros(size, np.float32) for size in program.fragmentation.sizes])
-    rule, alpha = rule_of(learner_settings_of(config), 1, 0, {"reference": 3, "rebased": 1})
+    rule, alpha = choose_fold_rule(learner_settings_of(config), 1, 0, {"reference": 3, "rebased": 1})
     learner.fold(0, np.ones_like(learner.weights()[0]), 2, rule, alpha, 3)
     assert (learner.weights()[0] == 1).all()
-    assert counters_after(rule, 4, 40, (2, 20), alpha) == (0, 0)
+    assert count_kept_work(rule, 4, 40, (2, 20), alpha) == (0, 0)
 
 
 def merges_of(tape):

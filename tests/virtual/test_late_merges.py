@@ -131,7 +131,13 @@ CROSSING = {"anchor": "base", "fold": "delay_corrected", "period": 1, "fragments
     ("invariant", "guard", "instead", "faults", "settings"),
     [
         (15, "syncer.updates.is_withheld", False, [latency(8)], {}),
-        (16, "learner.folding._marks", {}, CROSSING_LINKS, {**CROSSING, "max_staleness": 0, "early_pull": False}),
+        (
+            16,
+            "learner.folding._describe_reference",
+            {},
+            CROSSING_LINKS,
+            {**CROSSING, "max_staleness": 0, "early_pull": False},
+        ),
         (17, "syncer.late_contributions.max_age", 99, [latency(20)], {"max_staleness": 1}),
     ],
 )

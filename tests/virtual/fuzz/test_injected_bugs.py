@@ -8,7 +8,7 @@ from types import ModuleType
 import pytest
 
 from tests.virtual.fuzz.bug_injection import planted
-from workbench.protocol.learner import boundary, folding, state_copy
+from workbench.protocol.learner import adoption, boundary, folding, state_copy
 from workbench.protocol.learner import machine as learner
 from workbench.protocol.syncer import (
     admission,
@@ -45,8 +45,8 @@ FIRST_FAILING_SEED = {
 BUGS: dict[str, tuple[ModuleType, str, str]] = {
     "a step before every fragment has come": (
         boundary,
-        " or (state.needs_fragments and min(state.base) < 0):\n",
-        ":\n",
+        "    if state.needs_fragments and min(state.base) < 0:\n",
+        "    if False:\n",
     ),
     "a late learner ends the checkpoint": (
         checkpoints,
@@ -60,7 +60,7 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "counters not reset on fold": (
         folding,
-        "    state.c_steps[p], state.c_tokens[p] = counters\n",
+        "    state.c_steps[fragment] = kept_steps\n    state.c_tokens[fragment] = kept_tokens\n",
         "    pass\n",
     ),
     "UPDATE before commit": (
@@ -126,8 +126,8 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "UPDATE behind a MARKER folded before the snapshot": (
         folding,
-        "    behind = state.cut is not None and is_behind(state, BULK)\n",
-        "    behind = False\n",
+        "    is_behind_marker = checkpoint is not None and state_copy.is_behind(state, BULK)\n",
+        "    is_behind_marker = False\n",
     ),
     "peer answers before the stamp": (
         state_copy,
@@ -135,9 +135,9 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
         "        if state.healed:\n",
     ),
     "peer's parameters over what the syncer has sent": (
-        boundary,
-        "    fragments = [p for p, base in enumerate(state.base) if base < 0]\n",
-        "    fragments = list(range(len(state.base)))\n",
+        adoption,
+        "    missing_fragments = [fragment for fragment, base in enumerate(state.base) if base < 0]\n",
+        "    missing_fragments = list(range(len(state.base)))\n",
     ),
     "state sent before its records are acknowledged": (
         state_copy,

@@ -1,53 +1,77 @@
-"""A learner's start, boundary between two steps, and end (docs/design/protocol.md, "The learner's boundary")."""
+"""A learner's boundary between two steps, and its leaving (docs/design/protocol.md, "The learner's boundary").
+
+This is the loop of the paper's Algorithm 1 (arXiv 2604.21428): make a step, count it, send METADATA, and fold the
+updates that have arrived. Functions that take ``core`` may change ``core.state`` and append actions to ``core.out``.
+"""
 
 from __future__ import annotations
 
 import math
 
 from workbench.algorithms.batch_shares import share_at
-from workbench.protocol.actions import Adopt, Leave, Publish, Release, StartStep
+from workbench.protocol.actions import Adopt, Leave, Publish, StartStep
 from workbench.protocol.details import Detail
-from workbench.protocol.events import Adopted, StepEnded
-from workbench.protocol.learner import due_copies, folding, host_copies, state_copy
-from workbench.protocol.learner.state import LearnerCore, LearnerState, PendingLeave, PublishedCounters
-from workbench.protocol.messages import Begin, PeerState, StateUnusable, Welcome
-from workbench.protocol.records import LOOP_END, RENEWED, SYNCER, UNSET, Kind
+from workbench.protocol.events import StepEnded
+from workbench.protocol.learner import due_copies, folding, host_copies, pulls, state_copy
+from workbench.protocol.learner.state import LearnerCore, LearnerState, PendingLeave, publish_counters
+from workbench.protocol.records import LOOP_END, RENEWED, UNSET, Kind
+
+ALL_FRAGMENTS = -1
+"""The ``fragment`` of a `Publish` that stands for all of them."""
 
 
-def step_ended(core: LearnerCore, event: StepEnded) -> None:
-    """Handle a step's end: counters, host copy, METADATA, settings, acknowledgements, folds, lead, in this order."""
+def on_step_ended(core: LearnerCore, event: StepEnded) -> None:
+    """Begin a boundary: count and record the step, publish the host copy and send METADATA. Then do the rest of it."""
     state = core.state
-    _count(core, event)
+    state.stepping = False
+    _count_step(core, event)
+    _record_step(core, event)
     due_copies.step_ended(state)
     state.waited_ns = 0
-    state.published = PublishedCounters(state.n, list(state.c_steps), list(state.c_tokens), state.total_tokens)
-    core.out.append(Publish(-1))  # before METADATA: a PULL that it causes is answered from this host copy
-    state.ending = state.ending or _parts_now(core)
+
+    # Before METADATA, because a PULL that METADATA causes is answered from this host copy.
+    publish_counters(state)
+    core.out.append(Publish(ALL_FRAGMENTS))
+
+    pending_leave = state.parting
+    if not state.ending and pending_leave is not None and _is_leave_due(core, pending_leave):
+        state.ending = pending_leave.reason
     core.send_metadata(leaving=bool(state.ending))
-    finish(core)
+
+    finish_boundary(core)
 
 
-def _count(core: LearnerCore, event: StepEnded) -> None:
-    """Count the step, and record it with the global step of its learning rate."""
+def _count_step(core: LearnerCore, event: StepEnded) -> None:
+    """Add a finished step to the counters, and update whether the learner is healed, that is, fit to be merged.
+
+    For every fragment p, ``c_steps[p] += 1`` and ``c_tokens[p] += tokens`` (the paper, Algorithm 1).
+    """
     state = core.state
-    schedule_step = state.g
-    state.stepping = False
-    state.n += 1
-    state.g += 1
+    state.n += 1  # the local step
+    state.g += 1  # the global step
     state.step_ns = core.now - event.start_ns
-    state.c_steps = [c + 1 for c in state.c_steps]
-    state.c_tokens = [c + event.tokens for c in state.c_tokens]
+    state.c_steps = [steps + 1 for steps in state.c_steps]
+    state.c_tokens = [tokens + event.tokens for tokens in state.c_tokens]
     state.total_tokens += event.tokens
     state.steps_made += 1
     state.tokens_made += event.tokens
-    if not state.healed and min(state.base) >= 0:
+
+    if not state.healed and min(state.base) >= 0:  # this step had every fragment from the syncer
         state.healed = True
     if state.fixed.scripted and state.flags.ends_with_loop and LOOP_END in event.measures:
         state.has_ended_loop = True
-    is_empty = state.has_ended_loop is True and not event.tokens
-    state_copy.note_unsound(core, is_empty or math.isfinite(event.loss))
-    if state.spoilt:  # then it gets no PULLs
-        state.healed = False
+
+    # A script's loop may end before its update. Such a step has no loss by which to judge the state.
+    is_empty_step = state.has_ended_loop is True and event.tokens == 0
+    if not is_empty_step and not math.isfinite(event.loss):
+        state_copy.note_unsound(core, sound=False)
+    if state.spoilt:
+        state.healed = False  # so that the syncer does not pull a corrupt state
+
+
+def _record_step(core: LearnerCore, event: StepEnded) -> None:
+    """Record a step that has just been counted."""
+    state = core.state
     detail: Detail = {
         "batch": event.batch,
         "accumulation": event.accumulation,
@@ -56,7 +80,8 @@ def _count(core: LearnerCore, event: StepEnded) -> None:
         "injected_ns": event.injected_ns,
         "waited_ns": state.waited_ns,
     }
-    # Absent at their defaults, as on older tapes, whose records a second run of this machine must equal.
+
+    # These keys are left out at their defaults. Older tapes lack them, and a replay must reproduce those records.
     if event.measures:
         detail["measures"] = event.measures
     if event.progress < 1.0:
@@ -65,10 +90,11 @@ def _count(core: LearnerCore, event: StepEnded) -> None:
         detail["time_factor"] = event.time_factor
     if state.settings.steps_ahead:
         detail["schedule_offset"] = state.settings.steps_ahead
+
     core.record(
         Kind.STEP_ENDED,
         step=state.n,
-        global_step=schedule_step,
+        global_step=state.g - 1,  # the one at which the step began, which chose its learning rate
         steps=1,
         tokens=event.tokens,
         value=event.loss,
@@ -76,325 +102,205 @@ def _count(core: LearnerCore, event: StepEnded) -> None:
     )
 
 
-def finish(core: LearnerCore) -> None:
-    """Handle the rest of a boundary after METADATA; repeated for a waiting learner whenever a message comes."""
+def finish_boundary(core: LearnerCore) -> None:
+    """Do the part of a boundary after METADATA, which ends with leaving, with waiting, or with the next step.
+
+    While a learner waits, this is called again for each message from the syncer.
+    """
     state = core.state
     if state.ending:
-        leave(core, state.ending)
+        leave_now(core, state.ending)
         return
-    if reason := _parts_now(core):  # it waits for its lead
-        end(core, reason)
+    pending_leave = state.parting
+    if pending_leave is not None and _is_leave_due(core, pending_leave):  # it became due while the learner waited
+        leave_after_step(core, pending_leave.reason)
         return
-    if state.adopting is not None:  # `on_adopted` takes the boundary up again
+    if state.adopting is not None:  # `adoption.on_adopted` will resume this boundary
         return
-    if state.spoilt:
-        _adopt(core, Adopt(RENEWED), None)
+    if state.spoilt:  # the corrupt state is replaced first
+        start_adoption(core, Adopt(source=RENEWED), cause=None)
         return
-    unfolded = len(state.inbox)
-    _apply_settings(core)
-    folding.acknowledge_contributions(core)
-    folding.fold_due(core)
-    state_copy.serve(core)
-    # Messages behind a MARKER belong after the checkpoint that `serve` has just taken, so they get a second pass.
+
+    num_updates_before = len(state.inbox)
+    _apply_settings_and_updates(core)
+    state_copy.serve(core)  # copies the state for joining peers and for a checkpoint
+    # Messages behind a MARKER belong after the checkpoint that has just been taken, so they get a second pass.
     if state_copy.release_what_is_behind(core):
-        _apply_settings(core)
-        folding.acknowledge_contributions(core)
-        folding.fold_due(core)
-    if state.awaiting:
+        _apply_settings_and_updates(core)
+    if state.awaiting:  # for the state of a peer or a checkpoint
         return
-    folding.answer_deferred(core)
-    if state.has_ended_loop is True and len(state.inbox) < unfolded:  # no further step will report these folds
-        core.send_metadata()
-    if must_wait(state):
-        if state.waiting_since == UNSET:
-            state.waiting_since = core.now
-        return
-    _start_step(core)
+
+    if state.deferred:
+        pulls.answer_deferred_pulls(core)
+    if state.has_ended_loop is True and len(state.inbox) < num_updates_before:
+        core.send_metadata()  # no further step will report these folds
+
+    if not must_wait(state):
+        _start_step(core)
+    elif state.waiting_since == UNSET:
+        state.waiting_since = core.now
 
 
-def _apply_settings(core: LearnerCore) -> None:
+def _apply_settings_and_updates(core: LearnerCore) -> None:
+    """Apply what the syncer has sent: changed settings, then acknowledgements, then the updates that are due."""
     state = core.state
-    if state.asked is None:
-        return
-    state.settings = state.asked
-    state.revision = state.asked_revision
-    state.asked = None
-    core.record(
-        Kind.SETTING_APPLIED,
-        setting=state.revision,
-        step=state.n,
-        detail={"values": state.settings.as_values()},
-    )
+    if state.asked is not None:
+        state.settings = state.asked
+        state.revision = state.asked_revision
+        state.asked = None
+        core.record(
+            Kind.SETTING_APPLIED,
+            setting=state.revision,
+            step=state.n,
+            detail={"values": state.settings.as_values()},
+        )
+
+    folding.acknowledge_contributions(core)
+    folding.fold_due_updates(core)
 
 
-def _start_step(core: LearnerCore) -> None:
-    state = core.state
-    if state.waiting_since != UNSET:
-        state.waited_ns += core.now - state.waiting_since
-        state.waiting_since = UNSET
-    due_copies.step_starts(state)
-    host_copies.copy_before_step(core)
-    state.stepping = True
-    settings = state.settings
-    step = StartStep(
-        state.n + 1,
-        state.g,
-        settings.batch,
-        _micro_batches(state),
-        settings.rate_scale,
-        settings.deadline_ns,
-        settings.slowdown,
-        settings.steps_ahead,
-        state.flags.keeps_trigger_variables,
-        time_s=core.time_s(),
-    )
-    core.out.append(step)
+def start_adoption(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None) -> None:
+    """Order the driver to load another state. No step starts until it answers with `Adopted`.
 
-
-def _micro_batches(state: LearnerState) -> int:
-    """Return the micro-batches of the next step.
-
-    Learners in lock step take turns by the global step, so that each step has the whole batch. Others do by their local
-    step, which never jumps.
+    Parameters
+    ----------
+    core
+        The learner, which remembers the order until then.
+    order
+        The state to load.
+    cause
+        Process and seq of the record that led to the order, or None if the learner decided by itself.
     """
-    settings = state.settings
-    if settings.turns is None:
-        return settings.accumulation
-    return share_at(*settings.turns, state.g if settings.lead == 0 else state.n)
-
-
-def part(core: LearnerCore, reason: str, for_ns: int) -> None:
-    """Leave once everything that was trained by now is merged, at the latest after ``for_ns``."""
-    state = core.state
-    if state.parting is not None:
-        return
-    left = [p for p, steps in enumerate(state.c_steps) if steps and state.base[p] >= 0]
-    state.parting = PendingLeave(reason, state.n, left, core.now + for_ns)
-    if not left:
-        end(core, reason)
-
-
-def _parts_now(core: LearnerCore) -> str:
-    """Return why a learner leaves that has nothing more to hand in, or no time for another step; "" if it stays."""
-    pending_leave = core.state.parting
-    if pending_leave is None:
-        return ""
-    has_time_for_step = core.now + core.state.step_ns < pending_leave.until_ns
-    return "" if pending_leave.left and has_time_for_step else pending_leave.reason
-
-
-def end(core: LearnerCore, reason: str) -> None:
-    """Leave at once if no step is in progress, else at its end."""
-    core.state.ending = reason
-    if not core.state.stepping:
-        core.send_metadata(leaving=True)
-        leave(core, reason)
-
-
-def leave(core: LearnerCore, reason: str) -> None:
-    core.state.left = True
-    core.out.append(Leave(reason))
-
-
-def must_wait(state: LearnerState) -> bool:
-    """Return whether the next step has to wait: for the run's weights, for the end of the run, or for a lead."""
-    if state.stopping or state.has_ended_loop is True or (state.needs_fragments and min(state.base) < 0):
-        return True
-    if state.settings.lead is None:
-        return False
-    if min(state.base) < 0:
-        return True
-    last = state.g - state.settings.lead
-    waiting = False
-    t, p = state.fixed.round_after(state.closed_below - 1)
-    while t <= last:
-        if t not in state.closed:
-            if _is_what_it_lacks(state, p):  # round and learner would wait for each other
-                return False
-            waiting = True
-        t, p = state.fixed.round_after(t)
-    return waiting
-
-
-def _is_what_it_lacks(state: LearnerState, p: int) -> bool:
-    """Return whether the awaited round lacks this learner's own work: it has the fragment but no step on it."""
-    return state.base[p] >= 0 and state.c_steps[p] == 0
-
-
-def begin_incarnation(core: LearnerCore, message: Welcome) -> None:
-    """Set the numbers of local steps and records from the journal's end, then start with a state."""
-    state = core.state
-    own = message.source == "own" and state.restored == message.snapshot
-    if not own:
-        _forget_counters(state)
-        state.n = message.first_step - 1
-    # An earlier process may have made more steps and records, but those reached no journal and so had no effect.
-    state.seq = message.first_seq - 1
-    state.outbox.acked = state.seq
-    state.outbox.rewind()
-    state.has_state = True
-    # Before the first merge the initial weights are the run's weights; `recovery = fresh` asks for them in any case.
-    is_outdated = any(message.versions) and state.fixed.recovery != "fresh"
-    state.needs_fragments = is_outdated and state.flags.steps_on_received_weights
-    state.needs_fragments |= state.fixed.scripted  # on another machine its script has made initial weights of its own
-    state.published = PublishedCounters(state.n, list(state.c_steps), list(state.c_tokens), state.total_tokens)
-    state.awaiting = message.source in ("peer", "snapshot")
-    source = "own" if own else "initial"
-    if message.source == "snapshot":
-        state.offered = _as_begin(message)
-    _adopt(core, Adopt(source, snapshot=state.restored if own else UNSET), (SYNCER, message.origin))
-
-
-def _forget_counters(state: LearnerState) -> None:
-    """Reset all counters and bases: a new process has nothing to merge."""
-    count = state.fixed.fragments
-    state.restored = UNSET
-    state.g = state.total_tokens = 0
-    newest_round = max((update.round for update in state.inbox.values()), default=0)  # those overtook the WELCOME
-    if state.fixed.pace != "any_step" or not state.inbox:  # else their rounds do not tell their global step
-        state.g_seen = state.fixed.global_step(newest_round)
-    state.base = [-1] * count
-    state.c_steps = [0] * count
-    state.c_tokens = [0] * count
-    state.anew_seen = [0] * count
-    state.captures = {}
-    state.due = {}
-    state.healed = False
-
-
-def _as_begin(message: Welcome) -> Begin:
-    return Begin(**{name: getattr(message, name) for name in Begin.__struct_fields__})
-
-
-def welcomed_again(core: LearnerCore, message: Welcome) -> None:
-    """Update a waiting learner's expected state after another WELCOME."""
-    if core.state.awaiting:
-        _forget_offer(core)
-        if message.source != "peer":
-            begin(core, _as_begin(message))
-
-
-def begin(core: LearnerCore, message: Begin) -> None:
-    """Start with a checkpoint's opt_state or a fresh one, because no peer is left to ask."""
-    state = core.state
-    if not state.awaiting:
-        return
-    if state.adopting is not None:
-        _offer(core, message)
-    elif message.source == "snapshot":
-        _adopt(core, Adopt("snapshot", snapshot=message.snapshot), (SYNCER, message.origin))
-    else:
-        state.awaiting = False
-        finish(core)
-
-
-def peer_state_came(core: LearnerCore, message: PeerState) -> None:
-    """Take a peer's opt_state, and the fragments that the syncer has not sent yet."""
-    state = core.state
-    if not state.awaiting:
-        core.out.append(Release(message.handle))
-        return
-    if state.adopting is not None:
-        _offer(core, message)
-        return
-    # A fragment from the syncer stays: it is a base, while the peer's holds that peer's unmerged work.
-    fragments = [p for p, base in enumerate(state.base) if base < 0]
-    state.adopting_from = (message.donor, message.copied)
-    _adopt(core, Adopt("peer", message.handle, fragments, message.number, message.digest), (SYNCER, message.origin))
-
-
-def _offer(core: LearnerCore, message: PeerState | Begin) -> None:
-    """Keep a state until the adoption in progress is over; the newest counts."""
-    _forget_offer(core)
-    core.state.offered = message
-
-
-def _forget_offer(core: LearnerCore) -> None:
-    offered = core.state.offered
-    core.state.offered = None
-    if isinstance(offered, PeerState):
-        core.out.append(Release(offered.handle))
-
-
-def _take_offer(core: LearnerCore) -> None:
-    offered = core.state.offered
-    core.state.offered = None
-    if isinstance(offered, PeerState):
-        peer_state_came(core, offered)
-    elif offered is not None:
-        begin(core, offered)
-
-
-def _adopt(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None) -> None:
     core.state.adopting = order
     core.state.adopting_cause = cause
     core.out.append(order)
 
 
-def on_adopted(core: LearnerCore, event: Adopted) -> None:
-    """Record an adopted state; then handle the first boundary of this process, or check again."""
+# The next step
+
+
+def must_wait(state: LearnerState) -> bool:
+    """Return whether the next step has to wait: for the end of the run, for the run's weights, or for a round."""
+    if state.stopping or state.has_ended_loop is True:
+        return True
+
+    # A negative base means that the syncer's version of a fragment has not been folded yet.
+    if state.needs_fragments and min(state.base) < 0:
+        return True
+    lead = state.settings.lead
+    if lead is None:
+        return False
+    if min(state.base) < 0:
+        return True
+    return _must_wait_for_rounds(state, last_round=state.g - lead)
+
+
+def _must_wait_for_rounds(state: LearnerState, last_round: int) -> bool:
+    """Return whether a round up to ``last_round`` is not closed yet, and none of those needs this learner's next step.
+
+    The learner has a base for every fragment. See docs/design/protocol.md, "Lead".
+    """
+    has_open_round = False
+    round_number, fragment = state.fixed.round_after(state.closed_below - 1)
+    while round_number <= last_round:
+        if round_number not in state.closed:
+            if state.c_steps[fragment] == 0:  # nothing to contribute, so round and learner would wait for each other
+                return False
+            has_open_round = True
+        round_number, fragment = state.fixed.round_after(round_number)
+    return has_open_round
+
+
+def _start_step(core: LearnerCore) -> None:
+    """End any wait, and order the driver to make the next local step with the current settings."""
     state = core.state
-    order = state.adopting
-    cause = state.adopting_cause
-    if order is None:
+    if state.waiting_since != UNSET:
+        state.waited_ns += core.now - state.waiting_since
+        state.waiting_since = UNSET
+
+    due_copies.step_starts(state)
+    host_copies.copy_before_step(core)
+
+    state.stepping = True
+    settings = state.settings
+    order = StartStep(
+        step=state.n + 1,
+        global_step=state.g,
+        batch=settings.batch,
+        accumulation=_count_micro_batches(state),
+        rate_scale=settings.rate_scale,
+        deadline_ns=settings.deadline_ns,
+        slowdown=settings.slowdown,
+        schedule_offset=settings.steps_ahead,
+        keeps_variables=state.flags.keeps_trigger_variables,
+        time_s=core.time_s(),
+    )
+    core.out.append(order)
+
+
+def _count_micro_batches(state: LearnerState) -> int:
+    """Return the number of micro-batches in the next step.
+
+    If a global batch does not divide evenly, the learners take turns at the remainder.
+    """
+    settings = state.settings
+    if settings.turns is None:
+        return settings.accumulation
+
+    total_micro_batches, num_learners, place = settings.turns
+    if settings.lead == 0:  # in lock step the turns follow the global step, so that each step has the whole batch
+        return share_at(total_micro_batches, num_learners, place, state.g)
+    # Otherwise they follow the local step, which never jumps.
+    return share_at(total_micro_batches, num_learners, place, state.n)
+
+
+# Leaving
+
+
+def leave_when_merged(core: LearnerCore, reason: str, for_ns: int) -> None:
+    """Leave once all steps that are finished by now have been merged. A second request is ignored.
+
+    Parameters
+    ----------
+    core
+        The learner, which goes on training meanwhile.
+    reason
+        The reason for leaving, such as the name of a signal.
+    for_ns
+        Time from now within which the learner has to leave, merged or not [ns].
+    """
+    state = core.state
+    if state.parting is not None:
         return
-    state.adopting = state.adopting_cause = None
-    if order.handle >= 0:
-        core.out.append(Release(order.handle))
-    if event.whole:
-        core.out.append(Publish(-1))
-        _note_adopted(core, order, cause, event)
-    elif order.source == "peer":
-        core.send(StateUnusable, number=order.snapshot)
-    elif order.source == "snapshot" and state.flags.tries_older_checkpoints:
-        core.send(StateUnusable, number=order.snapshot, snapshot=True, absent=event.absent)
-    # After a damaged state the syncer names the next peer or checkpoint, or a fresh opt_state.
-    is_last_resort = order.source == "snapshot" and not state.flags.tries_older_checkpoints
-    if is_last_resort or (order.source in ("peer", "snapshot") and event.whole):
-        state.awaiting = False
-    _take_offer(core)
-    if not state.stepping:
-        finish(core)
+
+    unmerged_fragments = []
+    for fragment, steps in enumerate(state.c_steps):
+        has_base = state.base[fragment] >= 0  # steps without one can never be merged
+        if steps > 0 and has_base:
+            unmerged_fragments.append(fragment)
+
+    state.parting = PendingLeave(reason=reason, step=state.n, left=unmerged_fragments, until_ns=core.now + for_ns)
+    if not unmerged_fragments:
+        leave_after_step(core, reason)
 
 
-def _note_adopted(core: LearnerCore, order: Adopt, cause: tuple[int, int] | None, event: Adopted) -> None:
-    """Record an adopted state by its source; fragments of a peer hold nothing of the learner's own."""
-    state = core.state
-    digest = event.digest
-    if order.source == RENEWED:
-        state_copy.on_renewed(core, digest)
-    elif order.source == "own":
-        state.restored = UNSET
-        core.record(Kind.RESTORED, cause, value=float(order.snapshot), step=state.n, digest=digest)
-        core.send_metadata()
-    elif order.source == "initial":
-        core.record(Kind.STATE_ADOPTED, cause, reason="initial", step=state.n, digest=digest)
-    elif order.source == "snapshot":
-        core.record(
-            Kind.STATE_ADOPTED,
-            cause,
-            reason="snapshot",
-            value=float(order.snapshot),
-            version=event.saved_step or UNSET,
-            detail={"fragments": []},
-            step=state.n,
-            digest=digest,
-        )
-    else:
-        donor, copied = state.adopting_from
-        tokens = sum(state.c_tokens[p] for p in order.fragments)
-        core.record(
-            Kind.STATE_ADOPTED,
-            cause,
-            reason="peer",
-            peer=donor,
-            version=copied,
-            tokens=tokens,
-            detail={"fragments": list(order.fragments)},
-            step=state.n,
-            digest=digest,
-        )
-        for p in order.fragments:
-            state.c_steps[p] = state.c_tokens[p] = 0
-            state.due.pop(p, None)
-        state.published = PublishedCounters(state.n, list(state.c_steps), list(state.c_tokens), state.total_tokens)
+def _is_leave_due(core: LearnerCore, pending_leave: PendingLeave) -> bool:
+    """Return whether a learner that has to leave has no unmerged fragment left, or no time for another step."""
+    if not pending_leave.left:
+        return True
+    next_step_end_ns = core.now + core.state.step_ns
+    return next_step_end_ns >= pending_leave.until_ns
+
+
+def leave_after_step(core: LearnerCore, reason: str) -> None:
+    """Tell the syncer and leave: at the end of the step in progress, or at once if there is none."""
+    core.state.ending = reason
+    if not core.state.stepping:
+        core.send_metadata(leaving=True)
+        leave_now(core, reason)
+
+
+def leave_now(core: LearnerCore, reason: str) -> None:
+    """Order the driver to end this process, without a message to the syncer. The machine ignores all later inputs."""
+    core.state.left = True
+    core.out.append(Leave(reason))

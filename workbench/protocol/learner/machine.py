@@ -9,7 +9,7 @@ import msgspec
 from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
 from workbench.protocol.actions import Action, Connect, Release, Send
-from workbench.protocol.learner import boundary, folding, state_copy
+from workbench.protocol.learner import adoption, boundary, folding, pulls, state_copy
 from workbench.protocol.learner.state import LearnerCore, LearnerState, shift
 from workbench.protocol.records import UNSET, Kind
 from workbench.protocol.settings import SECOND, LearnerSettings
@@ -158,7 +158,7 @@ def _received(core: LearnerCore, event: ev.Received) -> None:
         _welcomed(core, message)
         return
     if isinstance(message, msg.End) and message.incarnation == -1:  # sent away, perhaps without ever being welcomed
-        boundary.leave(core, message.reason)
+        boundary.leave_now(core, message.reason)
         return
     if not state.welcomed or message.incarnation != state.incarnation:
         _of_another_incarnation(core, message)
@@ -166,7 +166,7 @@ def _received(core: LearnerCore, event: ev.Received) -> None:
     _note(core, message)
     _MESSAGES[type(message)](core, message)
     if (state.waiting_since != UNSET or state.awaiting) and not state.left:
-        boundary.finish(core)
+        boundary.finish_boundary(core)
 
 
 def _of_another_incarnation(core: LearnerCore, message: msg.SyncerMessage) -> None:
@@ -186,7 +186,7 @@ def _take_early(core: LearnerCore) -> None:
     core.state.early = {}
     for message in early.values():
         if core.state.welcomed and message.incarnation == core.state.incarnation:
-            folding.update_came(core, message)
+            folding.on_update(core, message)
         else:
             _let_go(core, message)
 
@@ -234,13 +234,13 @@ def _welcomed(core: LearnerCore, message: msg.Welcome) -> None:
         state.asked_revision = message.revision
     _take_early(core)
     if not state.has_state:
-        boundary.begin_incarnation(core, message)
+        adoption.begin_incarnation(core, message)
         return
     state.outbox.acknowledge(message.acked, core.now)
     state.outbox.rewind()  # the syncer has refused whatever the former incarnation sent last, records included
-    boundary.welcomed_again(core, message)
+    adoption.on_welcome_again(core, message)
     if state.waiting_since != UNSET or state.awaiting:
-        boundary.finish(core)
+        boundary.finish_boundary(core)
 
 
 def _changed(core: LearnerCore, message: msg.Change) -> None:
@@ -268,9 +268,9 @@ def _beat(core: LearnerCore, message: msg.Beat) -> None:
 
 def _leave_asked(core: LearnerCore, event: ev.LeaveRequested) -> None:
     if event.for_ns:
-        boundary.part(core, event.reason, event.for_ns)
+        boundary.leave_when_merged(core, event.reason, event.for_ns)
     else:
-        boundary.end(core, event.reason)
+        boundary.leave_after_step(core, event.reason)
 
 
 def _fault_acted(core: LearnerCore, event: ev.FaultActed) -> None:
@@ -281,17 +281,17 @@ def _fault_acted(core: LearnerCore, event: ev.FaultActed) -> None:
 
 
 _MESSAGES: dict[type, Any] = {
-    msg.Pull: folding.on_pull,
-    msg.Update: folding.update_came,
+    msg.Pull: pulls.on_pull,
+    msg.Update: folding.on_update,
     msg.Notice: _noticed,
     msg.Beat: _beat,
     msg.Change: _changed,
     msg.CopyAsked: state_copy.copy_asked,
     msg.CopyCancelled: state_copy.copy_cancelled,
-    msg.PeerState: boundary.peer_state_came,
-    msg.Begin: boundary.begin,
+    msg.PeerState: adoption.on_peer_state,
+    msg.Begin: adoption.on_begin,
     msg.Marker: state_copy.marker_came,
-    msg.End: lambda core, message: boundary.end(core, message.reason),
+    msg.End: lambda core, message: boundary.leave_after_step(core, message.reason),
 }
 
 _HANDLERS: dict[type, Any] = {
@@ -300,9 +300,9 @@ _HANDLERS: dict[type, Any] = {
     ev.Received: _received,
     ev.BytesArrived: _bytes_arrived,
     ev.StillDecoding: lambda core, event: _keep_alive(core, is_decoding=True),
-    ev.Adopted: boundary.on_adopted,
-    ev.StepEnded: boundary.step_ended,
-    ev.Captured: folding.on_captured,
+    ev.Adopted: adoption.on_adopted,
+    ev.StepEnded: boundary.on_step_ended,
+    ev.Captured: pulls.on_captured,
     ev.StateCopied: state_copy.state_copied,
     ev.FaultActed: _fault_acted,
     ev.LeaveRequested: _leave_asked,

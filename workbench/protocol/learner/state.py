@@ -1,4 +1,9 @@
-"""State of the learner machine, as plain data that can be stored and compared."""
+"""State of the learner machine, as plain data that can be stored and compared.
+
+Times are in nanoseconds since the run began. A ``cause`` is the process and the seq of a record, and a ``handle`` the
+number under which the driver keeps a payload. Since the fields are stored, they keep their names and sentinels: `UNSET`
+is -1, while ``msgspec.UNSET`` leaves a field out of the stored form.
+"""
 
 from __future__ import annotations
 
@@ -27,42 +32,45 @@ from workbench.protocol.rules import RuleFlags, flags_of
 from workbench.protocol.settings import FixedSettings, LearnerSettings, seconds_since
 from workbench.utils.unvalidated import Unvalidated
 
+NO_BASE = -1
+"""The base of a fragment of which the learner has not folded any of the syncer's versions."""
+
 
 class PendingUpdate(msgspec.Struct, gc=False):
     """An UPDATE that waits to be folded."""
 
-    version: int
-    round: int
-    last_merged: int
-    last_merged_step: int
-    anew: int
-    handle: int
-    origin: int
-    clock: tuple[int, ...]
-    acknowledged: bool = False
+    version: int  # of the fragment that it brings
+    round: int  # that made this version
+    last_merged: int  # version that took in this learner's last merged contribution to the fragment
+    last_merged_step: int  # local step after which that contribution was captured; -1 if there is none
+    anew: int  # number of the syncer's request to overwrite the fragment even with a known version; 0 for none
+    handle: int  # -1 without a payload
+    origin: int  # seq of the syncer's record of sending it
+    clock: tuple[int, ...]  # the syncer's vector clock
+    acknowledged: bool = False  # whether `folding.acknowledge_contributions` has read it
     behind: bool = False  # whether it arrived after the MARKER of a checkpoint that is not taken yet
-    carry: bool = False
+    carry: bool = False  # whether that contribution was buffered, so that the learner keeps its steps since
 
 
 class CapturedCopy(msgspec.Struct, gc=False):
-    """A host copy that was sent, with the counters captured with it."""
+    """The counters of a fragment that was captured for a PULL; the driver keeps its values."""
 
-    round: int
-    step: int
-    base_version: int
-    steps: int
-    tokens: int
-    total_tokens: int
+    round: int  # of the PULL
+    step: int  # local step after which the fragment had these values
+    base_version: int  # the fragment's base at that step
+    steps: int  # its ``c_steps`` at that step
+    tokens: int  # its ``c_tokens`` at that step
+    total_tokens: int  # the learner's ``total_tokens`` at that step
     codec: str
-    cause: tuple[int, int]
-    sent: bool = False
-    decided: bool = False
-    taken: bool = False
+    cause: tuple[int, int]  # the syncer's record of the PULL
+    sent: bool = False  # false while the driver encodes it
+    decided: bool = False  # whether an UPDATE has shown that it was merged, or never will be
+    taken: bool = False  # whether an UPDATE has shown that it was merged
     before_renewal: bool = False
     """Whether the learner has replaced its state since this copy; then no fold may refer to it."""
-    early: bool = False  # as in `Fragment`, like the next
-    deferred_ns: int = 0
-    time_s: float | msgspec.UnsetType = msgspec.UNSET  # that a custom codec was told
+    early: bool = False  # whether it answers an early PULL
+    deferred_ns: int = 0  # time for which the PULL waited at the learner
+    time_s: float | msgspec.UnsetType = msgspec.UNSET  # the run's time, if a custom codec was told it
 
 
 class DueCopy(msgspec.Struct, gc=False):
@@ -84,25 +92,25 @@ class CopyRequest(msgspec.Struct, gc=False):
 class PendingStateCopy(msgspec.Struct):
     """A copy of the learner's state that is not sent yet."""
 
-    joiner: int
-    seq: int
-    step: int
-    base: list[int]
-    facts: dict[str, Any] = {}
-    digest: int = 0
+    joiner: int  # learner that will get it; UNSET for a checkpoint
+    seq: int  # of the record of the boundary at which it was copied
+    step: int  # local step before that boundary
+    base: list[int]  # the bases at that boundary
+    facts: dict[str, Any] = {}  # counters that a checkpoint stores; empty for a peer
+    digest: int = 0  # this and the rest keep their defaults until the driver has finished the copy
     nbytes: int = 0
     handle: int = UNSET
-    origin: int = UNSET
+    origin: int = UNSET  # seq of the record of the finished copy
 
 
 class LearnerCheckpoint(msgspec.Struct):
     """A checkpoint that has reached this learner."""
 
-    snapshot: int
+    snapshot: int  # its number
     cause: tuple[int, int]  # the syncer's record of it
     marked: list[bool]  # for each channel, whether its MARKER has arrived
     taken: bool = False  # whether the state was recorded and copied
-    g_behind: int = 0  # value of g from updates after the MARKER, once the state is taken
+    g_behind: int = 0  # highest global step of updates behind the MARKER, 0 for none; it counts once ``taken``
     # [fragment, version, round] of updates after the state and before their channel's MARKER
     in_flight: list[list[int]] = []
 
@@ -117,7 +125,7 @@ class PendingLeave(msgspec.Struct):
 
 
 class PublishedCounters(msgspec.Struct, gc=False):
-    """Counters of the last host copy."""
+    """The counters of these names in `LearnerState`, as of the last host copy."""
 
     n: int
     c_steps: list[int]
@@ -134,9 +142,9 @@ class Outbox(msgspec.Struct):
     """
 
     unacked: list[Record] = []
-    acked: int = 0
-    sent: list[int] = msgspec.field(default_factory=lambda: [0, 0])
-    progress_at: int = 0
+    acked: int = 0  # seq of the last record that is in the journal
+    sent: list[int] = msgspec.field(default_factory=lambda: [0, 0])  # by channel, seq of the last record sent
+    progress_at: int = 0  # time since which an acknowledgement is awaited [ns]
 
     def put(self, record: Record, now: int) -> None:
         """Keep a record until it is acknowledged."""
@@ -175,75 +183,87 @@ class Outbox(msgspec.Struct):
 class LearnerState(msgspec.Struct):
     """Complete state of a learner machine."""
 
-    learner: int
-    process_number: int
+    learner: int  # id, from 0
+    process_number: int  # tells the processes of one learner apart; a later one has a higher number
     fixed: FixedSettings
     settings: LearnerSettings
-    base: list[int]
-    c_steps: list[int]
-    c_tokens: list[int]
-    anew_seen: list[int]
+    base: list[int]  # by fragment, the syncer's version that was folded last; NO_BASE before the first
+    c_steps: list[int]  # by fragment, local steps since its last fold, plus those that the fold kept
+    c_tokens: list[int]  # by fragment, the tokens of those steps
+    anew_seen: list[int]  # by fragment, the number of the last request to fold anew that was met; 0 for none
     published: PublishedCounters
     outbox: Outbox
+
+    # Membership and records
     identity: Unvalidated[Detail] = {}  # host, pid and fingerprint of a process without a supervisor
-    revision: int = 0
+    revision: int = 0  # of ``settings``
     rules: int = 0  # revision of the protocol's rules, from the syncer
-    incarnation: int = 0
-    epoch: int = 0
-    seq: int = 0
-    clock: tuple[int, ...] = ()
-    connection: int = UNSET
-    welcomed: bool = False
-    has_state: bool = False
+    incarnation: int = 0  # from the last WELCOME; 0 before the first
+    epoch: int = 0  # rises when a resume returns to a checkpoint
+    seq: int = 0  # of the learner's last record
+    clock: tuple[int, ...] = ()  # vector clock
+    connection: int = UNSET  # the driver's number of the connection to the syncer; UNSET without one
+    welcomed: bool = False  # whether the syncer has accepted the learner on this connection
+
+    # Adopting a state, and copying it for others
+    has_state: bool = False  # true from the first WELCOME on, which starts the first adoption
     adopting: Adopt | None = None  # adoption in progress
-    adopting_cause: tuple[int, int] | None = None
+    adopting_cause: tuple[int, int] | None = None  # record that led to it; None for a renewal
     adopting_from: tuple[int, int] = (UNSET, UNSET)  # process of the peer, and the seq of the record of its boundary
-    awaiting: bool = False  # whether it has the first weights and waits for a peer's state before its first step
+    awaiting: bool = False  # whether its next step waits for the opt_state of a peer or a checkpoint
     offered: PeerState | Begin | None = None  # state that came during another adoption
     restored: int = UNSET  # checkpoint whose counters were restored and whose arrays are still missing; UNSET if none
-    wanted: dict[int, CopyRequest] = {}
+    wanted: dict[int, CopyRequest] = {}  # requests for this learner's state, by the learner that joins
     copies: dict[int, PendingStateCopy] = {}  # by the number of a peer's request, or the negative one of a checkpoint
-    cut: LearnerCheckpoint | None = None
-    healed: bool = False
+    cut: LearnerCheckpoint | None = None  # checkpoint in progress
+    healed: bool = False  # whether it may be merged: it has made a sound step with a base for every fragment
     spoilt: bool = False
     """Whether the learner must replace its state: it holds NaN or infinity, or the syncer asked for it."""
-    renewal: int = 0  # number of the last renewal that the syncer asked for
-    n: int = 0
-    g: int = 0
-    g_seen: int = 0
-    step_ns: int = 0
-    stepping: bool = False
-    waiting_since: int = UNSET
-    waited_ns: int = 0
-    total_tokens: int = 0
-    inbox: dict[int, PendingUpdate] = {}
-    early: dict[int, Update] = {}
-    captures: dict[int, list[CapturedCopy]] = {}
-    asked: LearnerSettings | None = None
-    asked_revision: int = 0
+    renewal: int = 0  # number of the last renewal that the syncer asked for; 0 for none
+
+    # Steps
+    n: int = 0  # last finished local step; the first is 1
+    g: int = 0  # global step, which chooses the learning rate: a step adds 1, and a boundary raises it to ``g_seen``
+    g_seen: int = 0  # highest global step that an UPDATE has told
+    step_ns: int = 0  # duration of the last step; 0 before the first
+    stepping: bool = False  # whether a step is in progress
+    waiting_since: int = UNSET  # time since which `boundary.must_wait` delays the next step [ns]; UNSET if it does not
+    waited_ns: int = 0  # length of that wait before the step in progress
+    total_tokens: int = 0  # of all steps of this process, plus those of a checkpoint that it has restored
+
+    # Messages of the syncer
+    inbox: dict[int, PendingUpdate] = {}  # by fragment, in order of arrival
+    early: dict[int, Update] = {}  # UPDATEs that have overtaken their WELCOME, by fragment
+    captures: dict[int, list[CapturedCopy]] = {}  # by fragment, the oldest first
+    asked: LearnerSettings | None = None  # settings that wait for the next boundary
+    asked_revision: int = 0  # their revision
     asked_behind: tuple[LearnerSettings, int] | None = None
-    """Settings that arrived after the MARKER of a checkpoint that is not taken yet."""
-    closed: list[int] = []
-    closed_below: int = 0
-    parting: PendingLeave | None = None
-    ending: str = ""
-    left: bool = False
-    last_heard: int = 0
-    join_again_at: int = UNSET
-    next_beat: int = 0
-    wake_at: int = UNSET
+    """Settings that arrived after the MARKER of a checkpoint that is not taken yet, and their revision."""
+    closed: list[int] = []  # rounds from ``closed_below`` on that were skipped, or folded by a learner with a lead
+    closed_below: int = 0  # all rounds before this one are closed
+
+    # Leaving
+    parting: PendingLeave | None = None  # request to leave once its work is merged
+    ending: str = ""  # reason for leaving after the step in progress; empty if it stays
+    left: bool = False  # whether it has left, and ignores all inputs
+
+    # Timers [ns]
+    last_heard: int = 0  # last sign of life from the syncer
+    join_again_at: int = UNSET  # next attempt to join; UNSET while it is welcomed
+    next_beat: int = 0  # next heartbeat
+    wake_at: int = UNSET  # latest time for the next input; UNSET before the machine starts
+
     deferred: dict[int, tuple[Pull, int]] = {}  # PULLs that wait for a boundary, with their arrival [ns], by fragment
     steps_made: int = 0  # by this process in all its incarnations, like the next; no return to a checkpoint lowers them
     tokens_made: int = 0
-    needs_fragments: bool = (
-        False  # whether its first weights are not the run's any more, so that it must not step on them
-    )
+    needs_fragments: bool = False  # whether its first weights may not be the run's, so that it must not step on them
     stopping: bool = False  # whether the last checkpoint of the run has begun: no further step follows
     on_host: list[int] = []  # fragments of a script that can be read during this step
     is_pulled_early: bool = False  # whether a round has pulled this script before it had reached the round's step
     due: dict[int, DueCopy] = {}  # by fragment, until it is folded; only with ``capture_at = due``
-    has_ended_loop: bool | msgspec.UnsetType = msgspec.UNSET  # of a script; unset, stored states stay as they were
-    began_ns: int | msgspec.UnsetType = msgspec.UNSET  # start of training, once the syncer has told it
+    has_ended_loop: bool | msgspec.UnsetType = msgspec.UNSET
+    """True once a script's loop has ended. It is unset in place of false, so that stored states stay as they were."""
+    began_ns: int | msgspec.UnsetType = msgspec.UNSET  # start of training; unset until the syncer has told it
 
     @property
     def flags(self) -> RuleFlags:
@@ -252,19 +272,29 @@ class LearnerState(msgspec.Struct):
 
 
 def new_state(learner: int, process_number: int, fixed: FixedSettings, settings: LearnerSettings) -> LearnerState:
-    """Return the state of a new process: base -1 means that it has nothing to merge."""
+    """Return the state of a new process, which has no bases and so nothing to merge."""
     count = fixed.fragments
     return LearnerState(
         learner=learner,
         process_number=process_number,
         fixed=fixed,
         settings=settings,
-        base=[-1] * count,
+        base=[NO_BASE] * count,
         c_steps=[0] * count,
         c_tokens=[0] * count,
         anew_seen=[0] * count,
         published=PublishedCounters(0, [0] * count, [0] * count),
         outbox=Outbox(),
+    )
+
+
+def publish_counters(state: LearnerState) -> None:
+    """Copy the present counters to ``state.published``, from which PULLs are answered."""
+    state.published = PublishedCounters(
+        n=state.n,
+        c_steps=list(state.c_steps),
+        c_tokens=list(state.c_tokens),
+        total_tokens=state.total_tokens,
     )
 
 
@@ -284,7 +314,19 @@ def shift(state: LearnerState, gap: int, heard_least: int = NEVER) -> None:
 
 
 class LearnerCore:
-    """State, time, and the actions for the current input."""
+    """A learner while it handles one input.
+
+    Attributes
+    ----------
+    state
+        The machine's state, which handlers change in place.
+    now
+        Time of the input [ns].
+    out
+        Actions for the driver, in the order of their execution.
+    process
+        The learner's index in vector clocks and records.
+    """
 
     __slots__ = ("now", "out", "process", "state")
 

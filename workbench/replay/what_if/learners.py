@@ -16,7 +16,7 @@ from workbench.algorithms.logged.entries import LogEntry, get_entries, with_entr
 from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 from workbench.protocol.actions import Adopt
-from workbench.protocol.learner.folding import counters_after, rule_of
+from workbench.protocol.learner.folding import choose_fold_rule, count_kept_work
 from workbench.protocol.learner.state import DueCopy
 from workbench.protocol.learner.state_copy import due_copies_in
 from workbench.protocol.messages import StateCopy
@@ -396,7 +396,7 @@ class RecomputedLearner:
     def on_update_folded(self, step: ProgramStep, r: Record) -> RecordColumns:
         p = r.fragment
         executor = self._numbers.learners[self.learner]
-        rule, alpha = rule_of(
+        rule, alpha = choose_fold_rule(
             self.settings, r.base_version, int(r.detail.get("anew", 0)), r.detail, self._flags.counts_kept_steps
         )
         detail = r.detail.copy()
@@ -412,7 +412,7 @@ class RecomputedLearner:
         )
         copy = next((c for c in self._copies[p] if c.n == n), None)
         since = (self._n - copy.n, self._total - copy.total) if copy is not None else None
-        self._c_steps[p], self._c_tokens[p] = counters_after(rule, *before, since, alpha)
+        self._c_steps[p], self._c_tokens[p] = count_kept_work(rule, *before, since, alpha)
         self._copies.release(p, executor.forget)
         self._count(r)
         return {"reason": rule, "value": alpha, "steps": before[0], "tokens": before[1], "detail": detail}
