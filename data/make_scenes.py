@@ -49,7 +49,7 @@ class SceneMaker:
         assert not any(merges["missing"]), "the demo tape must begin with merges that lack nobody"
         numbers = {"learners": self._config.learners, "every_s": float(np.median(np.diff(merges["t"])))}
         sentence = (
-            "All {learners} learners train on their own, and every {every_s:.2f} s the syncer merges their updates "
+            "All {learners} learners train independently. Every {every_s:.2f} s the syncer merges their updates "
             "to one fragment of the model."
         )
         return self._scene("Healthy", sentence, numbers, self._calm, merges["t"][len(merges["t"]) // 2])
@@ -60,8 +60,7 @@ class SceneMaker:
         missed = [t for t, absent in zip(merges["t"], merges["missing"], strict=True) if fault["learner"] in absent]
         numbers = {"learner": fault["learner"], "missed": len(missed), "back_s": fault["back"] - fault["start"]}
         sentence = (
-            "L{learner} is killed, and training goes on: the others make {missed} merges without it, "
-            "and {back_s:.0f} s later it is back."
+            "L{learner} is killed, but training continues. It misses {missed} merges and is back after {back_s:.0f} s."
         )
         window = fault["start"] - MARGIN_S, self._whole["span"][1]
         return self._scene("Kill", sentence, numbers, window, missed[len(missed) // 2], self._effect_of(fault))
@@ -86,10 +85,10 @@ class SceneMaker:
         }
         assert numbers["what_if_merges"] < numbers["merges"], numbers
         sentence = (
-            "L{learner} becomes {factor:.1f} times slower and holds nobody up: a merge needs only {quorum} learners, "
-            "and {merges} are made in these {for_s:.0f} s."
+            "L{learner} runs {factor:.1f} times slower but blocks no one. With a quorum of {quorum}, "
+            "{merges} merges complete in these {for_s:.0f} s."
         )
-        verdict = "In these {for_s:.0f} s there are {what_if_merges} merges instead of {merges}.".format(**numbers)
+        verdict = "{what_if_merges} merges instead of {merges} in these {for_s:.0f} s.".format(**numbers)
         line = what_if_line(child, "every merge waits for all", verdict)
         cursor_s = next(t for t, absent in zip(merges["t"], merges["missing"], strict=True) if absent)
         return self._scene("Straggler", sentence, numbers, self._around(fault), cursor_s, self._effect_of(fault), line)
@@ -107,10 +106,10 @@ class SceneMaker:
         }
         assert numbers["what_if_count"] < numbers["count"], numbers
         sentence = (
-            "A quorum of {quorum} would do, but the syncer waits a moment for the others: "
-            "{wait_ms:.0f} ms later it has merged {count:.3g} learners."
+            "The quorum is {quorum}, but the syncer waits briefly for the others. "
+            "It merges {count:.3g} learners, {wait_ms:.0f} ms after reaching the quorum."
         )
-        verdict = "These merges hold {what_if_count:.2g} learners on average, instead of {count:.3g}.".format(**numbers)
+        verdict = "{what_if_count:.2g} learners per merge on average, instead of {count:.3g}.".format(**numbers)
         line = what_if_line(child, "no grace window", verdict)
         cursor_s = merges["t"][GRACE_MERGES // 2]
         effect = self._effect_of_setting(grace="none")
@@ -133,8 +132,8 @@ class SceneMaker:
         assert stale and numbers["what_if_missed"] > numbers["missed"], numbers
         versions = "version" if numbers["staleness"] == 1 else "versions"
         sentence = (
-            "L{learner} gets a slow link, so its work comes late: it misses {missed} merges, and {stale} others "
-            f"take it although it is up to {{staleness:.0f}} {versions} stale."
+            "L{learner} gets a slow link, so its work arrives late. It misses {missed} merges, and {stale} others "
+            f"include its work up to {{staleness:.0f}} {versions} stale."
         )
         verdict = "L{learner} misses {what_if_missed} of these merges, instead of {missed}.".format(**numbers)
         line = what_if_line(child, "stale work is dropped", verdict)

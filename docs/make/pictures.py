@@ -109,7 +109,7 @@ def what_if(page: Any, address: str, runs: Path) -> None:
     """Lay the demo tape beside the same run without its kill."""
     wb.what_if(DEMO, without=["kill"], out=runs / "without-the-kill")
     page.goto(f"{address}&page=compare&run={DEMO.name}&others={runs.name}/without-the-kill")
-    page.get_by_text("After the first fall of the loss").wait_for()
+    page.get_by_text("The initial drop in loss").wait_for()
     page.wait_for_timeout(3_000)
     save(page, "what-if")
 

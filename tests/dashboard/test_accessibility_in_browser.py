@@ -144,7 +144,7 @@ def test_the_key_sheet_opens_on_a_question_mark_and_keys_in_fields_are_left_alon
     page = tape.page
     page.locator("h1").click()
     page.keyboard.press("?")
-    sheet = page.get_by_role("dialog", name="Keys of this page")
+    sheet = page.get_by_role("dialog", name="Keyboard shortcuts")
     sheet.get_by_text("next exclusion").wait_for()
     page.keyboard.press("ArrowRight")
     page.keyboard.press("Escape")

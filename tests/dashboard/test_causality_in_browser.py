@@ -97,7 +97,7 @@ def test_a_pattern_is_found_stepped_through_and_stands_in_the_link(
     other.at(tab.event)
     other.page.get_by_text(f"match {row + 1} of {matches.sizes['match']:,}: L").wait_for()
     other.close(pages.port)
-    page.get_by_role("button", name="close: search for nothing").click()
+    page.get_by_role("button", name="close the search").click()
     page.wait_for_function("() => !window.location.search.includes('find')")
     page.keyboard.press("/")
     page.get_by_role("combobox", name="command").fill("sent, eaten")

@@ -57,7 +57,7 @@ def test_a_kill_is_followed_until_its_learner_is_merged_again() -> None:
     ):
         kept.note(record)
     assert stage_numbers(click) == [[1.0, 40], [1.2], [5.0], [52, 6.0]]
-    assert_mentions(click.seen, "tape", "step 40", "gone", "joined", "merged", "step 52")
+    assert_mentions(click.seen, "recorded", "round 40", "exited", "rejoined", "merged", "round 52")
 
 
 def test_a_kill_whose_end_telemetry_dropped_is_followed_all_the_same_and_one_for_good_ends() -> None:
@@ -65,11 +65,11 @@ def test_a_kill_whose_end_telemetry_dropped_is_followed_all_the_same_and_one_for
     for record in (injected("kill"), rec(Kind.LEARNER_JOINED, 5.0, SYNCER, peer=L1)):
         kept.note(record)
     assert stage_numbers(click) == [[1.0], [5.0]]
-    assert_mentions(click.seen, "tape", "joined")
+    assert_mentions(click.seen, "recorded", "rejoined")
     kept, click = clicked_fault("kill", down_s=0.0)
     for record in (injected("kill"), rec(Kind.PROCESS_ENDED, 1.2, SUPERVISOR, peer=L1)):
         kept.note(record)
-    assert click.done and click.seen.endswith("process gone at 1.20 s")
+    assert click.done and click.seen.endswith("process exited at 1.20 s")
 
 
 def test_bad_numbers_are_followed_to_the_guard_that_refused_them_or_the_merge_that_took_them() -> None:
@@ -79,8 +79,8 @@ def test_bad_numbers_are_followed_to_the_guard_that_refused_them_or_the_merge_th
     for record in (injected("nan"), merged(40, 1.2, 1), applied, dropped, merged(44, 2.1, 0)):
         kept.note(record)
     assert stage_numbers(click) == [[1.0], [44, 1.5], [2.0]]
-    assert_mentions(click.seen, "tape", "outer gradient", "step 44", f"refused: {because('nonfinite')}")
-    for guard, words in (("norm", f"refused: {because('guard')}, guard_norm"), ("", "merged: nothing")):
+    assert_mentions(click.seen, "recorded", "outer gradient", "round 44", f"refused: {because('nonfinite')}")
+    for guard, words in (("norm", f"refused: {because('guard')}, guard_norm"), ("", "merged: no guard")):
         kept, click = clicked_fault("nan")
         verdict = merged(44, 2.0, 1)
         if guard:
@@ -102,7 +102,7 @@ def test_an_added_learner_is_expected_joins_and_is_merged() -> None:
         merged(8, 3.0, 0, 1),
     ):
         kept.note(record)
-    assert click.seen == "L1 is expected at 1.00 s; joined at 2.00 s; merged in the round of step 8 at 3.00 s"
+    assert click.seen == "L1 registered at 1.00 s; joined at 2.00 s; merged in round 8 at 3.00 s"
     assert click.done
 
 
@@ -118,7 +118,7 @@ def test_a_killed_syncer_is_seen_to_start_again_though_it_took_its_telemetry_alo
     for after_s, run_status in enumerate((status("running", 1), status("waiting", 1), status("running", 2))):
         assert click.seen == ""
         kept.on_status(run_status, click.answered_s + after_s)
-    assert click.seen == "started again (start 2)"
+    assert click.seen == "restarted (start 2)"
 
 
 def test_an_active_fault_keeps_its_row_and_undo_until_it_ends() -> None:
@@ -132,7 +132,7 @@ def test_an_active_fault_keeps_its_row_and_undo_until_it_ends() -> None:
     detail = {"fault": 7, "why": "healed"}
     kept.note(rec(Kind.FAULT_ENDED, 9.0, SUPERVISOR, peer=L1, reason="slow", value=8.0, detail=detail))
     assert (stage_numbers(slow), slow.can_be_undone) == ([[1.0], [8.0, 9.0]], False)
-    assert_mentions(slow.seen, "tape", "healed")
+    assert_mentions(slow.seen, "recorded", "healed")
     assert "undo" not in clicks_html([slow], may_control=True) and kept.inverse(str(slow.number)) is None
     kept.add(commands.stop())
     assert slow not in kept.kept
@@ -155,17 +155,17 @@ def test_a_fault_without_effect_and_a_heal_of_nothing_say_so_and_are_done() -> N
     kept, cut = clicked_fault("cut", for_s=0.0)
     kept.note(injected("cut", effect=0))
     assert stage_numbers(cut) == [[1.0]] and cut.done and not cut.can_be_undone
-    assert_mentions(cut.seen, "without effect", "no process")
+    assert_mentions(cut.seen, "no effect", "no process")
     heal = commands.heal(1)
     heal.answered({"done": "heal", "target": "L1", "healed": 0})
-    assert heal.done and "nothing ended" in heal.seen and "…" not in clicks_html([heal])
+    assert heal.done and "no active fault" in heal.seen and "…" not in clicks_html([heal])
     heal = commands.heal(1)
     kept = shown(heal)
     heal.answered({"done": "heal", "target": "L1", "healed": 2})
     for kind in ("slow", "cut"):
         kept.note(rec(Kind.FAULT_ENDED, 2.0, SUPERVISOR, peer=L1, reason=kind, detail={"why": "healed"}))
     assert stage_numbers(heal) == [[2.0]]
-    assert_mentions(heal.seen, "over", "slow, cut")
+    assert_mentions(heal.seen, "healed", "slow, cut")
 
 
 def test_the_same_lasting_fault_twice_is_refused_while_the_first_acts() -> None:
@@ -195,4 +195,4 @@ def test_no_click_waits_for_ever() -> None:
     kill.answered({"fault": 7})
     kept.ended()
     assert kill.done
-    assert_mentions(kill.seen, "no more", "over")
+    assert_mentions(kill.seen, "nothing further", "ended")

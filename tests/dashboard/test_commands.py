@@ -32,18 +32,18 @@ def test_a_click_goes_through_its_three_moments_even_if_its_effect_is_reported_f
     click.note(mine, 0.5)
     assert click.seen == ""
     click.answered({"done": "kill", "target": "L1", "fault": 7})
-    assert click.acknowledged.startswith("after ") and numbers_in(click.seen) == [1.5] and "tape" in click.seen
+    assert click.acknowledged.startswith("after ") and numbers_in(click.seen) == [1.5] and "recorded" in click.seen
 
 
 def test_a_change_of_settings_is_seen_when_somebody_acts_on_its_revision() -> None:
     click = commands.change({"quorum": 2})
     click.answered({"done": "set", "revision": 3, "round": 40, "notes": []})
-    assert "revision 3, round of step 40" in click.acknowledged
+    assert "revision 3, round 40" in click.acknowledged
     click.note(rec(Kind.SETTING_APPLIED, 1.0, SYNCER, setting=2, round=39), None)
     assert click.seen == ""
     click.note(rec(Kind.SETTING_APPLIED, 2.0, SYNCER, setting=3, round=41), None)
     assert numbers_in(click.seen) == [41]
-    assert_mentions(click.seen, "syncer", "step 41", "before training")
+    assert_mentions(click.seen, "syncer", "round 41", "before training")
 
 
 def test_a_click_that_goes_wrong_on_its_way_is_refused_and_waits_for_nothing(
@@ -194,7 +194,7 @@ def test_every_kind_of_event_has_words(kind: Kind) -> None:
         (Kind.LEARNER_LOST, "removed", ["has left: "]),
         (Kind.LEARNER_JOINED, "rejoin", ["joined: "]),
         (Kind.FRAGMENT_DROPPED, "pull_limit", ["round 9", "not merged"]),
-        (Kind.LEARNER_STARVED, "base_behind", ["most often"]),
+        (Kind.LEARNER_STARVED, "base_behind", ["main cause"]),
         (Kind.ROUND_SKIPPED, "backlog", ["skipped", "round 9"]),
     ],
 )

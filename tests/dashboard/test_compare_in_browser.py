@@ -62,7 +62,7 @@ def test_a_fork_from_the_cursor_is_laid_beside_its_parent(
     assert ("the same" in merges) == (comparison.differences["merges"][1] == 0)
     _assert_linked(tab, parent, fork)
     tab.drawn("Throughput")
-    page.get_by_text("After the first fall of the loss").wait_for()
+    page.get_by_text("The initial drop in loss").wait_for()
     assert page.get_by_role("img", name="figure: Tokens saved").count() == len(named_finding(comparison).tokens_saved)
     assert page.locator("table.result").evaluate("table => table.getBoundingClientRect().bottom + scrollY") < 900
     assert_accessible(tab, "compare", pictures)
@@ -77,7 +77,7 @@ def _assert_linked(tab: Tab, parent: Path, fork: Path) -> None:
     page = tab.page
     page.goto(f"{page.url}&at=300")
     for axis, words in (("wall", "wall time"), ("tokens", "tokens processed")):
-        page.get_by_label("curves over").select_option(words)
+        page.get_by_label("plot against").select_option(words)
         page.wait_for_url(f"**axis={axis}**")
         lines = [Recording(path).timeline(axis) for path in (parent, fork)]
         low = min(line.low for line in lines)
@@ -158,8 +158,8 @@ def test_runs_are_chosen_from_a_list_and_one_that_is_gone_is_reported(pages: Ser
     page.goto(pages.url(pages.view))
     for name in others[:2]:
         tab.tick(name)
-    page.get_by_role("button", name=f"{others[1]}: compare").click()  # it becomes the reference
-    page.get_by_role("button", name=f"{others[1]}: compare", pressed=True).wait_for()
+    page.get_by_role("button", name=f"{others[1]}: use as").click()  # it becomes the reference
+    page.get_by_role("button", name=f"{others[1]}: use as", pressed=True).wait_for()
     page.get_by_role("button", name="compare 2", exact=True).click()
     page.locator("h1", has_text="2 runs").wait_for()
     assert f"run={others[1].replace('/', '%2F')}&" in page.url

@@ -137,7 +137,7 @@ def test_a_live_page_draws_what_no_grace_window_costs_while_the_tape_grows(visit
         ask(page, page.locator(".tl-interventions li"), pictures, f"{size}-grace")
         page.get_by_role("button", name="Lasting cost").wait_for()
         run.stop()
-    page.get_by_text("stopped by hand").wait_for()  # the axis stands still from now on
+    page.get_by_text("stopped manually").wait_for()  # the axis stands still from now on
     (stored,) = timeline_data(wb.open_tape(run.path), explained=0)["effects"]
     effect = wb.effect(run.path, without="grace", horizon=stored["horizon"], while_it_lasted=True, pairs=0)
     assert not effect["to_the_end"] and effect["merge"][-1] < wb.open_tape(run.path)["merges"].sizes["merge"]

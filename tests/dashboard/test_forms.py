@@ -39,7 +39,7 @@ def test_a_fault_says_the_numbers_that_it_acts_with_also_those_that_nobody_gave(
     asked = {
         "bandwidth L0 (for 3 s, 1,000,000 bytes/s)": ("bandwidth", {}),
         "slow L0 (until healed, factor 2)": ("slow", {"for_s": 0.0, "factor": 2.0}),
-        "delay L0 (for 3 s, 0.2 s longer, give or take 0.1 s)": ("delay", {"jitter_s": 0.1}),
+        "delay L0 (for 3 s, 0.2 s longer, jitter 0.1 s)": ("delay", {"jitter_s": 0.1}),
         "kill L0 (down 3 s)": ("kill", {}),
         "kill L0 (until revived)": ("kill", {"down_s": 0.0}),
         "nan L0 (count 1)": ("nan", {}),

@@ -123,7 +123,7 @@ def test_a_run_is_steered_from_a_cell(notebook: Notebook, folder: Path, pictures
     output.locator(".banner", has_text="vitals").wait_for()
     until_equal(lambda: output.locator(".tl").evaluate(LANES), [1, 0], "the pinned lane comes first")
     notebook.run(STOP)
-    output.get_by_text("stopped by hand").wait_for()
+    output.get_by_text("stopped manually").wait_for()
     records = records_of(folder / "live")
     assert [(fault.reason, fault.peer) for fault in of_kind(records, Kind.FAULT_INJECTED)] == [("kill", process_of(1))]
     assert [change.detail["values"] for change in of_kind(records, Kind.SETTING_CHANGED)] == [{"merge": "mean"}]
@@ -155,7 +155,7 @@ def test_a_rerun_figure_survives_a_reload_and_a_lost_kernel_is_announced(noteboo
     output = notebook.run(EXPLORE)
     output.locator('.tl[data-event="700"]').wait_for()
     notebook.page.evaluate(f"{KERNEL}.shutdown()")
-    output.get_by_role("alert").get_by_text("kernel does not answer").wait_for()
+    output.get_by_role("alert").get_by_text("kernel is not responding").wait_for()
     drag(notebook.page, notebook.output(SHOW).locator(".tl-overview"), 0.3, 0.5)
     notebook.page.keyboard.type("dd")
     notebook.page.keyboard.press("End")

@@ -136,27 +136,27 @@ def test_a_server_that_is_started_again_is_noticed_and_no_click_counts_twice(
     tab.page.get_by_label("quorum").fill("2")
     tab.page.get_by_role("button", name="apply").click()
     tab.open_tab("events")
-    tab.page.locator("table.clicks").get_by_text("acts on it").wait_for()
+    tab.page.locator("table.clicks").get_by_text("applies it").wait_for()
     tab.page.locator(".tl-name", has_text="quorum = 2").wait_for()
     interventions = tab.page.locator(".tl-choose").all_inner_texts()
     changes = len(of_kind(records_of(run.path), Kind.SETTING_CHANGED))
     assert tab.errors == tab.strangers(first.port) == []
     stack.close()
     gone = time.monotonic()
-    tab.page.get_by_text("The server of this page does not answer").first.wait_for()
+    tab.page.get_by_text("The server is not responding").first.wait_for()
     print(f"a server that is gone is said after {time.monotonic() - gone:.1f} s")
     tab.page.evaluate("window.workbenchLeave.isOld = true")
     with served(root, first):  # the page loads itself again
         # Bokeh may reconnect first: then the notice goes, and a whole page stands there that is about to be reloaded.
         tab.page.wait_for_function("window.workbenchLeave && !window.workbenchLeave.isOld")
-        tab.page.get_by_text("The server of this page does not answer").first.wait_for(state="detached")
+        tab.page.get_by_text("The server is not responding").first.wait_for(state="detached")
         tab.cell(0, "training")
         tab.open_tab("settings")
         tab.field("quorum", "2")
         until_equal(tab.page.locator(".tl-choose").all_inner_texts, interventions, "the list is as it was")
         assert len(of_kind(records_of(run.path), Kind.SETTING_CHANGED)) == changes
     with served(root, Served(first.port, "", "")):  # tokens are drawn anew
-        tab.page.get_by_role("alert").get_by_text("This page's address is no longer valid").wait_for()
+        tab.page.get_by_role("alert").get_by_text("This link is no longer valid").wait_for()
         assert tab.page.locator(".notyf").evaluate("one => getComputedStyle(one).display") == "none"
         assert tab.page.evaluate("document.elementFromPoint(200, 300).className") == "wb-stale"  # it veils the page
         tab.picture(pictures, "stale")

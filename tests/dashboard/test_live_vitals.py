@@ -39,6 +39,13 @@ def test_the_first_budget_decides_the_time_left(settings: dict[str, float], left
     assert seconds_left(STATUS, NOW, CONFIG.set({"rounds": 900, **settings})) == pytest.approx(left_s)
 
 
+@pytest.mark.parametrize(("began_s", "trained"), [(20.0, "5 min"), (None, "0 s")])
+def test_progress_towards_a_time_budget_counts_from_the_start_of_training(began_s: float | None, trained: str) -> None:
+    status = STATUS | {"elapsed_s": 320.0, "began_s": began_s}
+    config = CONFIG.set({"until.seconds": 1800})
+    assert_mentions(progress_sentence(status, NOW, config), "100 merges", f"{trained} of 30 min")
+
+
 def test_a_healthy_run_blames_no_learner_and_a_failed_one_is_named() -> None:
     config = CONFIG.set(rounds=900)
     sentence = progress_sentence(STATUS, NOW, config)

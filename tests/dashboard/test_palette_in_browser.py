@@ -60,15 +60,15 @@ def test_commands_are_found_by_typing_and_do_what_their_keys_do(tab: Tab) -> Non
 
 def command_sheet(tab: Tab) -> None:
     tab.page.locator("h1").click()
-    tab.command("keys of this")
-    tab.page.get_by_role("dialog", name="Keys of this page").wait_for()
+    tab.command("keyboard short")
+    tab.page.get_by_role("dialog", name="Keyboard shortcuts").wait_for()
     tab.page.keyboard.press("Escape")
 
 
 def test_the_palette_opens_in_the_frame_in_which_another_dialog_was_closed(tab: Tab) -> None:
     page = tab.page
     page.keyboard.press("?")
-    page.get_by_role("dialog", name="Keys of this page").evaluate("""dialog => {
+    page.get_by_role("dialog", name="Keyboard shortcuts").evaluate("""dialog => {
       dialog.close();
       document.body.dispatchEvent(new KeyboardEvent("keydown", { key: "k", ctrlKey: true, bubbles: true }));
     }""")

@@ -64,7 +64,7 @@ def test_the_timeline_is_on_the_first_screen_every_load_has_its_style_and_a_stop
             assert page.locator("body").evaluate(BACKGROUND) == GROUNDS[scheme]
         assert_a_cookie_replaces_the_token(page, token)
         assert tab.errors == tab.strangers(port) == []
-    page.get_by_text("The server of this page does not answer").first.wait_for()
+    page.get_by_text("The server is not responding").first.wait_for()
     page.close()
 
 

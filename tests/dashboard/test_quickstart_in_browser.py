@@ -39,7 +39,7 @@ def test_run_all_moves_the_pane_answers_the_questions_and_saves_below_two_megaby
         if pictures is not None:
             page.screenshot(path=pictures / "quickstart.png")
         pane.get_by_label("merge rule").select_option("mean")
-        pane.get_by_text("stopped by hand").wait_for()
+        pane.get_by_text("stopped manually").wait_for()
         page.evaluate("async () => { await ranAll; }")
         notebook.command("docmanager:save")
         page.close()

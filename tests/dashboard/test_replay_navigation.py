@@ -30,7 +30,7 @@ def test_places_are_found_as_people_type_them(recording: Recording) -> None:
     assert event_of(recording, "merge 3") == np.flatnonzero(kinds == int(Kind.MERGED))[3]
     assert event_of(recording, "fault 1") == recording.places("fault")[1]
     for text, message in (
-        ("somewhere", r"not a place.*event 120"),
+        ("somewhere", r"not a position.*event 120"),
         ("event 99,999,999", "no event 99,999,999: "),
         ("merge 100000", r"no merge 100,000: .*last is 85"),
         ("round 1", "no round 1 "),

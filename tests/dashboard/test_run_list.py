@@ -48,7 +48,7 @@ def test_damaged_and_lost_runs_are_marked(tmp_path: Path) -> None:
     broken.mkdir()
     (broken / "config.toml").write_text("learners = 2\n", encoding="utf-8")
     (broken / "journal").write_bytes(b"nothing of a journal")
-    assert summary(broken).state.startswith("✕ damaged: no journal")
+    assert summary(broken).state.startswith("✕ damaged: no readable journal")
     assert not summary(broken).losses
     (broken / "tape").mkdir()
     assert summary(broken).state.startswith("✕ damaged: its tape")

@@ -87,6 +87,6 @@ def test_a_run_that_cannot_be_opened_shows_a_banner_and_a_link(pages: Served, br
         ("replay", "&event=99999&learner=77&low=9&high=3&axis=zzz", "axis = zzz, event = 99999, learner = 77, low = 9"),
     ):
         tab.page.goto(pages.url(pages.view, page, DEMO.name if page == "replay" else "") + garbage)
-        tab.page.locator(".banner", has_text=f"left out: {message}").wait_for()
+        tab.page.locator(".banner", has_text=f"URL parameters: {message}").wait_for()
     tab.page.wait_for_function("() => !window.location.search.includes('zzz')")
     tab.close(pages.port)

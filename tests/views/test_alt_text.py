@@ -25,7 +25,7 @@ def test_a_table_holds_what_is_drawn_and_says_what_it_leaves_out() -> None:
     plot = figure()
     plot.line(list(range(100)), [float(n) for n in range(100)])
     table = figure_table_html(plot)
-    assert table.count("<tr>") == ROWS_MAX + 1 and f"not shown: {100 - ROWS_MAX} between these" in table
+    assert table.count("<tr>") == ROWS_MAX + 1 and f"({100 - ROWS_MAX} not shown)" in table
     assert "<td>0</td><td>0</td>" in table and "<td>99</td><td>99</td>" in table
 
 

@@ -174,7 +174,7 @@ def test_a_comparison_has_a_card(tmp_path: Path) -> None:
     for words in ("2 runs", "quorum", "B diverges from A", "hash", "2.5000 (+0.5000)"):
         assert words in page
     assert page.count("<tr") >= 8 and "b<scr" not in page and "b&lt;scr" in page
-    assert "no setting" in wb.compare(a, a)._repr_html_() and "no setting" not in page
+    assert "no known setting" in wb.compare(a, a)._repr_html_() and "no known setting" not in page
 
 
 def test_a_bar_shows_that_there_is_something() -> None:

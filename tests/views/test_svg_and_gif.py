@@ -88,7 +88,7 @@ def test_lanes_name_their_processes_and_the_faults_in_their_time(tape: xr.DataTr
 def test_invalid_gif_and_svg_arguments_are_refused(tape: xr.DataTree, tmp_path: Path) -> None:
     for message, ask in (
         (r"a\.png .*type .*a\.gif", lambda: views.gif(tape, tmp_path / "a.png")),
-        ("no time; the run is", lambda: views.gif(tape, tmp_path / "a.gif", start_s=3, end_s=2)),
+        ("empty range; the run is", lambda: views.gif(tape, tmp_path / "a.gif", start_s=3, end_s=2)),
         (rf"allowed: {FRAMES_MAX:,}.*speed of \d", lambda: views.gif(tape, tmp_path / "a.gif", speed=1e-4)),
         ("speed = 0", lambda: views.gif(tape, tmp_path / "a.gif", speed=0.0)),
         ("what = 'loss'; allowed: lanes, grid", lambda: views.svg(tape, tmp_path / "a.svg", what="loss")),

@@ -113,7 +113,7 @@ def new_access(view: str = "", control: str = "", hosts: tuple[str, ...] = LOOPB
                 f"allowed: {TOKEN_LETTERS_MIN} to {TOKEN_LETTERS_MAX} of ASCII"
             )
     if access.view == access.control:
-        raise ConfigError("the view token is the control token; give two different ones, or none and they are drawn")
+        raise ConfigError("the view token is the control token; give two different ones, or none for random ones")
     if tornado.version_info < PATCHED_TORNADO and not all(map(is_loopback, hosts)):
         logger.warning(
             "the pages are served to other machines by Tornado %s, which lacks security fixes "
@@ -206,6 +206,6 @@ def token_form(arguments: Mapping[str, Sequence[bytes]]) -> str:
         '<form method="get"><p><b>{problem}</b> Open the link that the server printed in its terminal, or paste the '
         'token from that link.</p>{view}<p><label>token <input name="token" type="password" size="30" required '
         'autofocus></label> <button class="do">open</button></p></form>',
-        problem="This token or host name is not valid." if token_of(arguments) else "This page needs its token.",
+        problem="This token or host name is not valid." if token_of(arguments) else "This page needs a token.",
         view=join(html('<input type="hidden" name="{}" value="{}">', name, value) for name, value in view),
     )

@@ -193,4 +193,4 @@ class EffectQueue:
             question.close(f"No answer: {page_words(str(error))}.")
         except Exception as error:  # nobody awaits this thread, and the page would show progress for ever
             logger.exception("an effect could not be computed")
-            question.close(f"No answer: {type(error).__name__}; the log of the server says where.")
+            question.close(f"No answer: {type(error).__name__}; see the server log.")

@@ -84,7 +84,7 @@ class FailureNotice:
         layout = self._layout()
         if layout is None:
             return
-        content = failure_html("Something failed here, so this view may be incomplete or out of date.", cause)
+        content = failure_html("An error occurred, so this view may be incomplete or out of date.", cause)
         notice = pn.pane.HTML(
             str(content), sizing_mode="stretch_width", margin=0, styles=NOTICE_STYLES, tags=[NOTICE_TAG]
         )

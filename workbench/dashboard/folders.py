@@ -100,7 +100,7 @@ class RunDirectories:
         for label, root in self._roots.items():
             if real.is_relative_to(root):
                 return "/".join([label, *real.relative_to(root).parts])
-        raise ConfigError(f"{path} does not lie below {self.description}")
+        raise ConfigError(f"{path} is not inside {self.description}")
 
     @property
     def description(self) -> str:
@@ -110,9 +110,9 @@ class RunDirectories:
 def check_name(parent: Path, name: str) -> Path:
     """Return the folder for a name that the user typed. Raises ConfigError: it is taken, or is no folder name."""
     if not name.isprintable() or not 0 < len(name.encode()) <= 200 or name[0] == "." or "/" in name:
-        raise ConfigError("a name has 1 to 200 bytes, no /, and no dot at its start", code="bad_name")
+        raise ConfigError("a name must have 1 to 200 bytes, with no / and no leading dot", code="bad_name")
     if os.path.lexists(parent / name):
-        raise ConfigError(f"{name} exists already", code="exists")
+        raise ConfigError(f"{name} already exists", code="exists")
     return parent / name
 
 

@@ -136,7 +136,11 @@ class WhatIfJob(Job):
 
     @property
     def state(self) -> str:
-        return self.answer or (self.progress or "reading the tape" if self.begun else "waits for the others")
+        if self.answer:
+            return self.answer
+        if not self.begun:
+            return "queued"
+        return self.progress or "reading the tape"
 
 
 def progress_text(line: str) -> str | None:

@@ -60,7 +60,7 @@ class OpenedLayout(NamedTuple):
         for kind, names in self.left_out.items():
             more = f" and {len(names) - NAMED_MAX:,} more" if len(names) > NAMED_MAX else ""
             kinds.append(f"{kind} ({', '.join(names[:NAMED_MAX])}{more})")
-        lacking = f" These have no counterpart here, and are left out: {'; '.join(kinds)}." if kinds else ""
+        lacking = f" Not supported here, and ignored: {'; '.join(kinds)}." if kinds else ""
         return f"The layout is loaded.{lacking}"
 
 
@@ -108,7 +108,7 @@ def open_layout(text: str, at: PageAddress, learners: Collection[int], figures: 
 
 
 def _decoded(text: str) -> LayoutFile:
-    advice = "take a layout.json that a page of an earlier release saved"
+    advice = "choose a layout.json saved by an earlier release"
     if len(text) > LENGTH_MAX:
         raise ConfigError(f"this file is too long for a layout; {advice}")
     try:

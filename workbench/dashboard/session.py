@@ -101,7 +101,7 @@ def show(site: Site) -> Any:
         notifications=True,
         reconnect=True,
         raw_css=[style.SHEET_OF_PAGE],
-        disconnect_notification="The server of this page does not answer; trying again.",
+        disconnect_notification="The server is not responding; retrying.",
     )
     document.template = TEMPLATE
     # A slow or reconnecting page gets its session from its WebSocket, for which Panel takes style sheets from its CDN.
@@ -138,7 +138,7 @@ def show(site: Site) -> Any:
 
 def unread_banner(ignored: Sequence[str]) -> Any:
     """Return a banner that names the ignored values of an address."""
-    return style.banner(f"Not understood in the address, and left out: {', '.join(ignored)}.")
+    return style.banner(f"Ignored invalid URL parameters: {', '.join(ignored)}.")
 
 
 def error_page_parts(session: Session, sentence: str, badge: str = "") -> list[Any]:
@@ -149,7 +149,7 @@ def error_page_parts(session: Session, sentence: str, badge: str = "") -> list[A
 def failure_parts(session: Session, error: Exception) -> list[Any]:
     """Log an unexpected error, and return the parts of a page that shows it."""
     logging.getLogger(__name__).error("a page could not be made", exc_info=error)
-    cause = failure_html("This page could not be made.", cause_of(error))
+    cause = failure_html("This page failed to load.", cause_of(error))
     return [session.header(session.address.run), style.pane(cause), Browser()]
 
 
@@ -168,7 +168,7 @@ def opening(
 
     browser.on_message = on_message
     container = style.page(
-        session.header(name, "… opening"), style.banner(notice, "Long tapes take some seconds."), browser
+        session.header(name, "… opening"), style.banner(notice, "Long tapes take a few seconds."), browser
     )
 
     async def fill() -> None:

@@ -159,7 +159,7 @@ class Site:
         parent = self._new_runs()
         with self._lock:
             if any(not job.over for job in self.sweeps.values()):
-                raise ConfigError("another sweep is being trained; wait until it is done, or stop it")
+                raise ConfigError("another sweep is running; wait until it is done, or stop it")
             known = (path.parent for path in parent.glob(f"*/{SWEEP}") if path.read_text(encoding="utf-8") == toml)
             folder = self.swept(name) if extends else next((path for path in known if name in ("", path.name)), None)
             if folder is None and name:

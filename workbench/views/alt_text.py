@@ -87,7 +87,7 @@ def _table(label: str, columns: dict[str, Any]) -> str:
     count = min(len(values) for values in columns.values())
     kept = evenly(count, ROWS_MAX).tolist()
     rows = [[_text(values[row]) for values in columns.values()] for row in kept]
-    more = f", not shown: {count - len(kept):,} between these" if count > len(kept) else ""
+    more = f", subsampled ({count - len(kept):,} not shown)" if count > len(kept) else ""
     return data_table([word(name) for name in columns], rows, caption=f"{label}{more}")
 
 

@@ -71,7 +71,7 @@ class GridAnimation:
         self.count = 1 + round(length_s / self.speed * per_second)
         if self.count > FRAMES_MAX:
             helps = f"give a speed of {length_s * per_second / (FRAMES_MAX - 1):.3g}"
-            raise ConfigError(f"{self.count:,} pictures are too many for a GIF; allowed: {FRAMES_MAX:,}, {helps}")
+            raise ConfigError(f"{self.count:,} frames are too many for a GIF; allowed: {FRAMES_MAX:,}, {helps}")
         events = self._tape["events"].dataset
         times = np.asarray(tables_of(self._tape).since_began(events["time_ns"].values), float)
         self._until_s = np.maximum.accumulate(times)
@@ -200,7 +200,7 @@ def _tape(source: FigureSource) -> xr.DataTree:
     if not isinstance(tape, xr.DataTree):
         raise ConfigError("pictures are drawn from a whole tape; give a tape, a run folder or a run")
     if not tape["events"].sizes["event"]:
-        raise ConfigError("this tape holds no event yet; wait until its run has begun")
+        raise ConfigError("this tape has no events yet; wait until the run has started")
     return tape
 
 
@@ -209,7 +209,7 @@ def _span(tape: xr.DataTree, start_s: float | None, end_s: float | None) -> tupl
     low = run_span[0] if start_s is None else start_s
     high = run_span[1] if end_s is None else end_s
     if not low < high:
-        raise ConfigError(f"from {low:g} s to {high:g} s is no time; the run is {run_span[1]:.1f} s long")
+        raise ConfigError(f"from {low:g} s to {high:g} s is an empty range; the run is {run_span[1]:.1f} s long")
     return low, high
 
 

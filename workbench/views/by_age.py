@@ -117,7 +117,7 @@ def usefulness(
     ]
     alone = "no merge had two contributions; pass wb.geometry(run) for the cosine to the outer step"
     empty = alone if was_merged.any() else "nothing was merged"
-    return chart(layers if len(values) else [], style, "Cosine over staleness", axes, empty=empty, more=ticks)
+    return chart(layers if len(values) else [], style, "Cosine similarity by staleness", axes, empty=empty, more=ticks)
 
 
 def loss_gain(
@@ -154,7 +154,7 @@ def loss_gain(
     ticks = [(int(versions), f"{versions} (n = {count})") for versions, count in zip(staleness, merges, strict=True)]
     title = f"{'Approximate loss' if 'approximation' in gains.attrs else 'Loss'} gain within merges, 95 % intervals"
     if not ticks:
-        return chart([], style, title, axes, empty="no measured merge holds both fresh and stale work")
+        return chart([], style, title, axes, empty="no measured merge has both fresh and stale work")
     return chart(layers, style, title, axes, more={"xticks": ticks[:: 1 + 2 * len(ticks) // TICKS_MAX]})
 
 

@@ -48,26 +48,26 @@ if TYPE_CHECKING:  # these load JAX
 VALUE_MAX = 60
 """Longest text of a setting [characters]."""
 CLASSES = {
-    "arithmetic": "arithmetic: the schedule of the tape, recomputed",
-    "schedule": "schedule: virtual time from the branch on; an answer for each seed",
+    "arithmetic": "arithmetic: recomputed on the recorded schedule",
+    "schedule": "schedule: re-simulated in virtual time after the branch; one result per seed",
 }
 
 
-NO_INPUTS_NOTE = "; the tape does not say what learners had heard later"
+NO_INPUTS_NOTE = "; the tape does not record what learners received later"
 
 
 def what_if_card(answer: WhatIf) -> str:
     changed = [f"{documented_key(key)} = {value}" for key, value in answer.changes.items()]
     changed += [f"without {fault}" for fault in answer.without] + [f"with {fault}" for fault in answer.added]
-    unlike = f"{answer.unlike:,} events came out otherwise" if answer.unlike else "came out again, bit for bit"
+    unlike = f"{answer.unlike:,} events differed on replay" if answer.unlike else "reproduced bit for bit"
     lines = [
-        ("class", CLASSES.get(answer.kind, answer.kind) + ("; one exact answer" if answer.exact else "")),
+        ("class", CLASSES.get(answer.kind, answer.kind) + ("; exact result" if answer.exact else "")),
         ("route", answer.route and f"{answer.route}, because {answer.reason}"),
         ("changed", ", ".join(changed) or "nothing"),
-        ("the parent", "" if answer.unlike is None else unlike),
+        ("original run", "" if answer.unlike is None else unlike),
         ("timing model", answer.calibration.text() if answer.calibration is not None else ""),
-        ("left the tape at", f"{answer.branch}{NO_INPUTS_NOTE if answer.unheard else ''}"),
-        ("began at", answer.start.text() if answer.start.checkpoint else ""),
+        ("branched at", f"{answer.branch}{NO_INPUTS_NOTE if answer.unheard else ''}"),
+        ("started from", answer.start.text() if answer.start.checkpoint else ""),
         ("seeds", str(answer.seeds) if answer.seeds > 1 else ""),
     ]
     intervals = answer.interval
@@ -76,7 +76,7 @@ def what_if_card(answer: WhatIf) -> str:
         for key in HEADLINE_KEYS
         if key in answer.parent and key in intervals
     ]
-    heads = ("", "as it was", "what if")
+    heads = ("", "original", "what if")
     parts = _caveats(answer.caveats) if answer.finding is None else _finding(answer.finding)
     parts += [markup.table(heads, rows, right=(False, True, True)), markup.facts(lines)]
     return markup.card(str(answer.path), "what if", parts)
@@ -92,7 +92,7 @@ def _finding(finding: Finding) -> list[str]:
         from workbench.views.savings import tokens_saved  # these load HoloViews and matplotlib
         from workbench.views.static import image_html
 
-        parts.append(image_html(tokens_saved(finding), "The tokens saved over the target loss"))
+        parts.append(image_html(tokens_saved(finding), "Tokens saved by target loss"))
     return parts
 
 
@@ -134,8 +134,8 @@ def comparison_card(comparison: Comparison) -> str:
         rows = [[setting_title(key), *setting_texts(key, values)] for key, values in comparison.settings.items()]
         parts.append(markup.table(("settings that differ", *letters), rows))
     else:
-        parts.append(markup.note("no setting that is known differs"))
-    heads = ("at the end (difference to A)", *letters)
+        parts.append(markup.note("no known setting differs"))
+    heads = ("final metrics (difference from A)", *letters)
     rows = [comparison_row(comparison, key) for key in HEADLINE_KEYS if key in comparison.differences]
     parts.append(markup.table(heads, rows, right=(False, *(True for _ in letters))))
     finding = named_finding(comparison)
@@ -157,7 +157,7 @@ def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[tuple[s
     for letter, divergence, why in zip(
         letters[1:], comparison.divergences[1:], comparison.incomparable[1:], strict=True
     ):
-        nothing = why or "nothing that programs read, and no merge, differs"
+        nothing = why or "never: inputs and merges are identical"
         yield f"{letter} diverges from A", divergence.text(("A", letter)) if divergence is not None else nothing
 
 
@@ -169,8 +169,8 @@ def replay_card(report: ReplayReport) -> str:
     }[report.bit_exact]
     lines = [
         ("merges compared", f"{report.merges_compared:,} of {report.merges:,}"),
-        ("began at", report.start.text() if report.start.checkpoint else ""),
-        ("passed over", "; ".join(checkpoint.text() for checkpoint in report.start.passed_over)),
+        ("started from", report.start.text() if report.start.checkpoint else ""),
+        ("skipped", "; ".join(checkpoint.text() for checkpoint in report.start.passed_over)),
         ("recomputed", f"{report.steps:,} inner steps, {report.captures:,} contributions"),
         ("first difference", report.first_difference or ""),
         ("environment", "; ".join(report.environment)),
@@ -180,7 +180,7 @@ def replay_card(report: ReplayReport) -> str:
 
 
 def waiting_card() -> str:
-    note = "nothing is computed yet; verify() executes everything, weights(merge) as far as that merge"
+    note = "nothing is computed yet; verify() replays the whole run, and weights(merge) replays up to that merge"
     return markup.card("", "replay", [markup.note(note)])
 
 
@@ -253,7 +253,7 @@ def tape_card(tape: xr.DataTree) -> str:
     reason = run["state_reason"]
     ended = str(run["state"]) + (f" ({reason})" if reason not in ("", "rounds", run["state"]) else "")
     if run["state"] == RUNNING:
-        ended = "open: the run goes on, or was cut off"
+        ended = "open: still running, or cut off"
     parts = [
         markup.verdict(sign, colour, f"{ended}, {run['duration_s']:.1f} s of {run['clock'] or 'unknown'} time"),
         markup.bar(merges / max(wanted, 1), merges_text(merges, wanted), GREEN),
@@ -277,7 +277,7 @@ def _lines(tape: xr.DataTree, run: dict[str, Any]) -> list[tuple[str, str]]:
         ("preset", run["preset"]),
         ("changed", changed),
         ("rule", rule),
-        ("began with", first_settings(run)),
+        ("initial settings", first_settings(run)),
         ("emulated", "; ".join(emulated(flatten(tables_of(tape).config)))),
         ("validation loss", f"{' → '.join(losses)} {evaluated['unit']}" if losses else "no evaluation"),
         ("evaluations", "; ".join(evaluation_notes(evaluated))),

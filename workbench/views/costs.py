@@ -76,5 +76,5 @@ def _layers(
         last = runs[(runs["method"] == method) & (runs["time_s"] == curve["time_s"].max())]
         mean, low, _ = mean_interval(last["val_loss"].tolist())
         if np.isfinite(low):
-            bar = hv.ErrorBars([(costs[-1], mean, mean - low)], *dims(*axes, "half of the interval"))
+            bar = hv.ErrorBars([(costs[-1], mean, mean - low)], *dims(*axes, "interval half-width"))
             yield bar.opts(color=colour, line_width=1, lower_head=None, upper_head=None, backend="bokeh")

@@ -170,7 +170,7 @@ def norms(
     values = values[finite]
     fragment = run_tables["merges"]["fragment"][finite]
     across = time_axis(*(span_s(known(source)) or (0.0, 1.0)))
-    axes = across, axis("outer_norm", "norm of the outer gradient", values, log=True)
+    axes = across, axis("outer_norm", "outer gradient norm", values, log=True)
     layers: list[hv.Element] = []
     if len(values):
         kept = min_max(values)
@@ -182,8 +182,8 @@ def norms(
             mean = smoothed(values, smooth)[kept]
             colour = line_colour(style.theme, 0)
             layers.append(line(at[kept], mean, axes, "moving average", colour))
-    title = "Norms of the outer gradients"
-    return chart(layers, style, title, axes, marks(known(source)), empty="no merge has a norm")
+    title = "Outer gradient norms"
+    return chart(layers, style, title, axes, marks(known(source)), empty="no norms were recorded")
 
 
 COUNTS = {"alive": "process alive", "reachable": "connected", "contributed": "in the merge"}
@@ -208,7 +208,7 @@ def participation(
         at = merged_s(tables_of(given))  # type: ignore[arg-type]
     else:
         at = counts["round"].values.astype(float)
-        across = axis("rounds", "step of the round", at, room=0.01)
+        across = axis("rounds", "round (global step)", at, room=0.01)
     axes = across, axis("learners", "learners", [0, max(counts.sizes.get("learner", 0), 1)], zero=True, room=0.12)
     layers = []
     for (name, label), width_, number in zip(COUNTS.items(), (5, 2.5, 1.5), (6, 5, 0), strict=True):
@@ -267,9 +267,9 @@ def step_times(
         groups = [(f"{len(groups)} learners", np.ones(len(at), bool))]
     lines = {name: _binned(at[rows], took[rows], edges) for name, rows in groups}
     highest = np.concatenate([[], *(most for *_, most in lines.values())])
-    axes = time_axis(low, high), axis("step_ms", "time of a step [ms]", highest, zero=True)
+    axes = time_axis(low, high), axis("step_ms", "step time [ms]", highest, zero=True)
     layers = _drawn(lines, axes, style.theme, "steps-pre", smooth)
-    return chart(layers, style, "Time of a step", axes, marks(given), empty="no step was made")
+    return chart(layers, style, "Step time", axes, marks(given), empty="no steps were taken")
 
 
 def behind(
@@ -300,7 +300,7 @@ def behind(
             kept = min_max(series, POINTS_MAX)
             lines[f"L{m}"] = (at[kept], series[kept], series[kept], series[kept])
     layers = _drawn(lines, axes, style.theme, "steps-post")
-    title = "How far learners are behind the syncer: mean over fragments"
+    title = "Versions behind the syncer (mean over fragments)"
     return chart(layers, style, title, axes, marks(given), empty="nothing was merged")
 
 
@@ -378,7 +378,7 @@ def waits(
             times_s[holds], bound[holds], axes, "bound B", style.theme.text, width=1.5, line_dash="dashed"
         )
         layers.append(bound_line)
-    title = "Waits for a merge, and the bound B"
+    title = "Time between merges, and the liveness bound B"
     return chart(layers, style, title, axes, marks(given), empty="fewer than two merges")
 
 

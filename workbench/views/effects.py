@@ -53,7 +53,7 @@ def difference_figure(source: xr.Dataset, variable: str, style: FigureStyle) -> 
         if len(rows) == 1:
             layers += [line(at, pair, axes, "", colour, width=0.75, alpha=0.4) for pair in pairs]
         layers.append(line(at, mean, axes, label, colour, line_dash=line_dash(style.theme, number), tools=["hover"]))
-    title = f"Validation loss with minus without{CURVES[variable]} ({100 * effect.level:.4g} % band)"
+    title = f"Effect on validation loss{CURVES[variable]} ({100 * effect.level:.4g} % band)"
     return chart(layers, style, title, axes, empty="no pair has been trained", legend=len(rows) > 1)
 
 

@@ -53,12 +53,12 @@ def contributions(
     style = FigureStyle.of(width, height, theme, usual=height_of(learners))
     axes = AxisSpec("merges", "merge", 0.0, max(merges, 1)), rows_axis(labels)
     boxes = [(row, *stretches(states[:, row])) for row in range(learners)]
-    title = "Who is in each merge"
+    title = "Participation in each merge"
     if sum(len(start) for _, start, *_ in boxes) > BOXES_MAX:
         width_ = -(-merges // COLUMNS_MAX)
         image = grid(_shares(included, width_).T, axes[0], 0.0, width_ * -(-merges // width_))
         layers = [shaded(image, style.theme, 1.0)]
-        title = f"Share of the merges that a learner is in; a cell is {width_} merges"
+        title = f"Participation by learner ({width_} merges per cell)"
     else:
         layers = [_layer(boxes, state, axes, style.theme) for state in range(len(WORDS))]
         layers = [layer for layer in layers if len(layer)]
@@ -136,7 +136,7 @@ def staleness(
     labels = [f"L{m}" for m in range(max([int(learner.max(initial=-1)), *absences]) + 1)]
     style = FigureStyle.of(width, height, theme, usual=height_of(len(labels)))
     low, step, columns = _columns(rounds)
-    across = AxisSpec("rounds", "step of the round", low, low + step * columns)
+    across = AxisSpec("rounds", "round (global step)", low, low + step * columns)
     layers = []
     if np.isfinite(values).any():
         cells = np.full((len(labels), columns), -np.inf)
@@ -151,7 +151,7 @@ def staleness(
         if absences:
             notes = [(len(labels) - 1 - m, text) for m, text in absences.items()]
             layers.append(margin_notes(notes, (across, rows_axis(labels)), style.theme))
-    each = "" if step == _least(rounds) else f", most of {step / _least(rounds):.0f} rounds"
+    each = "" if step == _least(rounds) else f", maximum over {step / _least(rounds):.0f} rounds"
     name, definition, _ = DEFINITIONS[measure]
     if is_dropped.any():
         definition = "merges of the fragment since the base (hatched: dropped)"

@@ -424,10 +424,10 @@ def swimlanes(
         injected = placed(injected, gaps.shown)
         window = window._replace(high=gaps.shown(high))
     steps = run_tables["steps"]
-    title = "What each process did"
+    title = "Activity by process"
     inside = window.touches(run_tables, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])
     if (count := int(np.count_nonzero(inside))) > BOXES_MAX:
-        title += f": share of the time in steps ({count:,} of them; boxes in a part with {BOXES_MAX:,})"
+        title += f": {count:,} steps, aggregated (drawn individually up to {BOXES_MAX:,})"
     behind, above = fault_layers(injected, window)
     layers = [
         *behind,

@@ -16,7 +16,7 @@ from workbench.views.result import caveat_html, result_html
 from workbench.views.sharing.document import figure_html
 from workbench.views.study_text import name_setting, quote_labels
 
-CAPTION = "Each value minus the reference, seed by seed. The intervals hold for all pairs of one column at once."
+CAPTION = "Difference from the reference, paired by seed. Intervals are corrected for all comparisons in a column."
 OF_TABLES = "coarse_curves"
 """Code of the caveat about token ratios, which only the tables have."""
 
@@ -36,7 +36,7 @@ def map_result_html(study: StudyMap, figure: str) -> Markup:
         '<div class="map">{}<dl>{}</dl></div><details class="regimes"><summary>{}</summary>{}</details>{}',
         figure,
         claims,
-        "The table of each verdict",
+        "Detailed results",
         tables,
         join(map(caveat_html, caveats)),
     )

@@ -32,7 +32,7 @@ def run_card(run: Run) -> str:
         return markup.card(title, "run", _over(run))
     status = status_of(run)
     if status is None:
-        return markup.card(title, "run", [markup.verdict("…", GREEN, "starting: its supervisor does not listen yet")])
+        return markup.card(title, "run", [markup.verdict("…", GREEN, "starting: waiting for the supervisor")])
     return markup.card(title, "run", status_parts(status))
 
 
@@ -62,7 +62,7 @@ def status_parts(status: RunStatus) -> list[str]:
         markup.bar(merges / max(wanted, 1), merges_text(merges, wanted), GREEN),
         markup.facts(lines),
         markup.table(heads, rows, right=(False, False, True, True, True, True, False)),
-        markup.note("loss: of the last batch; behind: versions, mean over fragments"),
+        markup.note("loss is for the last batch; behind is in versions, averaged over fragments"),
     ]
 
 
@@ -71,10 +71,16 @@ def _quorum(status: RunStatus) -> str:
         return ""
     available, missing = states.quorum_of(status)
     if status.get("gathers"):
-        return f"waits for learners: {available} of {status['quorum']} there{missing}"
-    text = f"{status['quorum']} needed, {available} of {states.remaining(status['learners'])} there{missing}"
-    release = "".join(f"; run.release({m}) lets L{m} in" for m in states.kept_out(status)[:1])
-    return f"✕ LOST: {text}{release}" if status.get("quorum_lost") else text
+        return f"waiting for learners: {available} of {status['quorum']} available{missing}"
+    text = f"{status['quorum']} needed, {available} of {states.remaining(status['learners'])} available{missing}"
+    if not status.get("quorum_lost"):
+        return text
+
+    quarantined = states.kept_out(status)
+    if quarantined:
+        learner = quarantined[0]
+        text += f"; run.release({learner}) readmits L{learner}"
+    return f"✕ LOST: {text}"
 
 
 def _learner(learner: LearnerProcessStatus) -> markup.TableRow:
@@ -99,7 +105,7 @@ def _learner(learner: LearnerProcessStatus) -> markup.TableRow:
 
 def _over(run: Run) -> list[str]:
     code, line = run.outcome()
-    message = f"over: {line or 'it ended as it should'} (exit code {code})"
+    message = f"over: {line or 'ended normally'} (exit code {code})"
     return [
         markup.verdict("✕", VERMILLION, message) if code else markup.verdict("✓", GREEN, message),
         markup.note(f'its tape: run.tape, or wb.open_tape("{run.path}")'),

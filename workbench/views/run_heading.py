@@ -35,7 +35,7 @@ def heading_of(report: Report) -> RunHeading:
             "validation loss",
             _loss_text(last_loss, 3),
             report["validation"]["unit"] if accuracy is None else f"accuracy {accuracy:.1f} %",
-            "Loss on the validation set at the last evaluation.",
+            "Validation loss at the last evaluation.",
         ),
         KeyFigure(
             "goodput",
@@ -68,7 +68,7 @@ def imported_heading(report: Report) -> RunHeading:
         KeyFigure(participation.label, percent(report["participation_of_possible"]), "", participation.help),
     )
     counts = f"{plural(len(report['learners']), 'replica')} made {plural(report['syncs'], 'sync')}"
-    return RunHeading("imported", f"{counts}, as the logs of another trainer tell it.", figures)
+    return RunHeading("imported", f"{counts}, according to the imported logs.", figures)
 
 
 def _loss_text(loss: float | None, decimals: int) -> str:
@@ -92,15 +92,15 @@ def _faults(faults: Sequence[Report]) -> str:
     """
     acted = [row for row in faults if row["effect"]]
     if not acted:
-        return ", with no fault injected"
+        return ", with no faults injected"
     longest = max(acted, key=lambda row: row.get("merges_missed", 0))
     if not longest.get("merges_missed"):
-        return f", through {plural(len(acted), 'fault')}"
+        return f", with {plural(len(acted), 'fault')}"
     fault = incident_text.named(longest)
     missed = plural(longest["merges_missed"], "merge")
     if len(acted) == 1:
-        return f". One fault: {fault}, with {missed} missed"
-    return f", through {len(acted):,} faults. Longest absence: {fault}, with {missed} missed"
+        return f". One fault: {fault}, {missed} missed"
+    return f", with {len(acted):,} faults. Longest absence: {fault}, {missed} missed"
 
 
 def _changes(incidents: Report) -> str:

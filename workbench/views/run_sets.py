@@ -249,7 +249,7 @@ def _marks(
     seeds = hv.Scatter((np.repeat(at, values.shape[1]), values.ravel()), *dims(*axes))
     yield seeds.opts(color=colour, alpha=0.35, size=5, backend="bokeh")
     if (known := np.isfinite(low)).any():
-        bars = hv.ErrorBars((at[known], mean[known], (high - mean)[known]), *dims(*axes, "half of the interval"))
+        bars = hv.ErrorBars((at[known], mean[known], (high - mean)[known]), *dims(*axes, "interval half-width"))
         # Bokeh draws the heads in black, whatever the colour and the theme.
         yield bars.opts(color=colour, line_width=1.5, lower_head=None, upper_head=None, backend="bokeh")
     yield hv.Scatter((at, mean), *dims(*axes), label=label).opts(color=colour, size=9, tools=["hover"], backend="bokeh")

@@ -53,5 +53,5 @@ def savings_figure(curves: Sequence[SavingCurve], style: FigureStyle) -> hv.Over
         at, tokens, low, high = np.array([curve.target_loss, curve.tokens, curve.low, curve.high])
         series = Series(curve.position, plain_name(curve.name), at, tokens, low, high, "upper end")
         layers += series_layers(series, axes, style.theme)
-    title = f"Tokens saved against {plain_name(curves[0].against)}" if curves else "Tokens saved"
+    title = f"Tokens saved vs {plain_name(curves[0].against)}" if curves else "Tokens saved"
     return chart(layers, style, title, axes, empty="no comparable curves:\nset until.tokens,\nor lower eval_every")

@@ -28,7 +28,7 @@ def simulation_card(simulation: xr.Dataset) -> str:
     days = simulation.attrs["days"]
     caption = f"{runs} runs of {days:g} days for each point; lines are means, bars 95 % intervals"
     if simulation.attrs.get("interrupted"):
-        caption += "; interrupted, so that some runs are missing"
+        caption += "; interrupted, so some runs are missing"
     parts = [goodput_svg(simulation), markup.note(caption), markup.details("Dataset", Markup(table))]
     return markup.card("goodput of a cluster", "simulation", parts)
 

@@ -144,5 +144,5 @@ def traffic(
     parts = [("merged", GREEN, taken / scale), ("not merged", ORANGE, left / scale)]
     layers = _stacked(parts, edges, axes, stairs=True)
     total_speed, whole_unit = speed_unit(float(size[here].sum()))
-    title = f"{title}: {size[here].sum() / total_speed:,.3g} {whole_unit.removesuffix('/s')} in all"
+    title = f"{title}: {size[here].sum() / total_speed:,.3g} {whole_unit.removesuffix('/s')} in total"
     return chart(layers, style, title, axes, marks(known(source)), empty="no contribution arrived")

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from workbench.analysis.metrics.learner_staleness import LearnerStaleness
 
 STALENESS_HEADS = ("staleness", "of merged work", "of dropped work")
-STALENESS_NOTE = "Staleness is a mean in versions; in brackets is the number of contributions."
+STALENESS_NOTE = "Mean staleness in versions, with the number of contributions in brackets."
 NOTHING_ARRIVED = "no work arrived"
 NAMED_MAX = 4
 """Most learners that a ranking names."""

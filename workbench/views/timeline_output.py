@@ -61,7 +61,7 @@ class TimelineOutput:
             merges["why"][row] = explain_merge(tape, merges["number"][row])
         left_out = [thinning_of(data)]
         if data["window"][1] - data["window"][0] < 0.9 * (window[1] - window[0]):
-            left_out.append("only {:,.1f} to {:,.1f} s".format(*data["window"]))
+            left_out.append("{:,.1f} to {:,.1f} s is the only range shown".format(*data["window"]))
         self._thinned = "; ".join(filter(None, left_out))
         # A notebook is passed on just as a shared file is.
         self._data: TimelineData = build_redactor(tape).data(data | {"thinned": ""})
@@ -75,7 +75,7 @@ class TimelineOutput:
 
     def _repr_html_(self) -> str:
         tag, script = _element()
-        thinned = f"Thinned: {self._thinned}. For a part in full: tape.wb.show(start_s, end_s)."
+        thinned = f"{self._thinned}. For full detail, show a range: tape.wb.show(start_s, end_s)."
         output = markup.html(
             '{above}<div {mark} style="width:100%"><div class="wb-timeline-picture">'
             '<img style="max-width:100%" alt="{alt}" src="data:image/png;base64,{png}"></div>'

@@ -44,7 +44,7 @@ def left_out(names: Sequence[str]) -> list[Any]:
     if len(names) <= RUNS_MAX:
         return []
     rest = ", ".join(names[RUNS_MAX:])
-    scope = f"The training curves show all {len(names)} runs, the verdict and the tables the first {RUNS_MAX}"
+    scope = f"The training curves show all {len(names)} runs. The verdict and tables use the first {RUNS_MAX}"
     return [style.banner(f"{scope}. Left out: {rest}.")]
 
 
@@ -56,7 +56,7 @@ def make(session: Session) -> Any:
     asked = named(session)
     if len(asked) < 2:
         browser = Browser()
-        intro = html("<h2>Compare runs</h2><p>Tick two or more; the others are compared with the first.</p>")
+        intro = html("<h2>Compare runs</h2><p>Tick two or more. The first is the baseline.</p>")
         table = runs_card(session, browser, session.site.folders.names(), asked)
         return style.page(session.header("compare"), style.card(intro), table, browser)
     names = asked[:RUNS_MAX]
@@ -65,7 +65,7 @@ def make(session: Session) -> Any:
     return opening(
         session,
         f"Comparison of {len(names)} runs",
-        "Opening their tapes.",
+        "Loading the tapes.",
         lambda: LinkedRuns(names, [site.recording(path) for path in paths]),
         lambda linked, theme: [*left_out(asked), *_CompareView(session, linked, theme).parts()],
     )
@@ -90,7 +90,7 @@ class _CompareView:
         self._browser = Browser(commands=COMMANDS, image_name="comparison", share_token=session.share_token)
         self._browser.on_message = self._on_message
         axis = session.address.axis if session.address.axis in AXES else AXES[0]
-        self._axis = select("curves over", {NAMES[name]: name for name in AXES}, axis, 170, self._show)
+        self._axis = select("plot against", {NAMES[name]: name for name in AXES}, axis, 170, self._show)
         self._figures = FigureCard(session, [self._axis])
 
     def parts(self) -> list[Any]:

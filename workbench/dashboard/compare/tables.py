@@ -99,11 +99,11 @@ def story_html(linked: LinkedRuns, session: Session) -> str:
     rows = []
     for number, (label, name, recording) in enumerate(zip(linked.labels, linked.names, linked.recordings, strict=True)):
         link = html('<a href="{}">{}</a>', session.link(REPLAY, name), name)
-        repeat = " (repeats a seed, and so stands alone)" if number in linked.comparison.repeats else ""
+        repeat = " (duplicate seed, shown separately)" if number in linked.comparison.repeats else ""
         title = table_cell(html("<b>{}</b>{}", label, repeat), "long")
         parts = table_cell(_parts_at(linked, session, number), "prose")
         rows.append((title, table_cell(link, "long"), badges_html(recording), parts))
-    heads = ("run", "folder", "its events", "where it diverges from the first")
+    heads = ("run", "folder", "events", "first difference from the baseline")
     place = _place_html(linked, session) if session.address.at >= 0 else ""
     return html("<h2>Runs</h2>{}{}", place, style.table("runs", heads, rows, "story"))
 
@@ -132,10 +132,10 @@ def badges_html(recording: Recording) -> str:
 def _parts_at(linked: LinkedRuns, session: Session, number: int) -> str:
     """Return where a run parts from the first, with links to that place in both tapes."""
     if not number:
-        return html('<span class="quiet">what the others are compared with</span>')
+        return html('<span class="quiet">baseline</span>')
     divergence = linked.comparison.divergences[number]
     if divergence is None:
-        return "nowhere: bit for bit the same"
+        return "none: bit-identical"
     ways = Markup(" ").join(
         html('<a href="{}">in {}</a>', session.link(REPLAY, linked.names[run], event), linked.labels[run])
         for run, event in ((0, divergence.event), (number, divergence.other_event))
@@ -158,7 +158,7 @@ def settings_html(linked: LinkedRuns) -> str:
 def figures_html(linked: LinkedRuns) -> str:
     """Return the final numbers, each with its difference to the first run."""
     rows = [comparison_row(linked.comparison, key) for key in HEADLINE_KEYS if key in linked.comparison.differences]
-    return html("<h2>At the end</h2>") + style.table("numbers at the end", ("", *_heads(linked)), rows)
+    return html("<h2>Final metrics</h2>") + style.table("final metrics", ("", *_heads(linked)), rows)
 
 
 def learners_html(linked: LinkedRuns) -> str:

@@ -46,11 +46,11 @@ def missed_by(detail: Detail) -> str:
     """Return why a fault with this detail had no effect; "" for one that had.
 
     >>> missed_by({"effect": 1}), missed_by({"effect": 0}), missed_by({"effect": 0, "skipped": 1})
-    ('', 'found no process', 'came due while nothing ran')
+    ('', 'found no process', 'scheduled while the run was down')
     """
     if acted(detail):
         return ""
-    return "came due while nothing ran" if detail.get("skipped") else "found no process"
+    return "scheduled while the run was down" if detail.get("skipped") else "found no process"
 
 
 def who(record: Record) -> str:
@@ -103,16 +103,16 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
     Kind.SYNCER_STARTED: lambda e: f"started: {because(e.reason)}",
     Kind.ROUNDS_BEGAN: lambda e: f"training began with {e.value:.0f} learners",
     Kind.LEARNER_JOINED: lambda e: f"joined: {because(e.reason)}",
-    Kind.LEARNER_HEALED: lambda e: "is in sync: holds all weights and has made a step",
+    Kind.LEARNER_HEALED: lambda e: "in sync: has all weights and has taken a step",
     Kind.LEARNER_LOST: lambda e: f"{'has left' if e.reason in OVER else 'lost'}: {because(e.reason)}",
-    Kind.LEARNER_STARVED: lambda e: f"missed {e.steps:,} rounds running, most often: {because(e.reason)}",
+    Kind.LEARNER_STARVED: lambda e: f"missed {e.steps:,} rounds in a row; main cause: {because(e.reason)}",
     Kind.LEARNER_STALLED: lambda e: f"stalled: no step for {e.value:.2f} s",
     Kind.LEARNER_ADDED: lambda e: f"{label_of(e.peer)} was added to the run",
     Kind.QUORUM_LOST: lambda e: (
         f"quorum lost: {e.value:.0f} of {e.steps} needed" + (", one is quarantined" if e.reason else "")
     ),
-    Kind.QUORUM_REGAINED: lambda e: f"quorum regained: {e.value:.0f} there, {e.steps} needed",
-    Kind.SELF_STOPPED: lambda e: f"itself did nothing for {e.value:.1f} s (stopped, or the machine too busy)",
+    Kind.QUORUM_REGAINED: lambda e: f"quorum regained: {e.value:.0f} available, {e.steps} needed",
+    Kind.SELF_STOPPED: lambda e: f"paused for {e.value:.1f} s (process suspended or machine overloaded)",
     Kind.RUN_ENDED: lambda e: f"run ended: {e.reason}, {e.value:,.0f} merges",
     Kind.FRAGMENT_DROPPED: lambda e: f"outer gradient for round {e.round:,} not merged: {because(e.reason)}",
     Kind.MERGED: lambda e: (
@@ -121,18 +121,18 @@ SENTENCES: dict[int, Callable[[Record], str]] = {
     ),
     Kind.ROUND_OPENED: lambda e: f"opened round {e.round:,} for fragment {e.fragment}",
     Kind.ROUND_SKIPPED: lambda e: f"skipped round {e.round:,}: {e.detail.get('line') or because(e.reason)}",
-    Kind.ROUND_ABORTED: lambda e: f"gave round {e.round:,} up: {because(e.reason)}",
+    Kind.ROUND_ABORTED: lambda e: f"aborted round {e.round:,}: {because(e.reason)}",
     Kind.SETTING_CHANGED: lambda e: (
         _quarantine(e)
         if e.peer >= 0
         else f"settings changed: {asked_for(e.detail) or 'see the tape'} (revision {e.setting})"
     ),
     Kind.SETTING_REFUSED: lambda e: f"{asked_for(e.detail) or 'a change of settings'} was refused: {e.reason}",
-    Kind.PROCESS_STARTED: lambda e: f"restart {e.value - 1:.0f} of its process" if e.value > 1 else "process started",
+    Kind.PROCESS_STARTED: lambda e: f"process restart {e.value - 1:.0f}" if e.value > 1 else "process started",
     Kind.PROCESS_ENDED: lambda e: f"process ended: {e.reason}",
     Kind.FAULT_INJECTED: lambda e: f"fault: {_fault(e)}{_injected(e)}",
     Kind.FAULT_ENDED: lambda e: f"fault over: {_fault(e)} after {e.value:.1f} s",
-    Kind.STORAGE_FREED: lambda e: f"the disk has room again, after {e.value:.1f} s without a merge",
+    Kind.STORAGE_FREED: lambda e: f"disk space available again after {e.value:.1f} s without a merge",
     Kind.EVALUATED: lambda e: f"validation loss {e.value:.3f} after {e.steps:,} merges",
 }
 

@@ -51,11 +51,14 @@ class StormForm:
 
     def update(self) -> None:
         storm_thread = self._watcher.storm_thread
-        rate = int(self._watcher.storm_thread.storm.rate)
-        state = f"blows, {rate} a minute" if rate else "is calm"
-        missed = f", {storm_thread.missed:,} found nobody" if storm_thread.missed else ""
-        injected = f"{storm_thread.injected:,} injected{missed}"
-        hint = f"The storm {state}; {injected}. Each stands on the tape like any other fault."
+        rate = int(storm_thread.storm.rate)
+        state = f"On, {rate} per minute" if rate else "Off"
+
+        counts = f"{storm_thread.injected:,} injected"
+        if storm_thread.missed:
+            counts += f", {storm_thread.missed:,} had no target"
+
+        hint = f"{state}; {counts}. They are recorded like any other fault."
         self._rate.param.update(text=str(rate), at=rate, hint=hint)
 
     def _dialled(self, message: dict[str, Any]) -> None:

@@ -74,7 +74,7 @@ def choice_in(text: str) -> LaneChoice:
 
 WAYS = (
     ("number", "by number", "lanes by number"),
-    ("late", "by lateness", "lanes by lateness, the latest first"),
+    ("late", "by lag", "lanes by lag, furthest behind first"),
     ("all", "show all", "show all lanes, pin none"),
 )
 """Buttons for all lanes: message, text, meaning."""

@@ -6,14 +6,14 @@ from workbench.dashboard.components import style
 from workbench.tape.causality.run_state import Moment
 from workbench.views.summary_table import quantity
 
-LOSS = "Mean of the connected learners' loss in their last step [nats]; below it the loss on the validation set."
-PARTICIPATION = "Alive: its process runs. Connected: the syncer hears its heartbeats."
-QUORUM = "Learners that count, of all, and how many are needed (quorum K) for a round to close."
+LOSS = "Latest training loss, averaged over connected learners [nats]. The validation loss is below it."
+PARTICIPATION = "Alive: its process is running. Connected: the syncer receives its heartbeats."
+QUORUM = "Learners that count towards the quorum, and how many a round needs (K)."
 MERGED_SHARE = quantity("merged_share")
-MERGES = "Merges done, of those that the run will do; each makes one fragment's next version."
-SHARE = "Tokens in merges so far over tokens processed so far; in steady state at most (H - tail) / H."
-COUNTING = f"{SHARE} The tokens of the tape are being counted; the number comes in a moment."
-SETTINGS = "Revision of the live settings in force, and the merge rule."
+MERGES = "Completed and planned merges. Each merge updates one fragment."
+SHARE = "Tokens merged / tokens processed so far; in steady state at most (H - tail) / H."
+COUNTING = f"{SHARE} Still counting the tokens."
+SETTINGS = "Current revision of the live settings, and the merge rule."
 
 
 def metric_cards_at(moment: Moment, tokens: dict[str, float] | None) -> str:

@@ -93,7 +93,7 @@ PaletteCommand = list[Any]
 """Name of a command, its key (``M``, ``Shift ←``; "" for none), and the message that both send: ``{"do": …}``."""
 COMMON: tuple[PaletteCommand, ...] = (
     ["dark or light", "T", {"do": "theme"}],
-    ["keys of this page", "?", {"do": "sheet"}],
+    ["keyboard shortcuts", "?", {"do": "sheet"}],
 )
 """Commands of every page."""
 
@@ -101,16 +101,16 @@ SIGNS = [[sign, ", ".join(word for word in STATES if STATES[word] == sign)] for 
 """Each sign of learners with the states that it stands for."""
 
 TAKE = {
-    "link": ("copy link", "a read-only address of this view"),
-    "code": ("copy as code", "lines for a notebook that open this view"),
-    "png": ("PNG", "images of the figures as they stand"),
-    "svg": ("SVG", "the figures as they stand, for papers"),
+    "link": ("copy link", "a read-only link to this view"),
+    "code": ("copy as code", "Python code that opens this view in a notebook"),
+    "png": ("PNG", "the current figures as images"),
+    "svg": ("SVG", "the current figures, for papers"),
     "grid": ("grid SVG", "the learners at the cursor"),
-    "lanes_svg": ("lanes SVG", "the lanes that are shown"),
+    "lanes_svg": ("lanes SVG", "the visible lanes"),
     "gif": ("GIF", "the learners over the selection, or over the whole run"),
     "perfetto": ("Perfetto", "a trace for ui.perfetto.dev"),
     "csv": ("CSV", "all tables of the tape"),
-    "report": ("share", "one file of HTML with result and timeline, which needs no server and no network"),
+    "report": ("share", "a standalone HTML file with the result and timeline; works offline"),
 }
 """Buttons that copy or save a view: text and meaning."""
 

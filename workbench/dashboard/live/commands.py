@@ -59,8 +59,8 @@ def _of_fault(kind: str, learner: int, *, for_good: bool = False) -> list[Effect
     if for_good:
         return [injected, gone]
     if kind in SYNCER_KINDS:
-        return [injected, gone, _of(Kind.SYNCER_STARTED, lambda record: "started again")]
-    joined = _of(Kind.LEARNER_JOINED, lambda record: "joined again", learner)
+        return [injected, gone, _of(Kind.SYNCER_STARTED, lambda record: "restarted")]
+    joined = _of(Kind.LEARNER_JOINED, lambda record: "rejoined", learner)
     return [injected, gone, joined, _of(Kind.MERGED, lambda record: "merged again", learner)]
 
 
@@ -91,7 +91,7 @@ def _is_about(record: Record, process: int) -> bool:
 
 def _gone(process: int) -> EffectStage:
     def gone(record: Record, answer: ControlReply) -> str:
-        return "process gone" if record.kind == Kind.PROCESS_ENDED and record.peer == process else ""
+        return "process exited" if record.kind == Kind.PROCESS_ENDED and record.peer == process else ""
 
     return EffectStage(gone, is_vital=False)
 
@@ -100,7 +100,9 @@ def _injected(record: Record, answer: ControlReply) -> str:
     if record.kind != Kind.FAULT_INJECTED or record.detail.get("fault") != answer.get("fault"):
         return ""
     missed = missed_by(record.detail)
-    return f"on the tape, without effect: {missed}" if missed else "on the tape"
+    if missed:
+        return f"recorded, but had no effect: {missed}"
+    return "recorded"
 
 
 def _over(record: Record, answer: ControlReply) -> str:
@@ -118,7 +120,7 @@ def _poisoned(kind: str, process: int) -> list[EffectStage]:
         if record.kind != Kind.FAULT_APPLIED or record.process != process or record.reason != kind:
             return ""
         round_ = int(record.detail.get("round", -1))
-        return f"in its outer gradient for the round of step {round_:,}" if round_ >= 0 else ""
+        return f"in its outer gradient for round {round_:,}" if round_ >= 0 else ""
 
     def judged(record: Record, answer: ControlReply) -> str:
         if record.round != round_:
@@ -129,7 +131,7 @@ def _poisoned(kind: str, process: int) -> list[EffectStage]:
         if record.kind == Kind.ROUND_SKIPPED:
             return f"round skipped: {because(record.reason)}"
         if record.kind == Kind.MERGED:
-            return "merged: nothing refused it" if _is_about(record, process) else "not in the merge of its round"
+            return "merged: no guard rejected it" if _is_about(record, process) else "left out of that round's merge"
         return ""
 
     return [EffectStage(applied), EffectStage(judged)]
@@ -221,12 +223,12 @@ class ControlCommand:
 
     def answered(self, answer: ControlReply) -> None:
         self.answered_s = time.monotonic()
-        numbers = {"revision": answer.get("revision", -1), "round of step": answer.get("round", -1)}
+        numbers = {"revision": answer.get("revision", -1), "round": answer.get("round", -1)}
         places = [f"{label} {number}" for label, number in numbers.items() if number >= 0]
         self.acknowledged = ", ".join([f"after {self.answered_s - self._began_s:.2f} s", *places])
         self._answer = answer
         if answer.get("healed") == 0:
-            self._end("nothing was in force on it: nothing ended")
+            self._end("no active fault to heal")
         for record, origin_s, round_ in self._early:
             self.note(record, origin_s, round_)
         self._early.clear()
@@ -257,9 +259,9 @@ class ControlCommand:
         text = self._newest = f"{shown} {at}"
         has_own_round = record.kind == Kind.SETTING_APPLIED and record.round >= 0
         if stage.names_round:
-            text = f"{shown} in the round of step {record.round:,} {at}"
+            text = f"{shown} in round {record.round:,} {at}"
         elif round_ >= 0 and not self.stage_texts and not has_own_round:
-            text += f" (round of step {round_:,})"
+            text += f" (round {round_:,})"
         self.stage_texts.append(text)
 
     def _end(self, text: str) -> None:
@@ -275,13 +277,13 @@ class ControlCommand:
         if self.request["verb"] == "stop" and status["phase"] == "ending":
             self._end("the run is ending")
         elif self.injected.get("kind") in SYNCER_KINDS and 0 <= self.syncers < _syncers(status):
-            self._end(f"started again (start {_syncers(status)})")  # the syncer could not report its own death
+            self._end(f"restarted (start {_syncers(status)})")  # the syncer could not report its own death
         elif self.is_in_force and self.answered_s < asked_s and not self._acts(status):
             self._missing_s = min(self._missing_s, asked_s)
             if asked_s - self._missing_s > RECORD_LIMIT_S:
                 self._end("over")
         elif not self.stage_texts and asked_s - self.answered_s > SEEN_LIMIT_S:
-            self._unseen = f"nothing in {SEEN_LIMIT_S:.0f} s; what did not reach this page is on the tape"
+            self._unseen = f"no effect seen in {SEEN_LIMIT_S:.0f} s; the tape has the full record"
 
     def _acts(self, status: RunStatus) -> bool:
         targets = [learner for learner in status.get("learners", ()) if learner["learner"] == self.injected["learner"]]
@@ -290,9 +292,12 @@ class ControlCommand:
     def ended(self) -> None:
         if self.refused or self.done:
             return
-        stops = self.request["verb"] == "stop"
-        self.acknowledged = self.acknowledged or ("it ended" if stops else "")
-        self._end("the run is over" if stops else "no more before the run was over")
+        if self.request["verb"] != "stop":
+            self._end("nothing further before the run ended")
+            return
+        if not self.acknowledged:
+            self.acknowledged = "it ended"
+        self._end("the run is over")
 
 
 def _syncers(status: RunStatus) -> int:
@@ -336,7 +341,7 @@ class CommandHistory:
             return ""
         for earlier in self.kept:
             if earlier.injected == injected and not earlier.refused and not earlier.done:
-                return f"L{injected['learner']} has this fault already, the same twice would add up; heal it first"
+                return f"L{injected['learner']} already has this fault, and a second would add to it; heal it first"
         return ""
 
     def inverse(self, number: str) -> ControlCommand | None:
@@ -397,7 +402,7 @@ def _numbers(injected: Fault) -> str:
         "down_s": length,
         "factor": f"factor {injected.factor:g}",
         "delay_s": f"{injected.delay_ns / 1e9:g} s longer",
-        "jitter_s": f"give or take {injected.jitter_ns / 1e9:g} s" if injected.jitter_ns else "",
+        "jitter_s": f"jitter {injected.jitter_ns / 1e9:g} s" if injected.jitter_ns else "",
         "share": f"share {injected.share:g}",
         "bytes_per_s": f"{injected.bytes_per_s:,.0f} bytes/s",
         "count": f"count {injected.count:,}",
@@ -416,7 +421,7 @@ def heal(learner: int) -> ControlCommand:
         if record.kind == Kind.FAULT_ENDED and record.peer == process_of(learner):
             left.append(record.reason)
             if len(left) == answer.get("healed"):
-                return f"its {'fault is' if len(left) == 1 else 'faults are'} over: {', '.join(left)}"
+                return f"healed: {', '.join(left)}"
         return ""
 
     return ControlCommand(f"heal L{learner}", {"verb": "heal", "target": learner}, [EffectStage(over)])
@@ -429,17 +434,17 @@ def revive(learner: int) -> ControlCommand:
 
 def release(learner: int) -> ControlCommand:
     """Return a click that ends a learner's quarantine."""
-    effect = _of_coming(learner, Kind.SETTING_CHANGED, lambda record: "it may take part")
+    effect = _of_coming(learner, Kind.SETTING_CHANGED, lambda record: "quarantine lifted")
     return ControlCommand(f"release L{learner}", {"verb": "release", "target": learner, "who": "page"}, effect)
 
 
 def add() -> ControlCommand:
-    effect = _of_coming(None, Kind.LEARNER_ADDED, lambda record: f"{label_of(record.peer)} is expected")
+    effect = _of_coming(None, Kind.LEARNER_ADDED, lambda record: f"{label_of(record.peer)} registered")
     return ControlCommand("add a learner", {"verb": "add", "who": "page"}, effect)
 
 
 def remove(learner: int) -> ControlCommand:
-    lost = _of(Kind.LEARNER_LOST, lambda record: "it no longer counts", learner)
+    lost = _of(Kind.LEARNER_LOST, lambda record: "left the run", learner)
     stages = [lost._replace(is_vital=False), _gone(process_of(learner))]
     return ControlCommand(f"remove L{learner}", {"verb": "remove", "target": learner, "who": "page"}, stages)
 
@@ -450,8 +455,8 @@ def change(values: dict[str, Any], before: dict[str, Any] | None = None) -> Cont
     def applied(record: Record, answer: ControlReply) -> str:  # of this revision, or of a later one
         if record.kind != Kind.SETTING_APPLIED or not 0 <= answer.get("revision", -1) <= record.setting:
             return ""
-        place = f"from the round of step {record.round:,}" if record.round >= 0 else f"from step {record.step:,}"
-        return f"{label_of(record.process)} acts on it {place}"
+        place = f"from round {record.round:,}" if record.round >= 0 else f"from step {record.step:,}"
+        return f"{label_of(record.process)} applies it {place}"
 
     what = "set " + ", ".join(f"{documented_key(key)} = {value}" for key, value in values.items())
     inverse = partial(change, before, values) if before else None

@@ -183,10 +183,17 @@ class Controls:
     def _why_no_fault(self) -> str:
         """Return why no fault can act on the chosen learner, "" if one can."""
         learner = self.chosen_status()
-        state = state_of(learner) if learner else ""
-        if state in ("removed", "left"):
-            return f"L{self.learner} {'was removed' if state == 'removed' else 'has left'}: it takes part no more"
-        return f"L{self.learner} has ended: there is no process; revive it first" if state == "ended" else ""
+        if not learner:
+            return ""
+
+        state = state_of(learner)
+        if state == "removed":
+            return f"L{self.learner} was removed; choose another learner"
+        if state == "left":
+            return f"L{self.learner} has left; choose another learner"
+        if state == "ended":
+            return f"L{self.learner} is down; revive it first"
+        return ""
 
     def act(self, name: str, learner: int) -> None:
         if name == "delay":
@@ -218,7 +225,7 @@ class Controls:
 
         Question and answer are two messages, so that one which comes twice cannot undo the other.
         """
-        buttons = [style.do("stop", "stop the run", "stop the run cleanly; asks once more", rank="quiet")]
+        buttons = [style.do("stop", "stop the run", "stop the run cleanly; asks for confirmation", rank="quiet")]
         if is_asked:
             buttons = [style.do("stop_now", "yes, stop it", rank="danger"), style.do("keep_running", "cancel")]
         self._stop.object = html('<div class="dos stop">{}</div>', join(buttons))

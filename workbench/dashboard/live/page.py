@@ -52,14 +52,14 @@ def commands(learners: Sequence[int], *, may_control: bool) -> list[list[Any]]:
             for name, action in ACTIONS.items()
         ),
         ["add a learner", "", {"do": "add"}],
-        ["stop the run (asks once more)", "", {"do": "stop"}],
+        ["stop the run (asks for confirmation)", "", {"do": "stop"}],
     ]
     return [
         *(acts if may_control else ()),
         *([f"choose L{m}", str(m + 1) if m < 9 else "", {"do": "learner", "learner": str(m)}] for m in learners),
         *([name, key, {"do": "move", "action": action}] for name, key, action in MOVES),
         *([f"open the tab: {name}", "", {"do": "tab", "name": name}] for name in TABS),
-        ["list of events: with merges or without", "", {"do": "merges"}],
+        ["event list: show or hide merges", "", {"do": "merges"}],
         LOAD_LAYOUT,
         *take_commands("link", "png"),
         *map(list, COMMON),
@@ -87,7 +87,7 @@ def make(session: Session) -> Any:
         watcher = session.site.watcher(path)
     except ConfigError as error:
         next_step = html(
-            'Its tape may be looked through: <a href="{}">open the tape</a>, or <a href="{}">choose another run</a>.{}',
+            'You can <a href="{}">open the tape</a>, or <a href="{}">choose another run</a>.{}',
             session.link(REPLAY, name),
             session.link(START),
             resume_html(path) if was_lost(path) else "",
@@ -359,9 +359,11 @@ class LiveView:
     def _export_html(self) -> str:
         if self.session.embedded:
             return html("<p>{} <code>run.tape.wb.share(path)</code> saves it as one file.</p>", EXPLORE)
-        notify = style.do("notify", "notify me", "notify me: let the browser tell of alerts", pressed=self._notifies)
+        notify = style.do(
+            "notify", "notify me", "notify me: show alerts as browser notifications", pressed=self._notifies
+        )
         return html(
-            '<p>The replay page has what-ifs, and saves one file, a trace or tables: <a href="{}">{}</a>.</p>'
+            '<p>For what-ifs, and to export HTML, a trace or tables, <a href="{}">{}</a>.</p>'
             '<div class="dos">{}{}</div>',
             self.session.link(REPLAY, self.session.address.run),
             "replay the run so far" if self.watcher.is_running else "replay the run",

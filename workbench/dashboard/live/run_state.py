@@ -50,23 +50,23 @@ def run_banner(watcher: RunWatcher, silent_s: float, tape: str, runs: str) -> Ru
         next_step = next_steps_html(watcher.run.path, watcher.final_results, tape, runs)
         return RunBanner("○ over", over[0] != 0 or gone, sentence(over, watcher.final_results), next_step, not gone)
     if status is None:
-        return RunBanner("… starting", message="The run is starting: its supervisor loads JAX, then the learners come.")
+        return RunBanner("… starting", message="The run is starting: loading JAX, then launching the learners.")
     if silent_s > STALE_S:
-        message = f"The run has not answered for {silent_s:.0f} s; what you see is older than that."
-        advice = "It may be busy. If it was killed, this page says so within seconds."
+        message = f"The run has not responded for {silent_s:.0f} s, so this view is out of date."
+        advice = "It may be busy. If it was killed, this page will show that within seconds."
         return RunBanner("◌ silent", True, message, advice)
     if (mirror := status.get("mirror")) and mirror["standby"]:
-        message = f"This host follows {mirror['url']}, and takes over if the syncer there falls silent."
+        message = f"This host follows {mirror['url']}, and takes over if the syncer there stops responding."
         return RunBanner("… standby", bool(mirror["error"]), mirror["error"] or message, has_tape=False)
     if status["phase"] != "running":
-        starts = "The learners are starting; rounds begin when they are there." * (status["phase"] == "starting")
+        starts = "The learners are starting; rounds begin once they have joined." * (status["phase"] == "starting")
         return RunBanner(f"… {word(status['phase'])}", message=str(status.get("storage_full") or starts))
     if silence := syncer_silence(status):
-        advice = "Learners train on; one that has died is started again, one that is stopped goes on with SIGCONT."
+        advice = "The learners keep training. A dead syncer is restarted; a suspended one needs SIGCONT."
         return RunBanner("◌ syncer silent", True, f"The syncer is {silence}.", advice)
     if failed := status.get("rule_failed"):
-        advice = "Learners train on, but its rounds may be skipped. Correct the part and set it."
-        return RunBanner("● live", True, f"A custom part fails: {failed}", advice)
+        advice = "The learners keep training, but rounds may be skipped. Fix the part and set it again."
+        return RunBanner("● live", True, f"A custom part failed: {failed}", advice)
     message = alerts_text(watcher.alerts)
     return RunBanner("● live", bool(message), f"{message[:1].upper()}{message[1:]}." if message else "")
 
@@ -123,7 +123,7 @@ def sentence(over: tuple[int, str], final_results: FinalResults | None) -> str:
     """Return how a run ended; ``final_results`` is None while its tape is being read.
 
     >>> sentence((0, ""), FinalResults("stopped", "stopped", 660, 100_000))
-    'The run is over: stopped by hand after 660 of 100,000 merges.'
+    'The run is over: stopped manually after 660 of 100,000 merges.'
     >>> sentence((0, ""), FinalResults("finished", "rounds", 300, 300))
     'The run is over: all 300 merges are done.'
     >>> sentence((3, "the syncer was lost"), None)
@@ -131,23 +131,25 @@ def sentence(over: tuple[int, str], final_results: FinalResults | None) -> str:
     """
     code, line = over
     if final_results is not None and final_results.state == GONE:
-        return "The run is over: its folder is gone, and its tape and logs with it."
-    done = (
-        merges_text(final_results.merges, final_results.wanted)
-        if final_results is not None and final_results.wanted
-        else ""
-    )
+        return "The run is over: its folder is gone, including the tape and logs."
+
+    progress = ""
+    if final_results is not None and final_results.wanted:
+        progress = merges_text(final_results.merges, final_results.wanted)
+
     if code or line:
         outcome = f"{line or 'it failed'} (exit code {code})"
-        return f"The run is over: {outcome}{f', after {done}' if done else ''}."
+        if progress:
+            outcome += f", after {progress}"
+        return f"The run is over: {outcome}."
     if final_results is None or final_results.state == UNREAD:
         return "The run is over."
     if final_results.state == FINISHED:
         return f"The run is over: all {final_results.merges:,} merges are done."
-    hand = (
-        "stopped by hand" if final_results.reason == "stopped" else f"ended early ({final_results.reason or 'cut off'})"
-    )
-    return f"The run is over: {hand} after {done}."
+    if final_results.reason == "stopped":
+        return f"The run is over: stopped manually after {progress}."
+    reason = final_results.reason or "cut off"
+    return f"The run is over: ended early ({reason}) after {progress}."
 
 
 def next_steps_html(path: Path, final_results: FinalResults | None, tape: str, runs: str) -> str:
@@ -155,7 +157,7 @@ def next_steps_html(path: Path, final_results: FinalResults | None, tape: str, r
     choose = html('<a href="{}">choose another run</a>', runs)
     if final_results is not None and final_results.state == GONE:
         return html("Its folder is gone: {}.", choose)
-    tape_link = html('Step through what it did: <a href="{}">open its tape</a>.', tape)
+    tape_link = html('To step through the run, <a href="{}">open its tape</a>.', tape)
     if final_results is None or final_results.state not in (STOPPED, CUT_OFF):
         return tape_link
     return html("{}{}", tape_link, resume_html(path))
@@ -164,7 +166,7 @@ def next_steps_html(path: Path, final_results: FinalResults | None, tape: str, r
 def resume_html(path: Path) -> str:
     outcome = read_outcome(path)
     if outcome is not None and outcome[1].startswith(DIVERGED):
-        return html(" It diverged, and would again from its last weights: start it anew with a lower learning rate.")
+        return html(" It diverged, and would diverge again if resumed. Start a new run with a lower learning rate.")
     return html(" To continue it: <code>{}</code>", f"workbench resume {shlex.quote(str(path))}")
 
 

@@ -33,20 +33,20 @@ class LearnerAction(NamedTuple):
 
 ACTIONS = {
     "kill": LearnerAction(
-        partial(commands.fault, "kill", down_s=0.0), "SIGKILL; it stays down until it is revived", "danger"
+        partial(commands.fault, "kill", down_s=0.0), "SIGKILL; it stays down until revived", "danger"
     ),
     "slow": LearnerAction(
-        partial(commands.fault, "slow", factor=3.0, for_s=0.0), "its steps take three times as long, until it is healed"
+        partial(commands.fault, "slow", factor=3.0, for_s=0.0), "its steps take three times as long, until healed"
     ),
     "delay": LearnerAction(
-        partial(commands.fault, "delay", for_s=0.0), "its messages come late and its work stale, until it is healed"
+        partial(commands.fault, "delay", for_s=0.0), "delays its messages, which makes its work stale, until healed"
     ),
     "heal": LearnerAction(
         commands.heal, "ends its slow-down, partition, delay, packet loss or bandwidth limit", "primary"
     ),
-    "release": LearnerAction(commands.release, "lets it in again after a guard has quarantined it", "primary"),
+    "release": LearnerAction(commands.release, "lifts its quarantine", "primary"),
     "revive": LearnerAction(commands.revive, "starts its process now", "primary"),
-    "remove": LearnerAction(commands.remove, "removes it permanently: its id is never given again", "danger"),
+    "remove": LearnerAction(commands.remove, "removes it permanently: its id is never reused", "danger"),
 }
 DELAY_INTERVALS = 0.6
 """Delay of each message [sync intervals]. A round trip then takes between one and two, which makes work stale."""

@@ -25,18 +25,18 @@ from workbench.views.summary_table import quantity
 
 LAST = f"last {WINDOW_S:.0f} s"
 WHEN = (
-    "Work counts at the time when it was done, even if it is reported later. A learner without a report for "
+    "Work is counted when it was done, not when it was reported. A learner that is silent for "
     f"{SILENT_S:.0f} s is left out until it reports again."
 )
 HELP = {
-    "training loss": "Mean of the connected learners' loss in their last step.",
-    "validation loss": "Loss of the merged weights on the validation set, at the newest evaluation.",
-    "goodput": f"Useful time over allocated time of the learners that have joined, in the {LAST}. {WHEN}",
-    "participation": "Contributions over merges x learners, in the newest merges.",
-    "staleness, merged": "Merges of a fragment between a contribution's base and its merge; mean of the newest merges.",
+    "training loss": "Latest training loss, averaged over connected learners.",
+    "validation loss": "Validation loss of the merged weights at the latest evaluation.",
+    "goodput": f"Useful time / allocated time of the learners that have joined, in the {LAST}. {WHEN}",
+    "participation": "Merged contributions / (merges × learners), over recent merges.",
+    "staleness, merged": "How many versions old a contribution was when it was merged, averaged over recent merges.",
     "tokens per second": f"Tokens trained per second in the {LAST}, summed over the learners. {WHEN}",
-    "checkpoint": "Age of the newest complete checkpoint, to which a resume would go back.",
-    "mirror": "Time since the mirror last had all events; below it the checkpoint that a failover would go back to.",
+    "checkpoint": "Age of the latest complete checkpoint, which a resume would start from.",
+    "mirror": "Time since the mirror last had all events. A failover would start from the checkpoint shown below.",
 }
 LOST_FROM = 0.01
 """Smallest share of lost time for which a learner in trouble is named."""
@@ -64,31 +64,62 @@ def silent_learners_note(unheard: dict[int, float]) -> str:
 
 def progress_sentence(status: RunStatus, now: RecentMetrics, config: RunConfig) -> str:
     """Return how far the run is, and who is in trouble."""
-    forms = {"seconds": "{:g} s", "tokens": "{:,.0f} tokens", "loss": "a loss of {:g}"}
-    budgets = [form.format(value) for key, form in forms.items() if (value := getattr(config.until, key))]
-    progress = merges_text(status["merges"], status["rounds"])
-    if budgets:
-        progress = f"{formatting.plural(status['merges'], 'merge')}, until {' or '.join(budgets)}"
-    if math.isfinite(left_s := seconds_left(status, now, config)):
-        progress += f", {'at most' if config.until.loss else 'about'} {formatting.about(left_s)} left"
+    progress = _describe_progress(status, config)
+
+    left_s = seconds_left(status, now, config)
+    if math.isfinite(left_s):
+        qualifier = "at most" if config.until.loss else "about"  # the target loss may end the run earlier
+        progress += f", {qualifier} {formatting.about(left_s)} left"
+
     return f"{progress}. {_learners_sentence(status)}".rstrip()
+
+
+def _describe_progress(status: RunStatus, config: RunConfig) -> str:
+    """Return the merges so far and the run's budgets, such as "720 merges; 5 min of 30 min"."""
+    until = config.until
+    clauses = []
+    if until.seconds:
+        began_s = status.get("began_s")
+        trained_s = 0.0 if began_s is None else max(0.0, status["elapsed_s"] - began_s)
+        clauses.append(f"{formatting.about(trained_s)} of {formatting.about(until.seconds)}")
+    if until.tokens:
+        clauses.append(f"budget {until.tokens:,.0f} tokens")
+    if until.loss:
+        clauses.append(f"target loss {until.loss:g}")
+
+    if not clauses:
+        return merges_text(status["merges"], status["rounds"])
+    merges = formatting.plural(status["merges"], "merge")
+    return "; ".join([merges, *clauses])
 
 
 def _learners_sentence(status: RunStatus) -> str:
     if status.get("quorum_lost"):
-        return f"Nothing merges: {_quorum_note(status)}."
+        return f"Merging is blocked: {_quorum_note(status)}."
+
     learners = status["learners"]
     killed = [learner["learner"] for learner in learners if awaits_revival(learner)]
-    down = f"{_are(killed)} down until revived" if killed else ""
-    if trouble := ", ".join(filter(None, (down, troubled(learners)))):
-        return f"{trouble}."
-    states = {learner["learner"]: state_of(learner) for learner in learners}
-    if slow := [learner for learner, state in states.items() if state == "slow"]:
+    problems = []
+    if killed:
+        problems.append(f"{_are(killed)} down until revived")
+    other_problems = troubled(learners)
+    if other_problems:
+        problems.append(other_problems)
+    if problems:
+        return ", ".join(problems) + "."
+
+    slow = [learner["learner"] for learner in learners if state_of(learner) == "slow"]
+    if slow:
         return f"{_are(slow)} slowed down."
-    if delayed := [learner["learner"] for learner in learners if "delay" in learner.get("acting", ())]:
-        return f"The messages of {tape_text.labels(delayed)} are delayed."
-    training = list(states.values()).count("training")
-    return f"All {training} learners train." if training > 1 else ""
+
+    delayed = [learner["learner"] for learner in learners if "delay" in learner.get("acting", ())]
+    if delayed:
+        return f"Messages are delayed for {tape_text.labels(delayed)}."
+
+    training_count = sum(state_of(learner) == "training" for learner in learners)
+    if training_count > 1:
+        return f"All {training_count} learners are training."
+    return ""
 
 
 def _are(learners: Sequence[int]) -> str:
@@ -185,9 +216,9 @@ def _merge_cards(merges: MergeStats | None) -> list[str]:
     if merges is None:
         cards = [_card(name, "–", "no merge yet") for name in ("participation", "staleness, merged")]
         return [*cards, style.metric_card(latency.label, "–", "no merge yet", latency.help)]
-    grace = f"of which grace window {formatting.seconds(merges.grace_s)}"
+    grace = f"including {formatting.seconds(merges.grace_s)} of grace window"
     return [
-        _card("participation", f"{merges.participation:.0%}", f"{merges.learners:.1f} learners in a merge"),
+        _card("participation", f"{merges.participation:.0%}", f"{merges.learners:.1f} learners per merge"),
         _card("staleness, merged", f"{merges.staleness:.2f}", "versions, on average"),
         style.metric_card(latency.label, formatting.seconds(merges.latency_s), grace, latency.help),
     ]

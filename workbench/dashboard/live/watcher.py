@@ -187,7 +187,7 @@ class RunWatcher:
         except Exception as error:  # any error must end the waiting of the click
             logging.getLogger(__name__).exception("a click went wrong: %s", command.what)
             answer = {}
-            refusal = f"the request failed ({type(error).__name__}); the server's log says where"
+            refusal = f"the request failed ({type(error).__name__}); see the server log"
         with self.lock:
             if refusal:
                 command.refused = refusal
@@ -215,7 +215,7 @@ class RunWatcher:
                 self._listen()
             except (ConfigError, OSError):  # its supervisor is starting or ending, or its folder is gone
                 if self.status is not None and time.monotonic() - self.status_at_s > UNANSWERED_S:
-                    self._raise([Alert("silent", -1, f"the run has not answered for {UNANSWERED_S:.0f} s")])
+                    self._raise([Alert("silent", -1, f"the run has not responded for {UNANSWERED_S:.0f} s")])
                 self._stopping.wait(RETRY_S)
         if not self._stopping.is_set():
             over = 0, ""

@@ -62,7 +62,7 @@ MTBF = re.compile(r"mtbi=([^,]+),kinds=kill")
 NOT_VARIED = ("seed", "preset", "data.path", "data.source")
 FORM_KEYS = tuple(key for key in SETTINGS if not key.startswith("script."))
 """Settings that the form has fields for; a page never names a command."""
-SEEDS_ABOUT = "runs of each combination, each with another seed"
+SEEDS_ABOUT = "number of seeds per combination"
 
 
 class Experiment(NamedTuple):
@@ -203,10 +203,10 @@ def form_of(base: RunConfig) -> tuple[list[dict[str, Any]], dict[str, str]]:
     names = {**form_fields.LABELS, CHAOS: "failure rate (MTBF)"}
     choices = [NOTHING, METHOD, CHAOS, *(key for key in keys if key not in NOT_VARIED)]
     fields: list[dict[str, Any]] = [
-        {"key": "preset", "choices": [CUSTOM, *PRESETS], "about": "settings to begin with"},
-        {"key": METHOD, "choices": [CUSTOM, *methods], "about": "what a method stands for"},
+        {"key": "preset", "choices": [CUSTOM, *PRESETS], "about": "base configuration"},
+        {"key": METHOD, "choices": [CUSTOM, *methods], "about": "applies that method's settings"},
         *(field_of(key, texts[key], folded=key not in FIRST) | LABELS.get(key, {}) for key in order),
-        {"key": "name", "wide": True, "hint": "automatic", "about": "name of the folder of the run or sweep"},
+        {"key": "name", "wide": True, "hint": "automatic", "about": "folder name for the run or sweep"},
         {"key": OPTIONS, "wide": True, "folded": True, "group": "Merge and outer optimizer", "hint": "merge.trim=0.1"},
         {"key": "seeds", "label": "seeds", "hint": f"1 to {FORM_SEEDS_MAX}", "about": SEEDS_ABOUT},
     ]
@@ -217,7 +217,7 @@ def form_of(base: RunConfig) -> tuple[list[dict[str, Any]], dict[str, str]]:
         "about": "separated by commas",
     }
     for name, label in VARY.items():
-        about = "a setting with several values"
+        about = "the setting to sweep over"
         fields.append(
             {
                 "key": name,
@@ -276,7 +276,7 @@ def read(texts: FieldTexts, base: RunConfig) -> tuple[Experiment | None, dict[st
         swept = [name for name in VARY if texts.get(name, NOTHING) != NOTHING]
         return None, {f"values of {swept[-1]}": page_words(str(error))}
     if experiment.is_sweep and any(map(is_endless, configs)):
-        return None, {"rounds": "the runs of a sweep need an end; give a number of merges, or until.tokens"}
+        return None, {"rounds": "the runs of a sweep need a budget; give a number of merges, or until.tokens"}
     return experiment, {}
 
 
@@ -286,7 +286,7 @@ def _varied(texts: FieldTexts, problems: dict[str, str]) -> dict[str, list[Any]]
         key = texts.get(name, NOTHING)
         field = f"values of {name}"
         if key in varied:
-            problems[name] = "this is the first parameter already"
+            problems[name] = "this is already the first parameter"
         elif key != NOTHING:
             try:
                 varied[key] = _values(key, texts.get(field, ""))

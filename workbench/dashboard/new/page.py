@@ -97,7 +97,7 @@ class _NewExperimentView:
         self.timeline.on_message = self._pointed
         self.preview = style.pane("")
         self.questions = style.pane("")
-        faults = html('<h2>Faults</h2><p class="quiet">Click into a row, or type. Every run gets them.</p>')
+        faults = html('<h2>Faults</h2><p class="quiet">Click a row to add one, or type. They apply to all runs.</p>')
         self.fault_card = style.card(faults, self.fault_form.panel(), self.timeline)
         self.question: Question | None = None
         self.answer = style.pane("", visible=False)
@@ -140,7 +140,7 @@ class _NewExperimentView:
             links.append(("its results", self.session.link(STUDY, site.folders.name(site.swept(name)))))
         left = style.column(style.card(html("<h2>Settings</h2>"), self.form, self.upload), self.fault_card, share=6)
         right = style.column(self.answer, style.card(self.preview), share=5)
-        header = self.session.header("new experiment", f"begins as {name}", *links) if name else self.session.header()
+        header = self.session.header("new experiment", f"based on {name}", *links) if name else self.session.header()
         return style.page(header, self.questions, style.beside(left, right), self.browser)
 
     def _fill(self) -> None:
@@ -350,7 +350,7 @@ def preview_html(experiment: Experiment, like: tuple[Path, float] | None = None)
     if is_endless(config) and not config.script.command:
         each = "unlimited length"
     if experiment.is_sweep:
-        ways = "in virtual time, so that a busy machine changes no result"
+        ways = "in virtual time, so machine load does not affect the results"
         cost = f"{experiment.runs} runs of {each}, {min(cores, experiment.runs)} at a time, {ways}."
     else:
         is_crowded = config.learners > cores and not config.machine.min_step_s  # paced learners mostly sleep
@@ -361,16 +361,16 @@ def preview_html(experiment: Experiment, like: tuple[Path, float] | None = None)
     codes = {"command": experiment.command(), "python": experiment.python()}
     rows = style.copied_html(codes, ("command", "in a terminal"), ("python", "in Python"))
     if is_endless(config):
-        estimate = "It runs until you stop it, and its tape grows for as long."
+        estimate = "It runs until you stop it, and its tape keeps growing."
     elif like and not experiment.is_sweep and has_total(merges):
-        estimate = f"About {formatting.about(merges / like[1])}, as fast as {like[0].name}."
+        estimate = f"About {formatting.about(merges / like[1])}, at the speed of {like[0].name}."
     elif seconds := duration_s(experiment.configs(), experiment.seeds, cores, experiment.is_sweep):
         estimate = f"Roughly {formatting.about(float(f'{seconds:.1g}'))} on this machine's CPU, if it is idle."
     else:
-        estimate = "The settings do not tell how long it takes."
+        estimate = "No time estimate for these settings."
     return html(
-        '<h2>What it will do</h2><p class="answer">{}</p><p>{} It continues when this page is closed.</p>'
-        "<details><summary>the same as code</summary>{}</details>",
+        '<h2>What it will do</h2><p class="answer">{}</p><p>{} It keeps running if you close this page.</p>'
+        "<details><summary>equivalent code</summary>{}</details>",
         estimate,
         cost,
         rows,

@@ -20,7 +20,7 @@ from workbench.utils.limits import FORM_SEEDS_MAX
 from workbench.views.markup import html
 
 PAPER_QUESTION = Question(
-    "An experiment of the paper",
+    "An experiment from the paper",
     "One of seven studies, on a small model or on yours, with the paper's figures beside the results.",
     {},
     {},
@@ -28,14 +28,14 @@ PAPER_QUESTION = Question(
 )
 SMALL_MODEL = "the study's small model"
 TUNED = "tune each arm"
-AS_PUBLISHED = "keep the study's"
+AS_PUBLISHED = "use the study's rates"
 FIELDS: list[dict[str, Any]] = [
-    {"key": "study", "choices": list(STUDIES), "wide": True, "about": "experiment of the paper"},
+    {"key": "study", "choices": list(STUDIES), "wide": True, "about": "experiment from the paper"},
     {"key": "preset", "label": "model", "choices": [SMALL_MODEL, *PRESETS], "wide": True, "about": "model to train"},
-    {"key": "data.path", "label": "corpus: file or folder", "hint": "that of the model", "wide": True},
+    {"key": "data.path", "label": "corpus: file or folder", "hint": "model default", "wide": True},
     {"key": "tune", "label": "learning rates", "choices": [TUNED, AS_PUBLISHED], "wide": True},
-    {"key": "total_steps", "label": "steps", "hint": "the study's", "about": "length of each run"},
-    {"key": "seeds", "hint": "the study's", "about": "runs of each arm"},
+    {"key": "total_steps", "label": "steps", "hint": "default", "about": "length of each run"},
+    {"key": "seeds", "hint": "default", "about": "runs per arm"},
     {"key": "name", "wide": True, "hint": "automatic", "about": "name of the study's folder"},
 ]
 TEXTS = {field["key"]: field.get("choices", [""])[0] for field in FIELDS}
@@ -93,8 +93,8 @@ def paper_preview_html(experiment: PaperExperiment) -> str:
     arms = style.table("arms", ["arm", PAPER_HEAD], [[name, arm.paper] for name, arm in plan.spec.arms.items()])
     codes = {"command": experiment.command(), "python": experiment.python()}
     return html(
-        '<h2>What it will do</h2><p class="answer">{}</p><p>{}. It continues when this page is closed.</p>'
-        '{}<p class="quiet">The paper: {}</p><details><summary>the same as code</summary>{}</details>',
+        '<h2>What it will do</h2><p class="answer">{}</p><p>{}. It keeps running if you close this page.</p>'
+        '{}<p class="quiet">The paper: {}</p><details><summary>equivalent code</summary>{}</details>',
         plan.spec.question,
         workload_text([cell.config for cell in plan.cells], [cell.config for cell in plan.first_trials]),
         arms,

@@ -53,11 +53,11 @@ QUESTIONS = {
         about="Three of four learners are a little slower. The syncer merges without them, or waits in a grace window.",
         settings={"rounds": 64, "inner.rate": 0.02, "grace": "fixed", "virtual.slow": (1.0, 1.25, 1.25, 1.25)},
         texts={"vary": "grace_s", "values of vary": "0, 0.2", "seeds": "8"},
-        shown={"values of vary": "grace windows [s]", "virtual.slow": "step time of each learner, relative", **LENGTH},
+        shown={"values of vary": "grace windows [s]", "virtual.slow": "relative step time per learner", **LENGTH},
     ),
     "merge": Question(
         title="Which merge rule withstands a corrupt learner?",
-        about="One of four learners always sends -2 times its outer gradient, which the guard lets pass.",
+        about="One of four learners always sends -2 times its outer gradient, which the guard does not catch.",
         settings={"rounds": 40, "eval_every": 4, "inner.rate": 0.04, "outer_rate": 0.35, "quorum": 4},
         texts={"vary": "merge", "values of vary": "mean, rda, median", "seeds": "8"},
         shown={"values of vary": "merge rules", **LENGTH},
@@ -77,7 +77,7 @@ QUESTIONS = {
             "virtual.far_s": (0.0, 0.2, 0.2, 0.2),
         },
         texts={"vary": "max_staleness", "values of vary": "0, 2", "seeds": "8"},
-        shown={"values of vary": "largest staleness merged", "virtual.far_s": "delay of each learner [s]", **LENGTH},
+        shown={"values of vary": "maximum staleness", "virtual.far_s": "delay of each learner [s]", **LENGTH},
     ),
     "run": Question(
         "A single run",

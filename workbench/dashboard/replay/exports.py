@@ -107,7 +107,7 @@ def made(
     if build_file is report:
         build_file = partial(report, secrets=tokens)
         command = f"share {typed(recording.path)}"
-    too_large = f"are too much for a page; type workbench {command}"
+    too_large = f"are too many to export here; run workbench {command}"
     if what in OF_ALL_EVENTS and recording.count > EVENTS_MAX:
         raise ConfigError(f"{recording.count:,} events {too_large}")
     end, kind, data = build_file(recording, at, theme, lanes)
@@ -169,7 +169,7 @@ class ShareCard:
         if what == "code":
             self._browser.offer_text("This view as code", code(self._recording, at))
         elif what in FILES:
-            self._show_status(f"Making {what} …")
+            self._show_status(f"Exporting {what} …")
             self._session.host.soon(partial(self._make, what, at, theme, lanes))
 
     async def _make(self, what: str, at: PageAddress, theme: str, lanes: LaneOptions) -> None:

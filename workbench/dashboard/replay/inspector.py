@@ -1,4 +1,4 @@
-"""Details in the tab of events: an event with causes, effects and its merge; the numbers of the selection."""
+"""Details in the tab of events: an event with causes, effects and its merge; the statistics of the selection."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from workbench.views.tape_text import word
 
 MARKS = {
     "recorded": "✓ recorded: as it happened",
-    "re_simulated": "≈ re-simulated: virtual time from the branch on",
-    "recomputed": "∑ recomputed: the recorded schedule, other arithmetic",
+    "re_simulated": "≈ re-simulated: in virtual time after the branch",
+    "recomputed": "∑ recomputed: same schedule, different arithmetic",
 }
 NUMBER = Markup("<th scope='col' class='num'>{}</th>")
 """Head of a column of numbers."""
@@ -29,8 +29,8 @@ def inspector_html(recording: Recording, details: EventDetails, holding: bool) -
     event = details.held
     record = recording.record(event)
     before, after, beside = details.counts
-    head = f"Event {event:,}" + (" (held)" if holding else "")
-    hold = do("hold", "follow the cursor" if holding else "hold its past and future", "", event=event)
+    head = f"Event {event:,}" + (" (pinned)" if holding else "")
+    hold = do("hold", "follow the cursor" if holding else "pin this event", "", event=event)
     counts = f"{before:,} events happened before it, {after:,} after it, and {beside:,} are concurrent."
     return html(
         '<h2>{head}</h2><p><b>{process}</b>: {what}, at {time_s:.3f} s <span class="mark">{origin}</span></p>'
@@ -59,14 +59,14 @@ def _clock(why: Why) -> str:
     """Return the clock entries of a merge: the last record of each learner that it knew."""
     rows = []
     for taken in why.taken:
-        lag = f"{taken.steps:,} steps since version {taken.base_version}, captured {taken.lag_s * 1e3:,.0f} ms before"
-        rows.append((f"✓ L{taken.learner}", table_cell(f"{taken.heard:,}"), f"in it with {taken.weight:.0%}: {lag}"))
+        lag = f"{taken.steps:,} steps since version {taken.base_version}, captured {taken.lag_s * 1e3:,.0f} ms earlier"
+        rows.append((f"✓ L{taken.learner}", table_cell(f"{taken.heard:,}"), f"weight {taken.weight:.0%}: {lag}"))
     for other in why.missed:
         explanation = word(other.reason)
-        explanation += f"; its record {other.came_seq:,} came too late" if other.came_seq > other.heard else ""
-        explanation += (
-            html(" {}", do("go", "event that decided", "", event=other.decided)) if other.decided >= 0 else ""
-        )
+        if other.came_seq > other.heard:
+            explanation += f"; its record {other.came_seq:,} arrived too late"
+        if other.decided >= 0:
+            explanation += html(" {}", do("go", "deciding event", "", event=other.decided))
         rows.append((f"✕ L{other.learner}", table_cell(html("<b>{:,}</b>", other.heard)), explanation))
     caption = "vector clock of the merge: each learner's last record that happened before it"
     return data_table(("learner", NUMBER.format("entry"), ""), rows, caption=caption)
@@ -87,8 +87,8 @@ def _links(recording: Recording, details: EventDetails) -> str:
 
 
 NOTHING = html(
-    '<h2>Selection</h2><p class="quiet">Drag over the timeline with Shift, or press R at a start and again at an end: '
-    "counts, means and totals of that time stand here, and playing repeats it.</p>"
+    '<h2>Selection</h2><p class="quiet">Shift-drag on the timeline, or press R at the start and again at the end. '
+    "Statistics for that range appear here, and playback loops over it.</p>"
 )
 
 
@@ -109,7 +109,7 @@ def range_html(tape: Any, start_s: float, end_s: float) -> str:
         start_s,
         end_s,
         end_s - start_s,
-        table("numbers of the selection", heads, rows, "range"),
+        table("statistics of the selection", heads, rows, "range"),
         buttons,
     )
 

@@ -8,8 +8,8 @@ ACTIONS = (
     ("play, pause", "Space", "play"),
     ("previous merge", "←", "previous"),
     ("next merge", "→", "next"),
-    ("previous merge that lacks a learner", "Shift ←", "previous miss"),
-    ("next merge that lacks a learner", "Shift →", "next miss"),
+    ("previous merge that a learner missed", "Shift ←", "previous miss"),
+    ("next merge that a learner missed", "Shift →", "next miss"),
     ("previous fault", "P", "previous fault"),
     ("next fault", "N", "next fault"),
     ("start of the run", "Home", "first"),
@@ -34,13 +34,13 @@ COMMANDS: list[PaletteCommand] = [
         for name, by, *keys in STEPS
         for direction, key in zip(("previous", "next"), keys, strict=True)
     ),
-    ["hold the event's past and future, or follow the cursor", "M", {"do": "hold"}],
-    ["past and future of the event: show, or hide", "C", {"do": "cone"}],
+    ["pin the event, or follow the cursor", "M", {"do": "hold"}],
+    ["show or hide the event's causal past and future", "C", {"do": "cone"}],
     ["begin a selection at the cursor, or end it there", "R", {"do": "range", "how": "here"}],
     ["clear the selection", "", {"do": "range", "how": "clear"}],
     ["next match of the pattern", "X", {"do": "match", "how": "next"}],
     ["previous match of the pattern", "Shift+X", {"do": "match", "how": "previous"}],
     ["search for a pattern: sent, excluded, sent", "", {"do": "find", "text": "sent, excluded, sent"}],
-    ["choose no learner", "0", {"do": "learner", "learner": ""}],
+    ["deselect the learner", "0", {"do": "learner", "learner": ""}],
 ]
 """Commands of every tape."""

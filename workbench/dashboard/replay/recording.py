@@ -116,7 +116,7 @@ class Recording:
         self._merges = self._tables.sliced["merges"]
         self.count = self._events.count
         if not self.count:
-            raise TapeError(f"the tape of {path.name} holds no event yet; wait until its run has begun")
+            raise TapeError(f"the tape of {path.name} has no events yet; wait until the run has started")
         self._timelines: dict[str, TimeAxis] = {}
         self._index = index_of(self.tape)
         self._totals_counted = False

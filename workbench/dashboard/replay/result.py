@@ -133,7 +133,7 @@ def sums_html(report: Report) -> str:
 
 
 def incidents_html(report: Report) -> str:
-    lines = incident_text.beside_interventions(report, " (workbench inspect has all)")
+    lines = incident_text.beside_interventions(report, " (workbench inspect lists all)")
     rows = [(html("<th>{}</th>", name), table_cell(text, "long")) for name, text in lines]
     return html("<h2>Incidents</h2>{}", data_table((), rows) if rows else html('<p class="quiet">None.</p>'))
 
@@ -177,5 +177,5 @@ def _ask(settings: Report) -> str:
 
 def imported_html(report: Report) -> str:
     untold = join(html("<li>{}: {}</li>", name, str(why)) for name, why in report["untold"].items())
-    missing = html('<p>These logs cannot tell:</p><ul class="plain">{}</ul>', untold) if untold else ""
+    missing = html('<p>Not available from these logs:</p><ul class="plain">{}</ul>', untold) if untold else ""
     return html("<h2>Imported from the logs of another trainer</h2>{}", missing)

@@ -20,7 +20,7 @@ from workbench.tape import TapeError
 from workbench.tape.slices.tape import sliced
 from workbench.views.markup import html, join
 
-EXAMPLE = "a command, a place as 12.5 s, round 40, merge 7, or a pattern as sent, excluded, sent"
+EXAMPLE = "a command, a position (12.5 s, round 40, merge 7) or a pattern (sent, excluded, sent)"
 _TIME = re.compile(r"(-?\d+(?:\.\d+)?)\s*(ms|s)$")
 _NUMBERED = re.compile(r"(event|round|merge|fault|exclusion)?\s*#?(\d{1,12})$")
 
@@ -36,7 +36,7 @@ def event_of(recording: Recording, text: str) -> int:
         return recording.at_time(float(match[1]) * (1e-3 if match[2] == "ms" else 1.0))
     match = _NUMBERED.match(words)
     if match is None:
-        raise ConfigError(f"{text[:60]!r} is not a place; type event 120, 12.5 s, round 40, merge 7 or fault 2")
+        raise ConfigError(f"{text[:60]!r} is not a position; type event 120, 12.5 s, round 40, merge 7 or fault 2")
     kind = match[1] or "event"
     number = int(match[2])
     if kind == "round":
@@ -56,7 +56,7 @@ def _opening(recording: Recording, round_: int) -> int:
     opened = of_round[events["kind"][of_round] == Kind.ROUND_OPENED]
     if not len(opened):
         rounds = events["round"][recording.places("round")]
-        named = f"rounds are named {rounds.min():,} to {rounds.max():,}" if len(rounds) else "none was"
+        named = f"rounds run from {rounds.min():,} to {rounds.max():,}" if len(rounds) else "the run has no rounds"
         raise ConfigError(f"no round {round_:,} was opened; {named}")
     return int(opened[0])
 
@@ -147,7 +147,7 @@ class PatternSearch:
         self.pane.param.update(object=content, visible=bool(self._pattern))
 
     def _status_html(self) -> str:
-        close = style.do("match", "close", "close: search for nothing", how="clear")
+        close = style.do("match", "close", "close the search", how="clear")
         head = html("<b>{}</b>", self._pattern.replace(", ", " → "))
         matches = self._matches
         if matches is None:
@@ -155,7 +155,7 @@ class PatternSearch:
         count = int(matches.sizes["match"])
         events = matches["event"].values
         if not count:
-            return html("{} <span>is nowhere on this tape</span> {}", head, close)
+            return html("{} <span>was not found on this tape</span> {}", head, close)
         buttons = style.do("match", "◂ match", "previous match", how="previous")
         buttons += style.do("match", "match ▸", "next match", how="next")
         place = f"{count:,} {'match' if count == 1 else 'matches'}"

@@ -159,7 +159,7 @@ def settings_html(recording: Recording) -> str:
     text = str(attrs.get("config") or "")
     origin = data_table((), [(name, table_cell(value, "long")) for name, value in _origin(attrs) if value])
     if attrs.get("imported") or not text.strip():
-        return html('<h2>Settings</h2><p class="quiet">This tape does not hold the settings of its run.</p>{}', origin)
+        return html('<h2>Settings</h2><p class="quiet">This tape does not include the run settings.</p>{}', origin)
     tables = tables_of(recording.tape)
     config = tables.config
     base = starting_point(config)
@@ -170,7 +170,7 @@ def settings_html(recording: Recording) -> str:
         (documented_key(key), table_cell(_shortened(key, value), "long"), table_cell(text_of(usual), "long"))
         for key, (usual, value) in diff(base, config).items()
     ]
-    changed = data_table(("setting", "this run", base_name), rows) if rows else html("<p>All as in {}.</p>", base_name)
+    changed = data_table(("setting", "this run", base_name), rows) if rows else html("<p>Same as {}.</p>", base_name)
     live = [(moment(row["time_s"]), table_cell(change(row), "long")) for row in settings_changed(tables)]
     changed += html('<h2 class="next">Changed during the run</h2>{}', data_table((), live)) if live else ""
     return html(

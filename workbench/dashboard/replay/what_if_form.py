@@ -50,7 +50,7 @@ CURSOR = "the cursor"
 START = "the start"
 
 POLL_EVERY_MS = 500
-ANSWERS = "Its effect joins the list beside the timeline. To look at one such run step by step, save it."
+ANSWERS = "The effect appears in the list beside the timeline. To step through the what-if, save it as a run."
 
 
 class ForkForm:
@@ -73,8 +73,13 @@ class ForkForm:
         self._made: list[dict[str, Any]] = [
             {"key": "change", "choices": [NOTHING, *KEYS], "names": LABELS, "wide": True, "about": "a setting"},
             {"key": "to", "wide": True, "about": "one value, or several separated by commas"},
-            {"key": "with", "wide": True, "hint": "quorum=3, outer_lr=0.5", "about": "further changes, for each value"},
-            {"key": "from", "choices": [CURSOR, START], "about": "where the change begins to act"},
+            {
+                "key": "with",
+                "wide": True,
+                "hint": "quorum=3, outer_lr=0.5",
+                "about": "other changes, applied with every value",
+            },
+            {"key": "from", "choices": [CURSOR, START], "about": "when the change takes effect"},
             {"key": "without", "choices": [NOTHING, *self._faults], "about": "a fault to leave out of the whole run"},
         ]
         self.texts = {"change": NOTHING, "to": "", "with": "", "from": CURSOR, "without": NOTHING}
@@ -165,14 +170,14 @@ class ForkForm:
         round_ = self._round()
         opened = self._recording.series("round")
         if round_ is not None:
-            where = "from the start of the run" if round_ < 0 else f"from the round of step {round_:,} on"
-            return f"A change acts {where}."
+            where = "from the start of the run" if round_ < 0 else f"from round {round_:,} on"
+            return f"The change applies {where}."
         if not len(opened):
             return "The run opened no round, so a change has no effect."
         last = f"event {opened[-1]:,}, the opening of round {self._recording.round_of(opened[-1]):,}"
         return (
             f"No round opens from event {self._event:,} on, so a change has no effect. Move the cursor to {last}, or "
-            "before, or let the change act from the start."
+            "earlier, or apply the change from the start."
         )
 
     def _round(self) -> int | None:
@@ -208,7 +213,7 @@ class ForkForm:
         if round_ >= 0 and without:
             raise ConfigError(
                 f"{documented_key(key)} would change from round {round_:,} on, but {without[0]} is left out of the "
-                "whole run; ask for one of both, or let the change act from the start"
+                "whole run; choose one of the two, or apply the change from the start"
             )
         return [WhatIfRequest(((key, text), *further), round_, without) for text in values]
 

@@ -58,16 +58,16 @@ function connect(model, cell) {
     dialogs.append(box);
     box.showModal();
   };
-  const sheet = () => dialog("Keys of this page", box => {
+  const sheet = () => dialog("Keyboard shortcuts", box => {
     const keys = make("ul", "commands keys"), signs = make("div", "signs");
-    const palette = [model.places ? "a command, a place as merge 7, or a pattern" : "all commands", "Ctrl+K /"];
+    const palette = [model.places ? "a command, a position such as merge 7, or a pattern" : "all commands", "Ctrl+K /"];
     keys.append(...[palette, ...model.commands].filter(([, key]) => key).map(commandRow));
     for (const [sign, words] of model.signs) {
       const mark = make("b", "", sign);
       mark.setAttribute("aria-hidden", "true");
       signs.appendChild(make("span")).append(mark, " " + words);
     }
-    box.append(keys, make("h2", "", "Signs of learners"), signs);
+    box.append(keys, make("h2", "", "Learner symbols"), signs);
   });
 
   const copied = async (what, text) => {
@@ -99,7 +99,7 @@ function connect(model, cell) {
   const name = () => {  // what figures are, for those who hear the page
     for (const view of viewsOf(each => each.model.type === "Figure")) {
       const layer = view.canvas_view && view.canvas_view.events_el, title = view.model.title;
-      const text = "figure: " + ((title && title.text) || "") + ", its numbers stand in " + (view.model.tags[0] || "the table that its button shows");
+      const text = "figure: " + ((title && title.text) || "") + ", its numbers are in " + (view.model.tags[0] || "the table that its button shows");
       if (layer && layer.getAttribute("aria-label") !== text) {
         layer.setAttribute("role", "img"); layer.setAttribute("aria-label", text);
       }
@@ -130,8 +130,8 @@ function connect(model, cell) {
     root.dataset.stale = "";
     const bar = document.createElement("div");
     bar.className = "wb-stale"; bar.setAttribute("role", "alert");
-    bar.textContent = "This page's address is no longer valid: the server was started anew. " +
-      "Open the address that it printed; what is shown here is old.";
+    bar.textContent = "This link is no longer valid because the server was restarted. " +
+      "Open the new link that it printed. This view is out of date.";
     document.body.prepend(bar);
   };
   const lost = () => { window.workbenchLost = true; if (!asking && !("stale" in root.dataset)) asking = setInterval(ask, ASK_MS); };

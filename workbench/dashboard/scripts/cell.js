@@ -24,7 +24,7 @@ const watchKernel = (model, box, onTick) => {
   const notice = document.createElement("div");
   notice.className = "wb-lost";
   notice.setAttribute("role", "alert");
-  notice.textContent = "The kernel does not answer, so this view is not updated. " +
+  notice.textContent = "The kernel is not responding, so this view is not updating. " +
     "If it is busy, wait; if it was stopped or the notebook was reopened, run the cell again.";
   let sentAt = 0;
   const ping = () => {

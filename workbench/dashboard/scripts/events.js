@@ -1,6 +1,6 @@
 const SIGNS = { past: "←", future: "→", beside: "∥", now: "●" };
 const MEANINGS = {
-  past: "in the past of the event", future: "in its future", beside: "neither in its past nor in its future",
+  past: "in the past of the event", future: "in its future", beside: "concurrent with it",
   now: "the event itself",
 };
 const scroller = element => {  // the nearest box around it that scrolls by itself: the page stays where it is

@@ -9,7 +9,7 @@ const commandRow = ([text, keys]) => {
 const openPalette = (dialog, commands, act, places) => dialog("Commands", box => {
   const input = document.createElement("input"), list = document.createElement("ul");
   input.type = "text"; input.id = "wb-command"; input.autocomplete = "off"; input.spellcheck = false;
-  input.placeholder = places || "type a part of a command";
+  input.placeholder = places || "type part of a command";
   list.id = "wb-commands"; list.className = "commands"; list.setAttribute("role", "listbox");
   list.setAttribute("aria-label", "commands"); list.tabIndex = -1;
   for (const [key, value] of Object.entries({

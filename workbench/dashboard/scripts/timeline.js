@@ -6,7 +6,7 @@ export function render({ model, el }) {
     for (let learner = 0; learner < model.learners; learner++) {
       const row = make("div", "lane"), lane = make("div", "time");
       row.append(make("span", "name", "L" + learner), lane);
-      lane.title = "click: a fault of L" + learner + " at this time";
+      lane.title = "click to add a fault to L" + learner + " at this time";
       lane.addEventListener("click", e => {
         const room = lane.getBoundingClientRect();
         if (e.target === lane) model.send_msg({ add: learner, at_s: (e.clientX - room.left) / room.width * model.length });

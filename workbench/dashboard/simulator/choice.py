@@ -15,7 +15,7 @@ from workbench.cluster_sim.sweeps import Simulation
 from workbench.dashboard.components import style
 from workbench.dashboard.site import UNDER_S
 from workbench.errors import ConfigError
-from workbench.utils.formatting import plural, seconds
+from workbench.utils.formatting import plural
 from workbench.views.markup import data_table, html, table_cell
 
 FAILURES_MAX = 40_000
@@ -97,9 +97,9 @@ def case_of(choice: SimulatorInputs) -> tuple[PlanningCase | None, dict[str, str
     chips = _read("chips", choice.chips, cluster.chips, problems)
     size = _read("slice_chips", choice.slice_chips, cluster.slice_chips, problems)
     if not problems and size > chips and choice.slice_chips:
-        problems["slice_chips"] = f"more than all {chips:,} chips"
+        problems["slice_chips"] = f"larger than the cluster ({chips:,} chips)"
     elif not problems and size > chips:
-        problems["chips"] = f"fewer than the {size:,} of one slice; lower the slice size first"
+        problems["chips"] = f"less than one slice ({size:,} chips); lower the slice size first"
     mtbi_years = _read("mtbi_years", choice.mtbi_years, cluster.mtbi_years, problems)
     repair: RepairDistribution = cluster.repair
     try:
@@ -108,14 +108,14 @@ def case_of(choice: SimulatorInputs) -> tuple[PlanningCase | None, dict[str, str
         problems["repair"] = "write 65 s, 2 min, 4 h, 1 d, or exponential 20 h"
     chosen = _read("learners", choice.learners, 0, problems)
     if "chips" not in problems and chosen and chips % chosen:
-        problems["learners"] = f"the shares would not be equal; take {divisors_near(chips, chosen)}"
+        problems["learners"] = f"the chips do not divide evenly; try {divisors_near(chips, chosen)}"
     if problems:
         return None, problems
     cluster = cluster.set(chips=chips, slice_chips=size, mtbi_years=mtbi_years, repair=repair)
     days = _days(cluster)
     if failures_expected(cluster, days) > FAILURES_HARD:
         daily = failures_expected(cluster, 1.0)
-        return None, {"mtbi_years": f"{daily:,.0f} failures a day, with such repairs, take minutes to simulate"}
+        return None, {"mtbi_years": f"{daily:,.0f} failures a day at this MTTR would take minutes to simulate"}
     return PlanningCase(cluster, choice.method, chosen, days), {}
 
 
@@ -282,10 +282,10 @@ def codes(choice: SimulatorInputs, case: PlanningCase, learners: int) -> dict[st
 
 LOSSES = {
     "away": "slices under repair",
-    "detect": "failures not noticed yet",
+    "detect": "failure detection",
     "resize": "resizing",
     "restart": "restarting",
-    "redo": "steps done again",
+    "redo": "recomputed steps",
     "repair_wait": "waiting for repairs",
     "sync_wait": "waiting for other learners",
 }
@@ -296,9 +296,9 @@ SHOWN_FROM = 0.0005
 def answer_html(plan: Plan, case: PlanningCase, *, exact: bool, wrong: bool) -> str:
     """Return the recommendation with its uncertainty; with a ``wrong`` field it is the previous one."""
     head, _, rest = plan.sentence.partition(":")
-    note = "A first estimate, with wider intervals; the exact answer follows."
+    note = "Quick estimate with wider intervals. The full simulation is running."
     if wrong:
-        note = "This is the answer to the last cluster that was possible; correct the marked field."
+        note = "Showing the last valid cluster. Correct the marked field."
     elif exact:
         note = f"{SEEDS} runs of {case.days:g} days for each number of learners; ± is a 95 % interval."
     return html(
@@ -315,8 +315,8 @@ def table_html(curve: Simulation, knee: int, chosen: int) -> str:
     rows = {
         "goodput": [f"{value:.1%}" for value in values],
         "± points": [f"{value:.1f}" for value in half],
-        "doubling adds": [f"{gain[m]:+.1f}" if m in gain else "" for m in learners],
-        "Gbit/s for each": [two_digits(value) if value else "–" for value in curve.bandwidth.values.tolist()],
+        "gain if doubled": [f"{gain[m]:+.1f}" if m in gain else "" for m in learners],
+        "Gbit/s per learner": [two_digits(value) if value else "–" for value in curve.bandwidth.values.tolist()],
     }
     marked = {chosen: "num own", knee: "num knee"}  # the recommendation wins where both are the same
     css_classes = [marked.get(m, "num") for m in learners]
@@ -334,27 +334,43 @@ def lost_html(curve: Simulation, learners: int, knee: int) -> str:
     """Return the causes of lost time, and the difference to the recommended number of learners."""
     cell = curve.sel(learners=learners)
     goodput = float(cell.goodput)
-    lost = sorted(((float(cell[name]), label) for name, label in LOSSES.items() if name in cell), reverse=True)
-    parts = ", ".join(f"{share:.1%} {label}" for share, label in lost if share >= SHOWN_FROM)
-    less = 100 * (goodput - float(curve.goodput.sel(learners=knee)))
-    direction = "more" if less > 0 else "less"
-    beside = f", {abs(less):.1f} points {direction} than with {knee}" if learners != knee else ""
-    trains = f"With {plural(learners, 'learner')} goodput is {goodput:.1%}{beside}"
-    return html("<p>{}. The rest: {}.</p>", trains, parts or "nothing to speak of")
+    headline = f"With {plural(learners, 'learner')}, goodput is {goodput:.1%}"
+    if learners != knee:
+        recommended_goodput = float(curve.goodput.sel(learners=knee))
+        gain_points = 100 * (goodput - recommended_goodput)
+        direction = "more" if gain_points > 0 else "less"
+        headline += f", {abs(gain_points):.1f} points {direction} than with {knee}"
+
+    lost_shares = [(float(cell[name]), label) for name, label in LOSSES.items() if name in cell]
+    lost_shares.sort(reverse=True)
+    causes = [f"{share:.1%} {label}" for share, label in lost_shares if share >= SHOWN_FROM]
+    if not causes:
+        return html("<p>{}. Lost time is negligible.</p>", headline)
+    return html("<p>{}. Lost time: {}.</p>", headline, ", ".join(causes))
 
 
 def hints(case: PlanningCase, learners: int) -> dict[str, str]:
+    """Return the hint below each field of the form, for a cluster that is split into ``learners`` learners."""
     cluster = case.cluster
-    daily = failures_expected(cluster, 1.0)
-    most = max(learners_to_try(cluster.chips))
-    clear = "; clear the field to follow the answer" if case.own else ""
-    often = two_digits(daily) if daily < 10 else f"{daily:,.0f}"
+
+    chips_hint = "used for training"
+    learners_max = max(learners_to_try(cluster.chips))
+    if learners_max < LEARNERS_MAX:
+        chips_hint = f"splits evenly into up to {learners_max} learners"
+
+    failures_per_day = failures_expected(cluster, 1.0)
+    failures = two_digits(failures_per_day) if failures_per_day < 10 else f"{failures_per_day:,.0f}"
+
+    learners_hint = f"{cluster.chips // learners:,} chips each"
+    if case.own:
+        learners_hint += "; clear to use the recommendation"
+
     return {
-        "chips": f"equal shares for up to {most} learners" if most < LEARNERS_MAX else "that train",
-        "mtbi_years": f"{often} a day, one every {seconds(DAY_S / daily)}; measured are 3 to 9 years",
-        "slice_chips": f"{cluster.slices:,} such slices",
-        "repair": "until they are back",
-        "learners": f"{cluster.chips // learners:,} chips each{clear}",
+        "chips": chips_hint,
+        "mtbi_years": f"{failures} failures a day. Published MTBFs are 3 to 9 years.",
+        "slice_chips": plural(cluster.slices, "slice"),
+        "repair": "mean time to repair a slice",
+        "learners": learners_hint,
     }
 
 

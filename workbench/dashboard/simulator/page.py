@@ -79,7 +79,7 @@ class GoodputFigure:
         self._bars = plot.segment("x", "low", "x", "high", source=self._points, line_width=7, line_alpha=0.5)
         self._dots = plot.scatter("x", "goodput", source=self._points, size=9)
         self._ring = plot.scatter("x", "goodput", source=self._own, size=19, fill_alpha=0, line_width=3)
-        tooltips = [("learners", "@learners"), ("goodput", "@trains"), ("link of each", "@link")]
+        tooltips = [("learners", "@learners"), ("goodput", "@trains"), ("bandwidth per learner", "@link")]
         plot.add_tools(HoverTool(renderers=[self._dots], tooltips=tooltips))
         plot.add_layout(self._knee)
         plot.add_layout(self._take)
@@ -110,7 +110,7 @@ class GoodputFigure:
         at = float(np.log2(knee))
         self._knee.update(location=at, visible=True)
         align, offset = ("right", -7) if at > x.max() - 0.5 else ("left", 7)
-        self._take.update(x=at, text=f"take {knee}", text_align=align, x_offset=offset)
+        self._take.update(x=at, text=f"recommended: {knee}", text_align=align, x_offset=offset)
         chosen = learners == own
         self._own.data = {"x": x[chosen], "goodput": goodput[chosen]}
 
@@ -140,11 +140,11 @@ class TrainingCard:
         """Show the cluster that the button would use."""
         self._asked = case, learners
         who = formatting.plural(learners, "learner")
-        description = f"A small model trains {UNDER_S} s with {who} under the outages of this cluster, in time lapse."
+        description = f"Trains a small model for {UNDER_S} s with {who}, under this cluster's outages sped up."
         if learners > STARTED_MAX:
-            description += f" More than {STARTED_MAX} are for a terminal, where they share one process."
+            description += f" For more than {STARTED_MAX} learners use a terminal, where they share one process."
         rows = style.copied_html(codes, ("train_command", "in a terminal"), ("train_python", "in Python"))
-        self._description.object = html("<h2>Train under this</h2><p>{}</p>{}", description, rows)
+        self._description.object = html("<h2>Train with these failures</h2><p>{}</p>{}", description, rows)
         self._button.visible = learners <= STARTED_MAX  # Bokeh raises if `disabled` changes while the page loads
 
     async def _start(self, _: Any) -> None:
@@ -171,7 +171,7 @@ COMMANDS = [
     *take_commands("link", "png", "svg"),
     ["copy as Python", "", {"do": "copy", "which": "python"}],
     ["copy as a command", "", {"do": "copy", "which": "command"}],
-    ["copy the commands that train under this", "", {"do": "copy", "which": "train_command"}],
+    ["copy the commands to train with these failures", "", {"do": "copy", "which": "train_command"}],
     *map(list, COMMON),
 ]
 SHARE = take_html("link", "png", "svg")
@@ -216,11 +216,11 @@ class _SimulatorView:
         self.browser.on_message = self._on_message
         self.trainer = TrainingCard(session, self.browser)
         self.answer = style.pane(
-            html('<p class="answer">Simulating …</p><p class="quiet">The first time takes some seconds.</p>')
+            html('<p class="answer">Simulating …</p><p class="quiet">The first run takes a few seconds.</p>')
         )
         self.table, self.lost, self.code = (style.pane("") for _ in range(3))
         self.numbers = style.pane("", visible=False)
-        self.every: Any = style.checkbox("all numbers, with their sources", margin=(8, 0, 2, 0))
+        self.every: Any = style.checkbox("all parameters and their sources", margin=(8, 0, 2, 0))
         self.every.param.watch(lambda change: self._list(), "value")
         self.curve = GoodputFigure("light")
         self.dials: dict[str, Dial] = {}
@@ -289,7 +289,7 @@ class _SimulatorView:
         if self.case is None:  # the address holds it
             self.case, _ = case_of(SimulatorInputs(preset=self.choice.preset, method=self.choice.method))
             self._fill()
-            self.answer.object = html('<p class="answer">Correct the marked field, and the answer follows.</p>')
+            self.answer.object = html('<p class="answer">Correct the marked field to see the result.</p>')
         for key, dial in self.dials.items():
             problem = self._problems.get(key, "")
             dial.param.update(problem=problem, **({"text": getattr(self.choice, key)} if problem else {}))
@@ -366,7 +366,7 @@ class _SimulatorView:
             self.dials[key].param.update(**field._asdict(), hint=remarks[key], problem="")
         self._codes = codes(self.choice, case, learners)
         rows = style.copied_html(self._codes, ("command", "in a terminal"), ("python", "in Python"))
-        self.code.object = html("<h2>The same answer</h2>{}", rows)
+        self.code.object = html("<h2>Reproduce this result</h2>{}", rows)
         self.trainer.show(case, learners, self._codes)
         self._list()
 

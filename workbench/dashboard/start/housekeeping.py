@@ -49,7 +49,7 @@ def deletion_notes(site: Site, path: Path) -> list[str]:
     foreign = foreign_files(path, RUN_LAYOUT)
     copies = [folder for folder in path.glob("script/*") if folder not in foreign and not folder.is_symlink()]
     if saved := sorted(file for folder in copies for file in folder.glob("*")):
-        notes.append(f"All in the script's folders of {name} is deleted too: {name_files(saved, path)}.")
+        notes.append(f"Everything in the script's folders of {name} is deleted too: {name_files(saved, path)}.")
     if any(file.is_file() for file in path.glob("script-start/files/**/*")):
         notes.append(f"The originals of the files that the script changed, in {name}/script-start, are deleted too.")
     if has_shared_weights(path):

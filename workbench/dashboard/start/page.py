@@ -35,7 +35,7 @@ def runs_card(
     """Return the table of runs, from which some can be chosen to be compared."""
     if not names:
         where = session.site.folders.description
-        hint = f"No run lies below {where} yet. Start one on the first page, or type"
+        hint = f"No runs in {where} yet. Start one from the start page, or run"
         code = html("<code>workbench train --preset lab-4 --out runs/first</code>")
         return style.card(html("<h2>Runs</h2><p>{}<br>{}</p>", hint, code))
     table = RunTable(session, names, ticked, folds_studies)
@@ -61,7 +61,7 @@ def _welcome(session: Session, browser: Browser, names: list[str]) -> list[Any]:
     if names:
         link = html('<a href="{}">Open the demo tape</a>', session.link(REPLAY, DEMO.name))
         parts.append(
-            style.pane(html("<p>The scenes are parts of one recorded run. {} to ask what if yourself.</p>", link))
+            style.pane(html("<p>These scenes come from one recorded run. {} to try your own what-ifs.</p>", link))
         )
     return parts
 
@@ -85,7 +85,7 @@ def _hint(session: Session, **options: Any) -> Any:
     length = f" for {config.until.seconds / 60:g} minutes" if config.until.seconds else ""
     hint = f"A live run trains {config.learners} learners on this machine{length}, even if you close the page."
     if not session.may_control:
-        hint = "Starting a run needs the link with controls that the server printed."
+        hint = "To start a run, open the link with controls that the server printed."
     return style.pane(html('<p class="quiet">{}</p>', hint), **options)
 
 

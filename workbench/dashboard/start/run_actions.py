@@ -57,7 +57,7 @@ class RunActions:
             buttons.append(html('<span class="quiet">against</span>'))
             for name in selected[:REFERENCES_MAX]:
                 text = DIGEST.sub("", name.rpartition("/")[2])[:24]
-                meaning = f"{name}: compare the others with it"
+                meaning = f"{name}: use as the baseline"
                 buttons.append(style.do("reference", text, meaning, pressed=name == selected[0], name=name))
         elif selected and may_control:
             buttons += [style.do("edit", "name and note"), style.do("resume", "resume")]

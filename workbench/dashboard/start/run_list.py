@@ -333,5 +333,5 @@ def _without_tape(path: Path) -> str:
     try:
         read_header(folder.journal)
     except (TapeError, OSError):
-        return "✕ damaged: no journal that can be read"
-    return "✕ lost before its tape began"
+        return "✕ damaged: no readable journal"
+    return "✕ lost before recording began"

@@ -10,9 +10,9 @@ from workbench.dashboard.components.widgets import DescribedFigure
 from workbench.dashboard.session import Session
 
 CAPTIONS = {
-    "savings": "Above zero: reaches that loss earlier. The learning rate schedule shapes it.",
-    "differences": "95 % intervals and each seed. Across zero is inconclusive.",
-    "curves": "After the first fall of the loss. A band is the range of the seeds.",
+    "savings": "Above zero: fewer tokens to target. Depends on the learning rate schedule.",
+    "differences": "Seeds and 95 % intervals. An interval that includes zero is inconclusive.",
+    "curves": "The initial drop in loss is not shown. Bands span the seeds.",
 }
 
 

@@ -43,7 +43,7 @@ def with_tuning(toml: str, plan: SweepPlan) -> FollowUp:
     """Return the sweep with the learning rates tuned for each side. Raises ConfigError: there are none to tune."""
     searches = searches_of(True, plan.axes, plan.cells, plan.spec.search)
     if plan.searches or not searches:
-        raise ConfigError("this sweep tunes or varies its learning rates already", key="tune")
+        raise ConfigError("this sweep already tunes or varies its learning rates", key="tune")
     runs = len(plan.cells) + sum(len(cells) for search in searches.values() for _, cells in search.trials())
     return FollowUp(_with_key(toml, "tune", True), f"Tune the learning rates ({runs} runs or more)")
 

@@ -79,14 +79,14 @@ class StudyView:
         self._browser = Browser()
         self._browser.on_message = self._on_message
         self.heading = style.pane(heading_html(study.folder.name, "… opening", ""))
-        self.answers = style.pane(html('<p class="quiet" role="status">Reading its runs …</p>'))
+        self.answers = style.pane(html('<p class="quiet" role="status">Loading the runs …</p>'))
         self._stop = style.button("stop the sweep", lambda _: self._cancel(), rank="danger", width=130, visible=False)
         self._follow_ups: dict[str, FollowUp] = {}
         self._refusal = style.pane("", visible=False)
         self._variable = select("result", VARIABLES, self._choice.variable, 190, partial(self._choose, "variable"))
         self._over = select("setting", {"": ""}, "", 190, partial(self._choose, "over"))
         self._regime = select("regime", {"": 0}, 0, 190, partial(self._choose, "regime"))
-        axis = select("curves over", AXES, self._choice.x, 150, partial(self._choose, "x"))
+        axis = select("plot against", AXES, self._choice.x, 150, partial(self._choose, "x"))
         self._figures = FigureCard(session, [self._variable, self._over, self._regime, axis])
         self._figures.card.visible = False
         self._table = style.pane("")
@@ -184,12 +184,12 @@ class StudyView:
         row = [style.do(name, follow_up.label) for name, follow_up in offered.items()]
         if TUNE in offered and answers:
             answers = [answer._replace(caveats=unstated(answer.caveats, "untuned")) for answer in answers]
-            row.append(html('<span class="quiet">Tuning them for each value may change the order.</span>'))
+            row.append(html('<span class="quiet">Tuning them for each value may change the ranking.</span>'))
         buttons = html('<p class="dos">{}</p>', join(row)) if row else ""
         study_map = results.with_answers(answers).study_map
         result = answers_html(answers) if study_map is None else map_result_html(study_map, self._map_figure)
         remarks = (html('<p class="remark">{}</p>', remark) for remark in list_remarks(results.runs))
-        return join([result or html("<p>There are no two validation losses to compare.</p>"), *remarks, buttons])
+        return join([result or html("<p>Not enough validation losses to compare.</p>"), *remarks, buttons])
 
     def _follow_up(self, name: str) -> None:
         """Add seeds to this study, or tune it as a new one, so that the untuned answer stays."""
@@ -211,8 +211,8 @@ class StudyView:
         self._start_polling()
 
     def _heading_html(self, results: StudyResults, is_running: bool, is_complete: bool) -> str:
-        runs = KeyFigure("runs", f"{results.done} of {results.runs['outcome'].size}", "have ended")
-        seeds = KeyFigure("seeds", f"{results.runs.sizes['seed']}", "of each setting")
+        runs = KeyFigure("runs", f"{results.done} of {results.runs['outcome'].size}", "ended")
+        seeds = KeyFigure("seeds", f"{results.runs.sizes['seed']}", "per setting")
         state = "✓ finished" if is_complete else "incomplete"
         if is_running:
             state = "● training"
@@ -251,7 +251,7 @@ class StudyView:
         if not self._study.is_sweep:
             return ""
         name = site.folders.name(folder)
-        command = html("To mail it: <code>workbench share {} --out study.html</code>", typed(name))
+        command = html("To share it: <code>workbench share {} --out study.html</code>", typed(name))
         steps = [command] if name == self._study.name else []  # else other sweeps are in its folder too
         plan = self._plan() if self._may_change else None
         if plan and not (plan.searches or plan.spec.arms or plan.spec.conditions):  # the form would drop these

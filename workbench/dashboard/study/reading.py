@@ -82,7 +82,7 @@ def read_study(study: Study, over: str = "") -> StudyResults:
         return _read_saved(study.folder, study.state, over)
     if not study.is_sweep:
         runs = open_runs(_what_ifs(study))
-        question = f"What if {study.folder.name} had gone otherwise?"
+        question = f"What if {study.folder.name} had gone differently?"
         return StudyResults(question, runs, _what_if_answers(runs))
     plan = plan_of(study.folder, study.is_trusted)
     folders = sorted(filter(study.holds, study.members.values()))
@@ -166,7 +166,7 @@ def _change(parent: dict[str, Any]) -> str:
     changes = [f"{documented_key(key)} = {value}" for key, value in dict(parent.get("changes") or {}).items()]
     changes += [f"without {faults_text(parent['without'])}"] if parent.get("without") else []
     start = "" if parent.get("from_round") is None else f" from round {parent['from_round']}"
-    return (", ".join(changes) or "simulated again") + start
+    return (", ".join(changes) or "re-simulated") + start
 
 
 def _what_if_answers(runs: xr.Dataset) -> list[Finding]:

@@ -99,9 +99,9 @@ def table_html(results: xr.Dataset, link: LinkBuilder = lambda _: "") -> str:
     settings += [PAPER_HEAD] if PAPER in results.coords else []
     numbers = ["mean", *(f"seed {seed}" for seed in results["seed"].values)]
     heads = [*settings, *(html('<th class="num">{}</th>', name) for name in numbers)]
-    links = "A cell opens its run, a mean its seeds. " if recorded(results) else ""
+    links = "Click a cell to open its run, or a mean to compare its seeds. " if recorded(results) else ""
     note = (
-        f"Validation loss [{loss.attrs.get('units', 'nats')}]; ± is half of the 95 % interval over seeds. "
+        f"Validation loss [{loss.attrs.get('units', 'nats')}]; ± gives the 95 % interval over seeds. "
         f"{links}{paper_note(results)}"
     ).strip()
     return html('{}<p class="quiet">{}</p>', style.table("validation loss by setting", heads, rows, "sweep"), note)

@@ -64,7 +64,7 @@ def write_shared(
     else:
         tape = known(source)
         if not isinstance(tape, xr.DataTree):
-            raise ConfigError("this table is no study: it lacks seed; give a tape, a run folder or a sweep")
+            raise ConfigError("this table is not a study: it has no seed; give a tape, a run folder or a sweep")
         folder = folder_of(tape)
         shared = run_file(tape, folder.name if folder else str(tape.name or "run"), merges=merges, note=note)
     target = target or _target(f"{shared.name}.html", force)

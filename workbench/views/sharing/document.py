@@ -22,7 +22,7 @@ FIGURE_SIZE: dict[str, Any] = {"width": 620, "height": 250}
 THEMED_COLOURS = {LIGHT.ground: "card", LIGHT.text: "text", LIGHT.grid: "hair"}
 """Colours of a figure that follow the reader's theme, with their CSS variables."""
 FOOTER = html(
-    "<footer>Written by <code>workbench share</code>. This file loads nothing. Paths, URLs, keys, error messages and "
+    "<footer>Written by <code>workbench share</code>. This file works offline. Paths, URLs, keys, error messages and "
     "the code of custom parts are left out.</footer>"
 )
 

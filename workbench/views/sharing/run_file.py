@@ -46,7 +46,7 @@ TRAINING_CURVES = {
     "val_loss": "Loss of the merged model on the validation set.",
     "train_loss": "Loss on the training batches, averaged over the learners.",
     "learning_rate": "Learning rate of the inner optimiser.",
-    "grad_norm": "Norm of the gradient before clipping, averaged over the learners.",
+    "grad_norm": "Gradient norm before clipping, averaged over the learners.",
 }
 """Captions of the training curves that a file shows, by metric."""
 FIGURES = ("goodput", "tokens")
@@ -77,7 +77,7 @@ def run_file(
     tape : xarray.DataTree
     name : str
     merges : (int or None, int or None), optional
-        The part that the timeline covers; all else is about the whole run.
+        The part that the timeline covers; everything else covers the whole run.
     note : str, optional
         By default that in the run's folder.
     cursor_s : float, optional
@@ -134,7 +134,7 @@ def _window(tape: xr.DataTree, merges: MergeRange | None) -> tuple[float | None,
         return None, None
     is_pair = isinstance(merges, tuple | list) and len(merges) == 2
     if not is_pair or not all(end is None or hasattr(end, "__index__") for end in merges):
-        raise ConfigError(f"merges = {merges!r:.40} is no range; allowed: (first, last), as (20, 40) or (20, None)")
+        raise ConfigError(f"merges = {merges!r:.40} is not a range; allowed: (first, last), as (20, 40) or (20, None)")
     first, last = merges
     if first is not None and last is not None:
         return merge_window(tape, first, last)
@@ -161,7 +161,7 @@ def thinning_of(timeline: TimelineData) -> str:
     incomplete = [why for why, missing in zip(track["why"], track["missing"], strict=True) if missing]
     explained = sum(why is not None for why in incomplete)
     if explained < len(incomplete) and not timeline["untold"]:
-        ways.append(f"reasons for {explained:,} of the {len(incomplete):,} merges shown that lack a learner")
+        ways.append(f"{explained:,} of the {len(incomplete):,} merges shown with a missing learner are explained")
     return "; ".join(filter(None, ways))
 
 
@@ -169,9 +169,9 @@ def _coverage(timeline: TimelineData, merges: MergeRange | None, thinned: str) -
     sentences = []
     if merges is not None:
         start, end = (formatting.moment(time_s) for time_s in timeline["window"])
-        sentences.append(f"The timeline covers {start} to {end}; all else is about the whole run.")
+        sentences.append(f"The timeline covers {start} to {end}; everything else covers the whole run.")
     if thinned:
-        sentences.append(f"Thinned: {thinned}. For a part in full: workbench share RUN --merges FIRST:LAST.")
+        sentences.append(f"{thinned}. For full detail, share a range: workbench share RUN --merges FIRST:LAST.")
     return document.remark(" ".join(sentences))
 
 
@@ -223,9 +223,9 @@ def _settings(run: Report) -> Markup:
     changed = [(documented_key(key), _value_text(value)) for key, value in values.items()]
     base = f"the preset {run['preset']}" if run["preset"] else "the defaults"
     if not changed:
-        return document.card("Settings", html("<p>Those of {}.</p>", base))
+        return document.card("Settings", html("<p>Same as {}.</p>", base))
     listed = html('<div class="settings">{}</div>', document.definitions(changed))
-    return document.card("Settings", listed, document.remark(f"Those that differed from {base} at the start."))
+    return document.card("Settings", listed, document.remark(f"Initial settings that differ from {base}."))
 
 
 def _value_text(value: Any) -> str:
@@ -237,4 +237,4 @@ def _untold(report: Report) -> Markup:
     for name, reason in report["untold"].items():
         by_reason.setdefault(reason, []).append(name.replace("_", " "))
     rows = ((", ".join(names), reason) for reason, names in by_reason.items())
-    return document.card("What these logs cannot tell", document.definitions(rows))
+    return document.card("Not available from these logs", document.definitions(rows))

@@ -124,9 +124,9 @@ def _heading(name: str, runs: xr.Dataset) -> Markup:
     varied = ", ".join(documented_key(key) for key in _settings(runs) if runs.sizes[key] > 1)
     figures = [
         KeyFigure("runs", f"{total:,}", "all finished" if finished == total else f"{finished:,} finished"),
-        KeyFigure("seeds", f"{runs.sizes[SEED]:,}", "of each setting"),
+        KeyFigure("seeds", f"{runs.sizes[SEED]:,}", "per setting"),
     ]
-    sentence = f"The validation loss for each value of {varied}." if varied else "One setting, over its seeds."
+    sentence = f"The validation loss for each value of {varied}." if varied else "One setting, across seeds."
     return heading_html(name, "sweep", str(runs.attrs.get("question", sentence)), figures)
 
 
@@ -156,9 +156,9 @@ def _figures(runs: xr.Dataset, answers: list[Finding]) -> Iterator[Markup]:
 
     style = FigureStyle.of(FIGURE_SIZE["width"], FIGURE_SIZE["height"], "light")
     for key, answer in zip(list_varied(runs), answers, strict=True):
-        text = "Last validation loss minus that of the best value, seed by seed, with the verdict's intervals."
+        text = "Difference in final validation loss from the best value, paired by seed, with the verdict's intervals."
         yield document.figure_html(differences_of_runs(runs, "val_loss", key, style), text)
-        text = "Above zero, a value reaches that loss before the best one. The learning rate schedule shapes this."
+        text = "Above zero: fewer tokens to target than the best value. Depends on the learning rate schedule."
         yield document.figure_html(views.tokens_saved(answer, **FIGURE_SIZE), text)
 
 
@@ -170,7 +170,7 @@ def _table(runs: xr.Dataset) -> Markup:
     heads, rows = summary_rows(runs)
     names = [documented_key(head) if head in runs.dims else head for head in heads]
     explanation = document.remark(
-        f"Means over the finished seeds; ± is half of the 95 % interval. {paper_note(runs)}".strip()
+        f"Means over the finished seeds; ± gives the 95 % interval. {paper_note(runs)}".strip()
     )
     return document.card("Results", data_table(names, rows), explanation)
 
@@ -187,7 +187,8 @@ def _timelines(runs: xr.Dataset) -> Iterator[document.TimelineTab]:
             tape = open_tape(folder.item())
             data = build_redactor(tape).data(timeline_data(tape, **TIMELINE_LIMITS))
             thinned = thinning_of(data)
-            yield document.TimelineTab(name, document.remark(thinned and f"Thinned: {thinned}."), {"data": data})
+            caption = f"{thinned}." if thinned else ""
+            yield document.TimelineTab(name, document.remark(caption), {"data": data})
 
 
 def _timeline_part(runs: xr.Dataset, tabs: list[document.TimelineTab]) -> Markup:

@@ -32,7 +32,7 @@ const drawEffect = (paint, { palette, layout, view, cursor_s, subject }) => {
   const note = text => paint.text(text, (paint.left + paint.right) / 2, track.top + track.height / 2, palette.quiet, { align: "center", size: 12 });
   const reading = last > 0 && readingAt({ t: band.t.slice(0, last + 1), y: band.mean }, cursor_s);
   drawLabel(paint, palette, track, "effect", reading ? costText(reading.value) : "", reading?.date);
-  if (last < 1) return note("The first points are being computed.");
+  if (last < 1) return note("Computing the first points.");
   if (band.t.at(-1) < view[0] || band.t[0] > view[1]) return note(`Outside this view: from ${secondsText(band.t[0], 0)} to ${secondsText(band.t.at(-1), 0)}.`);
   const [low, high] = costRange(subject.effect), y = cost => track.bottom - 7 - (track.height - 27) * (cost - low) / (high - low);
   for (const tick of roundTicks(low, high, track.height > 100 ? 4 : 3)) {
@@ -43,7 +43,10 @@ const drawEffect = (paint, { palette, layout, view, cursor_s, subject }) => {
   const x = Math.max(paint.x(band.t[0]) - paint.measure("↓ better with it") - 10, paint.left + 6);
   paint.text("↑ worse with it", x, y(0) - 9, palette.quiet, { halo: palette.ground });
   paint.text("↓ better with it", x, y(0) + 10, palette.quiet, { halo: palette.ground });
+  const meanLabel = subject.name.length > 16 ? "effect on the loss" : `effect of ${subject.name} on the loss`;
+  const levelPercent = Number((100 * (subject.effect.level ?? 0.95)).toPrecision(4));
   drawKey(paint, palette, track, [
-    [`loss with ${subject.name.length > 16 ? "it" : subject.name} minus without`, palette.whatIf, { width: 2 }], [`${Number((100 * (subject.effect.level ?? 0.95)).toPrecision(4))} % interval`, palette.whatIf, { width: 9, alpha: BAND_ALPHA }],
+    [meanLabel, palette.whatIf, { width: 2 }],
+    [`${levelPercent} % interval`, palette.whatIf, { width: 9, alpha: BAND_ALPHA }],
   ]);
 };

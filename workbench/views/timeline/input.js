@@ -69,7 +69,7 @@ const listenToPointer = (overview, tracks, timeline) => {
     if (fault?.back) tracks.title += `, until ${secondsText(fault.back, 1)}`;
     if (!onName) return;
     tracks.style.cursor = "pointer";
-    tracks.title = `Choose ${laneName(learner)}. The number is the share of its tokens that were merged, over the whole run.`;
+    tracks.title = `Choose ${laneName(learner)}. The number is the share of its tokens merged over the whole run.`;
   });
   tracks.addEventListener("wheel", event => {  // the plain wheel is left to the page
     const sideways = event.shiftKey ? event.deltaX || event.deltaY : event.deltaX;

@@ -1,5 +1,5 @@
 // The list of interventions: each fault or change with its cost, or the button that asks for it. Text is set as text.
-const INVITATION = "Fail a learner or change a setting, then ask here what that cost.";
+const INVITATION = "Inject a fault or change a setting, then measure its cost here.";
 const QUESTION = "What if not?", METHOD = "Train again with and without it, and compare the losses";
 
 // All faults, changes and proposed changes, in order of time. What a server sends replaces what the data hold.

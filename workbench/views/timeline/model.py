@@ -237,7 +237,7 @@ def add_groups(track: MergeTrack, starts: Any, time_s: Any, count: Any, missing:
 
 
 def thinned_merges_text(shown: int, merges: int) -> str:
-    return f"{shown:,} of {merges:,} merges, with the highest staleness and mean participation of their neighbours"
+    return f"{shown:,} of {merges:,} merges are shown, each with its group's maximum staleness and mean participation"
 
 
 def plain(values: Any, decimals: int = 4) -> list[Any]:

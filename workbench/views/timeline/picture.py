@@ -120,7 +120,7 @@ def _draw_effect(track: Axes, effect: EffectTrack) -> None:
     track.plot(time_s, mean, color=PURPLE, linewidth=2)
     bottom, top = track.get_ylim()
     track.set_ylim(bottom, top + 0.25 * (top - bottom))  # the key must not cover the band
-    key = f"{effect['name']}: loss with it minus loss without, 95 % interval"
+    key = f"{effect['name']}: effect on the loss, 95 % interval"
     _label(track, 0.005, 0.88, key, color=GREY, transform=track.transAxes)
 
 

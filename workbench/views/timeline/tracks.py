@@ -119,7 +119,7 @@ def timeline_data(
     if len(rows) < len(inside):
         thinned.append(thinned_merges_text(len(rows), len(inside)))
     if steps > steps_max:
-        thinned.append(f"{steps:,} steps as the share of time in steps")
+        thinned.append(f"{steps:,} steps are aggregated")
     data: TimelineData = {
         "span": span,
         "window": window,

@@ -47,7 +47,7 @@ const reasonsOf = ({ data, merge, learner, palette }) => {
   const others = merge.missing.filter(absent => !lines.some(line => line.learners.includes(absent)));
   const shown = lines.map(({ text, learners }) => sentence(text, learners.length > 1 ? palette.quiet : learnerColour(palette, learners[0])));
   if (others.length) shown.push(sentence(`${lines.length ? "Also without" : "Without"} ${namesText(others)}.`, palette.faint));
-  if (data.untold) shown.push(element("p", "tl-quiet", `This tape cannot say why: ${data.untold}.`));
+  if (data.untold) shown.push(element("p", "tl-quiet", `No explanation is available: ${data.untold}.`));
   return shown;
 };
 
@@ -84,7 +84,7 @@ const legendOf = ({ data, palette, layout, cone }) => {
     ...(cone ? causal : [entry("box", colour, "steps")]),
     ...(layout.heatMap ? [entry("box", palette.fault, "missed a merge")] : marks),
     entry("frame", palette.quiet, "grace window"),
-    ...(data.faults.length ? [entry("frame", palette.fault, "fault, until back in merges")] : []),
-    ...(data.thinned ? [element("span", "tl-thinned", `Thinned: ${data.thinned}.`)] : []),
+    ...(data.faults.length ? [entry("frame", palette.fault, "fault, until merged again")] : []),
+    ...(data.thinned ? [element("span", "tl-thinned", `${data.thinned}.`)] : []),
   ];
 };
