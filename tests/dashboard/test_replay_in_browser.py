@@ -192,7 +192,7 @@ def test_a_link_opens_the_same_view_in_another_browser_and_back_goes_back(
     other = Tab(browser)
     go(other, page.url, fault)
     for each_tab in (tab, other):
-        each_tab.page.get_by_text(f"Event {merge:,} (held").wait_for()
+        each_tab.page.get_by_text(f"Event {merge:,} (pinned").wait_for()
         each_tab.page.locator('.cell.chosen[data-learner="2"]').wait_for()
         assert each_tab.page.get_by_label("list").input_value() == "faults"
         assert axis_name(each_tab) == "causal rank"

@@ -53,60 +53,58 @@ class Quantity(NamedTuple):
 
 
 QUANTITIES = {
-    "val_loss": Quantity(
-        "validation loss", "Loss on the validation set: of the untrained model, and at the last evaluation."
-    ),
+    "val_loss": Quantity("validation loss", "Validation loss before training and at the last evaluation."),
     "val_loss_first": Quantity("validation loss, first", spec=".4f", unit="{loss}"),
     "val_loss_last": Quantity("validation loss, last", spec=".4f", unit="{loss}"),
     "accuracy": Quantity("accuracy", spec=".1f", unit="%"),
     "epochs": Quantity("epochs", spec=",.3f"),
-    "merges": Quantity("merges", "Merges done, and the length of the run."),
+    "merges": Quantity("merges", "Completed merges, and the length of the run."),
     "merged_share": Quantity(
         "merged share",
-        "Tokens processed by all learners, and the share of them that entered a merge. "
-        "What a blend or a custom fold keeps for a later merge is not counted.",
+        "Share of all processed tokens that went into a merge. "
+        "Work that a blend or a custom fold carries over to a later merge is not counted.",
         ".1%",
     ),
     "goodput": Quantity(
         "goodput",
-        "Useful time over allocated time of all learners, from the start of training to the close of the run.",
+        "Useful time / allocated time of all learners, from the start of training to the end of the run.",
         ".1%",
     ),
     "uptime": Quantity("uptime", spec=".1%"),
     "merge_availability": Quantity("merge availability", spec=".1%"),
     "rounds": Quantity("rounds opened", "A round is opened at a global step, and may end without a merge."),
-    "participation_of_possible": Quantity("participation", "Contributions merged, over merges x learners.", ".1%"),
+    "participation_of_possible": Quantity("participation", "Merged contributions / (merges × learners).", ".1%"),
     "participation": Quantity(
-        "attendance", "Contributions merged, over those expected of connected learners under no fault.", ".1%"
+        "attendance", "Merged contributions / those expected from connected, fault-free learners.", ".1%"
     ),
     "staleness_versions": Quantity(
         "staleness, merged",
-        "Merges of a fragment between a contribution's base and its merge; 0 is fresh. Mean of those merged.",
+        "How many versions old a contribution was when it was merged, on average; 0 is fresh.",
         ".2f",
         "versions",
     ),
     "staleness_dropped": Quantity(
         "staleness, dropped",
-        "Merges of a fragment that a contribution had missed when it was dropped. Mean of those not merged.",
+        "How many versions old a contribution was when it was dropped, on average.",
         ".2f",
         "versions",
     ),
     "staleness_all": Quantity("staleness, all", "Mean of merged and dropped contributions.", ".2f", "versions"),
     "stalest_learners": Quantity("stalest learners", "Mean staleness of each learner's work, merged or dropped."),
-    "local_steps": Quantity("local steps", "Steps of a learner in a merged contribution, mean.", ".1f"),
+    "local_steps": Quantity("local steps", "Mean number of local steps per merged contribution.", ".1f"),
     "merge_lag": Quantity("merge lag", "Time from the capture of a contribution to its merge."),
     "versions_behind": Quantity(
-        "versions behind", "Versions of the syncer that a connected learner lacks, mean over fragments."
+        "versions behind", "How far a connected learner lags the syncer, averaged over fragments."
     ),
     "sync_latency": Quantity(
         "sync latency",
-        "Median time of a merge from its first ready learner to the sending of its update. In the grace window it "
+        "Median time from the first ready learner until the update is sent. In the grace window, the syncer "
         "waits for more learners than the quorum.",
     ),
     "payload_bytes": Quantity(
         "bytes",
-        "Payloads between all learners and the syncer, lost ones too: contributions up, and updates down, with the "
-        "first weights. Headers and learners' states do not count.",
+        "Payload bytes between learners and the syncer: contributions up, updates and initial weights down. Lost "
+        "messages count; headers and learner states do not.",
     ),
     "time_s": Quantity("training time", spec=",.2f", unit="s"),
 }

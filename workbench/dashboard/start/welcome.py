@@ -17,8 +17,8 @@ from workbench.views.sharing.scenes import scenes_file
 
 INTRODUCTION = html(
     '<div class="welcome"><h2>Train through failures, and see why</h2><p>This is a workbench for Decoupled DiLoCo: '
-    "training in which learners never wait for each other. Kill or slow one while it trains, then replay the run and "
-    "ask why, and what if.</p></div>"
+    "training in which learners never wait for each other. Kill or slow one while it trains, then replay the run to "
+    "see what happened and what it cost.</p></div>"
 )
 
 
