@@ -40,7 +40,7 @@ class ModelConfig:
     kind: str = setting(
         "decoder",
         "decoder: predicts the next byte; moe: the same with a mixture of experts in place of each MLP; vit: a vision "
-        "transformer, tells the class of an image; gpt2: starts from published weights",
+        "transformer, classifies images; gpt2: starts from published weights",
         choices=("decoder", "moe", "vit", "gpt2"),
     )
     experts: int = setting(8, "mixture of experts: experts in each layer", 1, 65536, acts_with=EXPERTS)
@@ -321,8 +321,8 @@ class InnerConfig:
         name="decay_steps",
         acts_with=DECAYS,
     )
-    beta1: float = setting(0.9, "AdamW: decay of the mean gradient", 0, 0.9999999, acts_with=ADAMW)
-    beta2: float = setting(0.95, "AdamW: decay of the mean square", 0, 0.9999999, acts_with=ADAMW)
+    beta1: float = setting(0.9, "AdamW: decay of the first moment", 0, 0.9999999, acts_with=ADAMW)
+    beta2: float = setting(0.95, "AdamW: decay of the second moment", 0, 0.9999999, acts_with=ADAMW)
     eps: float = setting(1e-8, "AdamW: epsilon", 0, 1, acts_with=ADAMW)
     decay: float = setting(0.1, "AdamW: weight decay of matrices", 0, 100, name="weight_decay", acts_with=ADAMW)
     clip: float = setting(
@@ -452,7 +452,7 @@ class VirtualConfig:
     )
     slow: tuple[float, ...] = setting(
         (),
-        "factor on the duration of each learner's steps, as in 1,1,1.22; the rest 1",
+        "step time multiplier per learner, as in 1,1,1.22; 1 for learners not listed",
         aliases=("slow",),
         in_baseline=False,
     )
@@ -464,7 +464,7 @@ class VirtualConfig:
     start_s: float = setting(0.5, "time from the start of a process to its first message [s]", 0, 1e5)
     merge_s: float = setting(0.002, "duration of a merge [s]", 0, 1e5)
     far_s: tuple[float, ...] = setting(
-        (), "added one-way delay of each learner's link [s], as in 0,0,0.3; the rest 0", in_baseline=False
+        (), "added one-way delay of each learner's link [s], as in 0,0,0.3; 0 if not listed", in_baseline=False
     )
     syncer_bandwidth: float = setting(
         0.0,

@@ -41,7 +41,7 @@ class RunConfig:
 
     preset: str = setting("", "preset that the run began from", per_machine=True, in_baseline=False)
     learners: int = setting(4, "learners (M)", 1, 4096, aliases=("m", "workers", "replicas"), what_if="start")
-    rounds: int = setting(200, "merges until the run is over", 1, 10**9, aliases=("merges",), what_if="schedule")
+    rounds: int = setting(200, "length of the run in merges", 1, 10**9, aliases=("merges",), what_if="schedule")
     period: int = setting(
         12,
         "steps between two rounds of the same fragment (H)",
@@ -56,7 +56,7 @@ class RunConfig:
     )
     overlap: int = setting(
         2,
-        "steps that an exchange may take without delaying anybody (tau)",
+        "steps that an exchange may take without blocking a learner (tau)",
         0,
         10**6,
         aliases=("tau",),
@@ -107,7 +107,7 @@ class RunConfig:
     )
     merge: str = setting(
         "rda",
-        "merge rule: mean, rda (norms and directions averaged apart), or one that bears false contributions",
+        "merge rule: mean, rda (norms and directions averaged separately), or one robust to corrupt contributions",
         slot="aggregators",
         **MERGE,
     )
@@ -139,19 +139,19 @@ class RunConfig:
         in_baseline=False,
         **MERGE,
     )
-    fold: str = setting("overwrite", "how a learner takes in an update", slot="folds", **LEARNER)
+    fold: str = setting("overwrite", "how a learner applies an update", slot="folds", **LEARNER)
     fold_alpha: float = setting(
         0.5, "share of its own parameters that a learner keeps in a blend", 0, 1, acts_with=("fold", "blend"), **LEARNER
     )
     fold_at: str = setting(
         "receipt",
-        "when a learner takes in an update: on receipt, or when due",
+        "when a learner applies an update: on receipt, or when due",
         choices=("receipt", "due"),
         what_if="start",
     )
     codec: str = setting(
         "f32",
-        "how contributions travel: f32 whole, the others as differences to the base version, in 2 bytes a parameter "
+        "encoding of contributions: f32 whole, the others as differences to the base version, in 2 bytes a parameter "
         "(bf16), in 8 to 1 bits, or only the largest (topk)",
         aliases=("compression",),
         slot="codecs",
@@ -165,12 +165,12 @@ class RunConfig:
         choices=("balanced", "layer", "tensor", "strided"),
         why_not=OTHER_FRAGMENTS,
     )
-    guard_nonfinite: bool = setting(True, "refuse contributions that hold NaN or infinity", **POLICY)
+    guard_nonfinite: bool = setting(True, "refuse contributions that contain NaN or infinity", **POLICY)
     guard_norm: float = setting(
         10.0, "refuse contributions whose norm is above this many times the usual; 0: never", 0, 10**9, **POLICY
     )
     guard_cosine: bool = setting(
-        False, "refuse contributions of a learner that pointed against the others in 3 rounds running", **POLICY
+        False, "refuse contributions of a learner that pointed against the others in 3 rounds in a row", **POLICY
     )
     quarantine_after: int = setting(
         3, "refused contributions in a row until a learner is quarantined; 0: never", 0, 10**9, **POLICY
@@ -196,7 +196,7 @@ class RunConfig:
     heartbeat_limit_s: float = setting(
         2.0, "silence after which a learner counts as lost [s]", 0.05, 3600, what_if="start"
     )
-    pull_limit_min_s: float = setting(0.25, "least time that a learner has to answer a pull [s]", 0.001, 3600, **POLICY)
+    pull_limit_min_s: float = setting(0.25, "minimum timeout for a learner to answer a pull [s]", 0.001, 3600, **POLICY)
     start_limit_s: float = setting(
         30.0, "longest wait for all learners before the first round [s]", 0, 86400, what_if="start", per_machine=True
     )
@@ -238,7 +238,7 @@ class RunConfig:
     )
     audit_every: int = setting(
         0,
-        "local steps, on average, between two whose results each learner notes, for workbench audit; 0: none",
+        "mean interval, in local steps, at which a learner records a step's results for workbench audit; 0: none",
         0,
         10**9,
         why_not="the tape holds the notes of the run",
@@ -324,7 +324,7 @@ class RunConfig:
     )
     update_codec: str = setting(
         "f32",
-        "how updates travel from the syncer: f32 whole, with any other codec as differences between versions, whose "
+        "encoding of the syncer's updates: f32 whole, with any other codec as differences between versions, whose "
         "error the syncer adds to the next one",
         slot="codecs",
         what_if="start",
