@@ -50,7 +50,18 @@ def merge_once(syncer, codec_names=SPARSE, weights=(1.0, 2.0, 0.7), ages=(0, 0, 
     settings = {"merge": "nonzero_mean", "outer": "sgd", "outer_rate": 0.7} | changes
     settings["merge"] = complete("aggregators", "merge", settings["merge"])
     bases = [version - age for age in ages]
-    order = Merge(version + 1, 0, version + 1, [0, 1, 2], [], list(weights), bases, settings, False, gathers=gathers)
+    order = Merge(
+        round=version + 1,
+        fragment=0,
+        version=version + 1,
+        learners=[0, 1, 2],
+        handles=[],
+        weights=list(weights),
+        base_versions=bases,
+        settings=settings,
+        fresh_outer=False,
+        gathers=gathers,
+    )
     outcome = syncer.carry_out(order, arrived)
     syncer.commit(0, version + 1)
     return outcome.measures, payloads

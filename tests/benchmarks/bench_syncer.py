@@ -164,7 +164,19 @@ class _Syncer:
             handles = [p * LEARNERS + m for m in learners]
             version = self.versions[p] + 1
             bases = [version - 1] * LEARNERS
-            self.mergers.merge(Merge(version, p, version, learners, handles, [1.0] * LEARNERS, bases, SETTINGS, False))
+            self.mergers.merge(
+                Merge(
+                    round=version,
+                    fragment=p,
+                    version=version,
+                    learners=learners,
+                    handles=handles,
+                    weights=[1.0] * LEARNERS,
+                    base_versions=bases,
+                    settings=SETTINGS,
+                    fresh_outer=False,
+                )
+            )
 
 
 def memory_of(pid: int) -> int:

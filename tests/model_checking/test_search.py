@@ -54,7 +54,7 @@ BUGS: dict[str, tuple[Root, ModuleType, str, str, str]] = {
         MERGING,
         syncer_machine,
         "core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p] + 1))\n",
-        "core.state.versions[round_.p] += 1; updates.broadcast(core, round_.p, core.now); "
+        "core.state.versions[round_.p] += 1; updates.broadcast_update(core, round_.p, core.now); "
         "core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p]))\n",
         "5: UPDATE before its commit",
     ),
@@ -75,15 +75,15 @@ BUGS: dict[str, tuple[Root, ModuleType, str, str, str]] = {
     "records acted on before they are complete": (
         MERGING,
         arrivals,
-        "    if entry(message.clock, process_of(member.learner)) > member.known_seq:\n",
+        "    if sender_seq > member.known_seq:\n",
         "    if False:\n",
         "6: an effect before its record",
     ),
     "records counted and not journalled": (
         JOINING,
         arrivals,
-        "    core.append(new)\n    budget.count(core.state, new)\n    for record in new:\n",
-        "    budget.count(core.state, new)\n    for record in new:\n",
+        "    core.append(new_records)\n    budget.count_progress(core.state, new_records)\n\n    for record in",
+        "    budget.count_progress(core.state, new_records)\n\n    for record in",
         "6: members and the journal",
     ),
     "an unacknowledged record forgotten": (
@@ -134,8 +134,8 @@ def test_planted_bug_is_found_and_its_path_replays(name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_second_pull_is_found_thirty_moves_deep() -> None:
-    line = "        if member.learner in round_.here or not admission.is_clean(state, member, p, now):\n"
-    instead = "        if not admission.is_clean(state, member, p, now):\n"
+    line = "    if member.learner in round_.here or has_been_pulled(round_, member):\n"
+    instead = "    if has_been_pulled(round_, member):\n"
     with planted(rounds, line, instead), pytest.raises(Violation, match="2: pulled though its fragment is here"):
         search.search([MERGING])
 

@@ -23,7 +23,7 @@ from workbench.protocol.records import (
     learner_of,
 )
 from workbench.protocol.settings import POLICY_KEYS, SECOND
-from workbench.protocol.syncer.admission import cause_of
+from workbench.protocol.syncer.starvation import classify_reason
 
 WINDOW_INTERVALS = 4
 """Length of a window [sync intervals]."""
@@ -101,7 +101,7 @@ class _LearnerMeter:
         if record.kind == Kind.UPDATE_FOLDED:
             self._note_fold(record)
         elif record.kind in (Kind.FRAGMENT_DROPPED, Kind.REFUSAL_ARRIVED):
-            self.reasons[cause_of(record.reason)] += 1
+            self.reasons[classify_reason(record.reason)] += 1
             self._was_passed_over |= record.kind == Kind.FRAGMENT_DROPPED
         elif record.kind == Kind.LEARNER_JOINED:
             self._has_rejoined |= record.reason == "rejoin"
@@ -211,5 +211,5 @@ def _meters(records: Sequence[Record], sizes: Sequence[int]) -> dict[int, _Learn
         if record.peer >= FIRST_LEARNER:
             meters[learner_of(record.peer)].note(record)
         for learner, reason in (record.detail.get("left_out") or {}).items():
-            meters[int(learner)].reasons[cause_of(reason)] += 1
+            meters[int(learner)].reasons[classify_reason(reason)] += 1
     return meters

@@ -19,30 +19,33 @@ class Append(msgspec.Struct, tag="append", gc=False):
 class Send(msgspec.Struct, tag="send", gc=False):
     """Put a message on a channel; never waits."""
 
-    connection: int
-    channel: int
+    connection: int  # the driver's number for the pair of channels to the recipient
+    channel: int  # `messages.CONTROL` or `messages.BULK`
     message: Message
 
 
 class Merge(msgspec.Struct, tag="merge", gc=False):
-    """Syncer: merge these contributions into the free slot of the fragment."""
+    """Syncer: merge these contributions into the free slot of the fragment; answer with `MergeDone`.
 
-    round: int
-    fragment: int
-    version: int
-    learners: list[int]
-    handles: list[int]
-    weights: list[float]
-    base_versions: list[int]
-    settings: dict[str, Any]
-    fresh_outer: bool
+    ``handles``, ``weights``, ``base_versions`` and ``steps`` have an entry for each of ``learners``.
+    """
+
+    round: int  # number of the round, which `MergeDone` repeats
+    fragment: int  # index of the fragment
+    version: int  # the version to make, one above the current one
+    learners: list[int]  # ids of the contributors, ascending; sums run in this order
+    handles: list[int]  # numbers under which the driver keeps their payloads
+    weights: list[float]  # not normalised; their sum is above 0
+    base_versions: list[int]  # versions from which they have trained
+    settings: dict[str, Any]  # merge rule, outer optimiser and their options, from `syncer.merging`
+    fresh_outer: bool  # whether the outer optimiser's state is reset first
     steps: list[int] = []  # local steps in each contribution
     kept_bases: list[int] = []  # versions that later merges may need as the base of a stale contribution
     gathers: bool = False  # whether UPDATEs may carry these contributions in place of their result
 
 
 class Commit(msgspec.Struct, tag="commit", gc=False):
-    """Syncer: make the slot of ``version`` the current one."""
+    """Syncer: make the slot of ``version`` the current one; answer with `CommitDone`."""
 
     round: int
     fragment: int
@@ -64,9 +67,9 @@ class StartStep(msgspec.Struct, tag="start_step", gc=False):
 
     step: int
     global_step: int
-    batch: int
-    accumulation: int
-    rate_scale: float
+    batch: int  # sequences in a micro-batch
+    accumulation: int  # micro-batches in the step
+    rate_scale: float  # factor of a live change on the learning rate
     deadline_ns: int = 0  # time after which it counts as cut off; 0: none
     slowdown: float = 1.0  # factor on its time
     schedule_offset: int = 0  # added to ``global_step`` for the learning rate
@@ -92,9 +95,9 @@ class Adopt(msgspec.Struct, tag="adopt", gc=False):
     """
 
     source: str
-    handle: int = -1
+    handle: int = -1  # -1 without a peer's state
     fragments: list[int] = []
-    snapshot: int = -1
+    snapshot: int = -1  # number of the checkpoint, -1 for none
     digest: int = 0
 
 
@@ -125,8 +128,8 @@ class Fold(msgspec.Struct, tag="fold", gc=False):
 
     fragment: int
     version: int
-    handle: int
-    rule: str
+    handle: int  # number under which the driver keeps the UPDATE's payload
+    rule: str  # a value of the setting ``fold``
     alpha: float
     reference: int
     global_step: int = 0

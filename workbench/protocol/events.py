@@ -29,10 +29,10 @@ class Received(msgspec.Struct, tag="received", gc=False):
 
     connection: int
     message: Message
-    finite: bool = True
-    fits: bool = True
-    norm: float = 0.0
-    trouble: str = ""  # error of a custom codec that could not decode it
+    finite: bool = True  # whether the payload's values pass the guard against NaN and infinity
+    fits: bool = True  # whether it decodes to the fragment's shape
+    norm: float = 0.0  # of a contribution's difference to the current version
+    trouble: str = ""  # error of a custom codec that could not decode it; "" for none
 
 
 class BytesArrived(msgspec.Struct, tag="bytes_arrived", gc=False):
@@ -132,15 +132,15 @@ class MergeDone(msgspec.Struct, tag="merge_done", gc=False):
 
     round: int
     fragment: int
-    finite: bool
-    digest: int
-    outer_digest: int
-    norm: float
-    norms: list[float]
-    cosines: list[float]
-    digests: list[int]
-    resultant: float | None = None
-    trouble: str = ""
+    finite: bool  # whether the result is free of NaN and infinity
+    digest: int  # xxh3-64 of the new version
+    outer_digest: int  # xxh3-64 of the outer optimiser's new state
+    norm: float  # of the merged outer gradient
+    norms: list[float]  # of each contribution's outer gradient, in the order of `Merge.learners`
+    cosines: list[float]  # of each to the mean of the others
+    digests: list[int]  # xxh3-64 of each, as decoded
+    resultant: float | None = None  # mean resultant length, 0 to 1, if the rule averages directions
+    trouble: str = ""  # "" if no part has failed
     measures: dict[str, Any] = {}  # further numbers for its record
 
 

@@ -88,7 +88,17 @@ def test_a_version_stays_until_its_checks_have_ended(
     check_now = merger.check_now
     awaited = threading.Event()
     expected = check_now(header(1), VALUES)
-    order = Merge(1, 0, 1, [1], [1], [1.0], [0], SETTINGS, False)
+    order = Merge(
+        round=1,
+        fragment=0,
+        version=1,
+        learners=[1],
+        handles=[1],
+        weights=[1.0],
+        base_versions=[0],
+        settings=SETTINGS,
+        fresh_outer=False,
+    )
     if replacing == "commit":
         merger.merge(order)
         results_of(merger, 1)

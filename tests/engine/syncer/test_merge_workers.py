@@ -101,7 +101,19 @@ def merged(folder: Path, count: int) -> tuple[list[Any], list[int]]:
         until(partial(have, looks, merges - FRAGMENTS), "all are looked at")
         for p in range(FRAGMENTS):
             own = [handles[p, m] for m in range(LEARNERS)]
-            mergers.merge(Merge(version, p, version + 1, [0, 1], own, [1.0, 2.0], [version] * 2, SETTINGS, False))
+            mergers.merge(
+                Merge(
+                    round=version,
+                    fragment=p,
+                    version=version + 1,
+                    learners=[0, 1],
+                    handles=own,
+                    weights=[1.0, 2.0],
+                    base_versions=[version] * 2,
+                    settings=SETTINGS,
+                    fresh_outer=False,
+                )
+            )
         until(partial(have, looks, merges), "all are merged")
         for p in range(FRAGMENTS):
             mergers.commit(p, version + 1)
@@ -137,7 +149,19 @@ def test_only_built_in_rules_run_where_the_syncer_reads_its_messages(rule: str, 
     mergers = Noting(syncer([np.zeros(1)]))
     mergers.begin(Wire.__new__(Wire))
     for version in range(5):
-        mergers.merge(Merge(version, 0, version, [], [], [], [], SETTINGS | {"merge": rule}, False))
+        mergers.merge(
+            Merge(
+                round=version,
+                fragment=0,
+                version=version,
+                learners=[],
+                handles=[],
+                weights=[],
+                base_versions=[],
+                settings=SETTINGS | {"merge": rule},
+                fresh_outer=False,
+            )
+        )
         until(lambda: mergers.take(), "the merge is done")
     mergers.close()
     assert set(ran) == threads

@@ -9,7 +9,7 @@ from workbench.protocol import events as ev
 from workbench.protocol import messages as msg
 from workbench.protocol.records import Kind
 from workbench.protocol.syncer import admission
-from workbench.protocol.syncer.admission import fresh_for_ns, is_clean
+from workbench.protocol.syncer.admission import is_clean, max_metadata_age_ns
 
 T = 2
 
@@ -67,11 +67,11 @@ def test_quarantine_keeps_a_learner_out_and_lets_it_in_again() -> None:
 def test_metadata_counts_for_three_median_steps_but_a_second_at_least() -> None:
     talk = begun()
     member = talk.member(0)
-    assert fresh_for_ns(member) == SECOND
+    assert max_metadata_age_ns(member) == SECOND
     talk.puppets[0].step_ns = 2 * SECOND
     for _ in range(3):
         talk.step(0)
-    assert fresh_for_ns(member) == 6 * SECOND
+    assert max_metadata_age_ns(member) == 6 * SECOND
     at = member.metadata_at
     assert is_clean(talk.state, member, 0, at + 6 * SECOND)
     assert not is_clean(talk.state, member, 0, at + 6 * SECOND + 1)
@@ -79,7 +79,7 @@ def test_metadata_counts_for_three_median_steps_but_a_second_at_least() -> None:
 
 def test_before_the_first_step_metadata_counts_for_a_second() -> None:
     talk = begun(healed=False)
-    assert talk.member(0).median_ns == 0 and fresh_for_ns(talk.member(0)) == SECOND
+    assert talk.member(0).median_ns == 0 and max_metadata_age_ns(talk.member(0)) == SECOND
 
 
 def test_a_join_counts_as_metadata() -> None:
@@ -150,11 +150,11 @@ def test_anchor_base_takes_older_bases_within_those_kept_and_not_below_the_last_
         (-1, -1, False),
     ):
         member.last_merged[0] = merged
-        assert admission.base_fits(talk.state, member, 0, base) is fits, (base, merged)
+        assert admission.is_base_mergeable(talk.state, member, 0, base) is fits, (base, merged)
     talk.state.versions[0] = 1
     member.last_merged[0] = -1
-    assert not admission.base_fits(talk.state, member, 0, -1), "-1 holds nothing that may be merged"
-    assert not admission.base_fits(talk.state, member, 0, 2)
+    assert not admission.is_base_mergeable(talk.state, member, 0, -1), "-1 holds nothing that may be merged"
+    assert not admission.is_base_mergeable(talk.state, member, 0, 2)
 
 
 def test_ready_is_clean_and_far_enough_and_only_ready_makes_a_quorum() -> None:

@@ -31,11 +31,11 @@ def test_adaptive_window_reads_the_averages_and_the_policy() -> None:
         member.step_ema = float(SECOND)
     state.xi_quorum = 0.1 * SECOND
     state.xi_sync = 0.4 * SECOND
-    assert admission.adaptive_grace(state) == SECOND
+    assert admission.adaptive_grace_ns(state) == SECOND
     state.book.policy.grace_cap_steps = 5.0
-    assert admission.adaptive_grace(state) == int(1.2 * SECOND)
+    assert admission.adaptive_grace_ns(state) == int(1.2 * SECOND)
     state.book.policy.grace_gamma = 0.5
-    assert admission.adaptive_grace(state) == int(0.75 * SECOND)
+    assert admission.adaptive_grace_ns(state) == int(0.75 * SECOND)
 
 
 def test_the_defaults_are_adaptive_gamma_08_and_a_cap_of_one_and_a_half_steps() -> None:

@@ -189,8 +189,8 @@ def test_adaptive_grace_works_at_once() -> None:
     assert talk.state.xi_quorum == before.state.xi_quorum == pytest.approx(30 * MS)
     assert 0 < talk.state.xi_sync <= before.state.xi_sync
     rejoin(talk, 0, 1)
-    window = admission.adaptive_grace(talk.state)
-    assert window == pytest.approx(admission.adaptive_grace(before.state), rel=0.02) and window > 100 * MS
+    window = admission.adaptive_grace_ns(talk.state)
+    assert window == pytest.approx(admission.adaptive_grace_ns(before.state), rel=0.02) and window > 100 * MS
 
 
 def test_steps_of_a_process_that_was_replaced_are_not_those_of_the_next() -> None:

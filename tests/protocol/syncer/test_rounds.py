@@ -290,5 +290,5 @@ def test_unanswered_pulls_are_remembered_up_to_a_bound() -> None:
     talk = begun()
     member = talk.member(0)
     for t in range(2 * rounds.ASKED_KEPT):
-        rounds.note_asked(member, t, t)
+        rounds.note_pull_time(member, t, t)
     assert len(member.asked) == rounds.ASKED_KEPT and min(member.asked) == rounds.ASKED_KEPT

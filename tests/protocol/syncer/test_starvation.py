@@ -9,7 +9,7 @@ from tests.protocol.syncer_harness import MS, Talk, begun
 from workbench.protocol import events as ev
 from workbench.protocol.records import Kind, learner_of
 from workbench.protocol.rules import FIRST, LATE_REMEDIES
-from workbench.protocol.syncer import admission
+from workbench.protocol.syncer import starvation
 
 PERIOD = 2
 LIMIT = 2 * PERIOD
@@ -56,7 +56,7 @@ def test_each_cause_is_counted_and_has_a_remedy(cause: str) -> None:
     (starved,) = talk.of(Kind.LEARNER_STARVED)
     assert (learner_of(starved.peer), starved.reason, starved.steps) == (1, cause, LIMIT)
     assert starved.detail["causes"] == {cause: LIMIT}
-    assert starved.detail["remedy"] == admission.REMEDIES[cause] != ""
+    assert starved.detail["remedy"] == starvation.REMEDIES[cause] != ""
 
 
 def test_the_first_rules_name_their_own_remedy() -> None:

@@ -55,8 +55,8 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "base version not compared": (
         admission,
-        "        return base == state.versions[p]\n",
-        "        return base >= 0\n",
+        "        return base_version == state.versions[fragment]\n",
+        "        return base_version >= 0\n",
     ),
     "counters not reset on fold": (
         folding,
@@ -66,18 +66,18 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     "UPDATE before commit": (
         syncer_machine,
         "core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p] + 1))\n",
-        "core.state.versions[round_.p] += 1; updates.broadcast(core, round_.p, core.now); "
+        "core.state.versions[round_.p] += 1; updates.broadcast_update(core, round_.p, core.now); "
         "core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p]))\n",
     ),
     "fragment of an old incarnation taken": (
         arrivals,
-        "        and member.incarnation == message.incarnation\n",
-        "\n",
+        "    return member.incarnation == message.incarnation\n",
+        "    return True\n",
     ),
     "no re-send": (
         updates,
-        "            enqueue(core, member, p)\n\n\ndef _on_its_way",
-        "            pass\n\n\ndef _on_its_way",
+        "            enqueue_update(core, member, fragment)\n\n\ndef _is_update_under_way",
+        "            pass\n\n\ndef _is_update_under_way",
     ),
     "unhealed joiner counted in K": (admission, "        and member.healed\n", "\n"),
     "late fragment taken": (
@@ -87,8 +87,8 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "weights divided by M instead of the contributors": (
         weighing,
-        "weighed.weights.append(weight)",
-        "weighed.weights.append(weight / core.state.fixed.learners)",
+        "weights.append(weight)",
+        "weights.append(weight / core.state.fixed.learners)",
     ),
     "restart repeats a recorded n": (
         restart,
@@ -97,7 +97,7 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "setting read at merge instead of at OPEN": (
         merging,
-        '        "outer_rate": outer_rate.of(round_),\n'
+        '        "outer_rate": outer_rate.learning_rate(round_),\n'
         '        "outer_momentum": round_.settings.outer_momentum,\n'
         '        "anchor"',
         '        "outer_rate": state.book.merge.outer_rate,\n'
@@ -106,7 +106,7 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "two rounds of one fragment": (
         rounds,
-        "        if any(r.p == p for r in state.rounds.values()):\n",
+        "        if any(round_.p == state.next_p for round_ in state.rounds.values()):\n",
         "        if False:\n",
     ),
     "a waiting learner that sends no METADATA": (
@@ -116,8 +116,8 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "backlog skipped by other than whole periods": (
         rounds,
-        "    state.next_t = first + periods * period\n",
-        "    state.next_t = ahead\n",
+        "    state.next_t += skipped_intervals * sync_interval\n",
+        "    state.next_t = reached_step\n",
     ),
     "rounds opened ahead lost at the syncer's restart": (
         restart,
@@ -161,8 +161,8 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "a refused contribution's learner pulled again before it is healed": (
         guards,
-        "            round_.guarded.append(member.learner)\n        updates.enqueue(core, member, p)\n",
-        "            pass\n        member.anew[p] = 0\n",
+        "fragment)\n        updates.enqueue_update(core, member, fragment)\n",
+        "fragment)\n        member.anew[fragment] = 0\n        if round_: round_.guarded.pop()\n",
     ),
     "heartbeat gap of the syncer's own stop not added": (
         syncer,

@@ -29,7 +29,7 @@ from workbench.analysis.tables import (
 )
 from workbench.health.changes import Changes, changes_text
 from workbench.protocol.records import FIRST_LEARNER, Kind, process_of
-from workbench.protocol.syncer.admission import REMEDIES, cause_of, remedy_of
+from workbench.protocol.syncer.starvation import REMEDIES, classify_reason, propose_remedy
 
 
 @dataclass(frozen=True)
@@ -270,7 +270,7 @@ def report(source: TableSource) -> dict[str, Any]:
         advice[cause] = advice_for(tables, standing, most_affected, cause)
     # Programs rely on these entries, so a cause without a diagnosis keeps the general proposal of earlier releases.
     config = tables.config
-    proposals = {cause: settings or remedy_of(cause, config, config.lead)[1] for cause, settings in advice.items()}
+    proposals = {cause: settings or propose_remedy(cause, config, config.lead)[1] for cause, settings in advice.items()}
     return {
         "merges": len(masks.included),
         "of_possible": or_none(masks.of_possible),
@@ -298,7 +298,7 @@ def _of_learner(learner: int, standing_counts: Mapping[str, int], masks: Partici
     known = (INCLUDED, UNEXPECTED_BUT_INCLUDED, *ABSENCES)
     for reason, count in standing_counts.items():
         if reason not in known:
-            left_out[cause_of(reason)] += count
+            left_out[classify_reason(reason)] += count
     return {
         "learner": learner,
         "merges": len(masks.included),
@@ -327,5 +327,5 @@ def advice_for(tables: Tables, standing: Array, learner: int, cause: str) -> Cha
     ``standing`` (merge, learner) is from `standings`.
     """
     words = standing[:, learner]
-    merges = np.flatnonzero(np.isin(words, [word for word in set(words) if cause_of(word) == cause]))
+    merges = np.flatnonzero(np.isin(words, [word for word in set(words) if classify_reason(word) == cause]))
     return advice_at(tables, int(merges[len(merges) // 2]), learner, cause) if len(merges) else {}

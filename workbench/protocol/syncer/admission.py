@@ -1,101 +1,121 @@
-"""Admission of learners to a round, and reports of those that are never merged."""
+"""Admission of learners to a round, and the length of its grace window.
+
+A learner is *clean* for a fragment if its work on it may be merged. A clean learner is *ready* for a round if it has
+reached the round's step, and *admitted* if the round will pull it (docs/design/protocol.md, "Who takes part"). These
+rules are our own. The adaptive grace window is that of the paper (arXiv 2604.21428, Eq. 3).
+
+A ``roster`` is the machine's cache of rankings of the learners. Without one, a function ranks them from scratch.
+"""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
-from typing import Any
 
-from workbench.protocol.records import FOREVER, UNSET, Kind, process_of
-from workbench.protocol.settings import SECOND, Policy
+from workbench.protocol.records import FOREVER, UNSET
+from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import any_step_pace, loop_end
 from workbench.protocol.syncer.roster import Roster
-from workbench.protocol.syncer.state import Member, Round, SyncerCore, SyncerState
+from workbench.protocol.syncer.state import NOT_MEASURED, Member, Round, SyncerState
+
+PULL_LIMIT_FACTOR = 4
+"""Time limit of a PULL, as a multiple of the average round trip."""
+FAR_STEPS = 0.5
+"""Round trip above which a link is slow [steps]."""
 
 
-def fresh_for_ns(member: Member) -> int:
-    """Return the largest age of a METADATA that counts: 3 x the median step, at least 1 s."""
-    return max(3 * member.median_ns, SECOND)
+def is_clean(state: SyncerState, member: Member, fragment: int, now_ns: int) -> bool:
+    """Return whether a learner has work on a fragment that may be pulled and merged now.
 
-
-def base_fits(state: SyncerState, member: Member, p: int, base: int) -> bool:
-    """Return whether work on version ``base`` of fragment ``p`` may enter its next merge."""
-    if state.fixed.anchor == "current":
-        return base == state.versions[p]
-    age = state.versions[p] - base
-    # Work on a base from before the learner's last merge holds steps that are merged already.
-    return 0 <= age <= state.fixed.anchors_kept and base >= max(member.last_merged[p], 0)
-
-
-def is_clean(state: SyncerState, member: Member, p: int, now: int) -> bool:
-    """Return whether the learner is clean for fragment ``p`` (docs/design/protocol.md, "Who takes part")."""
+    Parameters
+    ----------
+    member
+        The learner, as its latest METADATA describes it.
+    fragment
+        Index of the fragment.
+    now_ns
+        Time on the syncer's clock, by which that METADATA may be too old.
+    """
     return (
         member.connected
         and member.healed
         and not member.quarantined
-        and member.c_steps[p] >= 1
-        and not member.blocked[p]
-        and not member.anew[p]
-        and p not in member.reserved
-        and base_fits(state, member, p, member.base[p])
-        and now - member.metadata_at <= fresh_for_ns(member)
+        and member.c_steps[fragment] >= 1  # it has made a step on top of its base
+        and not member.blocked[fragment]  # no PULL has failed since that METADATA
+        and not member.anew[fragment]  # it need not overwrite values that a guard has refused
+        and fragment not in member.reserved  # no early or late contribution is under way
+        and is_base_mergeable(state, member, fragment, member.base[fragment])
+        and now_ns - member.metadata_at <= max_metadata_age_ns(member)
     )
 
 
-def is_awaited(state: SyncerState, member: Member) -> bool:
-    """Return whether rounds in lock step wait for a learner even before it is clean.
+def max_metadata_age_ns(member: Member) -> int:
+    """Return the age up to which a learner's METADATA counts: three of its median step times, and at least 1 s."""
+    return max(3 * member.median_ns, SECOND)
 
-    With a period of 1 a learner is clean only at the end of its step, so the first one would be merged alone. Nobody
-    waits for a joiner before its first step, except at the start of the run.
+
+def is_base_mergeable(state: SyncerState, member: Member, fragment: int, base_version: int) -> bool:
+    """Return whether a learner's work on top of some version may enter the fragment's next merge.
+
+    Parameters
+    ----------
+    fragment
+        Index of the fragment.
+    base_version
+        The version from which the learner has trained; -1 if it has received none.
     """
-    in_lock_step = state.book.policy.grace == "all" and state.book.learner.lead == 0
-    if not in_lock_step or not state.flags.awaits_lock_step_learners:
+    if state.fixed.anchor == "current":  # outer gradients are differences to the current version
+        return base_version == state.versions[fragment]
+
+    # They are differences to the base, so the syncer must still have that version.
+    staleness = state.versions[fragment] - base_version
+    if base_version < 0 or not 0 <= staleness <= state.fixed.anchors_kept:
         return False
+    # Work on a base from before the learner's last merge holds steps that are merged already.
+    return base_version >= member.last_merged[fragment]
+
+
+def is_awaited(state: SyncerState, member: Member) -> bool:
+    """Return whether the run is in lock step, and its rounds wait for this learner even before it is clean.
+
+    With a sync interval of 1 a learner is clean only at the end of its step, so without this wait the fastest one would
+    be merged alone. No round waits for a joiner before its first step, except at the start of the run.
+    """
+    is_lock_step = state.book.policy.grace == "all" and state.book.learner.lead == 0
+    if not is_lock_step or not state.flags.awaits_lock_step_learners:
+        return False
+    if not member.connected or member.quarantined:
+        return False
+
     is_training = member.healed and not member.stalled
-    is_starting = not state.rounds_done and not member.n
-    return member.connected and (is_training or is_starting) and not member.quarantined
-
-
-def why_not(state: SyncerState, member: Member, round_: Round, now: int) -> str:
-    """Return why a connected, healed learner is not admitted to a round."""
-    p = round_.p
-    if member.quarantined:
-        return "quarantined"
-    if p in member.reserved:
-        return "pull_limit"
-    if member.anew[p] or not base_fits(state, member, p, member.base[p]):
-        return "base_behind"
-    if member.c_steps[p] < 1:
-        return "no_steps"
-    if member.blocked[p]:
-        return member.blocked[p]
-    if state.book.policy.eligibility == "step":
-        return "not_ready"
-    return "not_fresh"
+    is_in_first_step_of_run = state.rounds_done == 0 and member.n == 0
+    return is_training or is_in_first_step_of_run
 
 
 def has_reached(state: SyncerState, member: Member, round_: Round) -> bool:
-    """Return whether a learner has made the step that a round waits for."""
-    return any_step_pace.reached(state, member) >= loop_end.due_step(state, round_)
+    """Return whether the learner ``member`` has made the step at which ``round_`` is due."""
+    return any_step_pace.reached_round(state, member) >= loop_end.due_step(state, round_)
 
 
-def fresh(state: SyncerState, member: Member, round_: Round) -> bool:
-    """Admit ready learners, and clean ones whose METADATA arrived since the first learner became ready."""
-    return has_reached(state, member, round_) or 0 <= round_.first_ready_at <= member.metadata_at
+def is_fresh(state: SyncerState, member: Member, round_: Round) -> bool:
+    """Return whether ``member`` has reached ``round_``, or has sent METADATA since the first learner was ready."""
+    if has_reached(state, member, round_):
+        return True
+    if round_.first_ready_at < 0:  # no learner has been ready yet
+        return False
+    return member.metadata_at >= round_.first_ready_at
 
 
-def step(state: SyncerState, member: Member, round_: Round) -> bool:
-    """Admit ready learners only."""
-    return has_reached(state, member, round_)
-
-
-def paced(state: SyncerState, member: Member, round_: Round) -> bool:
-    """Admit clean learners whose METADATA arrived since the previous merge of the fragment."""
+def has_reported_since_merge(state: SyncerState, member: Member, round_: Round) -> bool:
+    """Return whether ``member`` has sent METADATA since the fragment of ``round_`` was last merged."""
     return member.metadata_at > state.merged_at[round_.p]
 
 
-ELIGIBILITY: dict[str, Callable[[SyncerState, Member, Round], bool]] = {"fresh": fresh, "step": step, "paced": paced}
-"""Rules by name: is a clean learner admitted? The quorum always counts ready learners."""
+ELIGIBILITY: dict[str, Callable[[SyncerState, Member, Round], bool]] = {
+    "fresh": is_fresh,
+    "step": has_reached,
+    "paced": has_reported_since_merge,
+}
+"""For each value of the setting ``eligibility``, the test of whether a round admits a clean learner."""
 
 
 def pulls_all_clean(state: SyncerState) -> bool:
@@ -113,226 +133,181 @@ def pulls_all_clean(state: SyncerState) -> bool:
     )
 
 
-def _pacing_step(state: SyncerState, member: Member) -> int | None:
-    is_pacing = member.healed and member.connected and not member.quarantined
-    return any_step_pace.reached(state, member) if is_pacing else None
+def explain_exclusion(state: SyncerState, member: Member, round_: Round, now_ns: int) -> str:
+    """Return why a round does not admit a learner, as the code that its record stores.
+
+    Parameters
+    ----------
+    member
+        A connected and healed learner that ``round_`` has not admitted.
+    now_ns
+        Not used: METADATA that is too old has no code of its own.
+    """
+    fragment = round_.p
+    if member.quarantined:
+        return "quarantined"
+    if fragment in member.reserved:  # its answer to another PULL is still under way
+        return "pull_limit"
+    if member.anew[fragment]:  # it has yet to overwrite values that a guard has refused
+        return "base_behind"
+    if not is_base_mergeable(state, member, fragment, member.base[fragment]):
+        return "base_behind"
+    if member.c_steps[fragment] < 1:
+        return "no_steps"
+    if member.blocked[fragment]:
+        return member.blocked[fragment]  # the reason for which its last PULL failed
+    if state.book.policy.eligibility == "step":
+        return "not_ready"
+    return "not_fresh"
 
 
-def _near_pacing_step(state: SyncerState, member: Member) -> int | None:
-    return None if member.lagging or member.reserved else _pacing_step(state, member)
+# The pace of the learners
 
 
 def pace_step(state: SyncerState, roster: Roster | None = None) -> int:
-    """Return the K-th largest g of healed and connected learners without quarantine; UNSET with fewer than K.
+    """Return the highest global step that K healthy learners have reached; with fewer, UNSET, which is below any step.
 
-    It is no more than the g at which learners that a round can pull make it ready. Behind a faster one with a
-    reservation they would have ever more steps to make for each round.
+    The result is capped at the step up to which the near learners, which a round pulls itself, can make a round ready.
+    Otherwise a faster learner with a reservation would leave them ever more steps to make for each round.
     """
+    if roster is None:
+        roster = Roster(state)
     policy = state.book.policy
-    roster = roster or Roster(state)
-    pacing = roster.ranking(_pacing_step)
-    if len(pacing) < policy.quorum:
+
+    healthy_ranking: list[tuple[int, int]] = roster.ranking(_healthy_learner_step)  # ascending
+    if len(healthy_ranking) < policy.quorum:
         return UNSET
-    pace: int = pacing[-policy.quorum][0]
-    near: list[tuple[int, int]] = roster.ranking(_near_pacing_step)
-    needed = policy.quorum if policy.eligibility == "step" else 1
-    if len(near) < needed or not state.flags.near_learners_bound_pace:
-        return pace
-    return min(pace, near[-needed][0])
+    quorum_step, _learner = healthy_ranking[-policy.quorum]
+
+    near_ranking: list[tuple[int, int]] = roster.ranking(_near_learner_step)
+    num_near_needed = policy.quorum if policy.eligibility == "step" else 1
+    if len(near_ranking) < num_near_needed or not state.flags.near_learners_bound_pace:
+        return quorum_step
+    near_step, _learner = near_ranking[-num_near_needed]
+    return min(quorum_step, near_step)
 
 
-def _progressing_step_ns(state: SyncerState, member: Member) -> float | None:
-    return member.step_ema if member.connected and not member.stalled and member.step_ema >= 0 else None
+def _healthy_learner_step(state: SyncerState, member: Member) -> int | None:
+    """Return the step that a learner has reached, for the roster's ranking; None if it may not set the pace."""
+    if member.healed and member.connected and not member.quarantined:
+        return any_step_pace.reached_round(state, member)
+    return None
+
+
+def _near_learner_step(state: SyncerState, member: Member) -> int | None:
+    """Return the step that a healthy learner has reached; None if it is pulled early, or its answer is late."""
+    if member.lagging or member.reserved:
+        return None
+    return _healthy_learner_step(state, member)
 
 
 def xi_step_ns(state: SyncerState, roster: Roster | None = None) -> float:
-    """Return the median over progressing learners of their average step time [ns]."""
-    ranking: list[tuple[float, int]] = (roster or Roster(state)).ranking(_progressing_step_ns)
+    """Return the step time xi_step: the median of the progressing learners' averages, or 0 if there are none."""
+    if roster is None:
+        roster = Roster(state)
+    ranking: list[tuple[float, int]] = roster.ranking(_progressing_step_ns)
     if not ranking:
         return 0.0
-    return (ranking[(len(ranking) - 1) // 2][0] + ranking[len(ranking) // 2][0]) / 2
+
+    lower_median_ns, _learner = ranking[(len(ranking) - 1) // 2]
+    upper_median_ns, _learner = ranking[len(ranking) // 2]
+    return (lower_median_ns + upper_median_ns) / 2
+
+
+def _progressing_step_ns(state: SyncerState, member: Member) -> float | None:
+    """Return a learner's average step time for the roster's ranking; None if it is lost, stalled or not measured."""
+    if member.connected and not member.stalled and member.step_ema >= 0:
+        return member.step_ema
+    return None
+
+
+# Time limits
+
+
+def grace_window_ns(state: SyncerState, roster: Roster) -> int:
+    """Return the longest time for which a round that has its quorum waits for more learners."""
+    grace_policy = GRACE[state.book.policy.grace]
+    return grace_policy(state, roster)
 
 
 def adaptive_window_s(
     overlap: int, step_s: float, quorum_s: float, sync_s: float, gamma: float, cap_steps: float
 ) -> float:
-    """Return clamp(gamma (tau xi_step - xi_quorum - xi_sync), 0, cap_steps xi_step) [s], Eq. 3 of arXiv 2604.21428."""
-    slack = overlap * step_s - (quorum_s + sync_s)
-    return min(max(gamma * slack, 0.0), cap_steps * step_s)
+    """Return the adaptive grace window of the paper (arXiv 2604.21428, Eq. 3).
+
+    A round should be over within tau steps, and the window is a share of the time that this leaves::
+
+        slack = tau xi_step - (xi_quorum + xi_sync)
+        window = clamp(gamma slack, 0, cap_steps xi_step)
+
+    Parameters
+    ----------
+    overlap
+        tau, the steps that learners make while a round is under way.
+    step_s
+        xi_step, the time of a step.
+    quorum_s
+        xi_quorum, the time from the first ready learner to the K-th.
+    sync_s
+        xi_sync, the time to pull, merge and send.
+    gamma
+        Share of the slack that the window may use.
+    cap_steps
+        Longest window [steps].
+
+    Returns
+    -------
+    float
+        The window, in the unit of the three times. That need not be seconds.
+    """
+    slack_s = overlap * step_s - (quorum_s + sync_s)
+    window_s = max(gamma * slack_s, 0.0)
+    return min(window_s, cap_steps * step_s)
 
 
-def adaptive_grace(state: SyncerState, roster: Roster | None = None) -> int:
-    """Return the share gamma of the time that the overlap leaves, up to a cap in steps."""
-    return int(_adaptive_window(state, state.book.policy.grace_cap_steps, roster))
+def adaptive_grace_ns(state: SyncerState, roster: Roster | None = None) -> int:
+    """Return the adaptive wait for learners that are not ready yet, which is at most ``grace_cap_steps`` steps."""
+    return _adaptive_window_ns(state, roster, cap_steps=state.book.policy.grace_cap_steps)
 
 
-def _adaptive_window(state: SyncerState, cap_steps: float, roster: Roster | None) -> float:
-    gamma = state.book.policy.grace_gamma
-    step = xi_step_ns(state, roster)
-    return adaptive_window_s(state.fixed.overlap, step, state.xi_quorum, state.xi_sync, gamma, cap_steps)
+def _adaptive_room_ns(state: SyncerState, roster: Roster | None = None) -> int:
+    """Return the adaptive wait for contributions that are on their way, which only the overlap caps."""
+    return _adaptive_window_ns(state, roster, cap_steps=state.fixed.overlap)
+
+
+def _adaptive_window_ns(state: SyncerState, roster: Roster | None, cap_steps: float) -> int:
+    """Evaluate the paper's formula for the grace window on the syncer's moving averages."""
+    # The formula holds in any unit of time, and all of these are in ns.
+    window_ns = adaptive_window_s(
+        overlap=state.fixed.overlap,
+        step_s=xi_step_ns(state, roster),
+        quorum_s=state.xi_quorum,
+        sync_s=state.xi_sync,
+        gamma=state.book.policy.grace_gamma,
+        cap_steps=cap_steps,
+    )
+    return int(window_ns)
 
 
 GRACE: dict[str, Callable[..., int]] = {
     "none": lambda state, roster=None: 0,
     "fixed": lambda state, roster=None: int(state.book.policy.grace_s * SECOND),
-    "adaptive": adaptive_grace,
+    "adaptive": adaptive_grace_ns,
     "all": lambda state, roster=None: FOREVER,
 }
-"""Policies by name: the grace window [ns] of a round with its quorum."""
+"""For each value of the setting ``grace``, the function that gives the grace window [ns]."""
 
-ROOM = {**GRACE, "adaptive": lambda state, roster=None: int(_adaptive_window(state, state.fixed.overlap, roster))}
-"""Policies by name: the time after quorum for which a round with K fragments waits for the others [ns].
-
-It has no cap in steps, which is for learners that are not ready.
-"""
-
-PULL_LIMIT_FACTOR = 4
-"""Time limit of a pull, as a multiple of the moving average of pulls."""
+ROOM: dict[str, Callable[..., int]] = {**GRACE, "adaptive": _adaptive_room_ns}
+"""Likewise for the time after its quorum for which a round with K contributions may wait for the others [ns]."""
 
 
 def pull_limit_ns(state: SyncerState, members: list[Member]) -> int:
-    """Return max(4 x EMA of pull, pull_limit_min_s) over the pulled learners, never above the heartbeat limit."""
-    longest = max((member.pull_ema for member in members), default=-1.0)
-    least = int(state.book.policy.pull_limit_min_s * SECOND)
-    return min(max(int(PULL_LIMIT_FACTOR * longest), least), state.fixed.heartbeat_limit_ns)
+    """Return the time that these learners get to answer a PULL.
 
-
-FAR_STEPS = 0.5
-"""Round trip above which a link is slow [steps]."""
-
-CAUSES = {
-    "base_differs": "base_behind",
-    "update_unfolded": "base_behind",
-    "stale": "base_behind",
-    "late": "pull_limit",
-    "unanswered": "pull_limit",
-    "rejoined": "not_fresh",
-}
-"""Cause behind each reason of a refusal or a drop; other reasons are their own cause."""
-
-REMEDIES = {
-    "not_ready": "eligibility = paced",
-    "not_fresh": "eligibility = paced, or a larger grace_cap_steps",
-    "no_steps": "a larger period, or a smaller batch",
-    "base_behind": "a larger max_staleness with early_pull = true, or a larger period",
-    "pull_limit": "a larger overlap, or a smaller fragment or codec",
-}
-"""Remedy for each cause."""
-
-EARLIER_REMEDIES = {**REMEDIES, "base_behind": "anchor = base, or a larger period"}
-FIRST_REMEDIES = {**EARLIER_REMEDIES, "pull_limit": "a smaller fragment or codec, or a larger pull_limit_min_s"}
-"""Remedies under older rules. A remedy is part of a record, and old runs must replay with equal records."""
-
-
-def remedy_of(cause: str, policy: Policy, lead: int | None) -> tuple[str, dict[str, Any]]:
-    """Return the remedy for a cause under some settings, and the values that it proposes; empty if there is none."""
-    if cause in ("not_ready", "not_fresh"):
-        return REMEDIES[cause], {"eligibility": "paced"}
-    if cause != "base_behind":
-        return REMEDIES.get(cause, ""), {}
-    if lead is not None:  # then nothing is merged late
-        return "a larger period", {}
-    # over a narrow link, late merges reach fewer contributions with anchor = base
-    bound = {"max_staleness": policy.max_staleness + 1, "anchor": "current"}
-    if policy.early_pull:
-        return "a larger max_staleness, or a larger period", bound
-    return REMEDIES[cause], {**bound, "early_pull": True}
-
-
-def cause_of(reason: str) -> str:
-    """Return the cause behind the reason of a refusal or a drop."""
-    return CAUSES.get(reason, reason)
-
-
-def count_left_out(core: SyncerCore, round_: Round) -> None:
-    """Count the learners left out of a closed round, and report them after 2 H rounds in a row."""
-    state = core.state
-    limit = 2 * state.fixed.period
-    merged = set(round_.merging)
-    for member in state.members.values():
-        if member.learner in merged:
-            member.rounds_missed = 0
-            member.missed_why = {}
-            continue
-        if not (member.connected and member.healed) or member.quarantined:
-            continue
-        cause = _cause(core, round_, member.learner)
-        if cause == "not_its_turn":  # with pace = arrivals a merge takes only K learners by design
-            continue
-        member.rounds_missed += 1
-        member.missed_why[cause] = member.missed_why.get(cause, 0) + 1
-        if member.rounds_missed >= limit:
-            _report(core, member.learner)
-
-
-def _cause(core: SyncerCore, round_: Round, learner: int) -> str:
-    """Return why a learner is not in a round; one that was ready after the end of grace was too late."""
-    if learner in round_.here:
-        return "round_skipped"
-    late = "not_ready" if core.state.book.policy.eligibility == "step" else "not_fresh"
-    return cause_of(round_.left_out.get(learner, late))
-
-
-def _remedy(core: SyncerCore, member: Member, cause: str) -> str:
-    """Return the settings that would help a learner; for a slow link, a suitable overlap and period."""
-    state = core.state
-    policy = core.state.book.policy
-    if not state.flags.remedies_measure_link:
-        return FIRST_REMEDIES.get(cause, "")
-    known = EARLIER_REMEDIES.get(cause, "")
-    if state.flags.remedies_name_late_merges:
-        known, _ = remedy_of(cause, policy, state.book.learner.lead)
-    if cause not in ("pull_limit", "base_behind"):
-        return known
-    there_and_back, at_least = _link_steps(core, member)
-    if there_and_back < FAR_STEPS:
-        return known
-    if member.lagging:
-        age = math.ceil(there_and_back / state.fixed.period)
-        bound = f"max_staleness = {max(age, policy.max_staleness + 1)}"
-        if state.flags.remedies_name_late_merges and policy.max_staleness > age:
-            bound = "a larger period, or a smaller codec"
-        return f"{bound}; its link takes {there_and_back:.1f} steps or more there and back"
-    overlap = math.ceil((1.5 * there_and_back + 1.0) / (policy.grace_gamma or 1.0))
-    period = math.ceil(overlap + there_and_back) + 1
-    wanted = []
-    if overlap > state.fixed.overlap:
-        wanted.append(f"overlap = {overlap}")
-    if period > state.fixed.period:
-        wanted.append(f"period = {period}")
-    if policy.grace not in ("adaptive", "all"):
-        wanted.append("grace = adaptive")
-    words = "more than " if at_least else ""
-    return f"{', '.join(wanted) or known}; its link takes {words}{there_and_back:.1f} steps there and back"
-
-
-def _link_steps(core: SyncerCore, member: Member) -> tuple[float, bool]:
-    """Return the round trip of a learner's link [steps], and whether that is only a lower bound.
-
-    A learner that never answered gets a period as its lower bound: no update arrived within one.
+    It is a multiple of their longest average round trip, at least ``pull_limit_min_s``, at most the heartbeat limit.
     """
-    state = core.state
-    step = xi_step_ns(state, core.roster)
-    if not step:
-        return 0.0, False
-    if member.pull_ema >= 0:
-        return member.pull_ema / step, False
-    if member.send_ema >= 0:
-        return member.send_ema / step, False
-    if member.step_ema < step * state.fixed.period / 2:  # its steps are too quick to explain the silence
-        return float(state.fixed.period), True
-    return 0.0, False
-
-
-def _report(core: SyncerCore, learner: int) -> None:
-    member = core.state.members[learner]
-    cause = max(sorted(member.missed_why), key=lambda why: member.missed_why[why])
-    core.record(
-        Kind.LEARNER_STARVED,
-        peer=process_of(learner),
-        reason=cause,
-        steps=member.rounds_missed,
-        detail={"causes": dict(member.missed_why), "remedy": _remedy(core, member, cause)},
-    )
-    member.rounds_missed = 0
-    member.missed_why = {}
+    round_trips_ns = [member.pull_ema for member in members]
+    longest_ns = max(round_trips_ns, default=NOT_MEASURED)
+    minimum_ns = int(state.book.policy.pull_limit_min_s * SECOND)
+    limit_ns = max(int(PULL_LIMIT_FACTOR * longest_ns), minimum_ns)
+    return min(limit_ns, state.fixed.heartbeat_limit_ns)

@@ -20,7 +20,7 @@ def note_new_step(state: SyncerState, member: Member) -> None:
         member.reached_round = next(waiting, state.next_t)
 
 
-def reached(state: SyncerState, member: Member) -> int:
+def reached_round(state: SyncerState, member: Member) -> int:
     """Return the newest round t that a learner has reached, which under the other paces is its global step."""
     if state.fixed.pace != ANY_STEP:
         return member.g

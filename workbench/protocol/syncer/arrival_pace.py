@@ -44,7 +44,7 @@ def send_pulls(core: SyncerCore) -> None:
                 waited_ns = core.now - reservation.sent_at
                 if waited_ns > limit_ns * (1 + member.unanswered):
                     member.unanswered += 1  # its link may only be slower than known
-                    late_contributions.cancel(core, member, p, "pulled_again")
+                    late_contributions.cancel_reservation(core, member, p, "pulled_again")
             if early_pulls.can_pull(core, member, p):
                 early_pulls.send(core, member, p, early_pulls.next_round(state, p), local_steps(state, member))
 
@@ -56,10 +56,10 @@ def _buffered_seq(state: SyncerState, member: Member, round_: Round, now: int) -
 
 def advance(core: SyncerCore, round_: Round) -> bool:
     """Merge the K oldest buffered contributions, if there are so many; return whether the round moved."""
-    if loop_end.is_needless(core.state, round_):
-        merging.decline(core, round_)
+    if loop_end.is_round_needless(core.state, round_):
+        merging.decline_round(core, round_)
         return True
-    quorum = loop_end.quorum_of(core.state, round_)
+    quorum = loop_end.required_quorum(core.state, round_)
     if round_.state >= RoundState.MERGING or not (buffered := core.roster.ranking(_buffered_seq, round_)):
         return False
     t = round_.t
@@ -71,12 +71,12 @@ def advance(core: SyncerCore, round_: Round) -> bool:
     if len(buffered) < quorum:
         return False
     round_.quorum_at = round_.grace_ended_at = core.now
-    late_contributions.take(core, round_, [core.state.members[learner] for _, learner in buffered[:quorum]])
-    training = (m.learner for m in core.possible() if m.healed and m.learner not in round_.here)
+    late_contributions.move_into_round(core, round_, [core.state.members[learner] for _, learner in buffered[:quorum]])
+    training = (m.learner for m in core.available_members() if m.healed and m.learner not in round_.here)
     round_.left_out = dict.fromkeys(training, "not_its_turn")
     # The records of an ordinary round, so that metrics and figures read both kinds alike.
     core.record(Kind.QUORUM_REACHED, round=t, fragment=p)
     detail: Detail = {"admitted": sorted(round_.here), "left_out": dict(round_.left_out)}
     core.record(Kind.GRACE_ENDED, round=t, fragment=p, reason="all_admitted", detail=detail)
-    merging.merge(core, round_)
+    merging.start_merge(core, round_)
     return True

@@ -1,4 +1,8 @@
-"""Messages from learners: records first, then progress, fragments and refusals."""
+"""Messages from learners, and records from the supervisor and the evaluator.
+
+A message carries its sender's new records. These enter the journal first, and only then does the syncer act on the
+message (docs/design/protocol.md, "Log before effect"). Start reading at `on_message`.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ from workbench.protocol import messages as msg
 from workbench.protocol.actions import Release
 from workbench.protocol.details import Detail
 from workbench.protocol.events import Received
-from workbench.protocol.records import CODEC, RENEWED, SYNCER, UNSET, Kind, Record, entry, process_of
+from workbench.protocol.records import CODEC, RENEWED, SYNCER, Kind, Record, entry, learner_of, process_of
 from workbench.protocol.syncer import (
     admission,
     any_step_pace,
@@ -32,7 +36,7 @@ from workbench.protocol.syncer.state import (
     RoundState,
     SyncerCore,
     SyncerState,
-    counted,
+    contribution_columns,
 )
 
 ASK_AGAIN_NS = 500_000_000
@@ -40,135 +44,185 @@ ASK_AGAIN_NS = 500_000_000
 
 
 def on_message(core: SyncerCore, event: Received) -> None:
-    """Handle a learner's message: refuse it whole if it is of another incarnation, else journal and act."""
+    """Check who sent a message, write its records into the journal, and then act on it."""
     message = event.message
-    if guards.refuse_misfit(core, event.connection, message):
+    if guards.refuse_wrong_fragment_count(core, event.connection, message):
         return
     if isinstance(message, msg.Join):
-        _join(core, event.connection, message)
+        _on_join(core, event.connection, message)
         return
     if not isinstance(message, msg.LearnerMessage):
         return
+
     member = core.state.members.get(message.learner)
-    if not _is_present(member, event.connection, message):
-        _refuse(core, event.connection, message)
+    if member is None or not _is_from_live_incarnation(member, event.connection, message):
+        _refuse_message(core, event.connection, message)
         return
-    assert member is not None
+
     member.last_heard = core.now
-    take_records(core, member, message.records)
-    # Log before effect: the sender's own clock entry counts its records, and the journal must have all of them.
-    if entry(message.clock, process_of(member.learner)) > member.known_seq:
-        _incomplete(core, member, message)
+    journal_learner_records(core, member, message.records)
+
+    # The sender's own entry in the vector clock counts its records, and the journal must have all of them.
+    sender_seq = entry(message.clock, process_of(member.learner))
+    if sender_seq > member.known_seq:
+        _on_missing_records(core, member, message)
         return
+
     core.merge_clock(message.clock)
-    if core.state.snapshot is not None and isinstance(message, msg.Metadata | msg.Fragment):
+    is_checkpointing = core.state.snapshot is not None
+    if is_checkpointing and isinstance(message, msg.Metadata | msg.Fragment):
         checkpoints.note_in_flight(core, member, message)
+    _dispatch_message(core, member, event)
+
+
+def _dispatch_message(core: SyncerCore, member: Member, event: Received) -> None:
+    """Pass an accepted message to the handler for its type; ``snapshot`` marks a state as part of a checkpoint."""
+    message = event.message
     if isinstance(message, msg.Metadata):
         membership.on_metadata(core, member, message)
         if message.leaving:
-            membership.left(core, member, message.why)
+            membership.on_leaving(core, member, message.why)
     elif isinstance(message, msg.Fragment):
-        _fragment(core, member, message, event)
+        _on_fragment(core, member, message, event)
     elif isinstance(message, msg.Refused):
-        _refusal(core, member, message)
-    elif isinstance(message, msg.StateCopy) and message.snapshot:
-        checkpoints.part_came(core, member, message)
+        _on_pull_refused(core, member, message)
     elif isinstance(message, msg.StateCopy):
-        state_transfers.copy_came(core, member, message)
+        if message.snapshot:
+            checkpoints.on_part_arrived(core, member, message)
+        else:
+            state_transfers.on_copy_arrived(core, member, message)
     elif isinstance(message, msg.Receiving):
         link_flow.on_download(core, member, message)
-    elif isinstance(message, msg.Heartbeat) and message.is_busy:
-        link_flow.on_busy(core, member)
+    elif isinstance(message, msg.Heartbeat):
+        if message.is_busy:
+            link_flow.on_busy(core, member)
     elif isinstance(message, msg.Mark):
-        checkpoints.mark_came(core, member, message)
-    elif isinstance(message, msg.StateUnusable) and message.snapshot:
-        state_transfers.part_unusable(core, member, message)
+        checkpoints.on_marker(core, member, message)
     elif isinstance(message, msg.StateUnusable):
-        state_transfers.unusable(core, member, message)
+        if message.snapshot:
+            state_transfers.on_part_unusable(core, member, message)
+        else:
+            state_transfers.on_state_unusable(core, member, message)
 
 
-def _join(core: SyncerCore, connection: int, message: msg.Join) -> None:
-    """Handle a JOIN. A superseded process is only sent away: neither its records nor its clock count."""
+def _on_join(core: SyncerCore, connection: int, message: msg.Join) -> None:
+    """Take the records and the vector clock of a JOIN, and let `membership` answer it.
+
+    A process that has ended or was replaced is only sent away: neither its records nor its clock count.
+    """
     member = core.state.members.get(message.learner)
-    if member is None or not member.supersedes(message.process_number):
-        # A process that connects again brings its unacknowledged records. They come first, so WELCOME covers them.
-        if member is not None and member.process_number == message.process_number:
-            take_records(core, member, message.records)
+    if member is None:
         core.merge_clock(message.clock)
+    elif not member.supersedes(message.process_number):
+        is_reconnecting = member.process_number == message.process_number
+        if is_reconnecting:
+            # It brings its unacknowledged records. They come first, so that the WELCOME acknowledges them.
+            journal_learner_records(core, member, message.records)
+        core.merge_clock(message.clock)
+
     membership.on_join(core, connection, message)
 
 
-def _is_present(member: Member | None, connection: int, message: msg.LearnerMessage) -> bool:
-    return (
-        member is not None
-        and member.connected
-        and member.connection == connection
-        and not isinstance(message, msg.Join)
-        and member.incarnation == message.incarnation
-    )
+def _is_from_live_incarnation(member: Member, connection: int, message: msg.FromMember) -> bool:
+    """Return whether a message comes from the learner's current incarnation, on a connection that counts as alive."""
+    if not member.connected or member.connection != connection:
+        return False
+    return member.incarnation == message.incarnation
 
 
-def _refuse(core: SyncerCore, connection: int, message: msg.LearnerMessage) -> None:
-    """Refuse a message of another incarnation or connection, its records included."""
+def _refuse_message(core: SyncerCore, connection: int, message: msg.FromMember) -> None:
+    """Discard a message with its records and payload, because its sender is unknown, lost or an old incarnation."""
     if isinstance(message, msg.Fragment):
         member = core.state.members.get(message.learner)
-        gone = member is not None and member.connection == connection and member.incarnation == message.incarnation
-        _drop(core, message, "gone" if gone else "incarnation", refused=True)
+        if member is not None and member.connection == connection and member.incarnation == message.incarnation:
+            reason = "gone"  # it is the current incarnation, but was declared lost
+        else:
+            reason = "incarnation"
+        _drop_fragment(core, message, reason, is_sender_refused=True)
     elif isinstance(message, msg.StateCopy):
         core.out.append(Release(message.handle))
-    membership.refused_message(core, connection, message.learner)
+
+    membership.on_refused_message(core, connection, message.learner)
 
 
-def _incomplete(core: SyncerCore, member: Member, message: msg.LearnerMessage) -> None:
-    """Request the lost records before this message, which may have no effect yet; at most once in half a second."""
+def _on_missing_records(core: SyncerCore, member: Member, message: msg.LearnerMessage) -> None:
+    """Discard a message whose preceding records were lost, and ask the learner to send those records again."""
     if isinstance(message, msg.Fragment):
-        _drop(core, message, "records")
-        if late_contributions.awaiting(member, message):
-            late_contributions.cancel(core, member, message.fragment, "records")
+        _drop_fragment(core, message, reason="records")
+        if late_contributions.find_reservation(member, message) is not None:
+            late_contributions.cancel_reservation(core, member, message.fragment, reason="records")
             member.asked_early.pop(message.fragment, None)
-        guards.after_drop(core, member, _round_of(core, message), message.fragment, "records")
+        round_ = _find_answered_round(core, message)
+        guards.on_fragment_dropped(core, member, round_, message.fragment, reason="records")
     elif isinstance(message, msg.StateCopy):
         core.out.append(Release(message.handle))
+
     if core.now - member.asked_again_at >= ASK_AGAIN_NS:
         member.asked_again_at = core.now
         core.send(member, msg.Beat, send_again=True)
 
 
-def _following(records: list[Record], known: int) -> list[Record]:
-    """Return the records after the last known one, without gaps; duplicates are recognised by their seq."""
-    new: list[Record] = []
-    for record in records:
-        if record.seq == known + len(new) + 1:
-            new.append(record)
-    return new
+# Records
 
 
-def take_records(core: SyncerCore, member: Member, records: list[Record]) -> None:
-    """Journal a learner's new records, and note what they say."""
-    new = _following(records, member.known_seq)
-    if not new:
+def journal_learner_records(core: SyncerCore, member: Member, records: list[Record]) -> None:
+    """Write a learner's new records into the journal, and update the syncer's state from them.
+
+    Parameters
+    ----------
+    member
+        The learner that made the records. Its ``known_seq`` advances.
+    records
+        As they came with a message. Duplicates, and records behind a gap, are ignored.
+    """
+    new_records = _select_new_records(records, member.known_seq)
+    if not new_records:
         return
-    member.known_seq = new[-1].seq
-    core.append(new)
-    budget.count(core.state, new)
-    for record in new:
+
+    member.known_seq = new_records[-1].seq
+    core.append(new_records)
+    budget.count_progress(core.state, new_records)
+
+    for record in new_records:
         if record.kind == Kind.STEP_ENDED:
             note_step(core.state, member, record)
         elif record.kind == Kind.UPDATE_FOLDED:
-            folded_anew(member, record)
-        elif record.kind == Kind.STATE_ADOPTED and record.reason == RENEWED:
-            guards.note_renewal(member)
-            state_transfers.on_state_renewed(core, member)
-        elif record.kind == Kind.STATE_ADOPTED and record.reason != "initial":
-            state_transfers.on_state_adopted(core, member)
+            note_fold(member, record)
+        elif record.kind == Kind.STATE_ADOPTED:
+            if record.reason == RENEWED:
+                guards.note_renewal(member)
+                state_transfers.on_state_renewed(core, member)
+            elif record.reason != "initial":
+                state_transfers.on_state_adopted(core, member)
         elif record.kind == Kind.STATE_COPIED:
-            state_transfers.on_state_copied(core, member, int(record.value))
-        elif record.kind == Kind.STATE_LEFT and record.peer != SYNCER:
-            state_transfers.on_state_left(core, int(record.value))
+            request_number = int(record.value)
+            state_transfers.on_state_copied(core, member, request_number)
+        elif record.kind == Kind.STATE_LEFT and record.peer != SYNCER:  # for a joiner, not for a checkpoint
+            request_number = int(record.value)
+            state_transfers.on_state_left(core, request_number)
+
+
+def _select_new_records(records: list[Record], known_seq: int) -> list[Record]:
+    """Return the records that follow number ``known_seq`` without a gap, each one once."""
+    new_records = []
+    next_seq = known_seq + 1
+    for record in records:
+        if record.seq == next_seq:
+            new_records.append(record)
+            next_seq += 1
+    return new_records
 
 
 def note_step(state: SyncerState, member: Member, record: Record) -> None:
-    """Keep what the record of a step says about its learner."""
+    """Update everything that the syncer derives from a learner's steps.
+
+    Parameters
+    ----------
+    member
+        The learner that made the step.
+    record
+        Its STEP_ENDED, which is either new, or read from the journal at a restart.
+    """
     member.last_step = max(member.last_step, record.step)
     unrecorded_steps.count_step(member, record)
     loop_end.note_step(state, record)
@@ -177,175 +231,302 @@ def note_step(state: SyncerState, member: Member, record: Record) -> None:
     work.note_step(state, member, record)
 
 
-def folded_anew(member: Member, record: Record) -> None:
-    """Clear the request for a new fold, if this fold answers it or a later one."""
-    if record.detail.get("anew", 0) >= member.anew[record.fragment]:
-        member.anew[record.fragment] = 0
+def note_fold(member: Member, record: Record) -> None:
+    """Clear the request to fold a fragment anew, if this UPDATE_FOLDED answers that request or a later one."""
+    answered_request = record.detail.get("anew", 0)
+    if answered_request >= member.anew[record.fragment]:
+        member.anew[record.fragment] = 0  # requests are numbered from 1
 
 
-def take_foreign_records(core: SyncerCore, process: int, records: list[Record]) -> list[Record]:
-    """Journal new records of supervisor or evaluator, also after the end of the run."""
-    new = _following(records, core.state.known_seq.get(process, 0))
-    for record in new:
-        core.merge_clock(record.clock)
-    if new:
-        core.state.known_seq[process] = new[-1].seq
-        core.append(new)
-        budget.count(core.state, new)
-    return new
+def on_auxiliary_records(core: SyncerCore, process: int, records: list[Record]) -> None:
+    """Journal records of the supervisor or the evaluator, and declare a learner lost if its process has ended.
 
-
-def foreign_records(core: SyncerCore, process: int, records: list[Record]) -> None:
-    """Journal records of supervisor or evaluator; a recorded exit is a loss."""
-    for record in take_foreign_records(core, process, records):
+    The parameters are those of `journal_auxiliary_records`.
+    """
+    for record in journal_auxiliary_records(core, process, records):
         if record.kind == Kind.PROCESS_ENDED and record.peer != SYNCER:
-            membership.process_ended(core, record.peer - process_of(0), int(record.value))
+            learner = learner_of(record.peer)
+            membership.on_process_ended(core, learner, process_number=int(record.value))
 
 
-def _why_unusable(core: SyncerCore, member: Member, round_: Round | None, event: Received) -> str:
-    """Return why a fragment cannot enter a merge, "" if it can."""
-    message = event.message
-    assert isinstance(message, msg.Fragment)
+def journal_auxiliary_records(core: SyncerCore, process: int, records: list[Record]) -> list[Record]:
+    """Write new records of the supervisor or the evaluator into the journal, even after the end of the run.
+
+    Parameters
+    ----------
+    process
+        `SUPERVISOR` or `EVALUATOR`.
+    records
+        As they were received. Duplicates, and records behind a gap, are ignored.
+
+    Returns
+    -------
+    list of Record
+        The records that were written.
+    """
+    known_seq = core.state.known_seq.get(process, 0)
+    new_records = _select_new_records(records, known_seq)
+    if not new_records:
+        return []
+
+    for record in new_records:
+        core.merge_clock(record.clock)
+    core.state.known_seq[process] = new_records[-1].seq
+    core.append(new_records)
+    budget.count_progress(core.state, new_records)
+    return new_records
+
+
+# Answers to PULLs
+
+
+def _on_fragment(core: SyncerCore, member: Member, message: msg.Fragment, event: Received) -> None:
+    """Add a FRAGMENT to its round, buffer it for the next merge, or drop it.
+
+    ``event`` brought the message, and has the driver's findings about its payload.
+    """
+    _sample_round_trip(core, member, message)
+
+    reservation = late_contributions.find_reservation(member, message)
+    if reservation is not None:
+        _buffer_fragment(core, member, reservation, message, event)
+        return
+
+    round_ = _find_answered_round(core, message)
+    reason = _find_drop_reason(core.state, member, round_, message, event)
+    if reason is not None:
+        _drop_fragment(core, message, reason, codec_error=event.trouble)
+        guards.on_fragment_dropped(core, member, round_, message.fragment, reason)
+        return
+
+    assert round_ is not None  # otherwise the fragment was dropped above
+    _record_fragment(core, message, Kind.FRAGMENT_ARRIVED, reason=message.codec)
+    contribution = _build_contribution(message, event.norm)
+    rounds.add_contribution(core, round_, member.learner, contribution)
+
+
+def _find_answered_round(core: SyncerCore, answer: msg.Fragment | msg.Refused) -> Round | None:
+    """Return the round that sent the PULL for this answer; None if that round is closed, or the PULL was early."""
+    if answer.early:
+        return None
+    return core.state.rounds.get(answer.round)
+
+
+def _find_drop_reason(
+    state: SyncerState, member: Member, round_: Round | None, message: msg.Fragment, event: Received
+) -> str | None:
+    """Return why a FRAGMENT without a reservation cannot enter the merge of ``round_``, or None if it can."""
     if message.early:
-        age = core.state.versions[message.fragment] - message.base_version
-        if age > late_contributions.max_age(core.state):
+        staleness = state.versions[message.fragment] - message.base_version
+        if staleness > late_contributions.max_age(state):
             return "stale"
+
+    # The round must still be waiting for it.
     if round_ is None or round_.p != message.fragment:
         return "late"
-    pull = round_.pulls.get(member.learner)
     if member.learner in round_.here or member.learner in round_.guarded:
         return "duplicate"
     if round_.state >= RoundState.MERGING:
-        return "pull_limit" if pull is not None and pull.state == PullState.LIMIT else "late"
-    if event.trouble and message.codec == round_.settings.codec:
-        return CODEC
-    if not event.fits or message.codec != round_.settings.codec:
+        pull = round_.pulls.get(member.learner)
+        if pull is not None and pull.state == PullState.LIMIT:
+            return "pull_limit"
+        return "late"
+
+    # The payload must decode to the fragment's shape.
+    if message.codec != round_.settings.codec:
         return "shape"
+    if event.trouble:  # the error of a custom codec
+        return CODEC
+    if not event.fits:
+        return "shape"
+
+    # The work in it must be fit to merge.
     if member.quarantined:
         return "quarantined"
-    if not admission.base_fits(core.state, member, message.fragment, message.base_version):
+    if not admission.is_base_mergeable(state, member, message.fragment, message.base_version):
         return "stale"
-    if core.state.book.policy.guard_nonfinite and not event.finite:
+    if state.book.policy.guard_nonfinite and not event.finite:
         return "nonfinite"
-    return ""
+    return None
 
 
-def _round_of(core: SyncerCore, answer: msg.Fragment | msg.Refused) -> Round | None:
-    """Return the open round whose own PULL is answered."""
-    return None if answer.early else core.state.rounds.get(answer.round)
-
-
-def _fragment(core: SyncerCore, member: Member, message: msg.Fragment, event: Received) -> None:
-    round_ = _round_of(core, message)
-    _sample_pull(core, member, message)
-    if reservation := late_contributions.awaiting(member, message):
-        _buffer(core, member, reservation, message, event)
+def _buffer_fragment(
+    core: SyncerCore, member: Member, reservation: Reservation, message: msg.Fragment, event: Received
+) -> None:
+    """Store an early or late FRAGMENT in its reservation until the next merge; an unusable one ends the reservation."""
+    reason = _find_buffer_drop_reason(core.state, reservation, message, event)
+    if reason is not None:
+        late_contributions.cancel_reservation(core, member, message.fragment, reason)
+        _drop_fragment(core, message, reason, codec_error=event.trouble)
+        guards.on_fragment_dropped(core, member, round_=None, fragment=message.fragment, reason=reason)
         return
-    reason = _why_unusable(core, member, round_, event)
-    if reason:
-        _drop(core, message, reason, line=event.trouble if reason == CODEC else "")
-        guards.after_drop(core, member, round_, message.fragment, reason)
-        return
-    assert round_ is not None
-    _note_arrival(core, message, Kind.FRAGMENT_ARRIVED, message.codec)
-    rounds.keep(core, round_, member.learner, _contribution(message, event))
 
-
-def _contribution(message: msg.Fragment, event: Received) -> Contribution:
-    return Contribution(**counted(message), handle=message.handle, norm=event.norm, nbytes=message.nbytes)
-
-
-def _buffer(core: SyncerCore, member: Member, reservation: Reservation, message: msg.Fragment, event: Received) -> None:
-    """Keep the answer to a reservation for the next merge, unless its payload is unusable."""
-    reason = ""
-    if message.codec != reservation.codec:
-        reason = "late"  # it answers a PULL that this one has replaced
-    elif not event.fits:
-        reason = CODEC if event.trouble else "shape"
-    elif core.state.book.policy.guard_nonfinite and not event.finite:
-        reason = "nonfinite"
-    if reason:
-        late_contributions.cancel(core, member, message.fragment, reason)
-        _drop(core, message, reason, line=event.trouble if reason == CODEC else "")
-        guards.after_drop(core, member, None, message.fragment, reason)
-        return
-    _note_arrival(core, message, Kind.FRAGMENT_BUFFERED, message.codec)
-    reservation.contribution = _contribution(message, event)
-    reservation.arrived_seq = core.state.seq
+    reservation.arrived_seq = _record_fragment(core, message, Kind.FRAGMENT_BUFFERED, reason=message.codec)
+    reservation.contribution = _build_contribution(message, event.norm)
     reservation.cause = (process_of(member.learner), message.origin)
-    reservation.detail = _arrival_detail(message) | {"buffered_ns": core.now}
+    reservation.detail = _build_arrival_detail(message)
+    reservation.detail["buffered_ns"] = core.now
 
 
-def _refusal(core: SyncerCore, member: Member, message: msg.Refused) -> None:
-    round_ = _round_of(core, message)
-    _sample_pull(core, member, message)
-    if late_contributions.awaiting(member, message):
-        late_contributions.cancel(core, member, message.fragment, message.reason)
+def _find_buffer_drop_reason(
+    state: SyncerState, reservation: Reservation, message: msg.Fragment, event: Received
+) -> str | None:
+    """Return why the FRAGMENT that answers a reservation cannot be buffered, or None if it can."""
+    if message.codec != reservation.codec:
+        return "late"  # it answers an older PULL, which the reservation's PULL has replaced
+    if not event.fits:
+        if event.trouble:  # the error of a custom codec
+            return CODEC
+        return "shape"
+    if state.book.policy.guard_nonfinite and not event.finite:
+        return "nonfinite"
+    return None
+
+
+def _build_contribution(message: msg.Fragment, norm: float) -> Contribution:
+    """Return what the syncer keeps of a FRAGMENT, with the ``norm`` of its difference to the current version."""
+    return Contribution(
+        base_version=message.base_version,
+        step=message.step,
+        steps=message.steps,
+        tokens=message.tokens,
+        digest=message.digest,
+        handle=message.handle,
+        norm=norm,
+        nbytes=message.nbytes,
+    )
+
+
+def _on_pull_refused(core: SyncerCore, member: Member, message: msg.Refused) -> None:
+    """Record that a learner has refused a PULL, and ask it for that fragment no more until its next METADATA."""
+    _sample_round_trip(core, member, message)
+    if late_contributions.find_reservation(member, message) is not None:
+        late_contributions.cancel_reservation(core, member, message.fragment, message.reason)
+
+    sender = process_of(member.learner)
     core.record(
         Kind.REFUSAL_ARRIVED,
-        cause=(process_of(member.learner), message.origin),
-        peer=process_of(member.learner),
+        cause=(sender, message.origin),
+        peer=sender,
         round=message.round,
         fragment=message.fragment,
         reason=message.reason,
     )
     member.blocked[message.fragment] = message.reason
-    pull = round_.pulls.get(member.learner) if round_ is not None else None
-    if round_ is not None and pull is not None and pull.state == PullState.OUTSTANDING:
-        pull.state = PullState.REFUSED
-        round_.left_out[member.learner] = message.reason
-        if message.reason == CODEC:
-            round_.guarded.append(member.learner)  # it would fail again: the round goes on without it
+
+    round_ = _find_answered_round(core, message)
+    if round_ is None:
+        return
+    pull = round_.pulls.get(member.learner)
+    if pull is None or pull.state != PullState.OUTSTANDING:
+        return
+
+    pull.state = PullState.REFUSED
+    round_.left_out[member.learner] = message.reason
+    if message.reason == CODEC:
+        # Its codec would fail again. So it counts toward the quorum, and the round goes on without it.
+        round_.guarded.append(member.learner)
 
 
-def _sample_pull(core: SyncerCore, member: Member, answer: msg.Fragment | msg.Refused) -> None:
-    """Sample the time of an answer, also for a closed round: otherwise a learner that is always late would stay so."""
-    sent_at = UNSET
+def _sample_round_trip(core: SyncerCore, member: Member, answer: msg.Fragment | msg.Refused) -> None:
+    """Measure the time from a PULL to this answer, and forget the PULL.
+
+    Answers to closed rounds count too. Otherwise the time limits would never adapt to a learner that is always late.
+    """
     if not answer.early:
-        sent_at = member.asked.pop(answer.round, UNSET)
-    elif answer.fragment in member.asked_early and member.asked_early[answer.fragment][0] == answer.round:
-        _, sent_at = member.asked_early.pop(answer.fragment)
-    if sent_at != UNSET:
-        round_trip_ns = core.now - sent_at
-        if answer.early:  # the time for which the PULL waited at the learner says nothing about the link
-            round_trip_ns = max(round_trip_ns - answer.deferred_ns, 0)
-        member.sample_pull(round_trip_ns)
+        sent_at_ns = member.asked.pop(answer.round, None)
+        if sent_at_ns is not None:
+            member.sample_pull(core.now - sent_at_ns)
+        return
+
+    if answer.fragment not in member.asked_early:
+        return
+    asked_round, sent_at_ns = member.asked_early[answer.fragment]
+    if asked_round != answer.round:
+        return
+
+    del member.asked_early[answer.fragment]
+    # The time for which an early PULL waited at the learner says nothing about the link.
+    round_trip_ns = core.now - sent_at_ns - answer.deferred_ns
+    member.sample_pull(max(round_trip_ns, 0))
 
 
-def _arrival_detail(message: msg.Fragment) -> Detail:
+def _drop_fragment(
+    core: SyncerCore,
+    message: msg.Fragment,
+    reason: str,
+    *,
+    is_sender_refused: bool = False,
+    codec_error: str | None = None,
+) -> None:
+    """Record that a FRAGMENT will not be merged, and free its payload. The keywords go to `_record_fragment`."""
+    _record_fragment(
+        core,
+        message,
+        Kind.FRAGMENT_DROPPED,
+        reason,
+        is_sender_refused=is_sender_refused,
+        codec_error=codec_error,
+    )
+    has_payload = message.handle >= 0
+    if has_payload:
+        core.out.append(Release(message.handle))
+
+
+def _record_fragment(
+    core: SyncerCore,
+    message: msg.Fragment,
+    kind: Kind,
+    reason: str,
+    *,
+    is_sender_refused: bool = False,
+    codec_error: str | None = None,
+) -> int:
+    """Record that a FRAGMENT has arrived, was buffered or was dropped; return the record's seq.
+
+    Parameters
+    ----------
+    reason
+        The reason of a drop. The other kinds of record store the codec in this column.
+    is_sender_refused
+        Whether the sender is unknown, lost or an old incarnation. The record then names no cause, because the seq that
+        the message cites may belong to another record.
+    codec_error
+        Error of a custom codec. It is recorded only if it is the reason of the drop.
+    """
+    state = core.state
+    member = state.members.get(message.learner)
+    sender = process_of(message.learner)
+
+    cause = None
+    is_capture_in_journal = member is not None and message.origin <= member.known_seq
+    if is_capture_in_journal and not is_sender_refused:
+        cause = (sender, message.origin)
+
+    detail = _build_arrival_detail(message)
+    if kind == Kind.FRAGMENT_DROPPED:
+        if reason in ("late", "stale") and state.flags.records_age_of_drops:
+            detail["age"] = state.versions[message.fragment] - message.base_version
+        if reason == CODEC and codec_error:
+            detail["line"] = codec_error
+
+    return core.record(
+        kind,
+        cause=cause,
+        peer=sender,
+        round=message.round,
+        fragment=message.fragment,
+        reason=reason,
+        detail=detail,
+        **contribution_columns(message),
+    )
+
+
+def _build_arrival_detail(message: msg.Fragment) -> Detail:
+    """Return the facts about a FRAGMENT for which a record has no column."""
     return {
         "bytes": message.nbytes,
         "captured_ns": message.captured_ns,
         "codec": message.codec,
         "incarnation": message.incarnation,
     }
-
-
-def _drop(core: SyncerCore, message: msg.Fragment, reason: str, refused: bool = False, line: str = "") -> None:
-    _note_arrival(core, message, Kind.FRAGMENT_DROPPED, reason, refused, line)
-    if message.handle >= 0:
-        core.out.append(Release(message.handle))
-
-
-def _note_arrival(
-    core: SyncerCore, message: msg.Fragment, kind: Kind, reason: str, refused: bool = False, line: str = ""
-) -> None:
-    """Record a fragment; one of another incarnation names no cause, whose number may belong to another record."""
-    member = core.state.members.get(message.learner)
-    process = process_of(message.learner)
-    in_journal = not refused and member is not None and message.origin <= member.known_seq
-    detail = _arrival_detail(message)
-    if kind == Kind.FRAGMENT_DROPPED and reason in ("late", "stale") and core.state.flags.records_age_of_drops:
-        detail["age"] = core.state.versions[message.fragment] - message.base_version
-    if line:
-        detail["line"] = line
-    core.record(
-        kind,
-        cause=(process, message.origin) if in_journal else None,
-        peer=process,
-        round=message.round,
-        fragment=message.fragment,
-        reason=reason,
-        detail=detail,
-        **counted(message),
-    )

@@ -35,7 +35,7 @@ def wake_at(state: SyncerState) -> int | None:
     return state.began_at + fixed.until_ns if fixed.until_ns and state.began_at != UNSET else None
 
 
-def count(state: SyncerState, records: Iterable[Record]) -> None:
+def count_progress(state: SyncerState, records: Iterable[Record]) -> None:
     """Count the tokens of new steps, and note when the target loss is reached, if the run has such a budget."""
     fixed = state.fixed
     if not fixed.until_tokens and not fixed.until_loss:

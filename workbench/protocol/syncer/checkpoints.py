@@ -135,7 +135,7 @@ def _part_of(core: SyncerCore, member: Member, snapshot: int) -> CheckpointParti
     return part if part is not None and part.incarnation == member.incarnation else None
 
 
-def mark_came(core: SyncerCore, member: Member, message: Mark) -> None:
+def on_marker(core: SyncerCore, member: Member, message: Mark) -> None:
     """Handle a learner's MARKER: later messages on this channel were sent after its state was taken."""
     part = _part_of(core, member, message.snapshot)
     if part is not None:
@@ -143,7 +143,7 @@ def mark_came(core: SyncerCore, member: Member, message: Mark) -> None:
         _write_when_whole(core)
 
 
-def part_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
+def on_part_arrived(core: SyncerCore, member: Member, message: StateCopy) -> None:
     """Handle a learner's state; one that did not arrive whole does not count."""
     part = _part_of(core, member, message.number)
     checkpoint = core.state.snapshot

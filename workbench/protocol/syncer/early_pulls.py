@@ -31,7 +31,7 @@ BACKLOG_ROUND_TRIPS = 2
 """Wait after which an overdue answer is more likely lost than queued [round trips]."""
 
 
-def classify(state: SyncerState, round_: Round) -> None:
+def mark_lagging_learners(state: SyncerState, round_: Round) -> None:
     """Decide after a round which learners lag. Only one that was late for it starts to, and K learners never do."""
     policy = state.book.policy
     in_time = set(round_.merging) - set(round_.not_fresh or ())
@@ -139,8 +139,8 @@ def _is_holder(state: SyncerState, member: Member, round_: Round, now: int) -> b
     return round_.p in member.reserved
 
 
-def expected_until(state: SyncerState, round_: Round, roster: Roster | None = None) -> int:
-    """Return until when a round waits for early answers: for those that are expected within its room [ns]."""
+def answer_deadline_ns(state: SyncerState, round_: Round, roster: Roster | None = None) -> int:
+    """Return until when a round waits for the early answers that are expected within its room; UNSET for none."""
     roster = roster or Roster(state)
     arrivals = []
     for member in roster.members(roster.groups(_is_holder, round_)[True]):
@@ -201,7 +201,9 @@ def send(core: SyncerCore, member: Member, p: int, t: int, min_steps: int = 1) -
 def _counts_without_reservation(state: SyncerState, member: Member, round_: Round, now: int) -> bool:
     if member.learner in round_.here or member.learner in round_.guarded:
         return True
-    return round_.p not in member.reserved and is_active(member) and not loop_end.is_spent(state, member, round_.p)
+    if round_.p in member.reserved or not is_active(member):
+        return False
+    return not loop_end.has_no_work_left(state, member, round_.p)
 
 
 def free_for_quorum(core: SyncerCore) -> None:
@@ -211,8 +213,8 @@ def free_for_quorum(core: SyncerCore) -> None:
     for round_ in state.rounds.values():
         if round_.state >= RoundState.MERGING or not (holders := roster.groups(_is_holder, round_)[True]):
             continue
-        if len(roster.groups(_counts_without_reservation, round_)[True]) < loop_end.quorum_of(state, round_):
+        if len(roster.groups(_counts_without_reservation, round_)[True]) < loop_end.required_quorum(state, round_):
             for member in roster.members(holders):
                 member.lagging = ""
                 roster.touch(member)
-                late_contributions.cancel(core, member, round_.p, "pulled_again")
+                late_contributions.cancel_reservation(core, member, round_.p, "pulled_again")

@@ -38,7 +38,7 @@ def _begin(core: SyncerCore, reason: str) -> None:
         late_contributions.cancel_all(core, member, "run_ended")
     for round_ in list(state.rounds.values()):
         if round_.state < RoundState.MERGING:
-            merging.abort(core, round_, "run_ended")
+            merging.abort_round(core, round_, "run_ended")
 
 
 def advance(core: SyncerCore) -> None:

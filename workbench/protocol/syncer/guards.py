@@ -1,12 +1,14 @@
-"""Guards, which refuse contributions for their content; quarantine; the quorum (docs/design/protocol.md, "Guards").
+"""Guards, which refuse contributions for their values, and quarantine the learners that keep sending such ones.
 
-A guard decides by measured numbers that are part of an input. So equal inputs lead to equal decisions.
+They are our addition to the paper's method (docs/design/protocol.md, "Guards"). A guard decides by numbers that the
+driver has measured and put into an input, so equal inputs lead to equal decisions. Since a quarantine can leave fewer
+than K learners, the report of a missing quorum is here too.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from statistics import median
 
 from workbench.protocol.actions import Release
@@ -16,146 +18,191 @@ from workbench.protocol.messages import Join, Message, Metadata
 from workbench.protocol.records import CODEC, UNSET, Kind, label_of, process_of
 from workbench.protocol.settings import SECOND
 from workbench.protocol.syncer import updates
-from workbench.protocol.syncer.state import Contribution, Member, PullState, Round, SyncerCore, SyncerState, counted
+from workbench.protocol.syncer.state import (
+    Contribution,
+    Member,
+    PullState,
+    Round,
+    SyncerCore,
+    SyncerState,
+    contribution_columns,
+)
 
-HEALED = "it has replaced its state"
-"""Reason for which the guard releases a learner."""
 NORMS_KEPT = 8
 """Number of norms kept for each learner and fragment, from its last merged contributions."""
 NORMS_NEEDED = 3
 """Norms that runs without ``guards_first_norms`` need to judge the next one."""
-COSINE_LEAST = -0.3
+OPPOSED_COSINE = -0.3
 """Cosine below which a contribution opposes the others."""
-ROUNDS_RUNNING = 3
+OPPOSED_ROUNDS_TO_FLAG = 3
 """Consecutive opposing rounds after which a learner is flagged."""
 OTHERS_NEEDED = 2
-"""Least number of others: of two opposed contributions it is unknown which is wrong."""
+"""Least number of other contributions to judge a cosine: of two opposed ones, it is unknown which is wrong."""
+RELAPSES_MAX = 16
+"""Number of relapses after which the length of a quarantine no longer doubles."""
+QUORUM_REPORT_DELAY_NS = 3 * SECOND // 4
+"""Delay before a missing quorum is recorded while learners are still starting."""
+
 POISON = ("nonfinite", "guard", "shape")
-"""Reasons of refusals because of a contribution's content."""
+"""Reasons of drops that are due to a contribution's content, and so count toward a quarantine."""
 REFUSED = ("nonfinite", "guard")
-"""Reasons after which the learner must fold the fragment anew."""
+"""Reasons of drops after which the learner must fold the fragment anew, which overwrites its bad values."""
+GUARD = "guard"
+"""Author of a quarantine by a guard."""
+HEALED = "it has replaced its state"
+"""Reason for which the guard releases a learner."""
+WRONG_FRAGMENT_COUNT = "fragments"
+"""Reason of the END for a process that has another number of fragments than the run."""
 
 
-def after_drop(core: SyncerCore, member: Member, round_: Round | None, p: int, reason: str) -> None:
-    """Block the learner for the fragment until newer METADATA, or after bad numbers until it is folded anew."""
+def on_fragment_dropped(core: SyncerCore, member: Member, round_: Round | None, fragment: int, reason: str) -> None:
+    """Stop pulling a fragment from a learner whose contribution was dropped, until its next METADATA.
+
+    After bad values the learner must also overwrite the fragment with the current version, and may be quarantined.
+
+    Parameters
+    ----------
+    round_
+        The round that pulled the contribution; None if no round waits for it.
+    fragment
+        Index of the fragment.
+    reason
+        The code in the record FRAGMENT_DROPPED.
+    """
     if reason == "duplicate":  # the round has dealt with its first answer, and that stands
         return
-    member.blocked[p] = reason
-    pull = round_.pulls.get(member.learner) if round_ is not None else None
-    if round_ is not None and pull is not None and pull.state in (PullState.OUTSTANDING, PullState.ARRIVED):
-        pull.state = PullState.DROPPED
-        round_.left_out[member.learner] = reason
-    if reason == CODEC and round_ is not None:
-        round_.guarded.append(member.learner)
-    if reason in REFUSED:
-        core.state.anew_serial += 1
-        member.anew[p] = core.state.anew_serial
-        if round_ is not None:
+
+    member.blocked[fragment] = reason
+    has_bad_values = reason in REFUSED
+    if round_ is not None:
+        pull = round_.pulls.get(member.learner)
+        if pull is not None and pull.state in (PullState.OUTSTANDING, PullState.ARRIVED):
+            pull.state = PullState.DROPPED
+            round_.left_out[member.learner] = reason
+        if has_bad_values or reason == CODEC:
+            # It counts toward the quorum, and this round does not pull it again.
             round_.guarded.append(member.learner)
-        updates.enqueue(core, member, p)
+
+    if has_bad_values:
+        _require_new_fold(core.state, member, fragment)
+        updates.enqueue_update(core, member, fragment)
     if reason in POISON:
         member.poisonings += 1
         member.suspect = True
-        judge_refusals(core, member, p, reason)
+        quarantine_if_due(core, member, fragment, reason)
 
 
-def refuse_norms(core: SyncerCore, round_: Round) -> None:
-    """Refuse contributions far larger than the others of the round and than the learner's earlier ones.
+def _require_new_fold(state: SyncerState, member: Member, fragment: int) -> None:
+    """Make a numbered request that a learner fold the fragment's next UPDATE, even if it has that version already."""
+    state.anew_serial += 1
+    member.anew[fragment] = state.anew_serial
 
-    A contribution of more local steps may exceed both in proportion: a learner that returns after a suspension or a cut
-    has trained for longer. A learner without earlier contributions is compared with the others alone.
-    """
+
+def refuse_large_norms(core: SyncerCore, round_: Round) -> None:
+    """Remove the contributions from a round whose norms are more than ``guard_norm`` times the usual ones."""
     factor = core.state.book.policy.guard_norm
-    if not factor:
+    if not factor or len(round_.here) < 2:  # the guard is off, or has nothing to compare with
         return
-    here = dict(sorted(round_.here.items()))
-    smallest = min((c.norm for c in here.values()), default=0.0)
-    for learner, contribution in here.items():
-        if contribution.norm <= factor * smallest:  # spares a round of M healthy learners M medians of M norms
+
+    # This is a copy, so that a refusal does not change what the remaining contributions are compared with.
+    contributions = dict(sorted(round_.here.items()))
+    smallest_norm = min(contribution.norm for contribution in contributions.values())
+    for learner, contribution in contributions.items():
+        if contribution.norm <= factor * smallest_norm:  # a shortcut, with which a healthy round computes no medians
             continue
-        member = core.state.members[learner]
-        own = member.norms.get(round_.p, [])
-        if len(here) < 2 or (len(own) < NORMS_NEEDED and not core.state.flags.guards_first_norms):
-            continue
-        # Both must hold: a learner whose norms are always larger passes, and so does a jump that all learners share.
-        if own and not _exceeds(contribution, factor * median(own), median(member.norm_steps[round_.p])):
-            continue
+        evidence = _detect_norm_outlier(core.state, round_.p, learner, contributions)
+        if evidence is not None:
+            _refuse_contribution(core, round_, learner, evidence)
+
+
+def _detect_norm_outlier(
+    state: SyncerState, fragment: int, learner: int, contributions: Mapping[int, Contribution]
+) -> Detail | None:
+    """Return the norms that show a learner's contribution to be far too large, or None if it passes.
+
+    It must exceed ``guard_norm`` times both the median of the learner's earlier norms, if it has any, and the median of
+    the round's other ``contributions``. So a learner whose norms are always larger passes, as does a jump of them all.
+    """
+    factor = state.book.policy.guard_norm
+    member = state.members[learner]
+    contribution = contributions[learner]
+
+    earlier_norms = member.norms.get(fragment, [])
+    if len(earlier_norms) < NORMS_NEEDED and not state.flags.guards_first_norms:
+        return None
+    if earlier_norms:
+        earlier_steps = median(member.norm_steps[fragment])
+        if not _exceeds_norm_limit(contribution, factor * median(earlier_norms), earlier_steps):
+            return None
+
+    others = [other for sender, other in contributions.items() if sender != learner]
+    if not earlier_norms:
         # A norm of 0, as from a learner whose first gradients are still delayed, is no scale to judge by alone.
-        others = [c for other, c in here.items() if other != learner and (own or c.norm > 0.0)]
-        if not others:
-            continue
-        of_others = median(c.norm for c in others)
-        if _exceeds(contribution, factor * of_others, median(c.steps for c in others)):
-            measured: Detail = {"guard": "norm", "norm": contribution.norm, "others": of_others}
-            if own:
-                measured["own"] = median(own)
-            _refuse(core, round_, learner, measured)
+        others = [other for other in others if other.norm > 0.0]
+    if not others:
+        return None
+    others_norm = median(other.norm for other in others)
+    others_steps = median(other.steps for other in others)
+    if not _exceeds_norm_limit(contribution, factor * others_norm, others_steps):
+        return None
+
+    evidence: Detail = {"guard": "norm", "norm": contribution.norm, "others": others_norm}
+    if earlier_norms:
+        evidence["own"] = median(earlier_norms)
+    return evidence
 
 
-def _exceeds(contribution: Contribution, norm_limit: float, steps: float) -> bool:
-    """Return whether a norm is above the limit for so many local steps, which rises in proportion to further ones."""
-    return contribution.norm > norm_limit * max(1.0, contribution.steps / steps)
+def _exceeds_norm_limit(contribution: Contribution, norm_limit: float, usual_steps: float) -> bool:
+    """Return whether a contribution's norm is above a limit that is meant for ``usual_steps`` local steps.
+
+    With more steps the limit rises in proportion: a learner that was suspended or cut off has trained for longer.
+    """
+    allowance = max(1.0, contribution.steps / usual_steps)
+    return contribution.norm > norm_limit * allowance
 
 
-def refuse_opposed(core: SyncerCore, round_: Round, done: MergeDone) -> bool:
-    """Refuse the most opposed contribution of a flagged learner; return whether there was one.
+def refuse_most_opposed(core: SyncerCore, round_: Round, result: MergeDone) -> bool:
+    """Remove the contribution with the lowest cosine, among learners that have opposed the others round after round.
 
-    The others are then merged anew, and judged by their cosines to each other.
+    Parameters
+    ----------
+    result
+        The computed merge of ``round_``. It has each contribution's cosine to the mean of the others.
+
+    Returns
+    -------
+    bool
+        Whether one was removed. The rest must then be merged again, and is judged by its new cosines.
     """
     if not core.state.book.policy.guard_cosine:
         return False
-    against = [
-        (cosine, learner)
-        for learner, cosine in _against(round_.merging, done.cosines)
-        if core.state.members[learner].opposed + 1 >= ROUNDS_RUNNING
-    ]
-    if not against:
+
+    members = core.state.members
+    candidates = []
+    for learner, cosine in _find_opposed(round_.merging, result.cosines).items():
+        opposed_rounds = members[learner].opposed + 1  # with this one
+        if opposed_rounds >= OPPOSED_ROUNDS_TO_FLAG:
+            candidates.append((cosine, learner))
+    if not candidates:
         return False
-    cosine, learner = min(against)
-    member = core.state.members[learner]
-    member.opposed += 1
-    _refuse(core, round_, learner, {"guard": "cosine", "cosine": cosine, "rounds": member.opposed})
+
+    cosine, learner = min(candidates)
+    members[learner].opposed += 1
+    evidence: Detail = {"guard": "cosine", "cosine": cosine, "rounds": members[learner].opposed}
+    _refuse_contribution(core, round_, learner, evidence)
     return True
 
 
-def count_merge(
-    members: dict[int, Member],
-    p: int,
-    learners: Sequence[int],
-    steps: Sequence[int],
-    norms: Sequence[float],
-    cosines: Sequence[float],
-) -> list[int]:
-    """Keep norms and local steps of merged contributions, and count opposed ones; return flagged learners."""
-    against = dict(_against(learners, cosines))
-    for learner, num_steps, norm in zip(learners, steps, norms, strict=True):
-        member = members[learner]
-        member.poisonings = member.relapses = 0
-        member.suspect = False
-        if 0.0 < norm < math.inf:
-            member.norms[p] = [*member.norms.get(p, []), norm][-NORMS_KEPT:]
-            member.norm_steps[p] = [*member.norm_steps.get(p, []), num_steps][-NORMS_KEPT:]
-        if len(learners) > OTHERS_NEEDED:
-            member.opposed = member.opposed + 1 if learner in against else 0
-    return [learner for learner in learners if members[learner].opposed >= ROUNDS_RUNNING]
-
-
-def count_refusal(member: Member, reason: str, detail: Detail) -> None:
-    """Count a refusal as recorded in a journal."""
-    member.poisonings += reason in POISON
-    member.suspect |= reason in POISON
-    member.opposed += detail.get("guard") == "cosine"
-
-
-def _against(learners: Sequence[int], cosines: Sequence[float]) -> list[tuple[int, float]]:
-    """Return the learners whose contributions oppose the mean of the others; none if there are too few others."""
+def _find_opposed(learners: Sequence[int], cosines: Sequence[float]) -> dict[int, float]:
+    """Return the cosine of each learner that points against the mean of the others; none with too few others."""
     if len(learners) <= OTHERS_NEEDED:
-        return []
-    return [(m, cosine) for m, cosine in zip(learners, cosines, strict=True) if cosine < COSINE_LEAST]
+        return {}
+    pairs = zip(learners, cosines, strict=True)
+    return {learner: cosine for learner, cosine in pairs if cosine < OPPOSED_COSINE}
 
 
-def _refuse(core: SyncerCore, round_: Round, learner: int, measured: Detail) -> None:
-    """Refuse a contribution that has arrived; its learner folds the fragment anew."""
+def _refuse_contribution(core: SyncerCore, round_: Round, learner: int, evidence: Detail) -> None:
+    """Take a contribution out of its round, record what the guard has measured, and free the payload."""
     contribution = round_.here.pop(learner)
     core.record(
         Kind.FRAGMENT_DROPPED,
@@ -163,103 +210,212 @@ def _refuse(core: SyncerCore, round_: Round, learner: int, measured: Detail) -> 
         round=round_.t,
         fragment=round_.p,
         reason="guard",
-        detail=measured,
-        **counted(contribution),
+        detail=evidence,
+        **contribution_columns(contribution),
     )
-    if contribution.handle >= 0:
+    has_payload = contribution.handle >= 0
+    if has_payload:
         core.out.append(Release(contribution.handle))
-    after_drop(core, core.state.members[learner], round_, round_.p, "guard")
+    on_fragment_dropped(core, core.state.members[learner], round_, fragment=round_.p, reason="guard")
 
 
-FOREIGN = "fragments"
-"""Reason of the END that sends such a process away."""
+def count_merge(
+    members: dict[int, Member],
+    fragment: int,
+    learners: Sequence[int],
+    steps: Sequence[int],
+    norms: Sequence[float],
+    cosines: Sequence[float],
+) -> list[int]:
+    """Add a merge to the history by which the guards judge its contributors, and forget their earlier refusals.
+
+    Parameters
+    ----------
+    members
+        All learners by id. The contributors are changed in place.
+    fragment
+        Index of the merged fragment.
+    learners
+        Ids of the contributors.
+    steps, norms, cosines
+        For each of these: its local steps, the norm of its outer gradient, and the cosine to the mean of the others.
+
+    Returns
+    -------
+    list of int
+        The contributors that are flagged, because they have opposed the others in several rounds in a row.
+    """
+    opposed_learners = _find_opposed(learners, cosines)
+    can_judge_cosines = len(learners) > OTHERS_NEEDED
+    flagged_learners = []
+    for learner, num_steps, norm in zip(learners, steps, norms, strict=True):
+        member = members[learner]
+        member.poisonings = 0
+        member.relapses = 0
+        member.suspect = False
+
+        if 0.0 < norm < math.inf:
+            norm_history = [*member.norms.get(fragment, []), norm]
+            step_history = [*member.norm_steps.get(fragment, []), num_steps]
+            member.norms[fragment] = norm_history[-NORMS_KEPT:]
+            member.norm_steps[fragment] = step_history[-NORMS_KEPT:]
+
+        if learner in opposed_learners:
+            member.opposed += 1
+        elif can_judge_cosines:
+            member.opposed = 0
+        if member.opposed >= OPPOSED_ROUNDS_TO_FLAG:
+            flagged_learners.append(learner)
+    return flagged_learners
 
 
-def misfit(message: Join | Metadata, fragments: int) -> str:
-    """Return what does not fit a run with this many fragments, as one line; "" if everything does."""
-    lists = {"base": message.base, "c_steps": message.c_steps, "c_tokens": message.c_tokens}
-    wrong = [f"{name} has {len(values)}" for name, values in lists.items() if len(values) != fragments]
-    what = type(message).__name__.upper()
-    return f"{what} of another run: {', '.join(wrong)} entries, the run {fragments} fragments" if wrong else ""
+def count_refusal(member: Member, reason: str, detail: Detail) -> None:
+    """Restore a learner's counts of refusals from the ``reason`` and ``detail`` of a journalled FRAGMENT_DROPPED."""
+    if reason in POISON:
+        member.poisonings += 1
+        member.suspect = True
+    if detail.get("guard") == "cosine":
+        member.opposed += 1
 
 
-def refuse_misfit(core: SyncerCore, connection: int, message: Message) -> bool:
-    """Refuse a message that does not fit, and record the reason; a process that wants to join with it is sent away."""
-    if not isinstance(message, Join | Metadata):
+# Messages of another run
+
+
+def refuse_wrong_fragment_count(core: SyncerCore, connection: int, message: Message) -> bool:
+    """Refuse a JOIN or METADATA that has another number of fragments than the run; return whether it was refused.
+
+    Parameters
+    ----------
+    connection
+        The sender's connection, on which a refused joiner is told to leave.
+    message
+        Any message. Other types always pass.
+    """
+    if not isinstance(message, (Join, Metadata)):
         return False
-    why = misfit(message, core.state.fixed.fragments)
-    if not why:
+    mismatch = describe_fragment_mismatch(message, core.state.fixed.fragments)
+    if mismatch is None:
         return False
-    core.record(Kind.MESSAGE_REFUSED, peer=process_of(message.learner), reason=why)
+
+    core.record(Kind.MESSAGE_REFUSED, peer=process_of(message.learner), reason=mismatch)
     if isinstance(message, Join):
-        core.dismiss(connection, FOREIGN)
+        core.dismiss(connection, WRONG_FRAGMENT_COUNT)
     return True
 
 
-GUARD = "guard"
-"""Author of a quarantine by a guard."""
-RELAPSES_MAX = 16
-"""Number of relapses after which the wait before the next attempt no longer doubles."""
+def describe_fragment_mismatch(message: Join | Metadata, num_fragments: int) -> str | None:
+    """Return a line that names a message's lists without exactly one entry for each fragment; None if all have."""
+    lists = {"base": message.base, "c_steps": message.c_steps, "c_tokens": message.c_tokens}
+    mismatches = []
+    for name, values in lists.items():
+        if len(values) != num_fragments:
+            mismatches.append(f"{name} has {len(values)}")
+    if not mismatches:
+        return None
+
+    message_type = type(message).__name__.upper()
+    return f"{message_type} of another run: {', '.join(mismatches)} entries, the run {num_fragments} fragments"
 
 
-def judge_refusals(core: SyncerCore, member: Member, p: int, reason: str) -> None:
-    """Quarantine a learner after `quarantine_after` refusals in a row, or after one if it was quarantined before."""
-    limit = core.state.book.policy.quarantine_after
-    if limit and not member.quarantined and (member.poisonings >= limit or member.relapses):
-        why = f"{member.poisonings} contributions in a row refused, the last as {reason}"
-        if member.relapses:
-            why = f"refused as {reason} after its return"
-        seq = _quarantine(core, member, True, GUARD, why, p)
-        if core.state.flags.quarantine_renews_state:
-            keep_out(core.state, member, p, member.n, seq)
-            updates.enqueue(core, member, p)
+# Quarantine
 
 
-def keep_out(state: SyncerState, member: Member, p: int, step: int, number: int) -> None:
-    """Keep a learner in quarantine until it has replaced its state; ``number`` identifies this renewal.
+def quarantine_if_due(core: SyncerCore, member: Member, fragment: int, reason: str) -> None:
+    """Quarantine a learner after ``quarantine_after`` refusals in a row, or after one if it has just left quarantine.
 
-    The request is sent with an UPDATE of fragment ``p``. The learner must fold that fragment anew, so the UPDATE is
-    repeated until it has arrived.
+    Parameters
+    ----------
+    fragment, reason
+        Of its latest refused contribution, which ``member.poisonings`` counts already.
     """
-    member.kept_since = step
-    member.renewal = number
+    refusals_limit = core.state.book.policy.quarantine_after  # 0 means never
+    if not refusals_limit or member.quarantined:
+        return
+
+    if member.relapses:
+        explanation = f"refused as {reason} after its return"
+    elif member.poisonings >= refusals_limit:
+        explanation = f"{member.poisonings} contributions in a row refused, the last as {reason}"
+    else:
+        return
+
+    record_seq = _change_quarantine(core, member, quarantined=True, who=GUARD, reason=explanation, fragment=fragment)
+    if core.state.flags.quarantine_renews_state:
+        require_state_renewal(core.state, member, fragment, local_step=member.n, request_number=record_seq)
+        updates.enqueue_update(core, member, fragment)
+
+
+def require_state_renewal(
+    state: SyncerState, member: Member, fragment: int, local_step: int, request_number: int
+) -> None:
+    """Keep a learner in quarantine until it has replaced its params and opt_state.
+
+    Parameters
+    ----------
+    fragment
+        The fragment whose UPDATE carries the request. The learner must fold it anew, so that UPDATE is repeated until
+        it has arrived.
+    local_step
+        The learner's step from which the length of the quarantine counts.
+    request_number
+        Above 0. The learner replaces its state once for each number.
+    """
+    member.kept_since = local_step
+    member.renewal = request_number
     member.relapses += 1
-    state.anew_serial += 1
-    member.anew[p] = state.anew_serial
+    _require_new_fold(state, member, fragment)
 
 
 def note_renewal(member: Member) -> None:
-    """Note that a learner has replaced its state, or is another process."""
+    """Clear the request that a learner replace its state, because it has done so, or is a new process."""
     member.renewal = 0
 
 
-def release_renewed(core: SyncerCore, member: Member) -> None:
-    """Release a learner that the guard quarantined, once it is healthy again and has made enough steps."""
-    if not member.quarantined or member.kept_since == UNSET or member.renewal or not member.healed:
+def release_if_recovered(core: SyncerCore, member: Member) -> None:
+    """End a quarantine by a guard, once the learner has replaced its state and has made enough steps."""
+    is_quarantined_by_guard = member.quarantined and member.kept_since != UNSET
+    if not is_quarantined_by_guard:
         return
-    # Exponential back-off for a learner that is refused again after each return: 0, H, 3 H, 7 H steps.
-    steps = core.state.fixed.period * (2 ** min(member.relapses - 1, RELAPSES_MAX) - 1)
-    if member.n >= member.kept_since + steps:
-        _quarantine(core, member, False, GUARD, HEALED)
+    has_recovered = member.healed and not member.renewal
+    if not has_recovered:
+        return
+
+    # Exponential back-off for a learner that is refused again after each return: 0, 1, 3, 7 sync intervals.
+    doublings = min(member.relapses - 1, RELAPSES_MAX)
+    quarantine_steps = core.state.fixed.period * (2**doublings - 1)
+    if member.n >= member.kept_since + quarantine_steps:
+        _change_quarantine(core, member, quarantined=False, who=GUARD, reason=HEALED)
 
 
-def quarantine_asked(core: SyncerCore, event: QuarantineRequested) -> None:
-    member = core.state.members.get(event.learner)
-    label = label_of(process_of(event.learner))
-    why_not = ""
+def on_quarantine_requested(core: SyncerCore, request: QuarantineRequested) -> None:
+    """Quarantine or release a learner at a user's request, or record why that cannot be done."""
+    member = core.state.members.get(request.learner)
+    if member is not None and member.quarantined != request.quarantined:
+        reason = "asked for" if request.quarantined else ""  # a release is recorded without a reason
+        _change_quarantine(core, member, quarantined=request.quarantined, who=request.who, reason=reason)
+        return
+
+    label = label_of(process_of(request.learner))
     if member is None:
-        why_not = f"{label} has not joined; nothing to quarantine"
-    elif member.quarantined == event.quarantined:
-        why_not = f"{label} is quarantined already" if event.quarantined else f"{label} is not quarantined"
-    if why_not or member is None:
-        detail: Detail = {"values": {"quarantined": event.quarantined}, "who": event.who}
-        core.record(Kind.SETTING_REFUSED, reason=why_not, detail=detail)
+        refusal = f"{label} has not joined; nothing to quarantine"
+    elif member.quarantined:
+        refusal = f"{label} is quarantined already"
     else:
-        _quarantine(core, member, event.quarantined, event.who, "asked for" if event.quarantined else "")
+        refusal = f"{label} is not quarantined"
+    detail: Detail = {"values": {"quarantined": request.quarantined}, "who": request.who}
+    core.record(Kind.SETTING_REFUSED, reason=refusal, detail=detail)
 
 
 def set_quarantined(member: Member, quarantined: bool, who: str) -> None:
-    """Apply a recorded quarantine or release. After a manual release, earlier relapses are forgotten."""
+    """Apply a quarantine or a release to a learner without recording it, and reset its count of refusals.
+
+    Parameters
+    ----------
+    quarantined
+        False for a release.
+    who
+        `GUARD`, or whoever asked for it. Such a request also resets the back-off from earlier quarantines.
+    """
     if who != GUARD:
         member.relapses = 0
     member.quarantined = quarantined
@@ -268,69 +424,103 @@ def set_quarantined(member: Member, quarantined: bool, who: str) -> None:
     member.renewal = 0
 
 
-def _quarantine(core: SyncerCore, member: Member, quarantined: bool, who: str, why: str = "", p: int = -1) -> int:
+def _change_quarantine(
+    core: SyncerCore, member: Member, *, quarantined: bool, who: str, reason: str, fragment: int = UNSET
+) -> int:
+    """Quarantine or release a learner, record that, and check the quorum; return the seq of the change's record.
+
+    ``fragment`` is that of the refused contribution, if one is the cause.
+    """
     set_quarantined(member, quarantined, who)
-    # Fragment and step are recorded so that a restarted syncer can repeat `keep_out`.
-    by_guard = who == GUARD and core.state.flags.quarantine_renews_state
-    seq = core.record(
+
+    recorded_fragment = UNSET
+    recorded_step = UNSET
+    if who == GUARD and core.state.flags.quarantine_renews_state:
+        # With these, a restarted syncer can repeat `require_state_renewal`.
+        recorded_fragment = fragment
+        recorded_step = member.n
+    record_seq = core.record(
         Kind.SETTING_CHANGED,
         setting=core.state.book.revision,
         peer=process_of(member.learner),
-        fragment=p if by_guard else -1,
-        step=member.n if by_guard else -1,
-        reason=why,
+        fragment=recorded_fragment,
+        step=recorded_step,
+        reason=reason,
         detail={"values": {"quarantined": quarantined}, "who": who},
     )
-    judge_quorum(core)
-    return seq
+
+    check_quorum(core)
+    return record_seq
 
 
-SHORT_LIMIT_NS = 3 * SECOND // 4
-"""Delay before a missing quorum is recorded while learners are still starting."""
+# A missing quorum
 
 
-def expect_quorum(core: SyncerCore) -> None:
-    """Check the quorum before rounds begin; since learners arrive one by one, only a lasting lack is reported."""
+def check_quorum(core: SyncerCore, is_start_overdue: bool = False) -> None:
+    """Record it when fewer than K learners are connected and out of quarantine, and when there are K again.
+
+    Before rounds begin, learners are still joining, so a lack of them is recorded only with ``is_start_overdue``.
+    """
+    state = core.state
+    if state.ending:
+        return
+    if not (state.began or state.quorum_lost or is_start_overdue):
+        return
+
+    available = core.available_members()
+    quorum = state.book.policy.quorum
+    has_quorum = len(available) >= quorum
+    if not has_quorum and not state.quorum_lost:
+        state.quorum_lost = True
+        _record_lost_quorum(core, available)
+    elif has_quorum and state.quorum_lost:
+        state.quorum_lost = False
+        core.record(Kind.QUORUM_REGAINED, value=float(len(available)), steps=quorum)
+
+
+def _record_lost_quorum(core: SyncerCore, available: list[Member]) -> None:
+    """Write the record QUORUM_LOST, which names the missing learners, and those of them that are quarantined."""
+    state = core.state
+    available_learners = {member.learner for member in available}
+    missing = [learner for learner in expected_learners(state) if learner not in available_learners]
+    detail: Detail = {"missing": [label_of(process_of(learner)) for learner in missing]}
+
+    reason = ""  # as in any record without one
+    quarantined = quarantined_learners(state)
+    if quarantined:
+        reason = "quarantined"
+        detail["quarantined"] = [label_of(process_of(learner)) for learner in quarantined]
+
+    core.record(
+        Kind.QUORUM_LOST,
+        value=float(len(available)),
+        steps=state.book.policy.quorum,  # this kind of record stores K here
+        reason=reason,
+        detail=detail,
+    )
+
+
+def check_quorum_before_start(core: SyncerCore) -> None:
+    """Report a lack of learners before rounds begin, but only a lasting one, since learners join one by one."""
     state = core.state
     if state.began or state.ending or not state.members:
         return
-    if len(core.possible()) >= state.book.policy.quorum:
+
+    if len(core.available_members()) >= state.book.policy.quorum:
         state.short_since = UNSET
     elif state.short_since == UNSET:
         state.short_since = core.now
-    elif core.now >= state.short_since + SHORT_LIMIT_NS:
-        judge_quorum(core, late=True)
+    elif core.now >= state.short_since + QUORUM_REPORT_DELAY_NS:
+        check_quorum(core, is_start_overdue=True)
 
 
 def expected_learners(state: SyncerState) -> list[int]:
-    """Return the present learners of the run: first and added ones, without removed ones."""
-    return [m for m in (*range(state.fixed.learners), *state.added) if m not in state.removed]
+    """Return the ids of the run's learners, connected or not: the initial and added ones, without the removed ones."""
+    learners = [*range(state.fixed.learners), *state.added]
+    return [learner for learner in learners if learner not in state.removed]
 
 
 def quarantined_learners(state: SyncerState) -> list[int]:
-    return [m for m in expected_learners(state) if m in state.members and state.members[m].quarantined]
-
-
-def judge_quorum(core: SyncerCore, late: bool = False) -> None:
-    """Record when fewer than K learners can become ready, and when that is over.
-
-    Before rounds begin, this is only recorded when it is ``late`` (`expect_quorum`).
-    """
-    state = core.state
-    possible = core.possible()
-    quorum = state.book.policy.quorum
-    if state.ending or not (state.began or state.quorum_lost or late):
-        return
-    if len(possible) < quorum and not state.quorum_lost:
-        state.quorum_lost = True
-        present = {m.learner for m in possible}
-        missing = [label_of(process_of(m)) for m in expected_learners(state) if m not in present]
-        kept_out = [label_of(process_of(m)) for m in quarantined_learners(state)]
-        detail: Detail = {"missing": missing}
-        if kept_out:
-            detail["quarantined"] = kept_out
-        why = "quarantined" if kept_out else ""
-        core.record(Kind.QUORUM_LOST, value=float(len(possible)), steps=quorum, reason=why, detail=detail)
-    elif len(possible) >= quorum and state.quorum_lost:
-        state.quorum_lost = False
-        core.record(Kind.QUORUM_REGAINED, value=float(len(possible)), steps=quorum)
+    """Return the ids of the learners in quarantine, without the removed ones."""
+    joined = [learner for learner in expected_learners(state) if learner in state.members]
+    return [learner for learner in joined if state.members[learner].quarantined]

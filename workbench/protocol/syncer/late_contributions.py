@@ -12,7 +12,7 @@ from typing import Any
 from workbench.protocol.actions import Release
 from workbench.protocol.messages import Fragment
 from workbench.protocol.records import Kind, process_of
-from workbench.protocol.syncer.state import Member, Reservation, Round, SyncerCore, SyncerState, counted
+from workbench.protocol.syncer.state import Member, Reservation, Round, SyncerCore, SyncerState, contribution_columns
 
 
 def is_enabled(state: SyncerState) -> bool:
@@ -33,7 +33,7 @@ def reserve_late(core: SyncerCore, round_: Round, member: Member) -> None:
         member.reserved[round_.p] = Reservation(round_.t, pull.base_version, round_.settings.codec, pull.sent_at)
 
 
-def awaiting(member: Member, message: Any) -> Reservation | None:
+def find_reservation(member: Member, message: Any) -> Reservation | None:
     """Return the unanswered reservation that a FRAGMENT or a refusal answers."""
     reservation = member.reserved.get(message.fragment)
     if reservation is None or reservation.contribution is not None:
@@ -49,18 +49,18 @@ def requested_codec(state: SyncerState, message: Fragment) -> str:
     """Return the codec in which the syncer still expects this fragment, "" if it does not."""
     member = state.members.get(message.learner)
     round_ = state.rounds.get(message.round)
-    if member is not None and (reservation := awaiting(member, message)):
+    if member is not None and (reservation := find_reservation(member, message)):
         return reservation.codec
     return "" if round_ is None else round_.settings.codec
 
 
-def buffered(state: SyncerState, p: int) -> list[Member]:
+def list_buffered_members(state: SyncerState, p: int) -> list[Member]:
     """Return the learners whose contribution to fragment ``p`` waits for a merge, in order of arrival."""
     members = [m for m in state.members.values() if p in m.reserved and m.reserved[p].is_buffered]
     return sorted(members, key=lambda member: member.reserved[p].arrived_seq)
 
 
-def take(core: SyncerCore, round_: Round, members: list[Member]) -> None:
+def move_into_round(core: SyncerCore, round_: Round, members: list[Member]) -> None:
     """Move buffered contributions into a round; their reservations last until it closes."""
     for member in members:
         reservation = member.reserved[round_.p]
@@ -78,7 +78,7 @@ def bases_to_keep(state: SyncerState, p: int) -> list[int]:
     return sorted({r.base_version for r in reservations if not r.taken and r.base_version >= oldest})
 
 
-def round_closed(core: SyncerCore, round_: Round) -> None:
+def on_round_closed(core: SyncerCore, round_: Round) -> None:
     """End the reservations that a round took, and those whose base its merge did not keep."""
     for member in core.state.members.values():
         reservation = member.reserved.get(round_.p)
@@ -87,7 +87,7 @@ def round_closed(core: SyncerCore, round_: Round) -> None:
         if reservation.taken:
             del member.reserved[round_.p]
         elif round_.merging and reservation.base_version not in (core.state.versions[round_.p], *round_.kept_bases):
-            cancel(core, member, round_.p, "stale")
+            cancel_reservation(core, member, round_.p, "stale")
 
 
 def _expired(state: SyncerState, member: Member) -> list[int]:
@@ -104,10 +104,10 @@ def expire(core: SyncerCore) -> None:
     """End the reservations past the bound, and those of quarantined learners."""
     for member in core.roster.members(core.roster.groups(_has_expired)[True]):
         for p in _expired(core.state, member):
-            cancel(core, member, p, "quarantined" if member.quarantined else "stale")
+            cancel_reservation(core, member, p, "quarantined" if member.quarantined else "stale")
 
 
-def cancel(core: SyncerCore, member: Member, p: int, reason: str) -> None:
+def cancel_reservation(core: SyncerCore, member: Member, p: int, reason: str) -> None:
     """End a reservation unless a merge has taken it; a buffered contribution is dropped on record."""
     reservation = member.reserved[p]
     if reservation.taken:
@@ -122,7 +122,7 @@ def cancel(core: SyncerCore, member: Member, p: int, reason: str) -> None:
 
 def cancel_all(core: SyncerCore, member: Member, reason: str) -> None:
     for p in list(member.reserved):
-        cancel(core, member, p, reason)
+        cancel_reservation(core, member, p, reason)
 
 
 def payload_handles(state: SyncerState) -> list[int]:
@@ -145,5 +145,5 @@ def _record(core: SyncerCore, kind: Kind, member: Member, p: int, t: int, reason
         fragment=p,
         reason=reason,
         detail=reservation.detail | {"age": age},
-        **counted(reservation.contribution),
+        **contribution_columns(reservation.contribution),
     )

@@ -15,7 +15,7 @@ def takes_turns(state: SyncerState) -> bool:
     return state.flags.rotates_batch_remainder and len(set(state.shares.values())) > 1
 
 
-def assignment_of(state: SyncerState, learner: int) -> Assignment:
+def current_assignment(state: SyncerState, learner: int) -> Assignment:
     """Return a learner's assignment; a size of 0 in the stored one follows the live settings."""
     stored = state.assignments.get(learner, Assignment(0, 0))
     settings = state.book.learner
@@ -29,7 +29,7 @@ def values_for(state: SyncerState, member: Member) -> dict[str, Any]:
     values = state.book.learner.as_values()
     shares = state.shares
     if member.learner in state.assignments:
-        batch, accumulation, deadline_s, slowdown, _ = assignment_of(state, member.learner)
+        batch, accumulation, deadline_s, slowdown, _ = current_assignment(state, member.learner)
         timing = {"deadline_ns": int(deadline_s * SECOND), "slowdown": slowdown}
         return values | {"batch": batch, "accumulation": accumulation} | timing
     if member.learner not in shares:

@@ -18,15 +18,15 @@ def on_request(core: SyncerCore, event: SettingsRequested, reason: str = "") -> 
     if event.abort_rounds:  # otherwise an open round keeps the arithmetic of its opening
         for round_ in list(state.rounds.values()):
             if round_.state < RoundState.MERGING and round_.settings != state.book.merge:
-                merging.abort(core, round_, "replaced")
+                merging.abort_round(core, round_, "replaced")
     take_effect(core)
 
 
 def take_effect(core: SyncerCore, but: Member | None = None) -> None:
     """Let waiting rounds and the learners follow settings that have just changed; ``but`` is a joiner."""
     for round_ in core.state.rounds.values():
-        rounds.renew_limits(core, round_)
-    guards.judge_quorum(core)
+        rounds.update_time_limit(core, round_)
+    guards.check_quorum(core)
     shares.share_again(core, but)
     revisions.tell_learners(core, but)
 

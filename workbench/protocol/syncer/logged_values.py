@@ -70,8 +70,8 @@ def recording(core: SyncerCore) -> Iterator[None]:
 
 
 @contextmanager
-def holding(round_: Round) -> Iterator[None]:
-    """Keep what is logged in this context in a round, for `release`."""
+def collect_in_round(round_: Round) -> Iterator[None]:
+    """Keep what is logged in this context in a round, for `attach_to_last_record`."""
     with LogCollector() as collector:
         try:
             yield
@@ -83,8 +83,8 @@ def holding(round_: Round) -> Iterator[None]:
                 round_.logged = earlier + collector.entries
 
 
-def release(core: SyncerCore, round_: Round) -> None:
-    """Add what a round is `holding` to the record that was just made of it."""
+def attach_to_last_record(core: SyncerCore, round_: Round) -> None:
+    """Add the values from `collect_in_round` to the record that was just made of the round."""
     if isinstance(round_.logged, list):
         amend_last_record(core, round_.logged)
         round_.logged = msgspec.UNSET

@@ -28,33 +28,34 @@ def due_step(state: SyncerState, round_: Round) -> int:
     return round_.t
 
 
-def is_last(state: SyncerState, t: int) -> bool:
+def is_last_round(state: SyncerState, t: int) -> bool:
     """Return whether no round of its fragment follows round ``t``."""
     return t >= last_step(state) and state.fixed.pace == "steps"
 
 
-def is_spent(state: SyncerState, member: Member, p: int) -> bool:
+def has_no_work_left(state: SyncerState, member: Member, p: int) -> bool:
     """Return whether a learner has reached the loop's end, and has nothing to merge into fragment ``p``."""
     if member.g < last_step(state) or not member.connected:
         return False
     return member.quarantined or not member.healed or not member.c_steps[p]
 
 
-def quorum_of(state: SyncerState, round_: Round) -> int:
-    """Return the contributions that a round needs: K, less the learners that are spent, and at least one."""
+def required_quorum(state: SyncerState, round_: Round) -> int:
+    """Return the contributions that a round needs: K, less the learners with no work left, and at least one."""
     if not isinstance(state.loop_end, int):
         return state.book.policy.quorum
     silent = (m for m in state.members.values() if m.learner not in round_.here and m.learner not in round_.guarded)
-    return max(state.book.policy.quorum - sum(is_spent(state, member, round_.p) for member in silent), 1)
+    num_without_work = sum(has_no_work_left(state, member, round_.p) for member in silent)
+    return max(state.book.policy.quorum - num_without_work, 1)
 
 
-def is_needless(state: SyncerState, round_: Round) -> bool:
-    """Return whether K learners have reached a round, and all that have are spent."""
+def is_round_needless(state: SyncerState, round_: Round) -> bool:
+    """Return whether K learners have reached a round, and no learner that has reached it has work left."""
     if not isinstance(state.loop_end, int) or round_.state > RoundState.READY or round_.here or round_.guarded:
         return False
     due = due_step(state, round_) if state.fixed.pace == "steps" else 0
     reached = [member for member in state.members.values() if member.connected and member.g >= due]
-    is_all_merged = all(is_spent(state, member, round_.p) for member in reached)
+    is_all_merged = all(has_no_work_left(state, member, round_.p) for member in reached)
     return is_all_merged and len(reached) >= state.book.policy.quorum and not is_over(state)
 
 
@@ -63,8 +64,8 @@ def is_over(state: SyncerState) -> bool:
     if not isinstance(state.loop_end, int):
         return False
     if state.fixed.pace == "steps":
-        return is_last(state, state.closed_below - state.fixed.period)
+        return is_last_round(state, state.closed_below - state.fixed.period)
     # Other rounds have no step. A learner that is more than an empty step beyond the end has not left its loop.
     members = [member for member in state.members.values() if member.connected]
     ending = [member for member in members if member.g <= state.loop_end + 1]
-    return bool(members) and all(is_spent(state, m, p) for m in ending for p in range(state.fixed.fragments))
+    return bool(members) and all(has_no_work_left(state, m, p) for m in ending for p in range(state.fixed.fragments))

@@ -140,7 +140,7 @@ class SyncerMachine:
                 core.record(Kind.ROUND_RESTARTED, round=round_.t, fragment=round_.p, setting=round_.revision)
             for member in state.members.values():
                 late_contributions.cancel_all(core, member, "restart")  # their payloads died with the old process
-            guards.judge_quorum(core)
+            guards.check_quorum(core)
         if state.start_until == UNSET:
             state.start_until = now + state.fixed.start_limit_ns
         state.next_beat = now + state.fixed.heartbeat_ns
@@ -151,7 +151,7 @@ class SyncerMachine:
         state = core.state
         if state.finished:
             if isinstance(event, ev.RecordsReceived):
-                arrivals.take_foreign_records(core, event.process, event.records)
+                arrivals.journal_auxiliary_records(core, event.process, event.records)
             return core.out
         if state.wake_at != UNSET and now > state.wake_at + LATE_WAKE_NS:
             # This process was suspended. Without the shift it would declare every learner lost for its own sleep.
@@ -241,7 +241,7 @@ def _timeout_at(state: SyncerState, member: Member) -> int | None:
     if member.stalled or not member.healed:
         return lost_at
     # + 1: a learner stalls only after this age, not at it.
-    return min(lost_at, member.metadata_at + admission.fresh_for_ns(member) + 1)
+    return min(lost_at, member.metadata_at + admission.max_metadata_age_ns(member) + 1)
 
 
 def _expire(core: SyncerCore) -> None:
@@ -264,7 +264,7 @@ def _expire(core: SyncerCore) -> None:
     checkpoints.expire(core)
     if not state.began and state.start_until != UNSET and now >= state.start_until and state.members:
         membership.begin(core, "start_limit")
-    guards.expect_quorum(core)
+    guards.check_quorum_before_start(core)
 
 
 def _stuck_limit_ns(core: SyncerCore, member: Member) -> int:
@@ -315,7 +315,7 @@ def _next_wake(core: SyncerCore) -> int:
     if not state.began and state.start_until > core.now:
         wake = min(wake, state.start_until)
     if state.short_since != UNSET and not (state.quorum_lost or state.began or state.ending):
-        wake = min(wake, state.short_since + guards.SHORT_LIMIT_NS)
+        wake = min(wake, state.short_since + guards.QUORUM_REPORT_DELAY_NS)
     if timeouts := core.roster.ranking(_timeout_at):
         wake = min(wake, timeouts[0][0])
     for round_ in state.rounds.values():
@@ -328,7 +328,7 @@ def _next_wake(core: SyncerCore) -> int:
 
 def _merge_done(core: SyncerCore, done: ev.MergeDone) -> None:
     """Journal a computed merge and the changes of settings that follow from it; then order its commit."""
-    if (round_ := merging.merge_done(core, done)) is not None:
+    if (round_ := merging.on_merge_done(core, done)) is not None:
         work.on_merge(core, round_, done)
         token_schedule.follow_tokens(core, round_)
         core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p] + 1))
@@ -338,14 +338,14 @@ _HANDLERS: dict[type, Any] = {
     ev.Received: arrivals.on_message,
     ev.BytesArrived: link_flow.on_upload,
     ev.Disconnected: lambda core, event: membership.on_disconnect(core, event.connection),
-    ev.RecordsReceived: lambda core, event: arrivals.foreign_records(core, event.process, event.records),
+    ev.RecordsReceived: lambda core, event: arrivals.on_auxiliary_records(core, event.process, event.records),
     ev.MergeDone: _merge_done,
-    ev.CommitDone: merging.commit_done,
+    ev.CommitDone: merging.on_commit_done,
     ev.UpdateHandedOff: lambda core, event: updates.on_handed_off(
         core, event.connection, event.fragment, event.version
     ),
     ev.SettingsRequested: live_settings.on_request,
-    ev.QuarantineRequested: guards.quarantine_asked,
+    ev.QuarantineRequested: guards.on_quarantine_requested,
     ev.AddRequested: membership.add_asked,
     ev.RemoveRequested: membership.remove_asked,
     ev.CheckpointRequested: checkpoints.on_request,

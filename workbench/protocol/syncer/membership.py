@@ -135,7 +135,7 @@ def _admit(
     share_with(core, member)
     work.on_join(core, member)
     _welcome(core, member, rejoin, member.joined_seq)
-    guards.judge_quorum(core)
+    guards.check_quorum(core)
     state_transfers.begin(core, member)
 
 
@@ -174,7 +174,7 @@ def begin(core: SyncerCore, reason: str) -> None:
     core.state.short_since = UNSET
     core.record(Kind.ROUNDS_BEGAN, value=float(len(core.state.members)), reason=reason)
     share_again(core)
-    guards.judge_quorum(core)
+    guards.check_quorum(core)
 
 
 def on_metadata(core: SyncerCore, member: Member, message: Metadata) -> None:
@@ -197,7 +197,7 @@ def on_metadata(core: SyncerCore, member: Member, message: Metadata) -> None:
             step=message.n,
         )
     updates.on_bases_reported(core, member)
-    guards.release_renewed(core, member)
+    guards.release_if_recovered(core, member)
     if message.awaiting:
         state_transfers.still_waits(core, member)
     if message.revision < core.state.book.revision:  # the CHANGE may be lost; a learner ignores a second one
@@ -237,11 +237,11 @@ def lose(core: SyncerCore, member: Member, reason: str, who: str = "") -> None:
     checkpoints.on_learner_lost(core, member.learner)
     share_without(core, member.learner)
     work.on_learner_lost(core)
-    guards.judge_quorum(core)
+    guards.check_quorum(core)
     core.roster.touch(member)
 
 
-def left(core: SyncerCore, member: Member, why: str) -> None:
+def on_leaving(core: SyncerCore, member: Member, why: str) -> None:
     """Handle a learner's farewell: this process does not come back."""
     if core.state.ending:
         lose(core, member, "ended")
@@ -258,7 +258,7 @@ def on_disconnect(core: SyncerCore, connection: int) -> None:
             member.connection = UNSET
 
 
-def process_ended(core: SyncerCore, learner: int, process_number: int) -> None:
+def on_process_ended(core: SyncerCore, learner: int, process_number: int) -> None:
     """Handle the end of a process as seen by the supervisor; its remaining messages are refused."""
     member = core.state.members.get(learner)
     if member is None:
@@ -271,7 +271,7 @@ def process_ended(core: SyncerCore, learner: int, process_number: int) -> None:
             share_without(core, learner)
 
 
-def refused_message(core: SyncerCore, connection: int, learner: int) -> None:
+def on_refused_message(core: SyncerCore, connection: int, learner: int) -> None:
     """Handle a message of another incarnation: a declared-lost process that still lives re-joins."""
     member = core.state.members.get(learner)
     if member is None or member.connection != connection or member.connected or core.state.ending:
@@ -298,7 +298,7 @@ def add_asked(core: SyncerCore, event: AddRequested) -> None:
     learner = next_learner(state)
     state.added.append(learner)
     core.record(Kind.LEARNER_ADDED, peer=process_of(learner), detail={"who": event.who})
-    guards.judge_quorum(core)
+    guards.check_quorum(core)
 
 
 def remove_asked(core: SyncerCore, event: RemoveRequested) -> None:
@@ -318,7 +318,7 @@ def remove_asked(core: SyncerCore, event: RemoveRequested) -> None:
             core.dismiss(member.connection, REMOVED, member.known_seq)
         member.ended = max(member.ended, member.process_number)
         lose(core, member, REMOVED, event.who)
-    guards.judge_quorum(core)
+    guards.check_quorum(core)
     start_rounds(core)
 
 

@@ -1,9 +1,18 @@
-"""Second half of a round: contributions become a committed version, or the round is skipped."""
+"""Second half of a round: its contributions become a committed version, or it closes without one.
+
+The machine holds no arrays, so it takes turns with its driver:
+
+1. `start_merge` weighs the contributions, and asks the driver for a `Merge`.
+2. `on_merge_done` writes the result into the journal. The machine then asks for a `Commit`.
+3. `on_commit_done` makes the new version current, and sends it to the learners.
+
+In this order, a crash at any point loses no merge that a learner has seen.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import cast
+from typing import Any, cast
 
 from workbench.algorithms.custom_parts import RuleFailed, staleness_discount, weighs_by_counts
 from workbench.algorithms.logged.collector import pass_on
@@ -17,7 +26,6 @@ from workbench.protocol.details import Detail, MergeDetail
 from workbench.protocol.events import CommitDone, MergeDone
 from workbench.protocol.records import CODEC, DECLINED, RULE, UNSET, Kind
 from workbench.protocol.syncer import (
-    admission,
     early_pulls,
     guards,
     late_contributions,
@@ -25,300 +33,487 @@ from workbench.protocol.syncer import (
     outer_rate,
     part_contexts,
     part_states,
+    starvation,
     trigger,
     updates,
     weighing,
 )
-from workbench.protocol.syncer.learner_settings import assignment_of
-from workbench.protocol.syncer.state import Contribution, Round, RoundState, SyncerCore
+from workbench.protocol.syncer.learner_settings import current_assignment
+from workbench.protocol.syncer.state import Contribution, Round, RoundState, SyncerCore, SyncerState
 
 
-def merge(core: SyncerCore, round_: Round) -> None:
-    """Merge the contributions of a round, except those that a guard refuses."""
-    guards.refuse_norms(core, round_)
-    _order(core, round_)
+def start_merge(core: SyncerCore, round_: Round) -> None:
+    """Ask the driver to merge a round's contributions, except those that the guard on norms refuses."""
+    guards.refuse_large_norms(core, round_)
+    _request_merge_or_skip(core, round_)
 
 
-def _order(core: SyncerCore, round_: Round) -> None:
-    """Order the merge of the contributions; skip the round if all weights are zero or a weight rule fails."""
+def _request_merge_or_skip(core: SyncerCore, round_: Round) -> None:
+    """Ask the driver for a merge; skip the round if its weight rule, learning rate schedule or topology fails."""
     try:
-        _order_weighed(core, round_)
+        _request_merge(core, round_)
     except RuleFailed as error:
-        skip(core, round_, RULE, str(error))
+        skip_round(core, round_, reason=RULE, error=str(error))
 
 
-def _order_weighed(core: SyncerCore, round_: Round) -> None:
+def _request_merge(core: SyncerCore, round_: Round) -> None:
+    """Weigh a round's contributions and ask the driver to merge them; skip the round if none has any weight.
+
+    The round keeps the contributors, weights and options for its record. A part that fails raises `RuleFailed`.
+    """
     state = core.state
-    version = state.versions[round_.p]
-    learners = sorted(round_.here)  # a float sum depends on its order, which must not be that of arrival
-    used = [round_.here[m] for m in learners]
-    with logged_values.holding(round_):
-        weights, memories = weighing.weigh(core, round_)
-    if not learners:  # the quorum arrived, but all of it was refused
-        refusals = [why for why in round_.left_out.values() if why in (*guards.REFUSED, CODEC)]
-        skip(core, round_, refusals[-1] if refusals else "nonfinite")
+    if not round_.here:  # the quorum arrived, but all of it was refused
+        skip_round(core, round_, reason=_find_last_refusal(round_))
         return
+
+    with logged_values.collect_in_round(round_):
+        weights, next_states = weighing.compute_weights(core, round_)
     if sum(weights) <= 0.0:
-        skip(core, round_, "weights_zero", memories=memories)  # else a rule that begins with 0 would never get further
+        # The rule's state still advances. Otherwise a rule that begins with weights of 0 would never get further.
+        skip_round(core, round_, reason="weights_zero", next_states=next_states)
         return
-    if round_.state != RoundState.MERGING:  # it is already if the cosine guard has the merge repeated
-        with logged_values.holding(round_):
-            outer_rate.follow_schedule(core, round_)
-        round_.state = RoundState.MERGING
-        round_.merge_at = core.now
-        round_.kept_bases = late_contributions.bases_to_keep(state, round_.p)
-    round_.merging = learners
+
+    if round_.state != RoundState.MERGING:  # it is already if the guard on cosines has the merge repeated
+        _enter_merging_state(core, round_)
+    round_.merging = sorted(round_.here)  # a float sum depends on its order, which must not be that of arrival
     round_.weights = weights
-    round_.options = _options(core, round_, used)
+    contributions = [round_.here[learner] for learner in round_.merging]
+
+    round_.options = _collect_merge_options(core, round_, contributions)
     if state.fixed.topology != STAR:
-        key = f"topology/{round_.p}"
-        with logged_values.holding(round_):
-            exchange, memories[key] = _exchange(core, round_, used, part_states.memory(state, key))
-        round_.options |= exchange
-    round_.options |= part_states.changes(state, memories | trigger.memories(round_))
-    settings = {
+        with logged_values.collect_in_round(round_):
+            topology_options, topology_states = _call_topology(core, round_)
+        round_.options |= topology_options
+        next_states |= topology_states
+    next_states |= trigger.pending_states(round_)
+    round_.options |= part_states.encode_changes(state, next_states)
+
+    merge = Merge(
+        round=round_.t,
+        fragment=round_.p,
+        version=state.versions[round_.p] + 1,
+        learners=round_.merging,
+        handles=[contribution.handle for contribution in contributions],
+        weights=weights,
+        base_versions=[contribution.base_version for contribution in contributions],
+        settings=_build_merge_settings(core, round_),
+        fresh_outer=round_.fresh_outer,
+        steps=[contribution.steps for contribution in contributions],
+        kept_bases=round_.kept_bases,
+        gathers=updates.is_all_gather(state),
+    )
+    core.out.append(merge)
+
+
+def _find_last_refusal(round_: Round) -> str:
+    """Return the reason to skip a round without contributions: the last refusal that is due to a guard or a codec."""
+    for reason in reversed(round_.left_out.values()):
+        if reason in guards.REFUSED or reason == CODEC:
+            return reason
+    return "nonfinite"
+
+
+def _enter_merging_state(core: SyncerCore, round_: Round) -> None:
+    """Move a round to MERGING; fix its outer learning rate, and the old versions to keep for late contributions."""
+    with logged_values.collect_in_round(round_):
+        outer_rate.follow_schedule(core, round_)
+    round_.state = RoundState.MERGING
+    round_.merge_at = core.now
+    round_.kept_bases = late_contributions.bases_to_keep(core.state, round_.p)
+
+
+def _build_merge_settings(core: SyncerCore, round_: Round) -> dict[str, Any]:
+    """Return the settings for the arithmetic of a merge: those from the round's opening, overridden by its options."""
+    state = core.state
+    settings: dict[str, Any] = {
         "merge": round_.settings.merge,
         "outer": round_.settings.outer,
-        "outer_rate": outer_rate.of(round_),
+        "outer_rate": outer_rate.learning_rate(round_),
         "outer_momentum": round_.settings.outer_momentum,
         "anchor": state.fixed.anchor,
-        "weights": weights,
+        "weights": round_.weights,
         "seed": state.fixed.seed,
         **round_.options,
     }
+
+    # These flags are false only in a run that began under older rules, whose arithmetic must stay as it was.
     if not state.flags.keeps_eval_params:
         settings["keeps_eval_params"] = False
     if not state.flags.tells_row_learner:
         settings["tells_row_learner"] = False
     if state.flags.tells_time:
         settings["time_s"] = part_contexts.time_s(core)
-    core.out.append(
-        Merge(
-            round_.t,
-            round_.p,
-            version + 1,
-            learners,
-            [c.handle for c in used],
-            weights,
-            [c.base_version for c in used],
-            settings,
-            round_.fresh_outer,
-            [c.steps for c in used],
-            round_.kept_bases,
-            updates.gathers(state),
-        )
-    )
+    return settings
 
 
-def _options(core: SyncerCore, round_: Round, used: list[Contribution]) -> Detail:
-    """Return the settings of a merge that its record has only where they act."""
+def _collect_merge_options(core: SyncerCore, round_: Round, contributions: list[Contribution]) -> Detail:
+    """Return the optional settings of a merge. Each is passed on and recorded only if it has an effect."""
     state = core.state
     settings = round_.settings
-    options: Detail = {} if settings.correct == "none" else {"correct": settings.correct}
-    if not state.flags.passes_merge_options:
+    options: Detail = {}
+    if settings.correct != "none":
+        options["correct"] = settings.correct
+    if not state.flags.passes_merge_options:  # a run under older rules
         return options
-    if any(c.base_version < state.versions[round_.p] for c in used):
-        options["anchor"] = "base"  # a difference to the current version would undo the outer steps since its base
-        fresh_weights = weighing.fresh_weights(core, round_)
-        if not weighs_by_counts(settings.weights):
-            options["fresh_weights"] = fresh_weights
-        scale = staleness_discount(round_.weights, fresh_weights)
-        if scale != 1.0:
-            options["scale"] = scale
+
+    version = state.versions[round_.p]
+    if any(contribution.base_version < version for contribution in contributions):
+        options |= _collect_staleness_options(core, round_)
     if settings.outer not in (*WITH_MOMENTUM, "sgd"):  # an optax optimiser may depend on the shapes of tensors
         options["shaped"] = True
-    if state.fixed.sends_gradients and state.book.learner.rate_scale != 1.0:
-        options["rate_scale"] = state.book.learner.rate_scale
-    cut_short = [[m, state.members[m].progress] for m in round_.merging if state.members[m].progress < 1.0]
-    if cut_short:
-        cast("MergeDetail", options)["progress"] = cut_short
-    has_custom_part = any(read_part(value).digest for value in (settings.merge, settings.correct, settings.outer))
-    if has_custom_part and state.flags.records_progress:
+
+    # If learners send gradients, the syncer makes the optimiser's step, so it must follow a changed learning rate.
+    learning_rate_scale = state.book.learner.rate_scale
+    if state.fixed.sends_gradients and learning_rate_scale != 1.0:
+        options["rate_scale"] = learning_rate_scale
+
+    unfinished_steps = _list_unfinished_steps(state, round_)
+    if unfinished_steps:
+        cast("MergeDetail", options)["progress"] = unfinished_steps
+
+    parts = (settings.merge, settings.correct, settings.outer)
+    has_custom_part = any(read_part(part).digest for part in parts)
+    if has_custom_part:
+        options |= _collect_custom_part_options(core, round_)
+    return options
+
+
+def _collect_staleness_options(core: SyncerCore, round_: Round) -> Detail:
+    """Return the options of a merge in which some contribution builds on an old version."""
+    # Outer gradients are taken from each base: a difference to the current version would undo the outer steps since.
+    options: Detail = {"anchor": "base"}
+
+    fresh_weights = weighing.compute_fresh_weights(core, round_)
+    if not weighs_by_counts(round_.settings.weights):  # then nobody else can compute them
+        options["fresh_weights"] = fresh_weights
+
+    # Normalising the weights would cancel their discount for staleness, so it scales the merged outer gradient.
+    discount = staleness_discount(round_.weights, fresh_weights)
+    if discount != 1.0:
+        options["scale"] = discount
+    return options
+
+
+def _list_unfinished_steps(state: SyncerState, round_: Round) -> list[list[float]]:
+    """Return each contributor whose last step was cut off by its deadline, with the share of it that was done."""
+    unfinished_steps = []
+    for learner in round_.merging:
+        share_done = state.members[learner].progress
+        if share_done < 1.0:
+            unfinished_steps.append([learner, share_done])
+    return unfinished_steps
+
+
+def _collect_custom_part_options(core: SyncerCore, round_: Round) -> Detail:
+    """Return how far the run has come. Custom parts may read that, so a replay needs it in the merge's record."""
+    options: Detail = {}
+    if core.state.flags.records_progress:
         options["step"] = part_contexts.global_step(core, round_.t)
-        options["elapsed"] = part_contexts.elapsed(core, state.rounds_done)
-    if has_custom_part and (time_s := part_contexts.time_s(core)) is not None:
+        options["elapsed"] = part_contexts.elapsed_share(core, core.state.rounds_done)
+
+    time_s = part_contexts.time_s(core)
+    if time_s is not None:
         options["time_s"] = time_s
     return options
 
 
-def _exchange(core: SyncerCore, round_: Round, used: list[Contribution], memory: bytes) -> tuple[Detail, bytes]:
-    """Return the details of an emulated topology (its mixing and the bytes on its links), and its next packed state."""
+def _call_topology(core: SyncerCore, round_: Round) -> tuple[Detail, dict[str, bytes]]:
+    """Ask an emulated topology, such as gossip, how the contributors would exchange the round's fragment.
+
+    Returns
+    -------
+    options : Detail
+        ``link_bytes`` has the bytes that each contributor sends, blocking and in the background. ``mixing`` is there if
+        the topology mixes with matrices.
+    next_states : dict
+        The topology's next packed state, under its key in `part_states`.
+    """
     state = core.state
-    rows = [
-        (learner, weight, assignment_of(state, learner).instance, contribution.nbytes)
-        for learner, weight, contribution in zip(round_.merging, round_.weights, used, strict=True)
-    ]
-    ctx = TopologyContext.of(rows, part_contexts.of_round(core, round_, "topology"))
-    mixing, traffic, memory = plan_exchange(state.fixed.topology, ctx, memory)
-    options: Detail = {"link_bytes": [list(sent) for sent in zip(*traffic, strict=True)]}
+    contributors = []
+    for learner, weight in zip(round_.merging, round_.weights, strict=True):
+        instance = current_assignment(state, learner).instance
+        contributors.append((learner, weight, instance, round_.here[learner].nbytes))
+    round_context = part_contexts.build_round_context(core, round_, slot="topology")
+    ctx = TopologyContext.of(contributors, round_context)
+
+    state_key = f"topology/{round_.p}"
+    topology_state = part_states.read_packed_state(state, state_key)
+    mixing, traffic, topology_state = plan_exchange(state.fixed.topology, ctx, topology_state)
+
+    link_bytes = [[blocking, background] for blocking, background in zip(*traffic, strict=True)]
+    options: Detail = {"link_bytes": link_bytes}
     if mixing is not None:
-        options["mixing"] = [mixing.params.tolist(), mixing.gradients.tolist(), mixing.pull, mixing.with_momentum]
+        options["mixing"] = [
+            mixing.params.tolist(),
+            mixing.gradients.tolist(),
+            mixing.pull,
+            mixing.with_momentum,
+        ]
         if mixing.layers:
             options["mixing"].append(mixing.layers)
-    return options, memory
+    return options, {state_key: topology_state}
 
 
-def merge_done(core: SyncerCore, done: MergeDone) -> Round | None:
-    """Journal a computed merge, and return its round for the commit; None if it is skipped or repeated."""
-    round_ = core.state.rounds.get(done.round)
+# After the arithmetic
+
+
+def on_merge_done(core: SyncerCore, result: MergeDone) -> Round | None:
+    """Check the result of a merge, and write it into the journal.
+
+    Returns
+    -------
+    Round or None
+        The round to commit. None if it is skipped, is merged again, or no longer waits for this result.
+    """
+    round_ = core.state.rounds.get(result.round)
     if round_ is None or round_.state != RoundState.MERGING:
         return None
-    if done.trouble:
-        _skip_computed(core, round_, done, RULE)
+
+    if result.trouble:  # the error of a part, such as the merge rule
+        _discard_merge(core, round_, result, reason=RULE)
         return None
     # Cosines are measured by the merge itself, so this guard acts after it, and the rest is merged again.
-    if guards.refuse_opposed(core, round_, done):
-        _order(core, round_)
+    if guards.refuse_most_opposed(core, round_, result):
+        _request_merge_or_skip(core, round_)
         return None
-    if not done.finite:
-        _skip_computed(core, round_, done, "nonfinite")
+    if not result.finite:
+        _discard_merge(core, round_, result, reason="nonfinite")
         return None
+
     round_.state = RoundState.COMMITTING
-    version = core.state.versions[round_.p] + 1
-    used = [round_.here[m] for m in round_.merging]
-    flagged = guards.count_merge(
-        core.state.members, round_.p, round_.merging, [c.steps for c in used], done.norms, done.cosines
+    _scale_blocking_traffic(round_, result)
+    _record_merge(core, round_, result)
+    return round_
+
+
+def _discard_merge(core: SyncerCore, round_: Round, result: MergeDone, reason: str) -> None:
+    """Skip a round whose computed merge is of no use. What its parts logged is recorded, since it may show why."""
+    with logged_values.collect_in_round(round_):
+        pass_on(get_entries(result.measures))
+    skip_round(core, round_, reason, error=result.trouble)
+
+
+def _scale_blocking_traffic(round_: Round, result: MergeDone) -> None:
+    """Reduce the blocking bytes of a topology that mixes only some layers, to those layers' share of the params."""
+    mixed_share = result.measures.get("mixed_share")  # only the merge knows the sizes of the tensors
+    if mixed_share is None:
+        return
+
+    link_bytes = []
+    for blocking_bytes, background_bytes in round_.options["link_bytes"]:
+        link_bytes.append([round(mixed_share * blocking_bytes), background_bytes])
+    round_.options["link_bytes"] = link_bytes
+
+
+def _record_merge(core: SyncerCore, round_: Round, result: MergeDone) -> None:
+    """Write the record MERGED, and update what follows from it: the guards' history, part states and update sizes."""
+    state = core.state
+    detail = _build_merge_detail(core, round_, result)
+    flagged_learners = guards.count_merge(
+        state.members,
+        fragment=round_.p,
+        learners=round_.merging,
+        steps=detail["c_steps"],
+        norms=result.norms,
+        cosines=result.cosines,
     )
-    if (share := done.measures.get("mixed_share")) is not None:  # only the merge knows the sizes of the tensors
-        sent = round_.options["link_bytes"]
-        round_.options["link_bytes"] = [[round(share * blocking), background] for blocking, background in sent]
-    detail = _detail(core, round_, used, done)
-    metrics = cast("Detail", done.measures)  # from `algorithms`, which cannot import that type
-    if done.resultant is not None:
-        detail["resultant"] = done.resultant
-    if flagged:
-        detail["flagged"] = flagged
-    # Record, then commit, then UPDATEs (`commit_done`): a crash at any point loses no merge that a learner has seen.
+    if flagged_learners:
+        detail["flagged"] = flagged_learners
+
+    new_version = state.versions[round_.p] + 1
+    metrics = cast("Detail", result.measures)  # from `algorithms`, which cannot import that type
     core.record(
         Kind.MERGED,
         round=round_.t,
         fragment=round_.p,
-        version=version,
-        base_version=version - 1,
-        tokens=sum(c.tokens for c in used),
-        steps=sum(c.steps for c in used),
-        digest=done.digest,
+        version=new_version,
+        base_version=new_version - 1,
+        tokens=sum(detail["c_tokens"]),
+        steps=sum(detail["c_steps"]),
+        digest=result.digest,
         setting=round_.revision,
         reason=round_.settings.merge,
         detail=detail | metrics,
     )
-    logged_values.release(core, round_)
-    part_states.keep(core.state, detail)
-    updates.note_difference(core.state, round_.p, version, metrics)
+    logged_values.attach_to_last_record(core, round_)
+    part_states.apply_changes(state, detail)
+    updates.note_difference(state, round_.p, new_version, metrics)
     outer_rate.log_scheduled(core, round_)
-    return round_
 
 
-def _skip_computed(core: SyncerCore, round_: Round, done: MergeDone, reason: str) -> None:
-    """Skip a round whose merge is of no use. What its parts logged is kept, since it may show why."""
-    with logged_values.holding(round_):
-        pass_on(get_entries(done.measures))
-    skip(core, round_, reason, done.trouble)
+def _build_merge_detail(core: SyncerCore, round_: Round, result: MergeDone) -> Detail:
+    """Return the inputs, results and times of a merge for its record; `details.MergeDetail` explains each key."""
+    detail = round_.options.copy()
 
+    # A buffered contribution may have been pulled for another round than the one that merges it.
+    members = core.state.members
+    reservations = [members[learner].reserved.get(round_.p) for learner in round_.merging]
+    if any(reservations):
+        detail["pulled_for"] = [reservation.round if reservation else round_.t for reservation in reservations]
 
-def _detail(core: SyncerCore, round_: Round, used: list[Contribution], done: MergeDone) -> Detail:
-    """Return the details of a merge's record, see `details.MergeDetail`."""
     settings = round_.settings
-    reservations = [core.state.members[learner].reserved.get(round_.p) for learner in round_.merging]
-    pulled_for = [reservation.round if reservation else round_.t for reservation in reservations]
-    return {
-        **round_.options,
-        **({"pulled_for": pulled_for} if any(reservations) else {}),
+    contributions = [round_.here[learner] for learner in round_.merging]
+    detail |= {
         "learners": list(round_.merging),
-        "steps_captured": [c.step for c in used],
-        "c_steps": [c.steps for c in used],
-        "c_tokens": [c.tokens for c in used],
+        "steps_captured": [contribution.step for contribution in contributions],
+        "c_steps": [contribution.steps for contribution in contributions],
+        "c_tokens": [contribution.tokens for contribution in contributions],
         "weights": round_.weights,
-        "base_versions": [c.base_version for c in used],
-        "norms": done.norms,
-        "cosines": done.cosines,
-        "digests": done.digests,
-        "norm": done.norm,
-        "outer_digest": done.outer_digest,
+        "base_versions": [contribution.base_version for contribution in contributions],
+        "norms": result.norms,
+        "cosines": result.cosines,
+        "digests": result.digests,
+        "norm": result.norm,
+        "outer_digest": result.outer_digest,
         "weights_rule": settings.weights,
         "fresh_outer": round_.fresh_outer,
         "outer": settings.outer,
-        "outer_rate": outer_rate.of(round_),
+        "outer_rate": outer_rate.learning_rate(round_),
         "outer_momentum": settings.outer_momentum,
+        # The time at which each phase ended
         "first_ready_ns": round_.first_ready_at,
         "quorum_ns": round_.quorum_at,
         "grace_ns": round_.grace_ended_at,
         "pull_ns": round_.merge_at,
         "merge_ns": core.now,
     }
+    if result.resultant is not None:
+        detail["resultant"] = result.resultant
+    return detail
 
 
-def commit_done(core: SyncerCore, done: CommitDone) -> None:
-    """Handle a committed merge: close the round and send the new version to every connected learner."""
+def on_commit_done(core: SyncerCore, commit: CommitDone) -> None:
+    """Make a committed version the current one, close its round, and send it to the learners."""
     state = core.state
-    round_ = state.rounds.get(done.round)
+    round_ = state.rounds.get(commit.round)
     if round_ is None or round_.state != RoundState.COMMITTING:
         return
-    p = round_.p
-    state.versions[p] = done.version
-    state.version_rounds[p] = round_.t
-    state.outer_revision[p] = round_.revision
-    state.merged_at[p] = core.now
+
+    fragment = round_.p
+    state.versions[fragment] = commit.version
+    state.version_rounds[fragment] = round_.t
+    state.outer_revision[fragment] = round_.revision
+    state.merged_at[fragment] = core.now
     state.merges += 1
+    _credit_contributors(state, round_, commit.version)
+    core.record(Kind.MERGE_COMMITTED, round=round_.t, fragment=fragment, version=commit.version)
+
+    early_pulls.mark_lagging_learners(state, round_)
+    starvation.count_missed_round(core, round_)
+    _close_round(core, round_)  # before the UPDATEs: it ends the reservations for which they would be withheld
+
+    is_last_merge_of_script = state.fixed.scripted and state.rounds_done >= state.fixed.rounds
+    if is_last_merge_of_script and state.flags.withholds_last_update:
+        return  # on this UPDATE the script would begin a step beyond its loop
+
+    # The sync time xi_sync counts from the end of grace, but without the wait for more than K contributions.
+    sync_start_ns = round_.grace_ended_at
+    if round_.enough_at != UNSET:
+        sync_start_ns += round_.merge_at - round_.enough_at
+    updates.broadcast_update(core, fragment, sync_start_ns)
+
+
+def _credit_contributors(state: SyncerState, round_: Round, version: int) -> None:
+    """Note for each contributor that ``version`` holds its work, so that its next UPDATE can tell it."""
+    fragment = round_.p
     for learner in round_.merging:
         member = state.members[learner]
-        member.last_merged[p] = done.version
-        member.last_merged_step[p] = round_.here[learner].step
-        # a far learner that alone kept the steps of its round trip would outweigh the others with older work
-        if p in member.reserved and member.lagging != early_pulls.FAR:
-            member.merged_buffered[p] = done.version
-    for learner, (blocking, background) in zip(round_.merging, round_.options.get("link_bytes", ()), strict=False):
-        state.members[learner].link_bytes[p] = (done.version, (blocking, background))
-    core.record(Kind.MERGE_COMMITTED, round=round_.t, fragment=p, version=done.version)
-    early_pulls.classify(state, round_)
-    admission.count_left_out(core, round_)
-    _close(core, round_)  # before the UPDATEs: it ends the reservations for which they would be withheld
-    if state.fixed.scripted and state.flags.withholds_last_update and state.rounds_done >= state.fixed.rounds:
-        return
-    waited = round_.merge_at - round_.enough_at if round_.enough_at != UNSET else 0
-    updates.broadcast(core, p, round_.grace_ended_at + waited)  # the wait for more than K is not part of xi_sync
+        member.last_merged[fragment] = version
+        member.last_merged_step[fragment] = round_.here[learner].step
+        # After a buffered contribution, a learner may keep the steps that it has made since. A far one may not: if it
+        # alone kept the steps of its round trip, it would outweigh the others with older work.
+        was_buffered = fragment in member.reserved
+        if was_buffered and member.lagging != early_pulls.FAR:
+            member.merged_buffered[fragment] = version
+
+    link_bytes = round_.options.get("link_bytes", ())  # only under an emulated topology
+    for learner, (blocking_bytes, background_bytes) in zip(round_.merging, link_bytes, strict=False):
+        state.members[learner].link_bytes[fragment] = (version, (blocking_bytes, background_bytes))
 
 
-def skip(
-    core: SyncerCore, round_: Round, reason: str, line: str = "", memories: Mapping[str, bytes] | None = None
+# Closing a round
+
+
+def skip_round(
+    core: SyncerCore,
+    round_: Round,
+    reason: str,
+    error: str | None = None,
+    next_states: Mapping[str, bytes] | None = None,
 ) -> None:
-    """Close a round without a merge, and notify its learners.
+    """Close a round that has no usable merge, and tell the learners. It does not count toward the run's ``rounds``.
 
-    ``line`` adds details to the reason, and ``memories`` are packed states of parts that change nevertheless.
+    Parameters
+    ----------
+    reason
+        The code for the record, such as ``nonfinite``.
+    error
+        The message of the part that has failed, if one has.
+    next_states
+        Packed states of parts that advance even without a merge, by their keys in `part_states`.
     """
-    detail: Detail = {"line": line} if line else {}
-    detail |= part_states.changes(core.state, memories or {})
-    part_states.keep(core.state, detail)
-    core.record(Kind.ROUND_SKIPPED, round=round_.t, fragment=round_.p, reason=reason, steps=1, detail=detail)
-    logged_values.release(core, round_)
-    admission.count_left_out(core, round_)
-    _close(core, round_)
-    updates.notify(core, round_.t)
+    detail: Detail = {}
+    if error:
+        detail["line"] = error
+    if next_states:
+        detail |= part_states.encode_changes(core.state, next_states)
+    part_states.apply_changes(core.state, detail)
+    _record_skip(core, round_, reason, detail)
+
+    starvation.count_missed_round(core, round_)
+    _close_round(core, round_)
+    updates.notify_round_closed(core, round_.t)
 
 
-def decline(core: SyncerCore, round_: Round) -> None:
-    """Close a round for which there is no need. Nobody is left out of it."""
+def decline_round(core: SyncerCore, round_: Round) -> None:
+    """Close a round that needs no merge, because the trigger says so or a script's loop has ended.
+
+    Unlike a skipped round, it counts toward the run's ``rounds``, and no learner counts as having missed it.
+    """
     core.state.declined += 1
-    detail = part_states.changes(core.state, trigger.memories(round_))
-    core.record(Kind.ROUND_SKIPPED, round=round_.t, fragment=round_.p, reason=DECLINED, steps=1, detail=detail)
-    logged_values.release(core, round_)
-    part_states.keep(core.state, detail)
-    _close(core, round_)
-    updates.notify(core, round_.t)
+    detail = part_states.encode_changes(core.state, trigger.pending_states(round_))
+    _record_skip(core, round_, DECLINED, detail)
+    part_states.apply_changes(core.state, detail)
+
+    _close_round(core, round_)
+    updates.notify_round_closed(core, round_.t)
 
 
-def abort(core: SyncerCore, round_: Round, reason: str) -> None:
-    """Close a round that cannot be completed."""
+def _record_skip(core: SyncerCore, round_: Round, reason: str, detail: Detail) -> None:
+    """Write the record ROUND_SKIPPED, with the values that the round's parts have logged."""
+    core.record(
+        Kind.ROUND_SKIPPED,
+        round=round_.t,
+        fragment=round_.p,
+        reason=reason,
+        steps=1,  # the number of skipped rounds
+        detail=detail,
+    )
+    logged_values.attach_to_last_record(core, round_)
+
+
+def abort_round(core: SyncerCore, round_: Round, reason: str) -> None:
+    """Close a round that is interrupted from outside, and tell the learners.
+
+    Parameters
+    ----------
+    reason
+        The code for the record: ``run_ended``, or ``replaced`` if the round's settings were.
+    """
     core.record(Kind.ROUND_ABORTED, round=round_.t, fragment=round_.p, reason=reason)
-    logged_values.release(core, round_)
-    _close(core, round_)
-    updates.notify(core, round_.t)
+    logged_values.attach_to_last_record(core, round_)
+
+    _close_round(core, round_)
+    updates.notify_round_closed(core, round_.t)
 
 
-def _close(core: SyncerCore, round_: Round) -> None:
+def _close_round(core: SyncerCore, round_: Round) -> None:
+    """Free the payloads of a round's contributions, and remove it from the rounds in flight."""
     for contribution in round_.here.values():
-        if contribution.handle >= 0:
+        has_payload = contribution.handle >= 0
+        if has_payload:
             core.out.append(Release(contribution.handle))
-    late_contributions.round_closed(core, round_)
+
+    late_contributions.on_round_closed(core, round_)
     del core.state.rounds[round_.t]
     core.state.renew_closed_below()

@@ -17,10 +17,10 @@ def follow_schedule(core: SyncerCore, round_: Round) -> None:
     if isinstance(schedule, str):
         # Merges of several fragments may be under way, and each has its own place in the schedule.
         count = state.rounds_done + sum(other.state >= RoundState.MERGING for other in state.rounds.values())
-        round_.scheduled_rate = scheduled_rate(schedule, count, part_contexts.of_round(core, round_, FOLDER))
+        round_.scheduled_rate = scheduled_rate(schedule, count, part_contexts.build_round_context(core, round_, FOLDER))
 
 
-def of(round_: Round) -> float:
+def learning_rate(round_: Round) -> float:
     """Return the learning rate of a round that is merging."""
     return float(round_.settings.outer_rate) if round_.scheduled_rate is msgspec.UNSET else round_.scheduled_rate
 

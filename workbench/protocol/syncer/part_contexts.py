@@ -14,7 +14,7 @@ from workbench.protocol.syncer.policy_view import PolicyView
 from workbench.protocol.syncer.state import Round, SyncerCore
 
 
-def elapsed(core: SyncerCore, rounds_done: int) -> float:
+def elapsed_share(core: SyncerCore, rounds_done: int) -> float:
     """Return the share of the run's rounds or budget that is used after so many rounds, 0 to 1."""
     state = core.state
     fixed = state.fixed
@@ -34,7 +34,7 @@ def time_s(core: SyncerCore) -> float | None:
     return 0.0 if state.began_at == UNSET else seconds_since(state.began_at, core.now)
 
 
-def of_round(core: SyncerCore, round_: Round, slot: str, learner: int = -1) -> PartContext:
+def build_round_context(core: SyncerCore, round_: Round, slot: str, learner: int = -1) -> PartContext:
     """Return the context of the part in a slot, in a round that is not committed yet, perhaps about one learner."""
     state = core.state
     version = state.versions[round_.p] + 1
@@ -48,7 +48,7 @@ def of_round(core: SyncerCore, round_: Round, slot: str, learner: int = -1) -> P
         learner=learner,
         step=global_step(core, round_.t),
         version=version,
-        elapsed=elapsed(core, state.rounds_done),
+        elapsed=elapsed_share(core, state.rounds_done),
         time_s=time_s(core),
     )
 

@@ -24,7 +24,7 @@ from workbench.config.combinations import FIXED, allows_deadlines
 from workbench.errors import ConfigError
 from workbench.protocol.events import MergeDone
 from workbench.protocol.syncer import logged_values, part_contexts, part_states, revisions
-from workbench.protocol.syncer.learner_settings import assignment_of
+from workbench.protocol.syncer.learner_settings import current_assignment
 from workbench.protocol.syncer.policy_view import PolicyView, overlaps
 from workbench.protocol.syncer.state import Round, SyncerCore, SyncerState
 
@@ -57,7 +57,7 @@ def ask_after_merge(core: SyncerCore, round_: Round, done: MergeDone) -> PolicyD
         steps=[contribution.steps for contribution in contributions],
         cosines=done.cosines,
     )
-    shared = part_contexts.of_round(core, round_, FOLDER)
+    shared = part_contexts.build_round_context(core, round_, FOLDER)
     return _decide(core, _context(core, shared, last_merge))
 
 
@@ -99,7 +99,8 @@ def _decide(core: SyncerCore, ctx: WorkContext) -> PolicyDecision:
     view = _view(state)
     try:
         with logged_values.recording(core):
-            result = call_policy(state.fixed.work, ctx, part_states.memory(state, FOLDER), state.flags.policies_steer)
+            policy_state = part_states.read_packed_state(state, FOLDER)
+            result = call_policy(state.fixed.work, ctx, policy_state, state.flags.policies_steer)
     except RuleFailed as error:
         return PolicyDecision(failure=error)
     wanted = {key: value for key, value in result.settings.items() if not overlaps(key, view.taken)}
@@ -107,9 +108,9 @@ def _decide(core: SyncerCore, ctx: WorkContext) -> PolicyDecision:
     if values and (refusal := revisions.refusal_of(state, values) or _memory_refusal(state, values)):
         return PolicyDecision(failure=IllegalSetting.of(state.fixed.work, refusal))
     # A call that returns no state keeps it: many policies return early when a learner joins.
-    if result.memory and (states := part_states.changes(state, {FOLDER: result.memory})):
+    if result.memory and (states := part_states.encode_changes(state, {FOLDER: result.memory})):
         core.amend(lambda detail: detail | {"part_states": detail.get("part_states", {}) | states["part_states"]})
-        part_states.keep(state, states)
+        part_states.apply_changes(state, states)
     rows = zip(ctx.learners, result.assignments, ctx.assignments, strict=True)
     return PolicyDecision(
         assignments={learner: new for learner, new, old in rows if new != old},
@@ -147,11 +148,11 @@ def _context(core: SyncerCore, shared: PartContext, last_merge: LastMerge | None
     learners = tuple(member.learner for member in state.members.values() if member.connected)
     sequence_s = [median(state.members[learner].recent_sequence_s or [math.nan]) for learner in learners]
     merges = state.merges + (last_merge is not None)  # that merge is not committed yet
-    shared = replace(shared, elapsed=part_contexts.elapsed(core, merges + state.declined))
+    shared = replace(shared, elapsed=part_contexts.elapsed_share(core, merges + state.declined))
     return WorkContext(
         **vars(part_contexts.for_steering(core, shared)),
         learners=learners,
-        assignments=tuple(assignment_of(state, learner) for learner in learners),
+        assignments=tuple(current_assignment(state, learner) for learner in learners),
         step_s=tuple(seconds * settings.batch * settings.accumulation for seconds in sequence_s),
         batch=settings.batch,
         batch_unit=fixed.batch_unit,

@@ -30,9 +30,9 @@ from workbench.protocol.syncer import (
     unrecorded_steps,
     work,
 )
-from workbench.protocol.syncer.arrivals import folded_anew, note_step
+from workbench.protocol.syncer.arrivals import note_fold, note_step
 from workbench.protocol.syncer.machine import new_state
-from workbench.protocol.syncer.state import Contribution, Reservation, SyncerState, counted, new_member
+from workbench.protocol.syncer.state import Contribution, Reservation, SyncerState, contribution_columns, new_member
 from workbench.utils.unvalidated import Unvalidated
 
 
@@ -134,14 +134,14 @@ def advance(restoring: RecoveryState, records: Iterable[Record]) -> None:
     state = restoring.state
     for record in records:
         state.clock = merge_clocks(state.clock, record.clock)
-        budget.count(state, (record,))
+        budget.count_progress(state, (record,))
         state.show_policy((record,))
         logged_values.note(state, (record,))
         if record.process == SYNCER:
             state.seq = record.seq
             state.incarnation = record.incarnation
             state.epoch = record.epoch
-            part_states.keep(state, record.detail)
+            part_states.apply_changes(state, record.detail)
         elif record.process >= FIRST_LEARNER:
             _learner_record(state, record)
         else:
@@ -234,7 +234,7 @@ def _learner_record(state: SyncerState, record: Record) -> None:
         note_step(state, member, record)
         member.sample_step(record.detail["end_ns"] - record.detail["start_ns"])
     elif record.kind == Kind.UPDATE_FOLDED:
-        folded_anew(member, record)
+        note_fold(member, record)
     elif record.kind == Kind.STATE_ADOPTED and record.reason == RENEWED:
         guards.note_renewal(member)
 
@@ -295,7 +295,7 @@ def _apply_buffer(state: SyncerState, record: Record) -> None:
     """Follow the buffer, so that a new syncer can drop on record what died with the old one."""
     if record.kind == Kind.FRAGMENT_BUFFERED:
         reservation = Reservation(record.round, record.base_version, record.reason, UNSET, cause=record.cause)
-        reservation.contribution = Contribution(**counted(record), handle=UNSET)
+        reservation.contribution = Contribution(**contribution_columns(record), handle=UNSET)
         reservation.detail = record.detail | {"buffered_ns": record.time_ns}
         state.member(learner_of(record.peer)).reserved[record.fragment] = reservation
     elif "buffered_ns" in record.detail:
@@ -358,7 +358,7 @@ def _apply_setting(state: SyncerState, record: Record) -> None:
         member = state.member(learner_of(record.peer))
         guards.set_quarantined(member, values["quarantined"], record.detail["who"])
         if values["quarantined"] and record.step >= 0:
-            guards.keep_out(state, member, record.fragment, record.step, record.seq)
+            guards.require_state_renewal(state, member, record.fragment, record.step, record.seq)
     else:
         state.book.apply(values, state.fixed, len(guards.expected_learners(state)), state.flags.renews_optax_state)
         state.changed_seq = record.seq

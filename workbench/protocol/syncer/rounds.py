@@ -1,6 +1,15 @@
-"""Rounds (t, p) from their opening to the PULLs (docs/design/protocol.md, "Rounds" and "Pacing and grace").
+"""First half of a round, from its opening until its contributions have arrived. `merging` has the second half.
 
-`merging` has the second half.
+A round merges fragment ``round_.p``, which is due at global step ``round_.t``. It follows the syncer's loop in the
+paper (arXiv 2604.21428, Algorithm 2), and waits for one thing in each state:
+
+- OPEN: for the first ready learner;
+- READY: for the quorum of K learners;
+- GRACE: for further learners, within the grace window;
+- PULLING: for the contributions of the learners that it has pulled.
+
+`admission` says which learners are clean, ready and admitted, and `pull_deadlines` how long a round waits for their
+answers. See also docs/design/protocol.md, "Rounds" and "Pacing and grace".
 """
 
 from __future__ import annotations
@@ -11,7 +20,7 @@ from collections.abc import Callable, Mapping
 
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.protocol.messages import Pull
-from workbench.protocol.records import RULE, UNSET, Kind, process_of
+from workbench.protocol.records import FOREVER, RULE, UNSET, Kind, process_of
 from workbench.protocol.syncer import (
     admission,
     early_pulls,
@@ -19,6 +28,7 @@ from workbench.protocol.syncer import (
     logged_values,
     loop_end,
     merging,
+    pull_deadlines,
     trigger,
     updates,
 )
@@ -35,92 +45,115 @@ from workbench.protocol.syncer.state import (
 
 ASKED_KEPT = 256
 """Largest number of unanswered PULLs of a learner whose late answers are still measured."""
+UNBOUNDED_WINDOW_S = -1.0
+"""Stands in the record QUORUM_REACHED for a grace window without a time limit."""
 
-SLOW_LINK_FACTOR = 2
-"""Pull time above which a link is slow, as a multiple of the median over the connected learners."""
-
-
-READY, BEHIND, NOT_ADMITTED, AWAITED = range(4)
-"""Standing of a learner that a round has not asked: admitted at the round's step or before it; clean, but not admitted;
-not clean, but awaited in lock step."""
-
-
-def _standing(state: SyncerState, member: Member, round_: Round, now: int) -> int | None:
-    if member.learner in round_.here or was_asked(round_, member):
-        return None
-    if not admission.is_clean(state, member, round_.p, now):
-        is_awaited = admission.is_awaited(state, member) and not loop_end.is_spent(state, member, round_.p)
-        return AWAITED if is_awaited else None
-    if not admission.ELIGIBILITY[state.book.policy.eligibility](state, member, round_):
-        return NOT_ADMITTED
-    return READY if admission.has_reached(state, member, round_) else BEHIND
+# The standing of a learner that a round has not pulled yet
+READY = 0
+"""Admitted, and has reached the round's step."""
+BEHIND = 1
+"""Admitted, but has not reached the round's step."""
+NOT_ADMITTED = 2
+"""Clean, but not admitted by the rule ``eligibility``."""
+AWAITED = 3
+"""Not clean yet, but a round in lock step waits for it."""
 
 
-def _standings(core: SyncerCore, round_: Round) -> Mapping[int, set[int]]:
-    return core.roster.groups(_standing, round_, core.now)
+def open_rounds(core: SyncerCore) -> bool:
+    """Open as many rounds as may be in flight, in order and before they are due; return whether any was opened."""
+    state = core.state
+    if not state.began or state.ending:
+        return False
+
+    rounds_left = state.fixed.rounds - state.rounds_done
+    in_flight_max = min(state.fixed.in_flight_max, rounds_left)
+    has_opened = False
+    while len(state.rounds) < in_flight_max:
+        skip_backlog(core)
+        while state.version_rounds[state.next_p] >= state.next_t:  # a restored checkpoint has merged it already
+            state.next_t, state.next_p = state.fixed.round_after(state.next_t)
+
+        fragments_previous_round = state.next_t - state.fixed.period
+        if loop_end.is_last_round(state, fragments_previous_round):  # the script's loop has ended
+            state.renew_closed_below()
+            break
+        # A merge builds on the previous version of its fragment, so the round of that version must close first.
+        if any(round_.p == state.next_p for round_ in state.rounds.values()):
+            break
+
+        _open_next_round(core)
+        has_opened = True
+
+    if has_opened:
+        state.renew_closed_below()
+    return has_opened
 
 
-def _has_quorum(core: SyncerCore, round_: Round) -> bool:
-    """Return whether K learners count toward a round.
+def _open_next_round(core: SyncerCore) -> None:
+    """Open the next round of the schedule under the current settings, and move the schedule on."""
+    state = core.state
+    round_number = state.next_t
+    fragment = state.next_p
+    state.open_round(round_number, fragment, state.book.revision, core.now)
+    core.record(
+        Kind.ROUND_OPENED,
+        round=round_number,
+        fragment=fragment,
+        version=state.versions[fragment],
+        setting=state.book.revision,
+    )
+    state.opened_t = round_number
+    state.next_t, state.next_p = state.fixed.round_after(round_number)
 
-    A ready learner counts if the rule would admit it (``paced`` may not), else a round could end its grace without a
-    learner to ask. Once K learners have reached the round, every admitted one counts. A learner whose fragment is here
-    counts. One that was pulled in its present incarnation and has not sent does not, until its fragment comes.
+
+def skip_backlog(core: SyncerCore) -> None:
+    """Skip unopened rounds if the learners are a sync interval or more ahead of them.
+
+    Only whole sync intervals are skipped, which keeps the order of the fragments.
     """
     state = core.state
-    standings = _standings(core, round_)
-    arrived = len(round_.here) + len(round_.guarded)  # the quorum is about arrival, so refused contributions count
-    missing = loop_end.quorum_of(state, round_) - arrived - len(standings[READY])
-    if missing <= 0:
-        return True
-    # A learner that keeps the pace but cannot be merged, such as one on a slow link, is replaced by a slower one.
-    return (
-        len(standings[BEHIND]) >= missing
-        and state.flags.quorum_counts_admitted
-        and admission.pace_step(state, core.roster) >= loop_end.due_step(state, round_)
+    sync_interval = state.fixed.period
+    pace_step = admission.pace_step(state, core.roster)
+    reached_step = min(pace_step, loop_end.last_step(state))
+    skipped_intervals = (reached_step - state.next_t) // sync_interval
+    if skipped_intervals < 1 or state.fixed.pace != "steps":
+        return
+
+    first_skipped_round = state.next_t
+    state.next_t += skipped_intervals * sync_interval
+    core.record(
+        Kind.ROUND_SKIPPED,
+        round=first_skipped_round,
+        fragment=UNSET,  # all fragments are concerned
+        reason="backlog",
+        steps=skipped_intervals * state.fixed.fragments,  # the number of skipped rounds
+        value=float(state.next_t),
     )
+    state.renew_closed_below()
+    updates.notify_round_closed(core, first_skipped_round)
 
 
-def was_asked(round_: Round, member: Member) -> bool:
-    """Return whether a learner gets no further PULL of this round.
-
-    There is one PULL for each incarnation. But a refusal, or a dropped answer, is an answer too: after newer METADATA
-    (before that the learner is not clean) it may be asked again. Otherwise a round that needs it would wait for ever.
-    """
-    if member.learner in round_.guarded:
-        return True
-    pull = round_.pulls.get(member.learner)
-    return (
-        pull is not None
-        and pull.incarnation == member.incarnation
-        and pull.state not in (PullState.REFUSED, PullState.DROPPED)
-    )
-
-
-def _is_ready(state: SyncerState, member: Member, round_: Round, now: int) -> bool:
-    return admission.has_reached(state, member, round_) and admission.is_clean(state, member, round_.p, now)
-
-
-def any_ready(core: SyncerCore, round_: Round) -> int:
-    """Return the first ready learner of an open round, UNSET if there is none."""
-    if ready := core.roster.groups(_is_ready, round_, core.now)[True]:
-        return min(ready)
-    return next(iter(round_.here), UNSET)
+# Transitions
 
 
 def advance(core: SyncerCore, round_: Round) -> bool:
-    """Make the next due transition; return whether there was one."""
-    if loop_end.is_needless(core.state, round_):
-        merging.decline(core, round_)
+    """Move a round to its next state, or close it, if that is due; return whether it has moved."""
+    if loop_end.is_round_needless(core.state, round_):
+        merging.decline_round(core, round_)
         return True
-    step = _STEPS.get(round_.state)
-    return step(core, round_) if step else False
 
-
-def _from_open(core: SyncerCore, round_: Round) -> bool:
-    learner = any_ready(core, round_)
-    if learner == UNSET:
+    transition = _TRANSITIONS.get(round_.state)
+    if transition is None:  # from MERGING on, the round waits for the driver
         return False
+    return transition(core, round_)
+
+
+def _advance_from_open(core: SyncerCore, round_: Round) -> bool:
+    """Move to READY once any learner is ready; return whether the round has moved."""
+    learner = find_ready_learner(core, round_)
+    if learner is None:
+        return False
+
     round_.state = RoundState.READY
     if round_.first_ready_at == UNSET:
         round_.first_ready_at = core.now
@@ -128,310 +161,361 @@ def _from_open(core: SyncerCore, round_: Round) -> bool:
     return True
 
 
-def _from_ready(core: SyncerCore, round_: Round) -> bool:
+def _advance_from_ready(core: SyncerCore, round_: Round) -> bool:
+    """Begin the grace window once the round has its quorum; return whether the round has moved."""
     if not _has_quorum(core, round_):
         return False
+
     round_.state = RoundState.GRACE
     round_.quorum_at = core.now
-    core.state.sample_quorum(core.now - round_.first_ready_at)
-    policy = core.state.book.policy
-    round_.window_ns = admission.GRACE[policy.grace](core.state, core.roster)
-    is_unbounded = round_.window_ns >= admission.FOREVER
-    window_s = -1.0 if is_unbounded else round_.window_ns / 1e9
+    core.state.sample_quorum(wait_ns=core.now - round_.first_ready_at)
+    round_.window_ns = admission.grace_window_ns(core.state, core.roster)
+
+    window_s = round_.window_ns / 1e9
+    if round_.window_ns >= FOREVER:
+        window_s = UNBOUNDED_WINDOW_S
     core.record(Kind.QUORUM_REACHED, round=round_.t, fragment=round_.p, value=window_s)
     return True
 
 
-def _from_grace(core: SyncerCore, round_: Round) -> bool:
+def _advance_from_grace(core: SyncerCore, round_: Round) -> bool:
+    """Pull the admitted learners once the grace window ends; return whether the round has moved.
+
+    The window ends early if there is nobody left to wait for. The trigger may then close the round without a merge.
+    """
     if not _has_quorum(core, round_):
-        _back_to_ready(core, round_)
+        _return_to_ready(core, round_)
         return True
-    # The window is an upper bound: it ends early when there is nobody left to wait for.
-    window_is_over = core.now >= round_.quorum_at + round_.window_ns
-    standings = _standings(core, round_)
-    some_not_admitted = bool(standings[NOT_ADMITTED])
-    if not window_is_over and (some_not_admitted or standings[AWAITED]):
+
+    standings = _group_by_standing(core, round_)
+    is_window_over = core.now >= round_.quorum_at + round_.window_ns
+    if not is_window_over and (standings[NOT_ADMITTED] or standings[AWAITED]):
         return False
-    not_fresh = standings[NOT_ADMITTED] if admission.pulls_all_clean(core.state) else set()
-    if not_fresh:
-        round_.not_fresh = sorted(not_fresh)
-    admitted = core.roster.members(standings[READY], standings[BEHIND], not_fresh)
+
+    reason = "all_admitted"
+    admitted_groups = [standings[READY], standings[BEHIND]]
+    if standings[NOT_ADMITTED]:
+        reason = "over"
+        if admission.pulls_all_clean(core.state):
+            round_.not_fresh = sorted(standings[NOT_ADMITTED])
+            admitted_groups.append(standings[NOT_ADMITTED])
+    admitted = core.roster.members(*admitted_groups)
+
     try:
-        with logged_values.holding(round_):
-            is_declined = trigger.declines(core, round_, admitted)
+        with logged_values.collect_in_round(round_):
+            is_declined = trigger.declines_round(core, round_, admitted)
     except RuleFailed as error:
-        merging.skip(core, round_, RULE, str(error))
+        merging.skip_round(core, round_, reason=RULE, error=str(error))
         return True
+
     if is_declined:
-        merging.decline(core, round_)
+        merging.decline_round(core, round_)
     else:
-        _pull(core, round_, admitted, over=window_is_over and some_not_admitted)
+        _begin_pulling(core, round_, admitted, reason)
     return True
 
 
-def _pull(core: SyncerCore, round_: Round, admitted: list[Member], over: bool) -> None:
-    """Pull all admitted learners at the end of grace."""
+def _advance_from_pulling(core: SyncerCore, round_: Round) -> bool:
+    """Start the merge once no answer is worth waiting for; return whether the round has moved.
+
+    If fewer than K contributions have arrived by then, the round returns to READY instead.
+    """
     state = core.state
+    num_arrived = len(round_.here) + len(round_.guarded)  # those that a guard has refused count too
+    has_enough = num_arrived >= loop_end.required_quorum(state, round_)
+    had_enough = round_.enough_at != UNSET
+    if has_enough != had_enough and state.flags.limits_wait_for_stragglers:
+        # With K contributions the others get less time. If the quorum is raised live, they get more again.
+        round_.enough_at = core.now if has_enough else UNSET
+        update_time_limit(core, round_)
+    if not has_enough and state.flags.pulls_after_grace:
+        _pull_further_learners(core, round_)
+
+    if core.now < round_.pull_until and pull_deadlines.is_worth_waiting(core, round_):
+        return False
+    if not has_enough:
+        _return_to_ready(core, round_)
+        return True
+
+    # Answers to early PULLs do not count toward K, so the round waits for them only now, and takes them last.
+    early_deadline_ns = early_pulls.answer_deadline_ns(state, round_, core.roster)
+    if core.now < early_deadline_ns:
+        round_.pull_until = early_deadline_ns
+        return False
+
+    _leave_out_stragglers(core, round_)
+    buffered_members = late_contributions.list_buffered_members(state, round_.p)
+    late_contributions.move_into_round(core, round_, buffered_members)
+    merging.start_merge(core, round_)
+    return True
+
+
+_TRANSITIONS: dict[int, Callable[[SyncerCore, Round], bool]] = {
+    RoundState.OPEN: _advance_from_open,
+    RoundState.READY: _advance_from_ready,
+    RoundState.GRACE: _advance_from_grace,
+    RoundState.PULLING: _advance_from_pulling,
+}
+
+
+def _return_to_ready(core: SyncerCore, round_: Round) -> None:
+    """Let a round that has lost its quorum wait for a new one, and then for a new grace window."""
+    round_.state = RoundState.READY
+    round_.quorum_at = UNSET
+    round_.stuck_since = core.now  # from now on, a PULL that stays unanswered can cost a learner its connection
+    round_.enough_at = UNSET
+
+
+def update_time_limit(core: SyncerCore, round_: Round) -> None:
+    """Recompute a waiting round's grace window, or the deadline of its PULLs, from the current settings."""
+    if round_.state == RoundState.GRACE:
+        round_.window_ns = admission.grace_window_ns(core.state, core.roster)
+    elif round_.state == RoundState.PULLING:
+        round_.pull_until = pull_deadlines.compute_deadline_ns(core, round_)
+
+
+# The quorum
+
+
+def find_ready_learner(core: SyncerCore, round_: Round) -> int | None:
+    """Return the ready learner with the lowest id, or else the first whose contribution has arrived, or else None."""
+    ready_learners = core.roster.groups(_is_ready, round_, core.now)[True]
+    if ready_learners:
+        return min(ready_learners)
+    return next(iter(round_.here), None)
+
+
+def _is_ready(state: SyncerState, member: Member, round_: Round, now_ns: int) -> bool:
+    """Return whether a learner has reached a round's step, and has work on its fragment that may be merged."""
+    if not admission.has_reached(state, member, round_):
+        return False
+    return admission.is_clean(state, member, round_.p, now_ns)
+
+
+def _has_quorum(core: SyncerCore, round_: Round) -> bool:
+    """Return whether at least K learners count toward a round's quorum.
+
+    A learner counts in any of these cases:
+
+    - Its contribution has arrived, even if a guard has refused it.
+    - It is ready and admitted. If it counted unadmitted, as it can be under ``eligibility = paced``, the grace window
+      could end with nobody to pull.
+    - It is admitted but behind, and any K learners have reached the round's step.
+
+    A learner that was pulled in its current incarnation does not count while its answer is outstanding.
+    """
+    state = core.state
+    standings = _group_by_standing(core, round_)
+    num_arrived = len(round_.here) + len(round_.guarded)
+    num_missing = loop_end.required_quorum(state, round_) - num_arrived - len(standings[READY])
+    if num_missing <= 0:
+        return True
+
+    # A learner that keeps the pace but cannot be merged, such as one on a slow link, is replaced by a slower one.
+    if len(standings[BEHIND]) < num_missing or not state.flags.quorum_counts_admitted:
+        return False
+    return admission.pace_step(state, core.roster) >= loop_end.due_step(state, round_)
+
+
+def _group_by_standing(core: SyncerCore, round_: Round) -> Mapping[int, set[int]]:
+    """Return the ids of the learners that are READY, BEHIND, NOT_ADMITTED and AWAITED; the sets are read-only."""
+    return core.roster.groups(_classify_learner, round_, core.now)
+
+
+def _classify_learner(state: SyncerState, member: Member, round_: Round, now_ns: int) -> int | None:
+    """Return a learner's standing in a round; None if it was pulled already, or is neither clean nor awaited."""
+    if member.learner in round_.here or has_been_pulled(round_, member):
+        return None
+
+    if not admission.is_clean(state, member, round_.p, now_ns):
+        if admission.is_awaited(state, member) and not loop_end.has_no_work_left(state, member, round_.p):
+            return AWAITED
+        return None
+
+    is_admitted = admission.ELIGIBILITY[state.book.policy.eligibility]
+    if not is_admitted(state, member, round_):
+        return NOT_ADMITTED
+    if admission.has_reached(state, member, round_):
+        return READY
+    return BEHIND
+
+
+# PULLs
+
+
+def has_been_pulled(round_: Round, member: Member) -> bool:
+    """Return whether a learner has had its PULL of this round, and so gets no other.
+
+    Each incarnation gets one. A PULL that was refused, or whose answer was dropped, does not count: otherwise a round
+    that needs this learner would wait for ever. It is repeated once newer METADATA has made the learner clean again.
+    """
+    if member.learner in round_.guarded:  # but a refusal by a guard, or the failure of a codec, is final
+        return True
+
+    pull = round_.pulls.get(member.learner)
+    if pull is None or pull.incarnation != member.incarnation:
+        return False
+    return pull.state not in (PullState.REFUSED, PullState.DROPPED)
+
+
+def _begin_pulling(core: SyncerCore, round_: Round, admitted: list[Member], reason: str) -> None:
+    """Record that the grace window has ended for this ``reason``, and send a PULL to each admitted learner."""
+    admitted_learners = {member.learner for member in admitted}
     round_.state = RoundState.PULLING
     round_.grace_ended_at = core.now
-    asked = {m.learner for m in admitted}
-    # A round that returned to READY has pulled before. Those learners keep their reason, unless they are asked again.
-    answered = {m: why for m, why in round_.left_out.items() if m in round_.pulls and m not in round_.here}
-    left_out = {
-        m.learner: admission.why_not(state, m, round_, core.now)
-        for m in state.members.values()
-        if m.connected
-        and m.healed
-        and m.learner not in asked
-        and m.learner not in round_.here
-        and not was_asked(round_, m)
-        and not (round_.p in m.reserved and m.reserved[round_.p].is_buffered)
-    }
-    round_.left_out = left_out | {m: why for m, why in answered.items() if m not in asked}
+    round_.left_out = _explain_left_out(core, round_, admitted_learners)
+
+    waited_s = (core.now - round_.quorum_at) / 1e9
     core.record(
         Kind.GRACE_ENDED,
         round=round_.t,
         fragment=round_.p,
-        value=(core.now - round_.quorum_at) / 1e9,
-        reason="over" if over else "all_admitted",
-        detail={"admitted": sorted(asked), "left_out": dict(round_.left_out)},
+        value=waited_s,
+        reason=reason,
+        detail={"admitted": sorted(admitted_learners), "left_out": dict(round_.left_out)},
     )
-    logged_values.release(core, round_)
+    logged_values.attach_to_last_record(core, round_)
+
     for member in admitted:
         _send_pull(core, round_, member)
-    renew_limits(core, round_)
+    update_time_limit(core, round_)
+
+
+def _explain_left_out(core: SyncerCore, round_: Round, admitted_learners: set[int]) -> dict[int, str]:
+    """Return the learners that a round leaves out at the end of its grace window, each with the reason."""
+    reasons = {}
+    for learner, member in core.state.members.items():
+        if learner in admitted_learners or learner in round_.here:
+            continue
+        is_training = member.connected and member.healed
+        if not is_training or has_been_pulled(round_, member):
+            continue
+        reservation = member.reserved.get(round_.p)
+        if reservation is not None and reservation.is_buffered:  # the merge will take it from the buffer
+            continue
+        reasons[learner] = admission.explain_exclusion(core.state, member, round_, core.now)
+
+    # A round that returned to READY may have pulled before. Those learners keep their reason, unless pulled again.
+    for learner, earlier_reason in round_.left_out.items():
+        was_pulled_in_vain = learner in round_.pulls and learner not in round_.here
+        if was_pulled_in_vain and learner not in admitted_learners:
+            reasons[learner] = earlier_reason
+    return reasons
+
+
+def _pull_further_learners(core: SyncerCore, round_: Round) -> None:
+    """Pull learners that became ready after the grace window: they may answer before one on a slow link.
+
+    If the quorum depends on a slow link, admitted learners that are behind are pulled too. Otherwise a far learner
+    would set the pace, and one that is behind could never catch up.
+    """
+    standings = _group_by_standing(core, round_)
+    if not standings[READY] and not standings[BEHIND]:
+        return
+
+    if _needs_slow_link(core, round_):
+        members = core.roster.members(standings[READY], standings[BEHIND])
+    else:
+        members = core.roster.members(standings[READY])
+    if not members:
+        return
+
+    for member in members:
+        round_.left_out.pop(member.learner, None)
+        _send_pull(core, round_, member)
+    update_time_limit(core, round_)
+
+
+def _needs_slow_link(core: SyncerCore, round_: Round) -> bool:
+    """Return whether the arrived contributions, and those expected over links of usual speed, are fewer than K."""
+    slow_link_ns = pull_deadlines.slow_link_threshold_ns(core)
+    outstanding = pull_deadlines.rank_outstanding_pulls(core, round_)  # sorted pairs of round trip and learner
+    if slow_link_ns == math.inf:  # no link counts as slow
+        return False
+
+    num_arrived = len(round_.here) + len(round_.guarded)
+    num_expected_soon = bisect_right(outstanding, (slow_link_ns, math.inf))
+    return num_arrived + num_expected_soon < loop_end.required_quorum(core.state, round_)
 
 
 def _send_pull(core: SyncerCore, round_: Round, member: Member) -> None:
-    base = member.base[round_.p]
-    origin = core.record(
+    """Ask a learner for its work on the round's fragment, on top of the base version that it has reported."""
+    base_version = member.base[round_.p]
+    record_seq = core.record(
         Kind.PULL_SENT,
         peer=process_of(member.learner),
         round=round_.t,
         fragment=round_.p,
-        base_version=base,
+        base_version=base_version,
         reason=round_.settings.codec,
     )
-    round_.pulls[member.learner] = PullRecord(member.incarnation, core.now, base)
-    core.roster.touch(member)
-    note_asked(member, round_.t, core.now)
+
+    round_.pulls[member.learner] = PullRecord(
+        incarnation=member.incarnation,
+        sent_at=core.now,
+        base_version=base_version,
+    )
+    core.roster.touch(member)  # its standing in the round has changed
+    note_pull_time(member, round_.t, core.now)
+
     core.send(
-        member, Pull, round=round_.t, fragment=round_.p, base_version=base, codec=round_.settings.codec, origin=origin
+        member,
+        Pull,
+        round=round_.t,
+        fragment=round_.p,
+        base_version=base_version,
+        codec=round_.settings.codec,
+        origin=record_seq,
     )
 
 
-def note_asked(member: Member, t: int, now: int) -> None:
-    """Store the time of a PULL until its answer, even beyond the end of the round."""
-    member.asked[t] = now
+def note_pull_time(member: Member, round_number: int, now_ns: int) -> None:
+    """Remember when a learner was pulled, so that the round trip can be measured even after the round has closed.
+
+    Parameters
+    ----------
+    round_number
+        The ``t`` of the round that has sent the PULL.
+    now_ns
+        Time of the PULL on the syncer's clock.
+    """
+    member.asked[round_number] = now_ns
     if len(member.asked) > ASKED_KEPT:
-        del member.asked[next(iter(member.asked))]
+        oldest_round = next(iter(member.asked))
+        del member.asked[oldest_round]
 
 
-def is_outstanding(round_: Round, member: Member) -> bool:
-    """Return whether a learner was pulled in its present incarnation and has not answered."""
-    pull = round_.pulls.get(member.learner)
-    return (
-        pull is not None
-        and pull.state == PullState.OUTSTANDING
-        and member.connected
-        and pull.incarnation == member.incarnation
-    )
+def add_contribution(core: SyncerCore, round_: Round, learner: int, contribution: Contribution) -> None:
+    """Keep a contribution for the merge of a round, and mark its PULL as answered.
 
-
-def _outstanding_pull_ns(state: SyncerState, member: Member, round_: Round, now: int) -> float | None:
-    return member.pull_ema if is_outstanding(round_, member) else None
-
-
-def _outstanding(core: SyncerCore, round_: Round) -> list[tuple[float, int]]:
-    """Return the average pull time [ns] and the id of each learner whose answer is outstanding, fastest first."""
-    return core.roster.ranking(_outstanding_pull_ns, round_)
-
-
-def _from_pulling(core: SyncerCore, round_: Round) -> bool:
-    enough = len(round_.here) + len(round_.guarded) >= loop_end.quorum_of(core.state, round_)
-    had_enough = round_.enough_at != UNSET
-    if enough != had_enough and core.state.flags.limits_wait_for_stragglers:
-        # With K fragments the others have less time; if the quorum is raised live, they have more again.
-        round_.enough_at = core.now if enough else UNSET
-        renew_limits(core, round_)
-    if not enough and core.state.flags.pulls_after_grace:
-        _pull_more(core, round_)
-    if core.now < round_.pull_until and _waits(core, round_):
-        return False
-    if not enough:
-        _back_to_ready(core, round_)
-        return True
-    # Early answers do not count toward K, so a round waits for them only now, and takes the buffered ones last.
-    if core.now < (until := early_pulls.expected_until(core.state, round_, core.roster)):
-        round_.pull_until = until
-        return False
-    for member in core.roster.members({learner for _, learner in _outstanding(core, round_)}):
-        round_.pulls[member.learner].state = PullState.LIMIT
-        round_.left_out[member.learner] = "pull_limit"
-        member.blocked[round_.p] = "pull_limit"
-        late_contributions.reserve_late(core, round_, member)
-    late_contributions.take(core, round_, late_contributions.buffered(core.state, round_.p))
-    merging.merge(core, round_)
-    return True
-
-
-def _pull_more(core: SyncerCore, round_: Round) -> None:
-    """Pull learners that became ready after the grace window: they may answer before one on a slow link.
-
-    If links of the usual speed provide fewer than K fragments, admitted learners are pulled too. Otherwise a far
-    learner would set the pace, and one that is behind could never catch up.
+    Parameters
+    ----------
+    learner
+        Id of the sender.
+    contribution
+        It has passed the checks at its arrival. The round frees its payload when it closes.
     """
-    standings = _standings(core, round_)
-    if not standings[READY] and not standings[BEHIND]:
-        return
-    slow_ns = _slow_link_ns(core)
-    expected_soon = bisect_right(_outstanding(core, round_), (slow_ns, math.inf))
-    without_slow_links = len(round_.here) + len(round_.guarded) + expected_soon
-    needs_slow_link = slow_ns != math.inf and without_slow_links < loop_end.quorum_of(core.state, round_)
-    more = core.roster.members(standings[READY], standings[BEHIND] if needs_slow_link else set())
-    for member in more:
-        round_.left_out.pop(member.learner, None)
-        _send_pull(core, round_, member)
-    if more:
-        renew_limits(core, round_)
-
-
-def _pull_ns(state: SyncerState, member: Member) -> float | None:
-    return member.pull_ema if member.connected and member.pull_ema >= 0 else None
-
-
-def _slow_link_ns(core: SyncerCore) -> float:
-    """Return the average pull time above which a link is slow compared to the other connected learners' links."""
-    ranking: list[tuple[float, int]] = core.roster.ranking(_pull_ns)
-    if not ranking or not core.state.flags.detects_slow_links:
-        return math.inf
-    # Relative to the median, so that a busy host does not make every link slow.
-    return SLOW_LINK_FACTOR * ranking[(len(ranking) - 1) // 2][0]
-
-
-def _waits(core: SyncerCore, round_: Round) -> bool:
-    """Return whether a round waits for a fragment: for any until K have arrived, then for those expected in time."""
-    outstanding = _outstanding(core, round_)
-    if round_.enough_at == UNSET or not outstanding:
-        return bool(outstanding)
-    slow_ns = _slow_link_ns(core)
-    for pull_ns, learner in outstanding:
-        deadline = round_.pull_until
-        if pull_ns > slow_ns:  # it gets only the room that the grace policy leaves: any more would delay every round
-            deadline = min(deadline, _room_until(core, round_))
-        if round_.pulls[learner].sent_at + pull_ns <= deadline:
-            return True
-    return False
-
-
-def _back_to_ready(core: SyncerCore, round_: Round) -> None:
-    """Return to READY with fewer than K; grace starts again after the next quorum, the time of unanswered PULLs now."""
-    round_.state = RoundState.READY
-    round_.quorum_at = UNSET
-    round_.stuck_since = core.now
-    round_.enough_at = UNSET
-
-
-def renew_limits(core: SyncerCore, round_: Round) -> None:
-    """Compute the grace window or the pull limit of a waiting round from the current settings."""
-    state = core.state
-    if round_.state == RoundState.GRACE:
-        round_.window_ns = admission.GRACE[state.book.policy.grace](state, core.roster)
-    elif round_.state == RoundState.PULLING:
-        outstanding = [state.members[learner] for _, learner in _outstanding(core, round_)]
-        since = round_.grace_ended_at
-        if state.flags.times_from_last_pull:  # a learner that was pulled after the grace window needs its time too
-            since = max([since, *(round_.pulls[m.learner].sent_at for m in outstanding)])
-        round_.pull_until = since + admission.pull_limit_ns(state, outstanding)
-        if round_.enough_at != UNSET:
-            round_.pull_until = min(round_.pull_until, _rest_until(core, round_))
-
-
-def _rest_until(core: SyncerCore, round_: Round) -> int:
-    """Return the time until which a round with K fragments waits for the others [ns].
-
-    Whatever the grace policy, learners with equally fast links get the usual time of a pull.
-    """
-    usual = max((core.state.members[m].pull_ema for m in round_.here), default=-1.0)
-    return max(_room_until(core, round_), round_.enough_at + int(admission.PULL_LIMIT_FACTOR * usual))
-
-
-def _room_until(core: SyncerCore, round_: Round) -> int:
-    """Return the time until which the grace policy allows late fragments [ns]."""
-    return round_.quorum_at + admission.ROOM[core.state.book.policy.grace](core.state, core.roster)
-
-
-def on_learner_lost(core: SyncerCore, learner: int) -> None:
-    """Note a lost learner: it answers none of its pulls, but its sent fragments stay."""
-    for round_ in core.state.rounds.values():
-        pull = round_.pulls.get(learner)
-        if pull is not None and pull.state == PullState.OUTSTANDING:
-            pull.state = PullState.GONE
-            round_.left_out[learner] = "gone"
-
-
-def keep(core: SyncerCore, round_: Round, learner: int, contribution: Contribution) -> None:
-    """Keep an arrived fragment."""
     round_.here[learner] = contribution
     pull = round_.pulls.get(learner)
     if pull is not None:
         pull.state = PullState.ARRIVED
 
 
-_STEPS: dict[int, Callable[[SyncerCore, Round], bool]] = {
-    RoundState.OPEN: _from_open,
-    RoundState.READY: _from_ready,
-    RoundState.GRACE: _from_grace,
-    RoundState.PULLING: _from_pulling,
-}
+def _leave_out_stragglers(core: SyncerCore, round_: Round) -> None:
+    """Give up a round's unanswered PULLs. If late merges are allowed, their answers may still enter a later merge."""
+    outstanding = pull_deadlines.rank_outstanding_pulls(core, round_)
+    stragglers = {learner for _round_trip_ns, learner in outstanding}
+    for member in core.roster.members(stragglers):
+        round_.pulls[member.learner].state = PullState.LIMIT
+        round_.left_out[member.learner] = "pull_limit"
+        member.blocked[round_.p] = "pull_limit"
+        late_contributions.reserve_late(core, round_, member)
 
 
-def skip_backlog(core: SyncerCore) -> None:
-    """Skip the whole periods by which the learners are ahead, which keeps the order of fragments."""
-    state = core.state
-    ahead = min(admission.pace_step(state, core.roster), loop_end.last_step(state))
-    if ahead < state.next_t + state.fixed.period or state.fixed.pace != "steps":
-        return
-    first = state.next_t
-    period = state.fixed.period
-    periods = (ahead - first) // period
-    state.next_t = first + periods * period
-    core.record(
-        Kind.ROUND_SKIPPED,
-        round=first,
-        fragment=-1,
-        reason="backlog",
-        steps=periods * state.fixed.fragments,
-        value=float(state.next_t),
-    )
-    state.renew_closed_below()
-    updates.notify(core, first)
-
-
-def open_rounds(core: SyncerCore) -> bool:
-    """Open all rounds that may open: in order of t, before they are due, one at a time for each fragment."""
-    state = core.state
-    if not state.began or state.ending:
-        return False
-    opened = False
-    while len(state.rounds) < min(state.fixed.in_flight_max, state.fixed.rounds - state.rounds_done):
-        skip_backlog(core)
-        while state.version_rounds[state.next_p] >= state.next_t:  # a restored checkpoint has merged it already
-            state.next_t, state.next_p = state.fixed.round_after(state.next_t)
-        t = state.next_t
-        p = state.next_p
-        if loop_end.is_last(state, t - state.fixed.period):
-            state.renew_closed_below()
-            break
-        # A merge builds on the previous version of its fragment, so that one's round must close first.
-        if any(r.p == p for r in state.rounds.values()):
-            break
-        revision = state.book.revision
-        state.open_round(t, p, revision, core.now)
-        core.record(Kind.ROUND_OPENED, round=t, fragment=p, version=state.versions[p], setting=revision)
-        state.opened_t = t
-        state.next_t, state.next_p = state.fixed.round_after(t)
-        opened = True
-    if opened:
-        state.renew_closed_below()
-    return opened
+def on_learner_lost(core: SyncerCore, learner: int) -> None:
+    """Stop all rounds from waiting for a lost learner. Its contributions that have arrived stay in their rounds."""
+    for round_ in core.state.rounds.values():
+        pull = round_.pulls.get(learner)
+        if pull is not None and pull.state == PullState.OUTSTANDING:
+            pull.state = PullState.GONE
+            round_.left_out[learner] = "gone"

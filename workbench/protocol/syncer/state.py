@@ -1,4 +1,14 @@
-"""State of the syncer machine, its rounds and its learners, as plain data."""
+"""State of the syncer machine, its rounds and its learners, as plain data.
+
+Checkpoints store these structs, so their fields keep their names, their order, and these sentinels:
+
+- `UNSET` (-1): a time that has not come, or a number that is not set.
+- `NEVER`: a time before all others, for something that has not happened yet.
+- `NOT_MEASURED` (-1.0): a moving average without a sample.
+- ``msgspec.UNSET``: a field without a value, which is not stored at all. It is false in a condition.
+
+Times are in ns of the syncer's clock. A seq is the number of a record within its process. K is the quorum.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +44,9 @@ from workbench.protocol.syncer.policy_view import PolicyView
 from workbench.protocol.syncer.roster import Roster
 from workbench.utils.unvalidated import Unvalidated
 
+NOT_MEASURED = -1.0
+"""Moving average of durations before its first sample."""
+
 
 class RoundState(IntEnum):
     """States of a round (docs/design/protocol.md, "Rounds"); closed rounds leave the table."""
@@ -49,54 +62,59 @@ class RoundState(IntEnum):
 class PullState(IntEnum):
     """Outcomes of a PULL."""
 
-    OUTSTANDING = 0
-    ARRIVED = 1
-    REFUSED = 2
-    DROPPED = 3
-    GONE = 4
-    LIMIT = 5
+    OUTSTANDING = 0  # no answer yet
+    ARRIVED = 1  # the round has the contribution
+    REFUSED = 2  # by the learner
+    DROPPED = 3  # the syncer could not use the answer
+    GONE = 4  # the learner was lost before it answered
+    LIMIT = 5  # the round went on without the answer
 
 
 class PullRecord(msgspec.Struct, gc=False):
-    """A PULL of one round: the incarnation, the time [ns], and its outcome (a `PullState`)."""
+    """A round's PULL to one learner, and its outcome."""
 
-    incarnation: int
-    sent_at: int
-    base_version: int
-    state: int = PullState.OUTSTANDING
+    incarnation: int  # of the learner when it was pulled
+    sent_at: int  # [ns]
+    base_version: int  # on which the requested work must build
+    state: int = PullState.OUTSTANDING  # a `PullState`
 
 
 class Contribution(msgspec.Struct, gc=False):
-    """An arrived fragment: its counters after local step ``step``, and its payload under ``handle``."""
+    """A learner's work on one fragment, as it has arrived at the syncer."""
 
-    base_version: int
-    step: int
-    steps: int
-    tokens: int
-    digest: int
-    handle: int
+    base_version: int  # version from which the learner has trained
+    step: int  # local step after which the fragment was captured
+    steps: int  # local steps of work in it
+    tokens: int  # tokens of those steps
+    digest: int  # xxh3-64, as the learner reports it
+    handle: int  # number under which the driver keeps the payload; -1 without one
     norm: float = 0.0  # of its difference to the current version, measured by the receiver
-    nbytes: int = 0
+    nbytes: int = 0  # size of the encoded payload
 
 
-def counted(contribution: Any) -> dict[str, Any]:
+def contribution_columns(contribution: Any) -> dict[str, Any]:
     """Return the columns that a contribution, its message and its records share."""
-    names = ("base_version", "step", "steps", "tokens", "digest")
-    return {name: getattr(contribution, name) for name in names}
+    return {
+        "base_version": contribution.base_version,
+        "step": contribution.step,
+        "steps": contribution.steps,
+        "tokens": contribution.tokens,
+        "digest": contribution.digest,
+    }
 
 
 class Reservation(msgspec.Struct):
     """A PULL that no round waits for, and then its answer (`workbench.protocol.syncer.late_contributions`)."""
 
     round: int  # that the PULL named
-    base_version: int
-    codec: str
-    sent_at: int
+    base_version: int  # on which the requested work must build
+    codec: str  # in which the answer must be encoded
+    sent_at: int  # time of the PULL [ns]
     early: bool = False  # whether it was sent ahead of its round; otherwise its round merged without it
-    contribution: Contribution | None = None
-    arrived_seq: int = UNSET  # record of the arrival, whose cause and detail are the next two
-    cause: tuple[int, int] | None = None
-    detail: Unvalidated[Detail] = {}
+    contribution: Contribution | None = None  # the answer; None until it arrives
+    arrived_seq: int = UNSET  # seq of the record FRAGMENT_BUFFERED; UNSET until then
+    cause: tuple[int, int] | None = None  # process and seq of the learner's record of the capture
+    detail: Unvalidated[Detail] = {}  # of FRAGMENT_BUFFERED, repeated when the contribution leaves the buffer
     taken: bool = False  # whether a round is merging it
 
     @property
@@ -107,27 +125,27 @@ class Reservation(msgspec.Struct):
 class Round(msgspec.Struct):
     """One round (t, p). Times are in ns of the syncer's clock, UNSET if not reached."""
 
-    t: int  # global step at which it is due
-    p: int  # fragment
+    t: int  # its number, which with pace = steps is the global step at which it is due
+    p: int  # index of its fragment
     state: int  # a `RoundState`
     revision: int  # of the settings at its opening
     settings: MergeSettings  # at its opening
     fresh_outer: bool  # whether the outer state is reset before the merge
     opened_at: int
-    first_ready_at: int = UNSET
-    quorum_at: int = UNSET
-    window_ns: int = 0  # grace window
-    grace_ended_at: int = UNSET
-    pull_until: int = UNSET  # time limit of its PULLs
-    merge_at: int = UNSET
+    first_ready_at: int = UNSET  # when the first learner was ready
+    quorum_at: int = UNSET  # start of the grace window; UNSET again if the quorum is lost
+    window_ns: int = 0  # length of the grace window; FOREVER if it has no limit
+    grace_ended_at: int = UNSET  # when it began to pull
+    pull_until: int = UNSET  # deadline for the answers to its PULLs
+    merge_at: int = UNSET  # when it first asked the driver for the merge
     pulls: dict[int, PullRecord] = {}  # by learner
-    here: dict[int, Contribution] = {}  # arrived fragments by learner
-    guarded: list[int] = []  # learners refused by a guard: they count toward K, and are not asked again
-    left_out: dict[int, str] = {}  # reasons for absent learners
-    merging: list[int] = []  # contributors, from MERGING on
-    weights: list[float] = []  # of these
+    here: dict[int, Contribution] = {}  # the contributions that have arrived and were not refused, by learner
+    guarded: list[int] = []  # learners refused by a guard or a codec: they count toward K, and are not pulled again
+    left_out: dict[int, str] = {}  # by learner, the reason for which it is not merged, such as pull_limit
+    merging: list[int] = []  # ids of the contributors in ascending order, from MERGING on
+    weights: list[float] = []  # of these, not normalised
     stuck_since: int = UNSET  # when it lost its quorum; the time limit of unanswered PULLs starts then
-    enough_at: int = UNSET  # when K fragments had arrived
+    enough_at: int = UNSET  # when K contributions had arrived; UNSET while there are fewer
     kept_bases: list[int] = []  # versions that its merge keeps for reservations
     options: Unvalidated[Detail] = {}  # settings of its merge that are recorded only where they act
     not_fresh: list[int] | msgspec.UnsetType = msgspec.UNSET  # pulled although they ended no step in the window
@@ -146,74 +164,79 @@ class SentUpdate(msgspec.Struct, gc=False):
     """An UPDATE that was handed to the transport, and whose version no METADATA has shown yet."""
 
     version: int
-    at: int
-    tries: int = 0  # sendings of this version, in a run with differences
+    at: int  # time of the hand-over [ns]
+    tries: int = 0  # how often this version was sent; 0 in a run without differences
 
 
 class LinkFlow(msgspec.Struct, gc=False):
     """Last reports of incomplete payloads from a learner and to it [ns]."""
 
-    uploaded_at: int
+    uploaded_at: int  # NEVER without a report, like the next
     downloaded_at: int
 
 
 class Member(msgspec.Struct):
-    """A learner from the syncer's view. Lists are by fragment, times in ns of the syncer's clock."""
+    """A learner from the syncer's view.
 
-    learner: int
-    process_number: int
-    incarnation: int
-    connection: int
+    The lists from ``base`` to ``anew`` have an entry for each fragment. ``base``, ``c_steps``, ``healed``, ``n`` and
+    ``g`` are as its latest METADATA or JOIN reported them.
+    """
+
+    learner: int  # its id, from 0
+    process_number: int  # rises with each new process of this learner; -1 before its first JOIN
+    incarnation: int  # rises with each new process, and with each return after it was declared lost
+    connection: int  # the driver's number for its channels; UNSET before its first JOIN
     connected: bool  # whether the connection counts as alive
-    base: list[int]  # from its latest METADATA or JOIN, like c_steps, n, g and healed
-    c_steps: list[int]
+    base: list[int]  # version that it has last folded, -1 for none
+    c_steps: list[int]  # local steps of work that it holds on top of that version
     last_merged: list[int]  # version with its last merged contribution, -1 for none
-    last_merged_step: list[int]  # local step of that contribution
-    blocked: list[str]  # why it is not clean until newer METADATA: reason of a refusal or a drop
-    anew: list[int]  # above 0: it must fold the fragment anew, and has not confirmed that
-    ended: int = -1  # highest number of an ended process
-    healed: bool = False
-    quarantined: bool = False
-    last_heard: int = NEVER
-    metadata_at: int = NEVER
-    n: int = 0
-    g: int = 0
+    last_merged_step: list[int]  # local step of that contribution, -1 for none
+    blocked: list[str]  # reason for which a PULL has failed since its latest METADATA; "" if none has
+    anew: list[int]  # number of an open request to overwrite the fragment with the current version; 0 for none
+    ended: int = -1  # highest number of a process that has ended, -1 for none
+    healed: bool = False  # whether it has every fragment, has made a step on them, and its state is not corrupt
+    quarantined: bool = False  # whether a guard or a user keeps it out of all merges
+    last_heard: int = NEVER  # time of its latest message or bytes
+    metadata_at: int = NEVER  # time of its latest METADATA or JOIN
+    n: int = 0  # its local step, which counts the steps that it has made
+    g: int = 0  # its global step, which UPDATEs raise too
     recent: list[int] = []  # durations of its last steps [ns]
-    median_ns: int = 0  # of these
-    step_ema: float = -1.0  # moving average of its steps [ns]; xi_step is the median of these over learners
-    pull_ema: float = -1.0  # moving average from PULL to answer [ns], -1 without one
-    send_ema: float = -1.0  # the same from an UPDATE to the METADATA with its version
-    known_seq: int = 0  # last record in the journal
-    joined_seq: int = 0  # record of its join
-    asked_again_at: int = NEVER  # last request for missing records
+    median_ns: int = 0  # of these; 0 before the first
+    step_ema: float = NOT_MEASURED  # moving average of its step time [ns]; xi_step is the median over learners
+    pull_ema: float = NOT_MEASURED  # moving average of its round trip, from a PULL to the answer [ns]
+    send_ema: float = NOT_MEASURED  # moving average from an UPDATE to the METADATA that confirms it [ns]
+    known_seq: int = 0  # seq of its last record in the journal
+    joined_seq: int = 0  # seq of the syncer's record of its join
+    asked_again_at: int = NEVER  # time of the last request for missing records
     last_step: int = 0  # last local step in the journal
     asked: dict[int, int] = {}  # times of unanswered PULLs of this incarnation, by round
     unanswered: int = 0  # consecutive losses because of a missing answer
-    pending: dict[int, int] = {}  # waiting versions by fragment
-    in_hand: int = UNSET  # fragment at the transport
-    sent: dict[int, SentUpdate] = {}  # sent versions that no METADATA has shown yet
+    pending: dict[int, int] = {}  # queue of its UPDATEs: the version to send, by fragment
+    in_hand: int = UNSET  # fragment whose UPDATE the transport is sending; UNSET if the transport is free
+    sent: dict[int, SentUpdate] = {}  # by fragment, the UPDATE that has left and that no METADATA has confirmed
     rounds_missed: int = 0  # consecutive closed rounds without it
     missed_why: dict[str, int] = {}  # the same by cause
-    stalled: bool = False  # METADATA too old
+    stalled: bool = False  # whether its latest METADATA is too old to count
     norms: dict[int, list[float]] = {}  # of its last merged contributions, by fragment
     norm_steps: dict[int, list[int]] = {}  # local steps of these
     opposed: int = 0  # consecutive rounds in which it opposed the others
     poisonings: int = 0  # consecutive contributions that were refused for their content
     suspect: bool = False  # one was refused for its content since its last merge: no peer gets its state
     relapses: int = 0  # quarantines by the guard since its last merge
-    kept_since: int = UNSET  # local step at the start of a quarantine by the guard
-    renewal: int = 0  # number of the requested renewal of its state, 0 when that is done
-    source: str = "initial"  # starting state of its process
-    begin_seq: int = 0  # record of a later decision about it
+    kept_since: int = UNSET  # local step at the start of a quarantine by the guard; UNSET outside one
+    renewal: int = 0  # number of an open request to replace its params and opt_state; 0 for none
+    source: str = "initial"  # where its process gets its state: initial, peer, snapshot or own (see `Welcome`)
+    begin_seq: int = 0  # seq of the record of a later decision about that source; 0 for none
     recent_pulls: list[int] = []  # its last round trips from PULL to answer [ns]
-    lagging: str = ""  # far or slow, if it is pulled early
-    reserved: dict[int, Reservation] = {}  # by fragment, like the next three
+    lagging: str = ""  # "far" or "slow" if it is pulled early, otherwise ""
+    reserved: dict[int, Reservation] = {}  # its early and late PULLs; by fragment, like the next three
     asked_early: dict[int, tuple[int, int]] = {}  # round and time of an unanswered early PULL
     offered: dict[int, int] = {}  # version of the last UPDATE to this incarnation
     merged_buffered: dict[int, int] = {}  # last version with a buffered contribution of it while it was not far
     first_number: int = UNSET  # process number of the first incarnation of its present process
     accounted: dict[int, tuple[int, int]] = {}  # steps and tokens that the journal has of each process, by that number
-    link_bytes: dict[int, tuple[int, tuple[int, int]]] = {}  # last merged version, and its `Update.link_bytes`
+    # By fragment, under an emulated topology: its last merged version, and the `Update.link_bytes` of that.
+    link_bytes: dict[int, tuple[int, tuple[int, int]]] = {}
     summaries: dict[int, tuple[int, list[float]]] = {}  # base version, and the latest summary for the trigger
     summary_error: str = ""  # of the trigger, in place of its latest summary
     recent_sequence_s: list[float] = []  # time for one sequence in its last steps, under a work policy
@@ -222,15 +245,17 @@ class Member(msgspec.Struct):
     unusable_parts: list[int] = []  # checkpoints whose part its present process could not use
     reached_round: int | msgspec.UnsetType = msgspec.UNSET  # with pace = any_step: for which its last step counts
     flow: LinkFlow | msgspec.UnsetType = msgspec.UNSET  # unset, it leaves stored states as they were
-    in_hand_since: int | msgspec.UnsetType = msgspec.UNSET
+    in_hand_since: int | msgspec.UnsetType = msgspec.UNSET  # when the transport got the UPDATE ``in_hand``
     hand_off_ema: float | msgspec.UnsetType = msgspec.UNSET  # moving average of an UPDATE's time at the transport [ns]
 
     @property
     def uploaded_at(self) -> int:
+        """Time of the last report that a payload from this learner is under way [ns]; NEVER without one."""
         return self.flow.uploaded_at if isinstance(self.flow, LinkFlow) else NEVER
 
     @property
     def downloaded_at(self) -> int:
+        """Time of its last report that a payload of the syncer is still arriving [ns]; NEVER without one."""
         return self.flow.downloaded_at if isinstance(self.flow, LinkFlow) else NEVER
 
     def supersedes(self, process_number: int) -> bool:
@@ -246,7 +271,7 @@ class Member(msgspec.Struct):
     def sample_hand_off(self, now: int) -> None:
         """Sample the time that an UPDATE took to leave, which tells a narrow link from a long one."""
         if self.in_hand_since is not msgspec.UNSET:
-            average = -1.0 if self.hand_off_ema is msgspec.UNSET else self.hand_off_ema
+            average = NOT_MEASURED if self.hand_off_ema is msgspec.UNSET else self.hand_off_ema
             self.hand_off_ema = ema(average, now - self.in_hand_since)
             self.in_hand_since = msgspec.UNSET
 
@@ -263,7 +288,7 @@ class Member(msgspec.Struct):
         self.recent = []
         self.recent_sequence_s = []
         self.median_ns = 0
-        self.step_ema = -1.0
+        self.step_ema = NOT_MEASURED
 
 
 def new_member(learner: int, fragments: int) -> Member:
@@ -284,56 +309,56 @@ def new_member(learner: int, fragments: int) -> Member:
 
 
 class SyncerState(msgspec.Struct):
-    """Complete state of the syncer machine. Lists are by fragment, times in ns of the syncer's clock."""
+    """Complete state of the syncer machine. The lists from ``versions`` to ``outer_revision`` are by fragment."""
 
-    fixed: FixedSettings
-    book: VersionedSettings
+    fixed: FixedSettings  # the settings that cannot change during the run
+    book: VersionedSettings  # the live settings in force
     members: dict[int, Member]  # by id, ascending
-    versions: list[int]
-    version_rounds: list[int]  # round of each version
-    merged_at: list[int]  # time of each version
-    sync_since: list[int]  # end of grace of a version that was not handed to a transport yet, otherwise UNSET
+    versions: list[int]  # current version; 0 is the initial weights, and each merge adds 1
+    version_rounds: list[int]  # round that made the current version; 0 before the first merge
+    merged_at: list[int]  # time of its commit; NEVER before the first merge
+    sync_since: list[int]  # start of its sync time xi_sync; UNSET once the transport has taken an UPDATE of it
     outer_revision: list[int]  # settings revision of the outer state
     rules: int = 0  # revision of the protocol's rules (`workbench.protocol.rules`)
-    incarnation: int = 0
-    epoch: int = 0
-    seq: int = 0
-    clock: tuple[int, ...] = ()
+    incarnation: int = 0  # rises with each start of the syncer
+    epoch: int = 0  # rises when a resume returns to a checkpoint
+    seq: int = 0  # number of the syncer's last record
+    clock: tuple[int, ...] = ()  # vector clock: the last known seq of each process
     known_seq: dict[int, int] = {}  # last record in the journal of processes other than learners
     changed_seq: int = 0  # record of the last change of settings
     rounds: dict[int, Round] = {}  # in flight, by t, ascending
     opened_t: int = 0  # last opened round
-    next_t: int = 1  # of the next round, like next_p
-    next_p: int = 0
+    next_t: int = 1  # number of the next round to open
+    next_p: int = 0  # fragment of that round
     closed_below: int = 1  # oldest round that is not closed
-    merges: int = 0
+    merges: int = 0  # committed so far, over all fragments
     began: bool = False  # whether rounds may open
-    start_until: int = UNSET  # start limit
-    short_since: int = UNSET  # start of a lack of learners before rounds begin
-    next_beat: int = 0
-    xi_quorum: float = 0.0  # moving average [ns], like xi_sync; known after the first sample
-    xi_sync: float = 0.0
-    xi_quorum_known: bool = False
+    start_until: int = UNSET  # time at which rounds begin even if some learners have not joined
+    short_since: int = UNSET  # since when fewer than K learners are available, before rounds begin; else UNSET
+    next_beat: int = 0  # time of the next heartbeat
+    xi_quorum: float = 0.0  # moving average of the time from a round's first ready learner to its quorum [ns]
+    xi_sync: float = 0.0  # moving average of the time to pull, merge and send [ns]
+    xi_quorum_known: bool = False  # whether that average has a sample, like the next
     xi_sync_known: bool = False
     transfers: dict[int, StateTransfer] = {}  # states on their way, by joiner
     transfer_serial: int = 0  # number of the last request
-    snapshot: CheckpointInProgress | None = None  # in progress
-    snapshot_wanted: str = ""  # author of a request for another one
+    snapshot: CheckpointInProgress | None = None  # the checkpoint in progress
+    snapshot_wanted: str = ""  # author of a request for another one; "" without a request
     snapshot_serial: int = 0  # number of the last started one
     snapshot_done: int = -1  # newest complete one, -1 for none
     snapshot_steps: dict[int, int] = {}  # local steps of the learners in it
     snapshot_at: int = 0  # start of the last one
     snapshot_merges: int = 0  # `rounds_done` at that time
     resumed_from: int = -1  # checkpoint to which this epoch returned, -1 for none
-    added: list[int] = []
+    added: list[int] = []  # learners that were added during the run
     removed: list[int] = []  # learners that are gone for good
     shares: dict[int, int] = {}  # micro-batches of a step by learner, for a constant global batch
     quorum_lost: bool = False  # fewer than K learners can become ready
     anew_serial: int = 0  # number of the last request to fold anew
-    ending: str = ""  # reason of the end
+    ending: str = ""  # reason for which the run is ending; "" while it goes on
     ending_until: int = UNSET  # time limit for the learners to leave
     finished: bool = False
-    wake_at: int = UNSET
+    wake_at: int = UNSET  # time at which the machine wants the input `Woken`
     began_at: int = UNSET  # start of training; under old rules only in runs with a budget of seconds
     tokens_made: int = 0  # of all steps; like the next only in runs with such a budget
     loss_reached: bool = False  # an evaluation has reached the target loss
@@ -387,7 +412,15 @@ class SyncerState(msgspec.Struct):
     def open_round(self, t: int, p: int, revision: int, now: int) -> None:
         """Add (t, p) to the table with the current arithmetic settings, which have this revision."""
         fresh_outer = self.outer_revision[p] < self.book.outer_since
-        self.rounds[t] = Round(t, p, RoundState.OPEN, revision, self.book.merge, fresh_outer, now)
+        self.rounds[t] = Round(
+            t=t,
+            p=p,
+            state=RoundState.OPEN,
+            revision=revision,
+            settings=self.book.merge,
+            fresh_outer=fresh_outer,
+            opened_at=now,
+        )
 
     def sample_quorum(self, wait_ns: int) -> None:
         """Sample xi_quorum: from the first ready learner to the K-th."""
@@ -526,9 +559,9 @@ class SyncerCore:
     def __init__(self, state: SyncerState, layouts: Sequence[FragmentLayout] = ()) -> None:
         self.state = state
         self.layouts = layouts  # by fragment; empty in a simulation without a model
-        self.roster = Roster(state)
-        self.now = 0
-        self.out: list[Action] = []
+        self.roster = Roster(state)  # cached groups and rankings of the members
+        self.now = 0  # time of the current input [ns]
+        self.out: list[Action] = []  # for the driver to carry out, in this order
 
     def tensors_of(self, p: int) -> FragmentLayout:
         """Return the tensors of a fragment, for the context of a part."""
@@ -583,6 +616,6 @@ class SyncerCore:
         end = End(incarnation=-1, reason=reason, acked=acked, closed_below=state.closed_below, clock=state.clock)
         self.out.append(Send(connection, CONTROL, end))
 
-    def possible(self) -> list[Member]:
+    def available_members(self) -> list[Member]:
         """Return the learners that may count toward a quorum: connected and not quarantined."""
-        return [m for m in self.state.members.values() if m.connected and not m.quarantined]
+        return [member for member in self.state.members.values() if member.connected and not member.quarantined]

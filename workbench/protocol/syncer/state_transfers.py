@@ -79,7 +79,7 @@ def checkpoint_for(state: SyncerState, member: Member) -> int:
     return max(set(state.stored_parts.get(member.learner, ())) - set(member.unusable_parts), default=-1)
 
 
-def part_unusable(core: SyncerCore, member: Member, message: StateUnusable) -> None:
+def on_part_unusable(core: SyncerCore, member: Member, message: StateUnusable) -> None:
     """Name an older checkpoint, or none, to a learner that cannot use its part of this one."""
     if member.source != "snapshot" or message.number in member.unusable_parts:
         return
@@ -219,7 +219,7 @@ def on_state_left(core: SyncerCore, number: int) -> None:
             _restart_limit(core, transfer)
 
 
-def copy_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
+def on_copy_arrived(core: SyncerCore, member: Member, message: StateCopy) -> None:
     """Pass a peer's state on to its joiner, if that still waits; a state that did not arrive whole is dropped."""
     state = core.state
     transfer = next(
@@ -248,7 +248,7 @@ def copy_came(core: SyncerCore, member: Member, message: StateCopy) -> None:
     core.send(joiner, PeerState, bulk=True, donor=process_of(member.learner), origin=origin, **given)
 
 
-def unusable(core: SyncerCore, member: Member, message: StateUnusable) -> None:
+def on_state_unusable(core: SyncerCore, member: Member, message: StateUnusable) -> None:
     """Ask the next peer, because a transferred state was incomplete or not finite."""
     for transfer in list(core.state.transfers.values()):
         if transfer.number == message.number and member.learner in (transfer.joiner, transfer.donor):

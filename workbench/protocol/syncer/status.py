@@ -22,7 +22,7 @@ from workbench.protocol.records import (
 )
 from workbench.protocol.syncer.checkpoint_notices import notice_of, why_given_up
 from workbench.protocol.syncer.fresh_opt_states import FreshOptStates, expects_opt_state, loses_opt_state
-from workbench.protocol.syncer.guards import ROUNDS_RUNNING, expected_learners
+from workbench.protocol.syncer.guards import OPPOSED_ROUNDS_TO_FLAG, expected_learners
 from workbench.protocol.syncer.state import SyncerState
 from workbench.protocol.syncer_status import (
     CheckpointAnswer,
@@ -366,7 +366,7 @@ class StatusTracker(msgspec.Struct):
             "counts": member.connected and not member.quarantined,
             "stalled": member.stalled,
             "quarantined": member.quarantined,
-            "flagged": member.opposed >= ROUNDS_RUNNING,
+            "flagged": member.opposed >= OPPOSED_ROUNDS_TO_FLAG,
             "step": member.n,
             "g": member.g,
             "behind": behind / total,

@@ -24,7 +24,7 @@ def note_step(member: Member, record: Record) -> None:
         member.summary_error = metrics.get(SUMMARY_ERROR, "")
 
 
-def declines(core: SyncerCore, round_: Round, admitted: list[Member]) -> bool:
+def declines_round(core: SyncerCore, round_: Round, admitted: list[Member]) -> bool:
     """Return whether a round ends without a merge; `RuleFailed` if the trigger fails.
 
     Summaries of other versions are ignored. The round merges if none is left, if a learner's drift is not finite, so
@@ -35,7 +35,7 @@ def declines(core: SyncerCore, round_: Round, admitted: list[Member]) -> bool:
     rounds_left = state.fixed.rounds - state.rounds_done - sum(t < round_.t for t in state.rounds)
     if state.fixed.trigger == ALWAYS or round_.pulls or rounds_left <= state.fixed.fragments:
         return False
-    if loop_end.is_last(state, round_.t):
+    if loop_end.is_last_round(state, round_.t):
         return False
     for member in admitted:
         if member.summary_error:
@@ -46,14 +46,15 @@ def declines(core: SyncerCore, round_: Round, admitted: list[Member]) -> bool:
     if not (summaries and all(summaries)) and reads_drift(value):  # an empty one stands for a drift that is not finite
         return False
     seed = sub_seed(state.fixed.seed, "trigger", round_.p, round_.t)  # by round, since a declined one keeps the version
-    ctx = part_contexts.for_steering(core, replace(part_contexts.of_round(core, round_, "trigger"), seed=seed))
-    before = part_states.memory(state, _key(round_))
+    round_context = part_contexts.build_round_context(core, round_, slot="trigger")
+    ctx = part_contexts.for_steering(core, replace(round_context, seed=seed))
+    before = part_states.read_packed_state(state, _key(round_))
     merges, memory = decision_of(value, summaries, ctx, before, state.flags.keeps_trigger_variables)
     round_.trigger_memory = msgspec.UNSET if memory == before else memory
     return not merges
 
 
-def memories(round_: Round) -> dict[str, bytes]:
+def pending_states(round_: Round) -> dict[str, bytes]:
     """Return the packed state that the trigger has once a round is merged or declined, by its key in `part_states`."""
     return {} if round_.trigger_memory is msgspec.UNSET else {_key(round_): round_.trigger_memory}
 

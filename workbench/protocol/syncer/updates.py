@@ -1,4 +1,13 @@
-"""UPDATEs and notices to learners, with one waiting version for each fragment, and one rule to send again."""
+"""UPDATEs, which bring new versions to the learners (docs/design/protocol.md, "Updates and re-sending").
+
+On its way to one learner, an UPDATE passes three fields of `Member`:
+
+1. ``pending``: it waits in a queue that holds only the newest version of each fragment.
+2. ``in_hand``: the transport is sending it. It takes one UPDATE at a time.
+3. ``sent``: it has left, and is sent again unless the learner's METADATA confirms it in time.
+
+Its payload is either the whole fragment, or the compressed differences since the learner's base version.
+"""
 
 from __future__ import annotations
 
@@ -12,181 +21,308 @@ from workbench.protocol.syncer import loop_end
 from workbench.protocol.syncer.state import Member, SentUpdate, SyncerCore, SyncerState
 
 DIFFERENCE_TRIES = 3
-"""Sendings of one version as differences, after which a learner gets it whole: it may decode them to other bits."""
+"""Attempts to send a version as differences, after which a learner gets it whole: it may decode them to other bits."""
 
 
-def gathers(state: SyncerState) -> bool:
-    """Return whether the difference to a version is the contributions that made it."""
-    return state.fixed.topology == ALL_GATHER and state.flags.gathers_contributions
+def broadcast_update(core: SyncerCore, fragment: int, sync_start_ns: int) -> None:
+    """Queue a new version for every connected learner, merged or not, as in the paper (arXiv 2604.21428, Algorithm 2).
 
-
-def note_difference(state: SyncerState, p: int, version: int, metrics: Detail) -> None:
-    """Keep the size of the difference to a new version, from the ``metrics`` of its merge."""
-    by_fragment = state.difference_bytes or {}
-    if "update_bytes" not in metrics:
-        by_fragment.pop(p, None)  # earlier differences do not lead to this version
-        return
-    if "gathered_bytes" in metrics:
-        by_learner = {pair[0]: pair[1] for pair in metrics["gathered_bytes"]}
-        state.gathered_bytes = (state.gathered_bytes or {}) | {p: (version, by_learner)}
-    sizes = by_fragment.get(p, {}) | {version: metrics["update_bytes"]}
-    count = count_worth_keeping(list(sizes.values()), metrics["whole_bytes"])
-    state.difference_bytes = by_fragment | {p: {v: nbytes for v, nbytes in sizes.items() if v > version - count}}
-
-
-def _difference_bytes(state: SyncerState, member: Member, p: int, version: int) -> int:
-    """Return the bytes of the differences from a learner's base to ``version``; 0 if it gets the whole fragment.
-
-    They start at the base that it has reported, not at the last version sent, so no lost UPDATE makes them useless.
+    Parameters
+    ----------
+    fragment
+        Index of the fragment whose merge was just committed.
+    sync_start_ns
+        Start of the round's sync time xi_sync, which ends when the transport has taken the first of these UPDATEs.
     """
-    sizes = (state.difference_bytes or {}).get(p, {})
-    if member.base[p] + 1 not in sizes or _tries(member, p, version) >= DIFFERENCE_TRIES:
-        return 0
-    return sum(nbytes for v, nbytes in sizes.items() if member.base[p] < v <= version)
+    state = core.state
+    recipients = [member for member in state.members.values() if member.connected]
+    if not recipients:
+        state.sync_since[fragment] = UNSET
+        return
+
+    state.sync_since[fragment] = sync_start_ns
+    for member in recipients:
+        enqueue_update(core, member, fragment)
 
 
-def _own_bytes(state: SyncerState, member: Member, p: int, version: int) -> int:
-    """Return the bytes of a learner's own contribution that the difference to ``version`` can do without.
+def enqueue_update(core: SyncerCore, member: Member, fragment: int) -> None:
+    """Queue a fragment's current version for a learner, unless it must not get it, and send if the transport is free.
 
-    A second sending has them: the contribution may be that of an earlier process of this learner.
+    Parameters
+    ----------
+    member
+        The recipient.
+    fragment
+        Index of the fragment. An older version of it leaves the queue in either case.
     """
-    newest, by_learner = (state.gathered_bytes or {}).get(p, (UNSET, {}))
-    is_next = version == newest == member.base[p] + 1
-    return by_learner.get(member.learner, 0) if is_next and not _tries(member, p, version) else 0
-
-
-def _tries(member: Member, p: int, version: int) -> int:
-    sent = member.sent.get(p)
-    return sent.tries if sent is not None and sent.version == version else 0
-
-
-def broadcast(core: SyncerCore, p: int, grace_ended_at: int) -> None:
-    """Send the new version of ``p`` to every connected learner, merged or not."""
     state = core.state
-    connected = [m.learner for m in state.members.values() if m.connected]
-    state.sync_since[p] = grace_ended_at if connected else UNSET
-    for learner in connected:
-        enqueue(core, state.members[learner], p)
-
-
-def enqueue(core: SyncerCore, member: Member, p: int) -> None:
-    """Queue the current version of ``p`` for the learner; it replaces an older waiting one."""
-    # The last version would lift a learner beyond its loop's end before it has made its steps.
-    is_final = loop_end.is_last(core.state, core.state.version_rounds[p]) and member.base[p] >= 0
-    if is_final or is_withheld(core, member, p):
-        member.pending.pop(p, None)
+    # The final version would move a script's global step beyond the end of its loop before it has made its steps.
+    is_final_version = loop_end.is_last_round(state, state.version_rounds[fragment])
+    has_some_version = member.base[fragment] >= 0
+    if (is_final_version and has_some_version) or is_withheld(core, member, fragment):
+        member.pending.pop(fragment, None)
         return
-    member.pending[p] = core.state.versions[p]
-    pump(core, member)
+
+    member.pending[fragment] = state.versions[fragment]
+    send_next_update(core, member)
 
 
-def is_withheld(core: SyncerCore, member: Member, p: int) -> bool:
-    """Return whether the learner must stay on its base, because work on that may still be merged."""
-    return p in member.reserved and member.reserved[p].base_version < core.state.versions[p]
+def is_withheld(core: SyncerCore, member: Member, fragment: int) -> bool:
+    """Return whether ``member`` must stay on an old version of ``fragment``, as its work on that may yet be merged."""
+    if fragment not in member.reserved:
+        return False
+    return member.reserved[fragment].base_version < core.state.versions[fragment]
 
 
-def pump(core: SyncerCore, member: Member) -> None:
-    """Hand the next waiting UPDATE to the transport, which takes one at a time."""
-    if member.in_hand != UNSET or not member.pending or not member.connected:
+def send_next_update(core: SyncerCore, member: Member) -> None:
+    """Hand the first UPDATE in a connected learner's queue to the transport, unless that is still busy with one."""
+    is_transport_busy = member.in_hand != UNSET
+    if is_transport_busy or not member.pending or not member.connected:
         return
-    state = core.state
-    p = next(iter(member.pending))
-    version = member.pending.pop(p)
-    member.in_hand = p
-    if state.flags.avoids_narrow_donors:
+
+    fragment = next(iter(member.pending))
+    version = member.pending.pop(fragment)
+    member.in_hand = fragment
+    if core.state.flags.avoids_narrow_donors:  # the time at the transport shows whether the link is narrow
         member.in_hand_since = core.now
-    member.offered[p] = version
-    anew = member.anew[p]
-    was_buffered = member.merged_buffered.get(p) == member.last_merged[p]
-    merged_version, link_bytes = member.link_bytes.get(p, (UNSET, None))
-    nbytes = _difference_bytes(state, member, p, version)
-    own_bytes = _own_bytes(state, member, p, version) if nbytes else 0
-    nbytes -= own_bytes
-    base_version = member.base[p] if nbytes else -1
-    origin = core.record(
+    member.offered[fragment] = version
+    _send_update(core, member, fragment, version)
+
+
+def _send_update(core: SyncerCore, member: Member, fragment: int, version: int) -> None:
+    """Record an UPDATE, and send its header. The driver adds the payload that the header describes."""
+    state = core.state
+    difference_bytes, omitted_learner = _plan_differences(state, member, fragment, version)
+    base_version = UNSET  # a whole fragment builds on no version
+    detail: Detail = {}
+    if difference_bytes:
+        base_version = member.base[fragment]
+        detail["bytes"] = difference_bytes
+
+    # After a buffered contribution, the learner keeps the steps that it has made since. They were made before the
+    # versions that followed, so the bound on staleness holds for them too.
+    last_merged = member.last_merged[fragment]
+    was_buffered = member.merged_buffered.get(fragment) == last_merged
+    keeps_steps = was_buffered and version - last_merged < state.book.policy.max_staleness
+
+    # Under an emulated topology, the learner is told its traffic if it took part in the merge of this version.
+    traffic_version, link_bytes = member.link_bytes.get(fragment, (None, None))
+    if traffic_version != version:
+        link_bytes = None
+
+    record_seq = core.record(
         Kind.UPDATE_SENT,
         peer=process_of(member.learner),
-        fragment=p,
+        fragment=fragment,
         version=version,
-        round=state.version_rounds[p],
-        value=1.0 if anew else 0.0,
+        round=state.version_rounds[fragment],
+        value=1.0 if member.anew[fragment] else 0.0,
         base_version=base_version,
-        detail={"bytes": nbytes} if nbytes else {},
+        detail=detail,
     )
     core.send(
         member,
         Update,
         bulk=True,
-        fragment=p,
+        fragment=fragment,
         version=version,
-        round=state.version_rounds[p],
-        last_merged=member.last_merged[p],
-        last_merged_step=member.last_merged_step[p],
-        anew=anew,
-        origin=origin,
-        global_step=state.global_step or 0,
+        round=state.version_rounds[fragment],
+        last_merged=last_merged,
+        last_merged_step=member.last_merged_step[fragment],
+        anew=member.anew[fragment],
+        origin=record_seq,
+        global_step=state.global_step or 0,  # it is set only under pace = any_step
         renewal=member.renewal,
-        # the steps that it keeps were made before these versions, so the bound holds for them too
-        carry=was_buffered and version - member.last_merged[p] < state.book.policy.max_staleness,
-        link_bytes=link_bytes if merged_version == version else None,
+        carry=keeps_steps,
+        link_bytes=link_bytes,
         base_version=base_version,
-        nbytes=nbytes,
-        without=member.learner if own_bytes else -1,
+        nbytes=difference_bytes,
+        without=omitted_learner,
     )
 
 
-def _connection(state: SyncerState, member: Member) -> int:
+def on_handed_off(core: SyncerCore, connection: int, fragment: int, version: int) -> None:
+    """Note that the transport has taken an UPDATE, and send that learner its next one.
+
+    Parameters
+    ----------
+    connection
+        The recipient's connection. Nothing happens if it was lost meanwhile.
+    fragment, version
+        The content of the UPDATE.
+    """
+    state = core.state
+    learners_by_connection = core.roster.groups(_get_connection)
+    for member in core.roster.members(learners_by_connection[connection]):
+        if not member.connected or member.in_hand != fragment:
+            continue
+
+        member.in_hand = UNSET
+        member.sample_hand_off(core.now)
+        tries = 0
+        if state.difference_bytes:  # only a run that sends differences counts them
+            tries = _count_tries(member, fragment, version) + 1
+        member.sent[fragment] = SentUpdate(version=version, at=core.now, tries=tries)
+
+        # The first UPDATE of a new version ends the sync time of its round.
+        sync_start_ns = state.sync_since[fragment]
+        if version == state.versions[fragment] and sync_start_ns != UNSET:
+            state.sample_sync(core.now - sync_start_ns)
+            state.sync_since[fragment] = UNSET
+
+        send_next_update(core, member)
+        return
+
+
+def _get_connection(state: SyncerState, member: Member) -> int:
+    """Return the key by which the roster finds the learner of a connection."""
     return member.connection
 
 
-def on_handed_off(core: SyncerCore, connection: int, p: int, version: int) -> None:
-    """Note that the transport took an UPDATE; the first one of a version ends the sync time of its round."""
-    state = core.state
-    for member in core.roster.members(core.roster.groups(_connection)[connection]):
-        if member.connected and member.in_hand == p:
-            member.in_hand = UNSET
-            member.sample_hand_off(core.now)
-            tries = _tries(member, p, version) + 1 if state.difference_bytes else 0
-            member.sent[p] = SentUpdate(version, core.now, tries)
-            if version == state.versions[p] and state.sync_since[p] != UNSET:
-                state.sample_sync(core.now - state.sync_since[p])
-                state.sync_since[p] = UNSET
-            pump(core, member)
-            return
-
-
 def on_bases_reported(core: SyncerCore, member: Member) -> None:
-    """Handle the bases in a METADATA: their versions have arrived; missing ones are sent again unless in flight."""
-    state = core.state
-    for p in list(member.sent):
-        sent = member.sent[p]
-        if member.base[p] >= sent.version and not member.anew[p]:
+    """Confirm the UPDATEs whose versions a learner has just reported, and send it the versions that it still lacks."""
+    for fragment in list(member.sent):
+        sent = member.sent[fragment]
+        is_confirmed = member.base[fragment] >= sent.version and not member.anew[fragment]
+        if is_confirmed:
             member.send_ema = ema(member.send_ema, core.now - sent.at)
-            del member.sent[p]
+            del member.sent[fragment]
+
     # The only rule for sending again. It serves lost messages, cut links, new processes and a restarted syncer alike.
-    for p, version in enumerate(state.versions):
-        if (member.base[p] < version or member.anew[p]) and not _on_its_way(core, member, p, version):
-            enqueue(core, member, p)
+    for fragment, version in enumerate(core.state.versions):
+        if member.base[fragment] >= version and not member.anew[fragment]:
+            continue  # it is up to date, and need not fold this version anew
+        if not _is_update_under_way(core, member, fragment, version):
+            enqueue_update(core, member, fragment)
 
 
-def _on_its_way(core: SyncerCore, member: Member, p: int, version: int) -> bool:
-    if p in member.pending or member.in_hand == p:
+def _is_update_under_way(core: SyncerCore, member: Member, fragment: int, version: int) -> bool:
+    """Return whether an UPDATE is queued, is at the transport, or has left too recently to count as lost."""
+    if fragment in member.pending or member.in_hand == fragment:
         return True
-    sent = member.sent.get(p)
+    sent = member.sent.get(fragment)
     if sent is None or sent.version != version:
         return False
-    # Reports of arriving bytes may be further apart than the send times of a link that was fast until now.
-    if core.now - member.downloaded_at < core.state.fixed.heartbeat_limit_ns:
+
+    # A learner reports that bytes are still arriving, but perhaps less often than the timeout below would require
+    # on a link that was fast until now.
+    state = core.state
+    last_report_ns = member.downloaded_at
+    if core.now - last_report_ns < state.fixed.heartbeat_limit_ns:
         return True
-    patience = 2 * (member.send_ema if member.send_ema >= 0 else SECOND)
-    if member.source == "snapshot" and core.state.flags.awaits_checkpoint_reader:
-        # It folds nothing meanwhile, and would get the whole model every few seconds.
-        patience = max(patience, core.state.fixed.state_limit_ns)
-    return core.now - max(sent.at, member.downloaded_at) < patience
+
+    usual_confirmation_ns = member.send_ema
+    if usual_confirmation_ns < 0:  # not measured yet
+        usual_confirmation_ns = SECOND
+    timeout_ns = 2 * usual_confirmation_ns
+    if member.source == "snapshot" and state.flags.awaits_checkpoint_reader:
+        # It folds nothing while it reads a checkpoint, and would get the whole model every few seconds.
+        timeout_ns = max(timeout_ns, state.fixed.state_limit_ns)
+
+    waited_ns = core.now - max(sent.at, last_report_ns)
+    return waited_ns < timeout_ns
 
 
-def notify(core: SyncerCore, t: int) -> None:
+def notify_round_closed(core: SyncerCore, round_number: int) -> None:
     """Tell every connected learner that a round was closed without an update."""
     for member in core.state.members.values():
         if member.connected:
-            core.send(member, Notice, round=t)
+            core.send(member, Notice, round=round_number)
+
+
+# Differences in place of the whole fragment
+
+
+def is_all_gather(state: SyncerState) -> bool:
+    """Return whether UPDATEs may carry the contributions to a merge, which each learner then merges itself."""
+    return state.fixed.topology == ALL_GATHER and state.flags.gathers_contributions
+
+
+def note_difference(state: SyncerState, fragment: int, version: int, metrics: Detail) -> None:
+    """Store the size of the difference that leads to a new version, and forget those too old to be worth sending.
+
+    Parameters
+    ----------
+    fragment, version
+        The result of a merge.
+    metrics
+        Of that merge. If it made a difference, ``update_bytes`` is its size, and ``whole_bytes`` that of the fragment.
+        Under an all-gather, ``gathered_bytes`` has pairs of a learner and its bytes in the difference.
+    """
+    if "update_bytes" not in metrics:
+        if state.difference_bytes:
+            state.difference_bytes.pop(fragment, None)  # earlier differences do not lead to this version
+        return
+
+    # Both tables are unset until their first entry.
+    if "gathered_bytes" in metrics:
+        bytes_by_learner = {}
+        for learner, nbytes in metrics["gathered_bytes"]:
+            bytes_by_learner[learner] = nbytes
+        gathered_bytes = state.gathered_bytes or {}
+        state.gathered_bytes = gathered_bytes | {fragment: (version, bytes_by_learner)}
+
+    difference_bytes = state.difference_bytes or {}
+    bytes_by_version = dict(difference_bytes.get(fragment, {}))
+    bytes_by_version[version] = metrics["update_bytes"]
+
+    num_kept = count_worth_keeping(list(bytes_by_version.values()), metrics["whole_bytes"])
+    for stored_version in list(bytes_by_version):
+        if stored_version <= version - num_kept:
+            del bytes_by_version[stored_version]
+    state.difference_bytes = difference_bytes | {fragment: bytes_by_version}
+
+
+def _plan_differences(state: SyncerState, member: Member, fragment: int, version: int) -> tuple[int, int]:
+    """Decide whether a learner gets ``version`` as differences, and return the two fields of its UPDATE that say so.
+
+    The differences start at the base that the learner has reported, and not at the last version that it was sent. So a
+    lost UPDATE does not make them useless.
+
+    Returns
+    -------
+    difference_bytes : int
+        Size of the differences; 0 if the learner gets the whole fragment.
+    omitted_learner : int
+        The recipient's id if they lack its own contribution, which it still has; otherwise UNSET.
+    """
+    if not state.difference_bytes:
+        return 0, UNSET
+    base_version = member.base[fragment]
+    bytes_by_version = state.difference_bytes.get(fragment, {})
+    if base_version + 1 not in bytes_by_version:
+        return 0, UNSET
+    if _count_tries(member, fragment, version) >= DIFFERENCE_TRIES:
+        return 0, UNSET
+
+    difference_bytes = 0
+    for stored_version, nbytes in bytes_by_version.items():
+        if base_version < stored_version <= version:
+            difference_bytes += nbytes
+
+    omitted_bytes = _count_omittable_bytes(state, member, fragment, version)
+    if difference_bytes and omitted_bytes:
+        return difference_bytes - omitted_bytes, member.learner
+    return difference_bytes, UNSET
+
+
+def _count_omittable_bytes(state: SyncerState, member: Member, fragment: int, version: int) -> int:
+    """Return the bytes that an all-gather saves by not sending a learner its own contribution to ``version``."""
+    if not state.gathered_bytes or fragment not in state.gathered_bytes:
+        return 0
+
+    newest_version, bytes_by_learner = state.gathered_bytes[fragment]
+    if version != newest_version or version != member.base[fragment] + 1:
+        return 0
+    # A second try omits nothing: the contribution may be that of an earlier process of this learner.
+    if _count_tries(member, fragment, version) > 0:
+        return 0
+    return bytes_by_learner.get(member.learner, 0)
+
+
+def _count_tries(member: Member, fragment: int, version: int) -> int:
+    """Return how often a learner was sent this version without confirming it; 0 in a run without differences."""
+    sent = member.sent.get(fragment)
+    if sent is None or sent.version != version:
+        return 0
+    return sent.tries

@@ -1,8 +1,14 @@
-"""Weights of a round's contributions."""
+"""Weights of a round's contributions, by the rule in the setting ``weights``.
+
+The default is that of the paper, w = tokens x (tokens / steps) (arXiv 2604.21428, Algorithm 2). A custom rule may keep
+a state for each fragment and learner.
+"""
 
 from __future__ import annotations
 
 from typing import NamedTuple
+
+import msgspec
 
 from workbench.algorithms.custom_parts import call_weights, weighs_by_counts, weight_rule
 from workbench.algorithms.logged.collector import LogCollector, separate_call
@@ -10,42 +16,62 @@ from workbench.config.registry import read_part
 from workbench.protocol.syncer import part_contexts, part_states
 from workbench.protocol.syncer.state import Round, SyncerCore
 
-
-class Weighed(NamedTuple):
-    """Results of the rule, for learners in ascending order."""
-
-    weights: list[float]
-    memories: dict[str, bytes]  # its next packed states, by their keys in `part_states`
+NO_RULE_STATE = b""
+"""Packed state of a rule that has none, as `part_states` stores it."""
 
 
-def weigh(core: SyncerCore, round_: Round) -> Weighed:
-    """Return the weights of a round's contributions; `RuleFailed` if the rule fails."""
-    weighed = Weighed([], {})
+class RoundWeights(NamedTuple):
+    """Results of the weight rule for one round."""
+
+    weights: list[float]  # not normalised, in the order of the learners' ids
+    memories: dict[str, bytes]  # the rule's next packed states, by their keys in `part_states`
+
+
+def compute_weights(core: SyncerCore, round_: Round) -> RoundWeights:
+    """Call the weight rule for each contribution that has arrived; raise `RuleFailed` if it fails.
+
+    The rule's next states are only returned. They take effect with the record that closes the round.
+    """
     version = core.state.versions[round_.p]
+    has_stored_states = core.state.part_states is not msgspec.UNSET
+
+    weights = []
+    rule_states = {}
     for learner in sorted(round_.here):
-        with separate_call(learner):
-            weight, memory = _weight(core, round_, learner, version - round_.here[learner].base_version)
-        weighed.weights.append(weight)
-        if memory or isinstance(core.state.part_states, dict):  # a rule without a state ends that of the one before
-            weighed.memories[_key(round_, learner)] = memory
-    return weighed
+        staleness = version - round_.here[learner].base_version
+        with separate_call(learner):  # what the rule logs belongs to this learner
+            weight, rule_state = _call_weight_rule(core, round_, learner, staleness)
+        weights.append(weight)
+        # An empty state matters too: it erases that of a rule which was in force before.
+        if rule_state or has_stored_states:
+            rule_states[_format_state_key(round_.p, learner)] = rule_state
+    return RoundWeights(weights=weights, memories=rule_states)
 
 
-def fresh_weights(core: SyncerCore, round_: Round) -> list[float]:
-    """Return the weights that the contributions would have at age 0. These calls leave no state and log nothing."""
-    with LogCollector():
-        return [_weight(core, round_, learner, 0)[0] for learner in sorted(round_.here)]
+def compute_fresh_weights(core: SyncerCore, round_: Round) -> list[float]:
+    """Return the weights that a round's contributions would have if none were stale; the rule's state stays."""
+    weights = []
+    with LogCollector():  # discards what the rule logs
+        for learner in sorted(round_.here):
+            weight, _rule_state = _call_weight_rule(core, round_, learner, staleness=0)
+            weights.append(weight)
+    return weights
 
 
-def _weight(core: SyncerCore, round_: Round, learner: int, age: int) -> tuple[float, bytes]:
-    value = round_.settings.weights
+def _call_weight_rule(core: SyncerCore, round_: Round, learner: int, staleness: int) -> tuple[float, bytes]:
+    """Return the weight of a learner's contribution at some staleness [versions], and the rule's next packed state."""
+    setting = round_.settings.weights
     contribution = round_.here[learner]
-    counts = (contribution.steps, contribution.tokens, age)
-    if weighs_by_counts(value):
-        return weight_rule(value)(*counts), b""
-    ctx = part_contexts.of_round(core, round_, "weights", learner)
-    return call_weights(read_part(value), counts, ctx, part_states.memory(core.state, _key(round_, learner)))
+    counts = (contribution.steps, contribution.tokens, staleness)
+    if weighs_by_counts(setting):  # it needs neither a context nor a state
+        rule = weight_rule(setting)
+        return rule(*counts), NO_RULE_STATE
+
+    ctx = part_contexts.build_round_context(core, round_, slot="weights", learner=learner)
+    rule_state = part_states.read_packed_state(core.state, _format_state_key(round_.p, learner))
+    return call_weights(read_part(setting), counts, ctx, rule_state)
 
 
-def _key(round_: Round, learner: int) -> str:
-    return f"weights/{round_.p}/{learner}"
+def _format_state_key(fragment: int, learner: int) -> str:
+    """Return the key under which `part_states` keeps the weight rule's state."""
+    return f"weights/{fragment}/{learner}"

@@ -192,9 +192,9 @@ class JournalChecks:
             healed = number == member.process_number and healed_since > 0
             far = process.number != member.process_number or process.machine.state.g >= due
             if state.fixed.pace == any_step_pace.ANY_STEP:  # the learner itself does not know that
-                far = any_step_pace.reached(state, member) >= record.round
+                far = any_step_pace.reached_round(state, member) >= record.round
             here = (record.round, learner) in self.arrived | self.guarded
-            is_spent = loop_end.is_spent(state, member, record.fragment)
+            is_spent = loop_end.has_no_work_left(state, member, record.fragment)
             count += bool(here or is_spent or (healed and far and member.connected))
         if count < state.book.policy.quorum:
             broken("quorum without K ready learners", (record.round, count, state.book.policy.quorum))
