@@ -28,7 +28,7 @@ from workbench.dashboard.start import housekeeping
 from workbench.exporters.layouts import FOLDER_LAYOUTS
 from workbench.host.worker_pool import WorkerPool
 from workbench.replay.what_if.result import answering
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import clear
 from workbench.tape.notes import write_note
 from workbench.tape.run_folder import create_run_folder
@@ -272,8 +272,8 @@ def test_a_sweep_that_trains_a_run_again_keeps_and_names_other_files(root, caplo
 
 
 def test_a_study_replaces_only_the_file_of_a_study(root):
-    plan = planned("paper/staleness")
+    plan = plan_sweep("paper/staleness")
     for _ in range(2):
-        plan._store_file(root / "mine")
+        plan._write_study_file(root / "mine")
     with pytest.raises(wb.ConfigError, match=r"sweep\.toml"):
-        plan._store_file(root / "runs/swept")
+        plan._write_study_file(root / "runs/swept")

@@ -3,8 +3,8 @@
 import pytest
 
 from workbench.config import from_toml, load
-from workbench.run_plan import plan_run, requested_config
-from workbench.sweeps.sweep import planned
+from workbench.run_plan import build_run_config, plan_run
+from workbench.sweeps.planning import plan_sweep
 
 IDLE_DECAY = {"inner.optimizer": "lion", "inner.weight_decay": 0.3}
 KILL = [{"kind": "kill", "learner": 0, "at_s": 4.0, "down_s": 2.0}]
@@ -30,7 +30,7 @@ def test_only_real_data_parallel_without_faults_syncs_rarely(clock, faults, give
 def test_the_folder_holds_the_requested_config(tmp_path):
     (tmp_path / "corpus.txt").write_text("abc")
     base = load(learners=3, **{"data.source": "path", "data.path": str(tmp_path / "corpus.txt")})
-    folder = plan_run(requested_config(base, {"seed": 5}, "virtual"), "virtual").create_folder(tmp_path / "run")
+    folder = plan_run(build_run_config(base, {"seed": 5}, "virtual"), "virtual").create_folder(tmp_path / "run")
     stored = from_toml(folder.config.read_text())
     assert (stored.learners, stored.seed) == (3, 5)
 
@@ -43,6 +43,8 @@ def test_every_new_run_names_its_settings_without_effect_once(clock, tmp_path, c
 
 
 def test_a_sweep_names_a_setting_that_acts_in_none_of_its_runs():
-    (note,) = planned({"quorum": [1, 2]}, seeds=1, **IDLE_DECAY).warnings()
+    (note,) = plan_sweep({"quorum": [1, 2]}, seeds=1, **IDLE_DECAY).list_warnings()
     assert "inner.weight_decay" in note
-    assert planned({"inner.optimizer": ["lion", "adamw"]}, seeds=1, **{"inner.weight_decay": 0.3}).warnings() == []
+    assert (
+        plan_sweep({"inner.optimizer": ["lion", "adamw"]}, seeds=1, **{"inner.weight_decay": 0.3}).list_warnings() == []
+    )

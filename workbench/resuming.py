@@ -15,7 +15,7 @@ from workbench.utils.call_scope import call_scope
 if TYPE_CHECKING:
     from workbench.engine.remote.auth import Listening
     from workbench.engine.run import Run
-    from workbench.virtual.train import TrainedRun
+    from workbench.virtual.results import TrainedRun
 
 logger = logging.getLogger(__name__)
 
@@ -93,7 +93,8 @@ def resume(
     if not is_virtual:
         return real.resume_stored(stored, real.ResumeRequest(snapshot, faults), detach, trust, settings, mirror=mirror)
     real.refuse_mirror(mirror)
-    from workbench.virtual.train import report_incidents, resume_virtual  # loads JAX
+    from workbench.virtual.resume import resume_virtual  # loads JAX
+    from workbench.virtual.train import report_incidents  # loads JAX
 
     trained = resume_virtual(stored, snapshot, None, faults, logger.info, trust, settings)
     report_incidents(trained)

@@ -1,4 +1,4 @@
-"""Plan of a new run: what the command line, `launch` and `train_virtual` decide in the same way before it starts."""
+"""Plan of a new run: the decisions that the command line, `launch` and `train_virtual` share before it starts."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import REAL
 from workbench.faults.scenario import FaultPlanLike, check_for_script, plan_of
 from workbench.tape.outages import SimulatedCluster, config_under, outages
-from workbench.tape.run_folder import RunFolder, create_run_folder, reserved_folder, stem_of
+from workbench.tape.run_folder import RunFolder, create_run_folder, folder_for, reserved_folder, stem_of
 from workbench.training.script.length import awaits_length, with_steps
 from workbench.utils.logs import log_notes
 
@@ -32,16 +32,30 @@ logger = logging.getLogger(__name__)
 
 
 class RunPlan(NamedTuple):
-    """Final config and faults of a new run, and ``notes`` for the user on what `plan_run` added or changed."""
+    """Final config and faults of a new run.
+
+    Attributes
+    ----------
+    config : RunConfig
+        Settings with which the run starts.
+    faults : FaultPlan
+        Faults to inject, including the outages of a simulated cluster.
+    notes : tuple of str
+        Lines for the user on what `plan_run` added or changed.
+    idle_notes : sequence of str
+        Lines for the user on settings that have no effect in this run.
+    """
 
     config: RunConfig
     faults: FaultPlan
     notes: tuple[str, ...]
-    idle_notes: Sequence[str] = ()  # on settings without effect
+    idle_notes: Sequence[str] = ()
 
     def create_folder(self, out: str | Path | None) -> RunFolder:
-        """Create the run's folder with its config and data files; by default a new one under ``runs``."""
-        log_notes(logger, self.idle_notes)  # here, because a run may be planned twice, but is created once
+        """Create the run's folder with its config and data files, at ``out`` or else in a new one under ``runs``."""
+        # These are logged here, because a run may be planned twice, but is created only once.
+        log_notes(logger, self.idle_notes)
+
         with reserved_folder(out, stem_of(self.config)) as path:
             folder = create_run_folder(path, to_toml(self.config))
         if opens_corpus(self.config):
@@ -49,16 +63,39 @@ class RunPlan(NamedTuple):
         return folder
 
 
-def requested_config(
+def predict_folder(config: RunConfig, out: str | Path | None) -> Path:
+    """Return the path that a new run would get: ``out``, or else the next free one under ``runs``."""
+    if out is None:
+        return folder_for(config)
+    return Path(out)
+
+
+def build_run_config(
     config: RunConfig | None,
     settings: Mapping[str, Any],
     clock: str,
     cluster: SimulatedCluster | None = None,
     trust: bool = False,
 ) -> RunConfig:
-    """Return ``settings`` applied to ``config``; without one, to the settings of ``cluster`` or to the defaults.
+    """Return the config that a caller asks for with a base config and settings by name.
 
-    A script's command that was not typed in this process is refused without ``trust``.
+    Parameters
+    ----------
+    config : RunConfig or None
+        Base config. Without one, the base comes from ``cluster``, or else from the defaults.
+    settings : mapping
+        Values that override the base, by the names that the user typed.
+    clock : str
+        ``real`` or ``virtual``. It matters only for a base that comes from ``cluster``.
+    cluster : SimulatedCluster, optional
+        Simulated cluster under whose outages the run will train.
+    trust : bool
+        Whether to accept a script's command that was not typed in this process.
+
+    Raises
+    ------
+    ConfigError
+        A setting is invalid or would be ignored by the script, or the script's command is not trusted.
     """
     if config is not None:
         config = config.set(asked(settings))
@@ -66,20 +103,29 @@ def requested_config(
         config = config_under(cluster, clock, **settings)
     else:
         config = load(**settings)
+
+    # A whole stored config names every setting, so only a user's selection is checked for ones that a script ignores.
     if config.script.command and not is_whole(settings):
         refuse_ignored(with_known_keys(settings, TYPED))
     admit_command(config.script, trust)
     return config
 
 
-def with_script_length(config: RunConfig, on_this_host: bool = True) -> RunConfig:
-    """Return the run with the length of its script, unless it has another end or no script; this makes a trial."""
+def resolve_script_length(config: RunConfig, on_this_host: bool = True) -> RunConfig:
+    """Return the config with a value for its script's ``{steps}``, and with the script's length if no end is set.
+
+    To learn that length, the script is started once as a trial. A config without a script is returned as it is.
+    ``on_this_host`` says whether the learners will run on this machine.
+    """
     config = with_steps(config)
     if not awaits_length(config):
         return config
+
     from workbench.training.script.program import ScriptProgram  # loads JAX
 
-    return ScriptProgram.first_copy(config, corpus_of(config), config.machine.threads, on_this_host=on_this_host).config
+    corpus = corpus_of(config)
+    trial = ScriptProgram.first_copy(config, corpus, config.machine.threads, on_this_host=on_this_host)
+    return trial.config
 
 
 def plan_run(
@@ -92,7 +138,7 @@ def plan_run(
     like: RunConfig | None = None,
     given_keys: Collection[str] | None = None,
 ) -> RunPlan:
-    """Decide the faults and the sync interval of a new run; nothing is written, printed or started.
+    """Decide the faults and the sync interval of a new run; nothing is written or started.
 
     Parameters
     ----------
@@ -112,23 +158,49 @@ def plan_run(
         Keys that the user set. With them, a real data-parallel run without faults may sync less often than every
         step (`workbench.config.sync_interval`). Without them ``config`` stays as it is.
 
+    Returns
+    -------
+    RunPlan
+        Its notes are not logged yet.
+
     Raises
     ------
     ConfigError
         A fault is impossible in this run, the cluster does not fit it, or its pace needs another end.
     """
     check_length(config)
-    outage_plan = NO_FAULTS if cluster is None else outages(cluster, config, clock, keep_batch=keep_batch, like=like)
+
+    outage_plan = NO_FAULTS
+    if cluster is not None:
+        outage_plan = outages(cluster, config, clock, keep_batch=keep_batch, like=like)
+    notes = list(outage_plan.notes)
+
     fault_plan = plan_of(faults, config)
-    # Adding also sorts by time, and so decides the faults' numbers. Virtual runs number a given plan in its own order.
+    # Adding even an empty plan sorts the faults by time, which decides their numbers.
+    # A virtual run without a cluster numbers them in the order in which they were given.
     if clock == REAL or cluster is not None:
         fault_plan += outage_plan
+    _check_faults(fault_plan, config)
+
+    # With a longer interval a killed learner would lose more steps, and a fault at merge N would come at another step.
+    may_sync_less_often = clock == REAL and not fault_plan.faults
+    if may_sync_less_often and given_keys is not None:
+        config, sync_note = with_rare_hand_overs(config, given_keys)
+        notes.append(sync_note)
+
+    return RunPlan(
+        config=config,
+        faults=fault_plan,
+        notes=tuple(note for note in notes if note),
+        idle_notes=idle_in(config, clock),
+    )
+
+
+def _check_faults(fault_plan: FaultPlan, config: RunConfig) -> None:
+    """Raise `ConfigError` for faults that this run cannot have, and warn of a ``shrink`` that would do nothing."""
     check_fault_counts(fault_plan.faults, config)
     check_for_script(fault_plan.faults, config)
-    if config.data.own and any(fault.kind == "shrink" for fault in fault_plan.faults):
-        logger.warning("shrink has no effect on custom batches, whose function decides their size; use slow instead")
-    sync_note = ""
-    # With a longer interval a killed learner would lose more steps, and a fault at merge N would come at another step.
-    if clock == REAL and given_keys is not None and not fault_plan.faults:
-        config, sync_note = with_rare_hand_overs(config, given_keys)
-    return RunPlan(config, fault_plan, tuple(filter(None, (*outage_plan.notes, sync_note))), idle_in(config, clock))
+
+    has_custom_batches = bool(config.data.own)
+    if has_custom_batches and any(fault.kind == "shrink" for fault in fault_plan.faults):
+        logger.warning("shrink has no effect, because your data function sets the batch size; use slow instead")

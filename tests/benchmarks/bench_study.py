@@ -14,10 +14,11 @@ from pathlib import Path
 from tests.benchmarks.rows import Row, print_rows
 from workbench.config import from_toml
 from workbench.sweeps.conditions import under_conditions
-from workbench.sweeps.sweep import orders_of, planned
+from workbench.sweeps.planning import plan_sweep
+from workbench.sweeps.run_cache import specify_runs
 from workbench.sweeps.training import RunSpec, train
 from workbench.virtual.jax_backend import JaxBackend
-from workbench.virtual.train import checked_program
+from workbench.virtual.train import prepare_program
 from workbench.virtual.world import World
 
 RATIO_MAX = 1.15
@@ -25,16 +26,16 @@ REPEATS = 2
 
 
 def _run_in(folder: str, **changes: int) -> RunSpec:
-    plan = planned("paper/failures", arms=["Decoupled DiLoCo"], seeds=[1001], tune=False, **changes)
+    plan = plan_sweep("paper/failures", arms=["Decoupled DiLoCo"], seeds=[1001], tune=False, **changes)
     plan.prepare_corpus()
-    (order,) = orders_of(plan.cells, Path(folder)).values()
+    (order,) = specify_runs(plan.cells, Path(folder)).values()
     return order
 
 
 def _bare(order: RunSpec) -> float:
     """Train with the state machines alone, and return the final validation loss."""
     config, faults = under_conditions(from_toml(order.toml).set(eval_every=0), order.conditions)
-    program = checked_program(config)
+    program = prepare_program(config)
     backend = JaxBackend(config, program)
     World(config, backend, faults).run(until_ns=round(2e9 * config.until.seconds))
     return program.scores(backend.current).loss

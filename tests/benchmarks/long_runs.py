@@ -14,11 +14,12 @@ from pathlib import Path
 from workbench.faults.kinds import NO_FAULTS
 from workbench.faults.plan import REAL, facts_of
 from workbench.protocol.events import CheckpointRequested
-from workbench.run_plan import plan_run, requested_config
+from workbench.run_plan import build_run_config, plan_run
 from workbench.training.checkpoints.checkpoint_files import save_initial
 from workbench.training.program import run_header
 from workbench.virtual.jax_backend import JaxBackend
-from workbench.virtual.train import TapeWriter, checked_program
+from workbench.virtual.tape_writer import TapeWriter
+from workbench.virtual.train import prepare_program
 from workbench.virtual.world import World
 
 CHECKPOINT_EVERY = 3000
@@ -45,7 +46,7 @@ SETTINGS = {
 
 def make_lost_run(path: Path, merges: int) -> None:
     """Train for so many merges, and leave the folder as a crash does: the tape is up to date, but not closed."""
-    program = checked_program(requested_config(None, SETTINGS, "virtual"))
+    program = prepare_program(build_run_config(None, SETTINGS, "virtual"))
     config = program.config
     header = run_header(config, program.corpus, program, REAL, facts_of(NO_FAULTS, config, REAL))
     folder = plan_run(config, "virtual", NO_FAULTS).create_folder(path)

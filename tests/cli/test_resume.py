@@ -16,7 +16,7 @@ from workbench.cli.main import main
 from workbench.config import ConfigError, from_toml
 from workbench.tape import open_tape
 from workbench.tape.checkpoints.resume_point import move_corpus, resumable
-from workbench.virtual.train import resume_virtual
+from workbench.virtual.resume import resume_virtual
 
 
 def refused(capsys: pytest.CaptureFixture[str], *words: str) -> str:

@@ -15,7 +15,7 @@ from workbench.config.keys import SETTINGS, options_of, value_of
 from workbench.config.load import asked, load, origins
 from workbench.faults.scenario import fault_of, parse_chaos
 from workbench.replay.what_if.changes import changes_of
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 
 def by_every_route(values: dict[str, Any], folder: Path) -> wb.RunConfig:
@@ -25,7 +25,7 @@ def by_every_route(values: dict[str, Any], folder: Path) -> wb.RunConfig:
     assert wb.RunConfig().set(values) == config
     assert load(sets=[f"{name}={value}" for name, value in values.items()]) == config
     assert load(toml=file) == config
-    assert planned({name: [value] for name, value in values.items()}, seeds=1).cells[0].config == config
+    assert plan_sweep({name: [value] for name, value in values.items()}, seeds=1).cells[0].config == config
     return config
 
 
@@ -67,7 +67,7 @@ def test_a_custom_part_and_its_options_have_the_documented_key(group: str, tmp_p
 )
 def test_an_alias_sets_its_key(name: str, key: str, value: Any, tmp_path: Path) -> None:
     assert value_of(by_every_route({name: value}, tmp_path), key) == value
-    assert planned({name: [value]}).axes[0].key == key
+    assert plan_sweep({name: [value]}).axes[0].key == key
 
 
 @pytest.mark.parametrize(("outer", "option"), [("optax", "outer.rate"), ("delayed_nesterov", "outer.momentum")])
@@ -87,7 +87,7 @@ def test_a_later_source_overrides_any_name_but_one_source_gives_only_one() -> No
     config = load(sets=["lr=0.1", "outer.rate=0.1"], outer_lr=0.2, inner={"rate": 0.3})
     assert (config.outer_rate, config.inner.rate) == (0.2, 0.3)
     assert origins(sets=["outer.rate=0.1"]) == {"outer_rate": "command line"}
-    for call in (lambda: load(lr=0.1, learning_rate=0.2), lambda: planned({"lr": [0.1], "inner.rate": [0.2]})):
+    for call in (lambda: load(lr=0.1, learning_rate=0.2), lambda: plan_sweep({"lr": [0.1], "inner.rate": [0.2]})):
         with pytest.raises(wb.ConfigError) as caught:
             call()
         assert (caught.value.code, caught.value.key) == ("conflict", "inner.rate")

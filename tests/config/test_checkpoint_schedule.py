@@ -8,7 +8,7 @@ from workbench.config import diff, flatten, from_toml, load, preset, to_toml
 from workbench.config.checkpoint_schedule import autosave_interval_s
 from workbench.config.load import starting_point
 from workbench.faults.scenario import load_faults
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 TINY = preset("tiny-4")
 
@@ -45,7 +45,7 @@ def test_small_presets_keep_the_timed_checkpoints(settings, interval_s):
     ],
 )
 def test_a_sweep_keeps_only_checkpoints_that_were_asked_for(swept, fixed, intervals):
-    assert [cell.config.checkpoint_every for cell in planned(swept, seeds=1, **fixed).cells] == intervals
+    assert [cell.config.checkpoint_every for cell in plan_sweep(swept, seeds=1, **fixed).cells] == intervals
 
 
 def test_a_baseline_goes_without_the_checkpoints_of_the_preset():

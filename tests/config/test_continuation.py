@@ -11,7 +11,7 @@ from workbench.config import load, to_toml
 from workbench.config.continuation import continuation_warnings, restoring_flags
 from workbench.config.load import diff
 from workbench.config.methods import METHODS
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 
 @pytest.fixture
@@ -48,4 +48,4 @@ def test_the_same_corpus_and_seed_warn_of_repeated_data_once_in_a_sweep(tmp_path
     (warning,) = continuation_warnings(continued(load(), tmp_path))
     assert warning.endswith("--seed 1")
     assert continuation_warnings(continued(load(), tmp_path, "--seed", "1")) == []
-    assert planned({"merge": ["rda", "mean"]}, seeds=2, model=str(tmp_path)).warnings() == [warning]
+    assert plan_sweep({"merge": ["rda", "mean"]}, seeds=2, model=str(tmp_path)).list_warnings() == [warning]

@@ -12,7 +12,7 @@ from workbench.config.keys import SETTINGS
 from workbench.protocol.records import SYNCER, Kind, Record, first_unlike
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.replay.what_if.changes import changes_of
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 RENAMED = [key for key in SETTINGS if documented_key(key) != key]
 
@@ -32,7 +32,7 @@ def change_live(values):
 @pytest.mark.parametrize("key", RENAMED)
 def test_a_wrong_value_is_refused_under_the_documented_key(key):
     name = documented_key(key)
-    for error in (refusal_of(load, sets=[f"{name}=-1"]), refusal_of(planned, {name: []})):
+    for error in (refusal_of(load, sets=[f"{name}=-1"]), refusal_of(plan_sweep, {name: []})):
         assert str(error).startswith(name) and error.key == key
     for error in (refusal_of(change_live, {key: -1}), refusal_of(changes_of, RunConfig(), {key: -1})):
         assert name in str(error)
@@ -61,12 +61,12 @@ def test_a_conflict_names_documented_keys(sets, key):
 
 
 def test_a_sweep_names_the_impossible_run_and_keeps_the_code():
-    error = refusal_of(planned, {"sync_interval": [4, 12]})
+    error = refusal_of(plan_sweep, {"sync_interval": [4, 12]})
     assert (error.code, error.key) == ("conflict", "fragments")
 
 
 def test_between_takes_the_documented_key():
-    axes = planned({"learning_rate": [0.1, 0.5], "outer_lr": [0.1, 0.5]}, seeds=1).axes
+    axes = plan_sweep({"learning_rate": [0.1, 0.5], "outer_lr": [0.1, 0.5]}, seeds=1).axes
     assert _pair("inner.learning_rate=0.5,0.1", axes) == ("inner.rate", (0.5, 0.1))
 
 

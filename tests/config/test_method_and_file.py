@@ -13,7 +13,7 @@ from workbench.cli.main import main
 from workbench.config import RunConfig, diff, flatten, from_toml, load, preset, to_toml
 from workbench.config.load import settings_toml, typed_keys
 from workbench.config.methods import method_of
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 RELEASED = Path(__file__).parents[1] / "released"
 BASE = preset("small-8").set(rounds=240, eval_every=24)
@@ -130,7 +130,7 @@ def test_a_sweep_of_methods_is_not_tuned_by_the_config_that_it_starts_from(store
     config = BASE.set(method=stored)
     file.write_text(f"seeds = 1\n{to_toml(config)}\n[sweep]\nmethod = {list(TARGETS)}\n")
     spelled_out = {key: value for key, (_, value) in diff(RunConfig(), config).items()}
-    for plan in (planned(file), planned({"method": TARGETS}, seeds=1, **spelled_out)):
+    for plan in (plan_sweep(file), plan_sweep({"method": TARGETS}, seeds=1, **spelled_out)):
         assert [cell.config for cell in plan.cells] == [BASE.set(method=method) for method in TARGETS]
 
 

@@ -9,7 +9,7 @@ from workbench.cli.main import main
 from workbench.config import ConfigError
 from workbench.config.load import load, parse_sets
 from workbench.dashboard.components.fields import assignments
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 NEIGHBOURS = [
     "model.layers=1",
@@ -72,7 +72,7 @@ def test_files_name_the_misspelt_key(text, key, tmp_path):
     config_file = tmp_path / "config.toml"
     sweep_file.write_text(text)
     config_file.write_text(text.replace("[sweep]\nperiod = [12]", ""))
-    for read in (lambda: planned(sweep_file), lambda: load(toml=config_file)):
+    for read in (lambda: plan_sweep(sweep_file), lambda: load(toml=config_file)):
         with pytest.raises(ConfigError) as refusal:
             read()
         assert (refusal.value.code, refusal.value.key) == ("unknown_key", key)

@@ -6,7 +6,7 @@ import pytest
 
 from workbench.config import ConfigError, load
 from workbench.config.load import given_keys
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 
 @pytest.fixture
@@ -22,9 +22,9 @@ def file(tmp_path, monkeypatch):
     [
         (lambda file: load(toml=file), 'merge = "broken.py:mine"'),
         (lambda file: load(toml=file), '[model]\ncustom = "broken.py:mine"'),
-        (planned, '[sweep]\nmerge = ["rda", "broken.py:mine"]'),
-        (planned, 'merge = "broken.py:mine"\n[sweep]\nquorum = [1, 2]'),
-        (planned, '[arms.A]\nmerge = "broken.py:mine"'),
+        (plan_sweep, '[sweep]\nmerge = ["rda", "broken.py:mine"]'),
+        (plan_sweep, 'merge = "broken.py:mine"\n[sweep]\nquorum = [1, 2]'),
+        (plan_sweep, '[arms.A]\nmerge = "broken.py:mine"'),
     ],
 )
 def test_code_is_named_before_it_is_executed(read, text, file, caplog):

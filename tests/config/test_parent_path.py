@@ -14,7 +14,7 @@ from workbench.config import RunConfig, registry, to_toml
 from workbench.config.custom_code.loading import execute, from_file
 from workbench.engine.run_files import read_config, trust_run
 from workbench.errors import ConfigError
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 from workbench.utils import interpreter
 from workbench.utils.environ import child_environment
 from workbench.utils.interpreter import python_command
@@ -118,6 +118,6 @@ def test_reading_a_sweeps_file_trusts_no_command(tmp_path, table):
     file.write_text('sweep.merge = ["mean"]\n' + table.format(["python", f"{tmp_path}/received.py"]))
     before = registry.trusted()
     with pytest.raises(ConfigError) as refusal:
-        planned(file).run(tmp_path / "out")
+        plan_sweep(file).run(tmp_path / "out")
     assert refusal.value.key == "script.command"
     assert registry.trusted() == before

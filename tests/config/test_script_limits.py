@@ -12,7 +12,7 @@ from workbench.faults.scenario import parse_chaos
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.replay.what_if.changes import changes_of
 from workbench.run_plan import plan_run
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 SCRIPT = ["never-started"]
 NEED_OUR_STEP = {"data_parallel", "elastic_data_parallel", "demo", "muloco", "adloco", "salf", "adel_fl", "ravnest"}
@@ -53,7 +53,7 @@ def test_a_method_trains_a_script_unless_it_needs_the_built_in_step(method):
 def test_a_setting_that_a_script_ignores_is_refused(key, value):
     assert refused_key(load, script=SCRIPT, **{key: value}) == key
     assert refused_key(load(script=SCRIPT).set, {key: value}) == key
-    assert refused_key(planned, {key: [value]}, script=SCRIPT) == key
+    assert refused_key(plan_sweep, {key: [value]}, script=SCRIPT) == key
 
 
 def test_a_typed_default_is_refused_too(tmp_path):
@@ -121,8 +121,8 @@ def test_faults_inside_the_step_are_refused():
 
 
 def test_only_named_keys_are_tuned():
-    assert refused_key(planned, {"merge": ["mean"]}, script=SCRIPT, tune=True) == "tune"
-    assert planned({"merge": ["mean"]}, script=SCRIPT, tune=["outer_learning_rate"]).searches
+    assert refused_key(plan_sweep, {"merge": ["mean"]}, script=SCRIPT, tune=True) == "tune"
+    assert plan_sweep({"merge": ["mean"]}, script=SCRIPT, tune=["outer_learning_rate"]).searches
 
 
 def test_the_built_in_trainer_cannot_start_from_a_script_run(tmp_path):

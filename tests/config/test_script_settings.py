@@ -12,7 +12,7 @@ from workbench.cli.main import main, parser_of
 from workbench.cli.multihost import flags_of
 from workbench.config import ConfigError, RunConfig, ScriptConfig, from_toml, load, registry, to_toml
 from workbench.config.script_trust import command_text, require_trusted
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 COMMAND = ["python", "my train.py", "--debug", "--data", "a@0123456789abcdef", "--", "$(x)"]
 
@@ -97,7 +97,7 @@ def test_a_command_from_a_sweep_file_needs_trust(text, tmp_path):
     with pytest.raises(ConfigError) as refusal:
         wb.sweep("s.toml")
     assert refusal.value.code == "untrusted"
-    assert all(is_trusted(cell.config) for cell in planned("s.toml", trust=True).cells)
+    assert all(is_trusted(cell.config) for cell in plan_sweep("s.toml", trust=True).cells)
 
 
 def test_a_typed_command_does_not_run_in_a_stored_folder(tmp_path):
@@ -105,7 +105,7 @@ def test_a_typed_command_does_not_run_in_a_stored_folder(tmp_path):
     (tmp_path / "s.toml").write_text('script.cwd = "/elsewhere"\n[sweep]\nmerge = ["mean"]')
     assert load(toml="c.toml", script=COMMAND).script.cwd == str(tmp_path)
     assert stored_config().set(script=COMMAND).script.cwd == str(tmp_path)
-    assert planned("s.toml", script=COMMAND).cells[0].config.script.cwd == str(tmp_path)
+    assert plan_sweep("s.toml", script=COMMAND).cells[0].config.script.cwd == str(tmp_path)
     assert not is_trusted(stored_config())
 
 

@@ -23,7 +23,7 @@ from workbench.config import (
 from workbench.config.load import settings_toml
 from workbench.config.methods import METHODS, _catalog
 from workbench.engine.launch import launch
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import order_of
 
 OTHER_METHODS = [method for method in METHODS if method != "decoupled"]
@@ -122,7 +122,7 @@ def test_the_stored_method_changes_neither_equality_nor_a_cached_run(tmp_path):
     base = preset("tiny-4")
     travelled = base.set(method="diloco").set(method="decoupled")
     assert len({base, travelled}) == 1
-    cells = [planned({"merge": ["mean"]}, seeds=1, config=config).cells[0] for config in (base, travelled)]
+    cells = [plan_sweep({"merge": ["mean"]}, seeds=1, config=config).cells[0] for config in (base, travelled)]
     assert order_of(cells[0], tmp_path, "") == order_of(cells[1], tmp_path, "")
 
 
@@ -133,7 +133,7 @@ def test_the_stored_method_passes_every_route(tmp_path):
     (tmp_path / "sweep.toml").write_text(f'seeds = 1\n{to_toml(config)}\n[sweep]\nmerge = ["mean"]\n')
     copies = [
         load(toml=tmp_path / "config.toml"),
-        planned(tmp_path / "sweep.toml").cells[0].config,
+        plan_sweep(tmp_path / "sweep.toml").cells[0].config,
         load(**dataclasses.asdict(config)),
         RunConfig().set(vars(config)),
         pickle.loads(pickle.dumps(config)),

@@ -15,7 +15,7 @@ from workbench.dashboard import site as sites
 from workbench.dashboard.alerts import EndWatch
 from workbench.dashboard.auth import new_access
 from workbench.dashboard.folders import RunDirectories
-from workbench.virtual.train import RunLost
+from workbench.virtual.results import RunLost
 
 
 @pytest.fixture(scope="module")

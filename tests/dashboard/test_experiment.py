@@ -21,7 +21,7 @@ from workbench.dashboard.site import Site
 from workbench.dashboard.study.results import table_html
 from workbench.dashboard.urls import PageAddress
 from workbench.faults.scenario import load_faults
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.verdicts import verdicts
 
 BASE = preset("tiny-4").set(rounds=40)
@@ -82,7 +82,7 @@ def test_several_values_or_seeds_become_a_sweep_whose_results_fill(tmp_path: Pat
     experiment = made(**{"vary": "merge", "values of vary": "rda, mean", "seeds": "3"})
     assert experiment.runs == 6 and made(seeds="2").sweep.endswith('[sweep]\nmerge = ["rda"]\n')
     (tmp_path / "sweep.toml").write_text(experiment.sweep)
-    data = planned(tmp_path / "sweep.toml").so_far(tmp_path)
+    data = plan_sweep(tmp_path / "sweep.toml").read_results(tmp_path)
     assert data["val_loss"].shape == (2, 3) and table_html(data).count("…") == 6
     data["val_loss"][:] = [[1.50, 1.52, 1.49], [1.56, 1.57, 1.54]]
     verdict = verdicts(data)[0]
@@ -108,7 +108,7 @@ def test_methods_are_swept_against_failure_rates(tmp_path: Path) -> None:
     (tmp_path / "sweep.toml").write_text(
         made(**methods, **{"and vary": "chaos", "values of and vary": "none, 9s"}).sweep
     )
-    cells = planned(tmp_path / "sweep.toml").cells
+    cells = plan_sweep(tmp_path / "sweep.toml").cells
     assert len(cells) == 8 and {cell.chaos for cell in cells} == {"", "mtbi=9s,kinds=kill"}
     assert {cell.config.quorum for cell in cells} == {BASE.quorum, BASE.learners}
     for key, values in (("chaos", "none, often"), ("method", "diloco, nope"), ("quorum", "1, 9")):
@@ -119,9 +119,9 @@ def test_every_run_of_a_sweep_gets_the_drawn_faults(tmp_path):
     kill = {"kind": "kill", "learner": 3, "at_s": 1.0, "down_s": 2.0}
     experiment = made(vary="merge", **{"values of vary": "rda, mean"})._replace(faults=(kill,))
     (tmp_path / "sweep.toml").write_text(experiment.sweep)
-    cells = planned(tmp_path / "sweep.toml").cells
+    cells = plan_sweep(tmp_path / "sweep.toml").cells
     assert [cell.conditions.fault_tables for cell in cells] == [[kill], [kill]]
-    assert eval("planned" + experiment.python().partition("wb.sweep")[2]).cells == cells
+    assert eval("plan_sweep" + experiment.python().partition("wb.sweep")[2]).cells == cells
     with pytest.raises(ConfigError):
         experiment._replace(varied={"learners": [2, 4]}).plan()
 
@@ -136,7 +136,7 @@ def test_no_input_is_dropped_silently() -> None:
 
 
 def test_a_diverged_run_counts_as_done_and_is_named(tmp_path: Path) -> None:
-    results = planned({"merge": ["rda", "mean"]}, seeds=2).so_far(tmp_path)
+    results = plan_sweep({"merge": ["rda", "mean"]}, seeds=2).read_results(tmp_path)
     dims = results["val_loss"].dims
     results["val_loss"][:] = [[1.5, 1.6], [1.4, float("nan")]]
     results["outcome"] = dims, [["finished", "finished"], ["finished", "diverged"]]

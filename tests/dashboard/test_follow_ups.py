@@ -16,7 +16,8 @@ from workbench.dashboard.study.page import ADD_SEEDS, TUNE, StudyView
 from workbench.dashboard.study.reading import QUESTION, read_study
 from workbench.dashboard.urls import PageAddress
 from workbench.sweeps import inputs
-from workbench.sweeps.sweep import orders_of, planned
+from workbench.sweeps.planning import plan_sweep
+from workbench.sweeps.run_cache import specify_runs
 from workbench.tape.validity import ARITHMETIC
 
 pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
@@ -50,16 +51,16 @@ def press(site, button, role="control", study="runs/rules"):
 def test_added_seeds_follow_those_that_are_trained(tmp_path, line, seeds):
     file = tmp_path / SWEEP
     file.write_text(FILE.replace("seeds = 2\n", line))
-    file.write_text(with_more_seeds(file.read_text(), planned(file), tmp_path).toml)
-    assert planned(file).seeds == list(seeds) and file.read_text().startswith(QUESTION)
+    file.write_text(with_more_seeds(file.read_text(), plan_sweep(file), tmp_path).toml)
+    assert plan_sweep(file).seeds == list(seeds) and file.read_text().startswith(QUESTION)
 
 
 @pytest.mark.parametrize("tune", [False, True])
 def test_the_button_counts_the_runs_that_other_code_has_trained(tmp_path, monkeypatch, tune):
     (tmp_path / SWEEP).write_text(FILE)
-    plan = planned(tmp_path / SWEEP, tune=tune or None)
+    plan = plan_sweep(tmp_path / SWEEP, tune=tune or None)
     trials = [cell for search in plan.searches.values() for _, cells in search.trials() for cell in cells]
-    for order in (orders_of(plan.cells, tmp_path) | orders_of(trials, tmp_path / TUNING)).values():
+    for order in (specify_runs(plan.cells, tmp_path) | specify_runs(trials, tmp_path / TUNING)).values():
         Path(order.folder).mkdir(parents=True)
         Path(order.folder, RESULT).write_text('{"outcome": "diverged", "lost": "diverged"}')
     assert "(4 runs" in with_more_seeds(FILE, plan, tmp_path).label
@@ -70,13 +71,13 @@ def test_the_button_counts_the_runs_that_other_code_has_trained(tmp_path, monkey
 def test_seeds_are_added_in_place_and_not_while_a_sweep_trains(site):
     assert not press(site, ADD_SEEDS)._refusal.visible
     assert press(site, ADD_SEEDS)._refusal.visible
-    assert (list(site.sweeps), planned(site.swept("rules") / SWEEP).seeds) == ([site.swept("rules")], [0, 1, 2, 3])
+    assert (list(site.sweeps), plan_sweep(site.swept("rules") / SWEEP).seeds) == ([site.swept("rules")], [0, 1, 2, 3])
 
 
 def test_tuning_is_a_new_study_with_the_same_question(site):
     press(site, TUNE)
     (folder,) = site.sweeps
-    assert len(planned(folder / SWEEP).searches) == 2 and (site.swept("rules") / SWEEP).read_text() == FILE
+    assert len(plan_sweep(folder / SWEEP).searches) == 2 and (site.swept("rules") / SWEEP).read_text() == FILE
     results = read_study(study_named(site, f"runs/{folder.name}"))
     assert (results.question, results.done) == ("Which? (tuned for each value)", 0)
     assert list(press(site, TUNE, study=f"runs/{folder.name}")._follow_ups) == [ADD_SEEDS]

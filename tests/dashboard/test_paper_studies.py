@@ -15,7 +15,8 @@ from workbench.dashboard.new.paper_studies import AS_PUBLISHED, TEXTS, read_pape
 from workbench.dashboard.session import Session
 from workbench.dashboard.site import SWEEP, Site
 from workbench.dashboard.urls import PageAddress
-from workbench.sweeps.sweep import SweepPlan, planned
+from workbench.sweeps.plan import SweepPlan
+from workbench.sweeps.planning import plan_sweep
 
 TYPED = {"study": "paper/grace", "preset": "lab-4", "total_steps": "24", "seeds": "2", "tune": AS_PUBLISHED}
 
@@ -40,7 +41,7 @@ def test_the_form_starts_the_study_of_its_command(tmp_path, monkeypatch):
     finally:
         site.close()
     main(shlex.split(page.study.command())[1:])
-    assert planned(tmp_path / "mine" / SWEEP).cells == plans[0].cells == page.study.plan.cells
+    assert plan_sweep(tmp_path / "mine" / SWEEP).cells == plans[0].cells == page.study.plan.cells
     assert (len(plans[0].cells), plans[0].searches) == (6, {})
 
 

@@ -87,7 +87,7 @@ def test_sweeps_without_a_run_or_without_a_setting(site):
 
 def test_a_run_of_a_sweep_counts_only_once_it_has_its_result(site, tmp_path):
     folder = shutil.copytree(site.swept("planned"), tmp_path / "runs" / "planned")
-    shutil.copytree(site.folders.path("runs/first"), plan_of(folder).so_far(folder)["run"].values.flat[0])
+    shutil.copytree(site.folders.path("runs/first"), plan_of(folder).read_results(folder)["run"].values.flat[0])
     results = read_study(study_named(Site(RunDirectories([folder.parent]), new_access()), "runs/planned"))
     assert (results.done, int(results.runs["val_loss"].count())) == (0, 0)
 

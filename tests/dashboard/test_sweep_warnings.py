@@ -15,7 +15,8 @@ from workbench.dashboard.study.finding import study_named
 from workbench.dashboard.study.page import StudyView
 from workbench.dashboard.study.reading import read_study
 from workbench.errors import ConfigError
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.plan_warnings import list_corpus_warnings
+from workbench.sweeps.planning import plan_sweep
 
 
 @pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")  # of Panel, about the arguments of its widgets
@@ -23,7 +24,7 @@ def test_a_leak_is_shown_once_training_has_begun(tmp_path):
     documents = texts(word_ids(100))
     corpus = write(tmp_path / "corpus", {"train.jsonl": jsonl(documents), "valid.jsonl": jsonl(documents[80:])})
     folder = write(tmp_path / "sweep", {SWEEP: f'data = "{corpus}"\n[sweep]\nmerge = ["rda", "mean"]\n'.encode()})
-    (warning,) = planned(folder / SWEEP).corpus_warnings()
+    (warning,) = list_corpus_warnings(plan_sweep(folder / SWEEP).cells)
     session = _session("new", folder, tmp_path)
     job = SimpleNamespace(over=False, progress="", error="", stop=lambda: None)
     session.site.sweeps[folder] = job

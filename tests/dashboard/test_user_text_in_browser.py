@@ -18,7 +18,8 @@ from tests.dashboard.tabs import Tab
 from tests.engine.real_runs import tiny, until
 from workbench.cli.main import main
 from workbench.tape.notes import write_note
-from workbench.virtual.train import RunLost, train_virtual
+from workbench.virtual.results import RunLost
+from workbench.virtual.train import train_virtual
 
 MARKUP = "'\"><img src=x class=injected>"
 FIRST, FORK, FAILED, IMPORTED = (f"{name}{MARKUP}" for name in ("first", "fork", "failed", "imported"))

@@ -25,7 +25,7 @@ from workbench.protocol.records import Kind
 from workbench.protocol.settings import SECOND
 from workbench.sweeps.conditions import under_conditions
 from workbench.sweeps.paper import catalog
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 from workbench.training.program import TrainingProgram
 from workbench.virtual.jax_backend import JaxBackend
 
@@ -47,7 +47,7 @@ def corpus(tmp_path_factory):
 
 
 def cell_of(side):
-    return planned(STUDY, **training.sweep_arguments(RESULTS, [(side, RESULTS.best(side) or {})], [1001])).cells[0]
+    return plan_sweep(STUDY, **training.sweep_arguments(RESULTS, [(side, RESULTS.best(side) or {})], [1001])).cells[0]
 
 
 def config_of(side, corpus=None):
@@ -92,13 +92,13 @@ def test_the_arms_of_a_study_are_the_runs_of_the_page(study, settings, sides):
         config, plan = under_conditions(cell.config, cell.conditions)
         return effective_values(config.set(eval_every=1)), plan.faults
 
-    cells = planned(f"paper/{study}", tune=False, **settings).cells
+    cells = plan_sweep(f"paper/{study}", tune=False, **settings).cells
     assert [effective(cell) for cell in cells[: len(sides)]] == [effective(cell_of(side)) for side in sides]
     assert [cell.config.seed for cell in cells[:: len(sides)]] == list(sides[0].seeds)
 
 
 def test_the_page_names_the_settings_of_the_studies():
-    values = flatten(planned(STUDY).cells[0].config)
+    values = flatten(plan_sweep(STUDY).cells[0].config)
     assert {key: values[known_key(key, SETTINGS)] or 1 for key in RESULTS.common} == RESULTS.common
 
 

@@ -21,7 +21,8 @@ from workbench.config import load
 from workbench.inference.loading import byte_tokenizer
 from workbench.models.building import initial_values
 from workbench.models.generation import logits_fn
-from workbench.virtual.train import TrainedRun, resume_virtual
+from workbench.virtual.results import TrainedRun
+from workbench.virtual.resume import resume_virtual
 
 SHORT = {"learners": 2, "rounds": 12, "period": 4, "fragments": 4, "eval_every": 4, "eval_batches": 1}
 SMALL = {"model.layers": 1, "model.width": 16, "model.mlp": 24}

@@ -7,7 +7,7 @@ from tests.engine.real_runs import tiny
 from workbench.engine.run import Run
 from workbench.faults.kinds import FAULTS, NO_FAULTS
 from workbench.faults.scenario import faults_from, plan_of, scenario_of
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 DELAY = {"kind": "delay", "learner": 1, "at_s": 0.1}
 (WARNING,) = plan_of([DELAY, DELAY], tiny()).warnings
@@ -37,8 +37,8 @@ def test_a_run_and_the_faults_of_a_what_if_warn_once_each(tmp_path, caplog):
 
 
 def test_a_sweep_warns_before_it_trains():
-    plan = planned({}, arms={"base": {}, "far": {"faults": [DELAY]}}, seeds=2, config=tiny(rounds=6))
-    assert plan.warnings().count(WARNING) == 1
+    plan = plan_sweep({}, arms={"base": {}, "far": {"faults": [DELAY]}}, seeds=2, config=tiny(rounds=6))
+    assert plan.list_warnings().count(WARNING) == 1
 
 
 @pytest.mark.parametrize("table", [{"learner": 1}, {"kind": "nap"}, "delay"])

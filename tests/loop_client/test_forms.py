@@ -15,7 +15,7 @@ from tests.scripts.runs import steps_of
 from workbench.protocol.records import Kind, learner_of
 from workbench.tape.checkpoints.weights import stored_weights
 from workbench.training.script import errors
-from workbench.virtual.train import resume_virtual
+from workbench.virtual.resume import resume_virtual
 
 pytestmark = pytest.mark.usefixtures("real_processes")
 

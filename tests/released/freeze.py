@@ -172,7 +172,7 @@ def relocatable(config):
 def train_optax_switch(small):
     """Change the outer optimiser to one whose state has the same form, which revision 17 starts afresh."""
     import workbench as wb
-    from workbench.virtual.train import resume_virtual
+    from workbench.virtual.resume import resume_virtual
 
     # With a small eps, Adam would magnify the last bits in which machines differ.
     outer = "optax(name='adam', rate=0.01, more='eps=0.01')"

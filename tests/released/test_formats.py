@@ -28,7 +28,7 @@ from workbench.training.script.side_state import stored_counters
 from workbench.training.script.start import description_path, load_description, save_description
 from workbench.training.script.startup.workbench_files import paths
 from workbench.training.script.startup.workbench_files.originals import OriginalFiles
-from workbench.virtual.train import resume_virtual
+from workbench.virtual.resume import resume_virtual
 from workbench_loop.plan import FIRST_REVISION, CopyPlan, LoopShape, LoopStart, StartState
 
 SAMPLES = Path(__file__).parent / "formats"

@@ -32,7 +32,7 @@ from workbench.protocol.rules import flags_of, recorded_rules
 from workbench.replay.machines import rerun_machines
 from workbench.replay.report import ReplayReport
 from workbench.utils.finding import SavingCurve
-from workbench.virtual.train import resume_virtual
+from workbench.virtual.resume import resume_virtual
 
 WITH_IMPORTS = [commit for commit in sorted(FROZEN) if "imports" in FROZEN[commit]]
 WITH_SAMPLES = ["b06c32c", "9d5ad028", "2ec32ecf", *(commit for commit in FROZEN if "samples" in FROZEN[commit])]

@@ -23,7 +23,7 @@ from tests.released.comparisons import (
     unlike,
 )
 from workbench.replay.machines import rerun_machines
-from workbench.virtual.train import resume_virtual
+from workbench.virtual.resume import resume_virtual
 
 RELEASED_ANSWERS = json.loads((make_runs.HERE / "told.json").read_text(encoding="utf-8"))
 ANEW = ("branch_event", "shared_events", "learner_records_rebuilt", "durations_used")

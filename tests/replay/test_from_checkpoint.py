@@ -19,7 +19,7 @@ from workbench.cli.main import main
 from workbench.config import load
 from workbench.protocol.records import Kind
 from workbench.replay.checkpoint_start import programs_from
-from workbench.replay.exact import admitted
+from workbench.replay.exact import open_for_replay
 from workbench.replay.extent import Extents
 from workbench.replay.stored_checkpoints import StoredCheckpoints
 from workbench.tape.checkpoints.weights import stored_weights
@@ -43,7 +43,7 @@ def check_every_checkpoint(run: Path) -> list[int]:
 
 
 def test_late_merges_with_error_feedback_and_a_kill_replay_from_every_checkpoint(late_run):
-    tape, config, _ = admitted(late_run, False, None)
+    tape, config, _ = open_for_replay(late_run, False, None)
     stored = StoredCheckpoints(tape)
     starts = [programs_from(tape, config, stored, checkpoint).start for checkpoint in stored.on_disk()[1:]]
     assert any(start.in_flight and start.bases for start in starts), "a late contribution crosses a cut"

@@ -234,7 +234,7 @@ def test_states_that_learners_take_from_each_other_go_between_processes(tape: xr
     event = next(i for i, r in enumerate(run.records) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer")
     other = changed(tape, event, "digest", lambda value: value ^ 1)
     session = replay(other, workers=3)
-    assert isinstance(session._main.execution, ParallelReplay)
+    assert isinstance(session._main_pass.execution, ParallelReplay)
     serial = replay(other).report
     many = session.report
     assert serial.difference is not None and serial.difference.event == event
@@ -243,7 +243,7 @@ def test_states_that_learners_take_from_each_other_go_between_processes(tape: xr
 
 def test_a_worker_that_dies_is_one_line(tape: xr.DataTree) -> None:
     session = replay(tape, workers=2)
-    execution: Any = session._main.execution
+    execution: Any = session._main_pass.execution
     assert isinstance(execution, ParallelReplay)
     os.kill(execution._workers[1].process.pid, signal.SIGKILL)
     with pytest.raises(WorkerLost, match=r"worker.*exit code -9; .*without --workers"):

@@ -11,7 +11,7 @@ from tests.loop_client.fake_run import write_script
 from tests.scripts.runs import SMALL, command, copies
 from workbench.protocol.same_data import SAME_DATA
 from workbench.training.script import errors
-from workbench.virtual.train import RunFailed
+from workbench.virtual.results import RunFailed
 
 
 @pytest.fixture(autouse=True)

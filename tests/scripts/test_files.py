@@ -17,8 +17,9 @@ from tests.loop_client.fake_run import require_package
 from tests.reference_libraries import PYTHON
 from workbench.engine import runtime_folder
 from workbench.sweeps import training
+from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.recording import UserFiles, recording
-from workbench.sweeps.sweep import orders_of, planned
+from workbench.sweeps.run_cache import specify_runs
 from workbench.tape.validity import changed_inputs
 from workbench.training.checkpoints.checkpoint_files import initial_path
 from workbench.training.script import errors, reaper
@@ -250,7 +251,7 @@ def native_sweep(project, monkeypatch):
 
     def plan(*lines):
         script = [sys.executable, "train.py", "\n".join(lines)]
-        return planned({"merge": ["mean"]}, seeds=1, script=script, **SETTINGS | {"learners": 1})
+        return plan_sweep({"merge": ["mean"]}, seeds=1, script=script, **SETTINGS | {"learners": 1})
 
     return plan
 
@@ -275,7 +276,7 @@ def test_a_sweep_stops_at_a_write_that_cannot_be_private(project, tmp_path, nati
     monkeypatch.setattr(FolderWatch, "is_due", False)
     before = contents(project)
     plan = native_sweep(*WRITERS.values(), f"io.FileIO('{project}/raw.bin', 'r+')")
-    (order,) = orders_of(plan.cells, tmp_path / "sweep").values()
+    (order,) = specify_runs(plan.cells, tmp_path / "sweep").values()
     with pytest.raises(errors.FilesAtRisk) as raised:
         training.train(order)
     assert raised.value.code == errors.WRITES
@@ -299,7 +300,7 @@ def test_a_change_between_the_stop_of_a_sweep_and_the_end_of_its_script_is_named
 def test_the_trial_of_a_sweep_is_not_repeated_on_the_real_files(project, tmp_path, native_sweep):
     Path("train.py").write_text(RESUMES)
     before = contents(project)
-    (order,) = orders_of(native_sweep(f"echo > {project}/last.txt").cells, tmp_path / "sweep").values()
+    (order,) = specify_runs(native_sweep(f"echo > {project}/last.txt").cells, tmp_path / "sweep").values()
     with pytest.raises(errors.ScriptError, match=r"last\.txt") as raised:
         training.check_run(order)
     assert raised.value.code == errors.WRITES

@@ -14,7 +14,8 @@ from workbench.protocol.settings import fixed_settings_of
 from workbench.replay.audit import audit
 from workbench.training.script.errors import ScriptError
 from workbench.training.script.length import awaits_length, ending_after, length_warning
-from workbench.virtual.train import checked_program, resume_virtual
+from workbench.virtual.resume import resume_virtual
+from workbench.virtual.train import prepare_program
 
 JOIN = """
     params, counts = {"w": np.zeros(4, "f4")}, {"updates": 0}
@@ -110,7 +111,7 @@ def test_learners_without_a_lead_make_no_step_beyond_the_loop_so_a_break_at_its_
 
 
 def test_a_loop_without_a_length_has_the_default_one_and_a_warning(tmp_path, caplog):
-    program = checked_program(
+    program = prepare_program(
         load(script=script_of(tmp_path, JOIN + "    while not learner.over: update(1)"), fragments=1)
     )
     assert program.config.rounds == load().rounds

@@ -5,7 +5,7 @@ import pytest
 
 from tests.scripts import test_own_state
 from tests.scripts.test_own_state import DECOUPLED, KILLS, LOCAL_SGD, warnings_in
-from workbench.virtual.train import resume_virtual
+from workbench.virtual.resume import resume_virtual
 
 train = test_own_state.train
 

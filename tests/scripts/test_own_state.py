@@ -11,7 +11,7 @@ from tests.loop_client.fake_run import write_script
 from workbench.effects.store import read_pairs
 from workbench.protocol.records import Kind, learner_of
 from workbench.training.script.errors import ScriptError
-from workbench.virtual.train import resume_virtual
+from workbench.virtual.resume import resume_virtual
 
 MODEL = """
     params = {name: np.zeros(4, "f4") for name in "ab"}

@@ -17,11 +17,11 @@ from workbench.config.validate import idle_in
 from workbench.engine.remote.handshake import claims_of, first_difference
 from workbench.replay.what_if.changes import changes_of
 from workbench.sweeps.conditions import under_conditions
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 from workbench.training.script.environment import script_environment
 from workbench.training.script.length import with_steps
 from workbench.training.script.placeholder_trials import TrialOutcome, check_batch, check_placeholders
-from workbench.virtual.train import checked_program
+from workbench.virtual.train import prepare_program
 
 SCRIPT = [sys.executable, str(Path(__file__).with_name("sized.py"))]
 COMMAND = [*SCRIPT, "--batch_size={batch:2}", "--max_steps", "{steps}"]
@@ -73,17 +73,19 @@ def test_data_parallel_has_the_batch_of_all_learners():
 
 
 def test_the_arms_of_a_study_share_the_global_batch_and_tune_the_inner_learning_rate():
-    plan = planned("paper/parity", script=COMMAND, seeds=1)
+    plan = plan_sweep("paper/parity", script=COMMAND, seeds=1)
     commands = [expanded_command(cell.config.script)[2:] for cell in plan.cells]
     assert commands == [[f"--batch_size={size}", "--max_steps", "1536"] for size in (8, 2, 16)]
     assert [search.start["inner.rate"] for search in plan.searches.values()] == [1.0] * 3
-    assert refused_key(planned, {"learners": [3]}, script=COMMAND, keep_global_batch=True) == BATCH_SCALE
+    assert refused_key(plan_sweep, {"learners": [3]}, script=COMMAND, keep_global_batch=True) == BATCH_SCALE
 
 
 def test_steps_follow_the_outages_of_each_arm():
-    plan = planned("paper/failures", script=COMMAND, seeds=1)
+    plan = plan_sweep("paper/failures", script=COMMAND, seeds=1)
     assert [under_conditions(cell.config, cell.conditions)[0].script.steps for cell in plan.cells] == [384, 211]
-    assert len(planned("paper/failures", script=COMMAND[:3], seeds=1).warnings()) == len(plan.warnings()) + 1
+    assert (
+        len(plan_sweep("paper/failures", script=COMMAND[:3], seeds=1).list_warnings()) == len(plan.list_warnings()) + 1
+    )
 
 
 def test_the_data_parallel_arm_is_the_script_alone_with_the_validation_set_of_all_arms(tmp_path, one_worker):
@@ -134,7 +136,7 @@ def test_a_misplaced_placeholder_is_refused(flags, key, tmp_path):
 
 def test_placeholders_may_stand_for_accumulation_and_for_the_schedule_alone():
     command = [*SCRIPT, "--accumulation={batch:1}", "--decay_steps={steps}"]
-    check_placeholders(checked_program(load(script=command, method="data_parallel", rounds=12, **{"inner.rate": 2})))
+    check_placeholders(prepare_program(load(script=command, method="data_parallel", rounds=12, **{"inner.rate": 2})))
 
 
 def test_the_tokens_and_the_update_must_follow_the_batch():

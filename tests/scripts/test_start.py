@@ -24,7 +24,7 @@ from workbench.training.script.environment import script_environment
 from workbench.training.script.errors import REFUSED, ScriptError
 from workbench.training.script.process import CopyPlace, ScriptProcess
 from workbench.training.script.trainer import step_order
-from workbench.virtual.train import checked_program
+from workbench.virtual.train import prepare_program
 from workbench_loop.plan import SECOND_REVISION, CopyPlan, LoopShape, LoopStart, StartState
 from workbench_loop.rank_states import require_rank_count, state_of_rank
 from workbench_loop.state import LoopRefusal
@@ -52,7 +52,7 @@ def save(done):
 
 
 def first_copy(words, **settings):
-    return checked_program(load(script=command(words), **ALONE | settings))
+    return prepare_program(load(script=command(words), **ALONE | settings))
 
 
 def steps_in(run):

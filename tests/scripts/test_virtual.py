@@ -16,7 +16,7 @@ from workbench.config.script_limits import takes_script
 from workbench.protocol.records import Kind, learner_of
 from workbench.tape.checkpoints.weights import stored_weights
 from workbench.training.script.start import stored_params
-from workbench.virtual.train import resume_virtual
+from workbench.virtual.resume import resume_virtual
 
 KILL = [{"kind": "kill", "learner": 1, "at_merge": 9, "down_s": 0.3}]
 

@@ -11,7 +11,8 @@ import workbench as wb
 from tests.sweeps.test_fairness import trained  # noqa: F401
 from workbench.config.methods import NO_LIMIT, step_tokens
 from workbench.sweeps.conditions import under_conditions
-from workbench.sweeps.sweep import orders_of, planned
+from workbench.sweeps.planning import plan_sweep
+from workbench.sweeps.run_cache import specify_runs
 from workbench.sweeps.tuning import tune_sides
 
 pytestmark = pytest.mark.usefixtures("trained")
@@ -43,14 +44,14 @@ def test_a_sweep_tells_the_runs_that_are_left(capsys):
 
 def test_total_steps_give_tokens_or_time_and_the_schedule():
     arms = {"tokens": {}, "time": {"budget": "time"}, "own warmup": {"warmup_steps": 3, "total_steps": 50}}
-    configs = [cell.config for cell in planned(arms=arms, seeds=1, total_steps=200, preset="tiny-4").cells]
+    configs = [cell.config for cell in plan_sweep(arms=arms, seeds=1, total_steps=200, preset="tiny-4").cells]
     lengths = [(c.until.tokens / step_tokens(c), c.until.seconds, c.inner.horizon, c.inner.warmup) for c in configs]
     assert lengths == [(200, 0, 200, 20), (0, 20, 200, 20), (50, 0, 50, 3)]
     assert {config.rounds for config in configs} == {NO_LIMIT}
 
 
 def test_equal_time_without_total_steps_is_that_of_the_planned_steps():
-    cells = planned(arms=BASELINE, seeds=1, budget="time", rounds=60, fragments=4).cells
+    cells = plan_sweep(arms=BASELINE, seeds=1, budget="time", rounds=60, fragments=4).cells
     assert [cell.config.until.seconds for cell in cells] == pytest.approx([18, 18])
 
 
@@ -58,13 +59,13 @@ def test_equal_time_without_total_steps_is_that_of_the_planned_steps():
 def test_other_learners_share_out_the_global_batch(swept):
     counts = [1, 2, 16]
     varied = {"settings": {"learners": counts}} if swept else {"arms": {str(m): {"learners": m} for m in counts}}
-    cells = planned(**varied, seeds=1, keep_global_batch=True, learners=4, batch_size=8).cells
+    cells = plan_sweep(**varied, seeds=1, keep_global_batch=True, learners=4, batch_size=8).cells
     assert [(cell.config.inner.batch, cell.config.inner.accumulation) for cell in cells] == [(8, 4), (8, 2), (2, 1)]
 
 
 def test_all_arms_lose_the_same_chips_and_data_parallel_stops_at_each_failure():
     arms = {**BASELINE, "elastic": {"method": "elastic_data_parallel"}}
-    cells = planned(arms=arms, seeds=2, learners=8, cluster="paper", budget="time", total_steps=200).cells
+    cells = plan_sweep(arms=arms, seeds=2, learners=8, cluster="paper", budget="time", total_steps=200).cells
     configs, plans = zip(*(under_conditions(cell.config, cell.conditions) for cell in cells), strict=True)
     stalls = [[fault for fault in plan.faults if fault.kind == "stall"] for plan in plans]
     assert stalls[0][0].at_ns == stalls[1][0].at_ns and stalls[0] != stalls[3]
@@ -76,8 +77,8 @@ def test_all_arms_lose_the_same_chips_and_data_parallel_stops_at_each_failure():
 
 def test_a_cluster_is_part_of_the_cache_key_however_it_is_spelled(tmp_path):
     clusters = ["", "paper", wb.Cluster(), {"chips": 600_000}, "llama3"]
-    plans = [planned(arms={"a": {}}, seeds=1, cluster=cluster, total_steps=9) for cluster in clusters]
-    folders = [order.folder for plan in plans for order in orders_of(plan.cells, tmp_path).values()]
+    plans = [plan_sweep(arms={"a": {}}, seeds=1, cluster=cluster, total_steps=9) for cluster in clusters]
+    folders = [order.folder for plan in plans for order in specify_runs(plan.cells, tmp_path).values()]
     assert [folders.index(folder) for folder in folders] == [0, 1, 1, 3, 4]
     under_conditions(plans[-1].cells[0].config, plans[-1].cells[0].conditions)
 
@@ -101,7 +102,7 @@ def test_a_cluster_is_part_of_the_cache_key_however_it_is_spelled(tmp_path):
 )
 def test_bad_input_is_refused_by_its_key(arguments, key):
     with pytest.raises(wb.ConfigError) as refusal:
-        planned(**arguments)
+        plan_sweep(**arguments)
     assert refusal.value.key == key
 
 
@@ -118,7 +119,7 @@ def test_local_search_finds_each_optimum_with_fewer_runs_than_the_grid(trained):
 
 def tuned(loss_of, **settings):
     keys = ["inner.learning_rate", "outer_learning_rate", "outer_momentum"]
-    searches = planned(arms={"a": {}}, tune=keys, search="local", **settings).searches
+    searches = plan_sweep(arms={"a": {}}, tune=keys, search="local", **settings).searches
     return tune_sides(searches, lambda cells: {cell: loss_of(cell.config) for cell in cells})[0,]
 
 
@@ -167,5 +168,5 @@ def test_parity_needs_the_whole_interval_within_the_margin(differences, parity):
 
 @pytest.mark.parametrize(("schedule_by", "decay_steps"), [("steps", 60), ("tokens", 96)])
 def test_scavenging_shortens_a_schedule_by_steps_but_not_one_by_tokens(schedule_by, decay_steps):
-    (cell,) = planned(seeds=1, total_steps=96, scavenged=3, **{"inner.schedule_by": schedule_by}).cells
+    (cell,) = plan_sweep(seeds=1, total_steps=96, scavenged=3, **{"inner.schedule_by": schedule_by}).cells
     assert under_conditions(cell.config, cell.conditions)[0].inner.horizon == decay_steps

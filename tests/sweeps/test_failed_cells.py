@@ -10,7 +10,7 @@ import pytest
 import workbench as wb
 from workbench.cli.main import main
 from workbench.config import ConfigError
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 RULES = """
 import os
@@ -67,13 +67,13 @@ def test_a_run_that_cannot_start_refuses_the_sweep_before_any_trains(small: dict
 
 @pytest.mark.usefixtures("one_worker")
 def test_a_changed_module_or_file_of_a_custom_part_is_trained_again(small: dict[str, Any], capsys: Any) -> None:
-    plan = planned({"merge": ["rules.py:scaled"]}, **small)
+    plan = plan_sweep({"merge": ["rules.py:scaled"]}, **small)
     out = Path("runs")
     before = plan.run(out)["val_loss"].item()
     Path("sweep_scaling.py").write_text(SCALING.replace("return", "return 0.5 *"), encoding="utf-8")
-    assert plan.so_far(out).attrs["outdated_by"] == [str(Path("sweep_scaling.py").resolve())]
+    assert plan.read_results(out).attrs["outdated_by"] == [str(Path("sweep_scaling.py").resolve())]
     Path("sweep_scaling.py").write_text(SCALING, encoding="utf-8")
-    assert plan.so_far(out)["val_loss"].item() == before and "outdated_by" not in plan.so_far(out).attrs
+    assert plan.read_results(out)["val_loss"].item() == before and "outdated_by" not in plan.read_results(out).attrs
     Path("sweep_scaling.txt").write_text("0.01", encoding="utf-8")
     assert plan.run(out)["val_loss"].item() > before
     (outdated,) = out.glob("outdated-*")

@@ -18,7 +18,8 @@ from workbench.config import ConfigError, RunConfig, from_toml, load
 from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.methods import METHODS, NO_LIMIT, horizon_of, planned_merges, step_tokens
 from workbench.host.worker_pool import WorkerPool
-from workbench.sweeps.sweep import orders_of, planned
+from workbench.sweeps.planning import plan_sweep
+from workbench.sweeps.run_cache import specify_runs
 from workbench.sweeps.training import RESULT, RunSpec, train
 
 OPTIMA = {"rda": (0.003, 0.5), "mean": (0.024, 1.0)}
@@ -68,15 +69,15 @@ def codes(results: xr.Dataset, *between: Any) -> set[str]:
     ],
 )
 def test_a_token_budget_sets_the_length_and_schedule_of_each_run(budget: dict[str, Any]) -> None:
-    plan = planned({"learners": [2, 8]}, seeds=1, **budget)
+    plan = plan_sweep({"learners": [2, 8]}, seeds=1, **budget)
     assert [(horizon_of(cell.config), cell.config.rounds) for cell in plan.cells] == [(293, NO_LIMIT), (74, NO_LIMIT)]
-    assert not plan.warnings()
+    assert not plan.list_warnings()
 
 
 def test_swept_budgets_have_their_own_schedules_and_given_values_stay() -> None:
     budgets = {"until.tokens": [2048 * 10, 2048 * 1000]}
-    assert [horizon_of(cell.config) for cell in planned(budgets, seeds=1).cells] == [10, 1000]
-    cells = planned(budgets, seeds=1, rounds=50, inner={"horizon": 70}).cells
+    assert [horizon_of(cell.config) for cell in plan_sweep(budgets, seeds=1).cells] == [10, 1000]
+    cells = plan_sweep(budgets, seeds=1, rounds=50, inner={"horizon": 70}).cells
     assert {(cell.config.rounds, horizon_of(cell.config)) for cell in cells} == {(50, 70)}
 
 
@@ -84,7 +85,7 @@ def test_swept_budgets_have_their_own_schedules_and_given_values_stay() -> None:
     ("key", "values", "code"), [("period", [12, 24], "unequal_tokens"), ("grace_s", [0.1, 0.5], "no_effect")]
 )
 def test_an_unfair_sweep_is_flagged_before_and_after(trained: Any, key: str, values: list[Any], code: str) -> None:
-    assert len(planned({key: values}).warnings()) == 1
+    assert len(plan_sweep({key: values}).list_warnings()) == 1
     assert code in codes(wb.sweep({key: values}, seeds=2), *values)
 
 
@@ -101,7 +102,7 @@ def test_tuning_finds_the_optimum_of_each_side_and_reverses_the_verdict(trained:
     answer = wb.verdict(results, between=("rda", "mean"))
     assert (answer.better, list(dict(answer.caveats))) == ("mean", ["missing_data"])
     assert len(set(trained)) == len(trained) and sum(config.seed in (0, 1) for config in trained) == 4
-    xr.testing.assert_equal(planned(rules, seeds=2, tune=True).so_far(Path("runs/sweep")), results)
+    xr.testing.assert_equal(plan_sweep(rules, seeds=2, tune=True).read_results(Path("runs/sweep")), results)
     assert read_place(Path(results["run"][0, 0].item())) == ({"merge": "rda"}, 0, ["inner.rate", "outer_rate"], [])
     untuned = wb.sweep(rules, seeds=2)
     assert wb.verdict(untuned, between=("rda", "mean")).better == "rda"
@@ -171,7 +172,7 @@ def test_a_best_rate_at_the_edge_is_a_caveat(trained: Any) -> None:
     ("key", "values"), [("inner.batch", [4, 16]), ("global_batch", [40, 64]), ("learners", [2, 8])]
 )
 def test_a_swept_batch_of_data_parallel_is_that_of_the_command_line(key: str, values: list[int]) -> None:
-    cells = planned({key: values}, seeds=1, method="data_parallel").cells
+    cells = plan_sweep({key: values}, seeds=1, method="data_parallel").cells
     assert [cell.config for cell in cells] == [
         load(sets=["method=data_parallel", f"{key}={value}"]) for value in values
     ]
@@ -179,18 +180,18 @@ def test_a_swept_batch_of_data_parallel_is_that_of_the_command_line(key: str, va
 
 def test_methods_with_equal_steps_get_no_warning_about_tokens() -> None:
     methods = [method for method in METHODS if load(method=method).work == "fixed"]  # the others set their own batches
-    plan = planned({"method": methods}, seeds=1, rounds=240, global_batch=40)
-    assert plan.warnings() == []
+    plan = plan_sweep({"method": methods}, seeds=1, rounds=240, global_batch=40)
+    assert plan.list_warnings() == []
 
 
 def test_plain_averaging_has_no_outer_rate_to_tune() -> None:
-    searches = planned({"method": ["local_sgd", "diloco"]}, tune=True).searches
+    searches = plan_sweep({"method": ["local_sgd", "diloco"]}, tune=True).searches
     assert [list(search.grids) for search in searches.values()] == [["inner.rate"], ["inner.rate", "outer_rate"]]
 
 
 def test_a_sweep_warns_that_chaos_spares_a_data_parallel_process() -> None:
     def warnings(baseline: str, chaos: str) -> list[str]:
-        return planned({"method": [baseline, "decoupled"]}, seeds=1, chaos=chaos).warnings()
+        return plan_sweep({"method": [baseline, "decoupled"]}, seeds=1, chaos=chaos).list_warnings()
 
     assert len(warnings("data_parallel", "mtbf=40s")) == 1
     assert warnings("data_parallel", "") == warnings("elastic_data_parallel", "mtbf=40s") == []
@@ -214,11 +215,11 @@ def with_whole_lr(theta, delta, state, *, lr=1):
 
 @pytest.mark.parametrize(("outer", "key"), [(with_learning_rate, "outer.learning_rate"), (with_lr, "outer.lr")])
 def test_the_learning_rate_of_a_custom_outer_optimiser_is_tuned(outer: Any, key: str) -> None:
-    plan = planned({"outer": ["nesterov", outer]}, tune=True)
+    plan = plan_sweep({"outer": ["nesterov", outer]}, tune=True)
     built_in, custom = plan.searches.values()
     assert list(built_in.grids) == ["inner.rate", "outer_rate"]
     assert list(custom.grids) == ["inner.rate", key] and custom.grids[key] == [0.25, 0.5, 1.0]
-    assert plan.warnings() == []
+    assert plan.list_warnings() == []
 
 
 def test_a_verdict_names_the_untuned_learning_rate_of_a_custom_outer_optimiser(trained: Any) -> None:
@@ -238,10 +239,10 @@ def test_a_verdict_says_if_tuning_found_no_learning_rate_in_an_outer_optimiser(
 
 @pytest.mark.parametrize("outer", [with_step_size, with_whole_lr])
 def test_tuning_warns_if_it_finds_no_learning_rate_in_an_outer_optimiser(outer: Any) -> None:
-    plan = planned({"outer": ["nesterov", outer]}, tune=True)
+    plan = plan_sweep({"outer": ["nesterov", outer]}, tune=True)
     assert [list(search.grids) for search in plan.searches.values()] == [["inner.rate", "outer_rate"], ["inner.rate"]]
-    assert len(plan.warnings()) == 1
-    assert planned({"outer": ["nesterov", outer]}, tune=["inner.learning_rate"]).warnings() == []
+    assert len(plan.list_warnings()) == 1
+    assert plan_sweep({"outer": ["nesterov", outer]}, tune=["inner.learning_rate"]).list_warnings() == []
 
 
 def test_no_method_has_an_unknown_outer_learning_rate() -> None:
@@ -251,12 +252,12 @@ def test_no_method_has_an_unknown_outer_learning_rate() -> None:
 @pytest.mark.parametrize("tune", [["merge"], ["period"], ["grace_s"], ["rat"], {"inner.rate": [-1, 1]}, 3], ids=str)
 def test_invalid_tune_arguments_are_refused(tune: Any) -> None:
     with pytest.raises(ConfigError):
-        planned({"merge": ["rda", "mean"]}, tune=tune)
+        plan_sweep({"merge": ["rda", "mean"]}, tune=tune)
 
 
 def test_a_shared_option_reaches_each_swept_part_that_has_it() -> None:
     for feedback in (True, False):
-        plain, coded = planned({"codec": ["f32", "int4"]}, seeds=1, **{"codec.feedback": feedback}).cells
+        plain, coded = plan_sweep({"codec": ["f32", "int4"]}, seeds=1, **{"codec.feedback": feedback}).cells
         assert plain.config.codec == "f32" and f"feedback={feedback}" in coded.config.codec
 
 
@@ -265,8 +266,8 @@ def test_the_content_of_a_named_file_is_part_of_the_cache_key(tmp_path: Path) ->
     orders = []
     for text in ("0.1", "0.25", "0.1"):
         trace.write_text(text, encoding="utf-8")
-        cells = planned({"merge": ["rda"]}, seeds=1, virtual={"step_model": "trace", "trace": str(trace)}).cells
-        orders += orders_of(cells, tmp_path).values()
+        cells = plan_sweep({"merge": ["rda"]}, seeds=1, virtual={"step_model": "trace", "trace": str(trace)}).cells
+        orders += specify_runs(cells, tmp_path).values()
     assert orders[0].folder == orders[2].folder != orders[1].folder
 
 

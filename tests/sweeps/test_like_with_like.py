@@ -4,7 +4,8 @@ import numpy as np
 import pytest
 
 import workbench as wb
-from workbench.sweeps.sweep import orders_of, planned
+from workbench.sweeps.planning import plan_sweep
+from workbench.sweeps.run_cache import specify_runs
 
 KILL = [{"kind": "kill", "learner": 1, "at_s": 0.5, "down_s": 2}]
 SMALL = {"learners": 3, "fragments": 1, "sync_interval": 4, "overlap": 1, "rounds": 10, "merge": "mean"}
@@ -39,12 +40,12 @@ def sites(seed, learner, n):
     ],
 )
 def test_all_configurations_plan_equal_tokens_between_evaluations(settings, intervals):
-    assert [cell.eval_every for cell in planned(settings, seeds=1, preset="tiny-4").cells] == intervals
+    assert [cell.eval_every for cell in plan_sweep(settings, seeds=1, preset="tiny-4").cells] == intervals
 
 
 def test_a_further_value_keeps_the_cached_runs(tmp_path):
-    cells = [planned({"sync_interval": values}, seeds=1, preset="lab-4").cells[0] for values in ([12], [12, 4])]
-    before, after = orders_of(cells, tmp_path).values()
+    cells = [plan_sweep({"sync_interval": values}, seeds=1, preset="lab-4").cells[0] for values in ([12], [12, 4])]
+    before, after = specify_runs(cells, tmp_path).values()
     assert (before.folder, before.inputs) == (after.folder, after.inputs)
 
 

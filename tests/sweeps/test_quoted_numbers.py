@@ -6,14 +6,14 @@ import pytest
 
 from workbench.dashboard.study.follow_ups import with_more_seeds
 from workbench.errors import ConfigError
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 
 RULES = '\n[sweep]\nmerge = ["rda", "mean"]'
 
 
 def plan_of(text, folder):
     (folder / "sweep.toml").write_text(text)
-    return planned(folder / "sweep.toml")
+    return plan_sweep(folder / "sweep.toml")
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_quotes_around_numbers_change_nothing(text, tmp_path):
 @pytest.mark.parametrize("seeds", ["two", "2.5", "0", "1,2", "0,100", ""])
 def test_a_text_that_is_no_number_of_seeds_is_refused(seeds):
     with pytest.raises(ConfigError):
-        planned({"merge": ["rda"]}, seeds=seeds)
+        plan_sweep({"merge": ["rda"]}, seeds=seeds)
 
 
 @pytest.mark.parametrize("text", ['tune = { lr = ["0,001", "0.01"] }', 'virtual.slow = ["1", "1", "1", "1,050"]'])

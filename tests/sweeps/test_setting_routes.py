@@ -14,7 +14,7 @@ from workbench.config import ConfigError, RunConfig, flatten, from_toml, load, r
 from workbench.config.keys import SETTINGS, options_of, slot_of
 from workbench.dashboard.new.experiment import form_of, read
 from workbench.datasets.prepare import resolve_epochs
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import order_of
 from workbench.utils.files import value_text
 
@@ -88,10 +88,13 @@ def routes(key: str, value: Any, beside: dict[str, Any], file: Path) -> Iterator
     lines = [f'"{name}" = {value_text(each)}' for name, each in {**others, key: value}.items()]
     file.write_text("\n".join(lines), encoding="utf-8")
     yield "toml", load(toml=file)
-    yield "fixed in a sweep", planned({"chaos": [""]}, seeds=1, **{**beside, key: value}).cells[0].config
+    yield "fixed in a sweep", plan_sweep({"chaos": [""]}, seeds=1, **{**beside, key: value}).cells[0].config
     if key != "seed":
         file.write_text(f"{shared}[sweep]\n{key} = [{value_text(value)}]", encoding="utf-8")
-        for route, plan in (("swept", planned({key: [value]}, seeds=1, **beside)), ("file", planned(file, seeds=1))):
+        for route, plan in (
+            ("swept", plan_sweep({key: [value]}, seeds=1, **beside)),
+            ("file", plan_sweep(file, seeds=1)),
+        ):
             yield route, from_toml(order_of(plan.cells[0], file.parent, "").toml)
     base = load(**beside)
     fields = form_of(base)[1]

@@ -17,7 +17,7 @@ from workbench.config.footprint import Work
 from workbench.config.sizes import ModelSizes
 from workbench.host import worker_pool
 from workbench.sweeps import workers
-from workbench.sweeps.sweep import train_all
+from workbench.sweeps.run_cache import train_all
 from workbench.sweeps.training import axis_of, cells_of, check_run, order_of, store_crash, train
 from workbench.training.devices import scheduler
 from workbench.training.devices.process_setup import FRACTION

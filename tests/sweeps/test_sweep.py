@@ -17,7 +17,7 @@ import workbench as wb
 from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig
 from workbench.host.worker_pool import WorkerPool, on_all_cores
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import RunSpec, SweepCell, axis_of, cells_of, order_of, train
 
 FILE = """
@@ -192,5 +192,5 @@ def test_the_results_are_a_plain_dataset(trained, caplog):
 
 @pytest.mark.parametrize("given", [{}, {"virtual.bandwidth": 1e6}])
 def test_a_bandwidth_that_overrides_transfer_steps_is_named(given):
-    plan = planned({"merge": ["rda", "mean"]}, seeds=1, transfer_steps=2, **given)
-    assert sum("transfer_steps" in warning for warning in plan.warnings()) == len(given)
+    plan = plan_sweep({"merge": ["rda", "mean"]}, seeds=1, transfer_steps=2, **given)
+    assert sum("transfer_steps" in warning for warning in plan.list_warnings()) == len(given)

@@ -23,8 +23,9 @@ from workbench.host.worker_pool import WorkerPool
 from workbench.sweeps import inputs, recording, training
 from workbench.sweeps.on_ray import train_on_node
 from workbench.sweeps.outdated import forget_outputs
+from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.recording import ReadTracker, UserFiles
-from workbench.sweeps.sweep import orders_of, planned, uncached
+from workbench.sweeps.run_cache import find_uncached, specify_runs
 from workbench.tape.validity import ARITHMETIC, UNKNOWN, changed_inputs, without_remarks
 from workbench.training.script.file_view.copy_files import CopyFiles
 from workbench.utils.environ import caller_environment, child_environment
@@ -37,7 +38,7 @@ def scaled(v, w, state):
 
 
 def plan_of(seeds=2, **settings):
-    return planned({"merge": [scaled]}, seeds=seeds, **{"data.path": "text.txt"}, **settings)
+    return plan_sweep({"merge": [scaled]}, seeds=seeds, **{"data.path": "text.txt"}, **settings)
 
 
 def losses(plan):
@@ -62,8 +63,8 @@ def change(changes, tmp_path, monkeypatch):  # noqa: F811
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(training, "_trained", trained)
-    monkeypatch.setattr(sys.modules[planned.__module__], "train_runs", train_runs)
-    monkeypatch.setattr(sys.modules[planned.__module__], "workload_text", lambda *_: "")
+    monkeypatch.setattr("workbench.sweeps.run_cache.train_runs", train_runs)
+    monkeypatch.setattr("workbench.sweeps.plan.workload_text", lambda *_: "")
     Path("text.txt").write_text("one two three " * 900)
     changes.data = lambda: Path("text.txt").write_text("four five six " * 901)
     changes.between_runs = changes.nothing
@@ -74,13 +75,13 @@ def change(changes, tmp_path, monkeypatch):  # noqa: F811
 def test_each_input_in_turn(change, name):
     assert losses(plan_of()) == [1, 2]
     getattr(change, name)()
-    shown = plan_of().so_far(OUT)
+    shown = plan_of().read_results(OUT)
     assert shown["val_loss"].sum() == 3
     assert ("outdated_by" in shown.attrs) == (name not in (*HITS, "devices"))
     assert losses(plan_of(seeds=1)) == ([1] if name in HITS else [3])
     if name not in HITS:  # the other seed is kept, and no longer counts
         assert sorted(map(is_outdated, OUT.iterdir())) == [False, True, True]
-        assert len(runs_in(OUT)) == plan_of().so_far(OUT)["val_loss"].count() == 1
+        assert len(runs_in(OUT)) == plan_of().read_results(OUT)["val_loss"].count() == 1
 
 
 def gained(v, w, state):
@@ -106,7 +107,7 @@ def test_variables_that_a_part_or_its_module_reads_are_inputs(change, monkeypatc
     results = []
     for name, value in [("GAIN", "a secret"), ("COLUMNS", "7"), ("GAIN", "another secret"), ("SCALE", "1")]:
         monkeypatch.setenv(name, value)
-        results += losses(planned({"merge": [gained]}, seeds=1, **{"data.path": "text.txt"}))
+        results += losses(plan_sweep({"merge": [gained]}, seeds=1, **{"data.path": "text.txt"}))
     assert results == [1, 1, 2, 3]
     assert vars(os.environ) == attributes
     assert not any(b"secret" in path.read_bytes() for path in OUT.rglob("*") if path.is_file())
@@ -137,7 +138,7 @@ def test_a_scripts_variables_are_inputs_and_those_of_its_launcher_are_not(tmp_pa
 def test_other_settings_faults_and_conditions_are_other_runs(change):
     losses(plan_of())
     for settings in ({"rounds": 7}, {"chaos": "mtbi=40s"}, {"faults": [{"kind": "kill", "learner": 1, "at_s": 1}]}):
-        assert len(uncached(plan_of(**settings).cells, OUT)) == 2
+        assert len(find_uncached(plan_of(**settings).cells, OUT)) == 2
 
 
 def test_an_edit_that_is_taken_back_makes_its_runs_valid_again(change):
@@ -156,7 +157,7 @@ def test_an_edit_during_a_sweep_never_gives_mixed_results(change, name):
 
 def test_a_copy_of_the_project_has_hits_until_its_own_file_is_edited(change, tmp_path, tmp_path_factory, monkeypatch):
     def plan(seeds):
-        return planned({"merge": [scaled]}, seeds=seeds, **{"data.path": str(tmp_path / "text.txt")})
+        return plan_sweep({"merge": [scaled]}, seeds=seeds, **{"data.path": str(tmp_path / "text.txt")})
 
     assert losses(plan(1)) == [1]
     monkeypatch.chdir(shutil.copytree(tmp_path, tmp_path_factory.mktemp("copy") / "project"))
@@ -178,15 +179,15 @@ def test_runs_of_an_earlier_release_are_kept_and_marked_once_they_are_replaced(c
 def test_a_damaged_record_is_a_miss(change, text):
     losses(plan_of())
     next(OUT.glob(f"*/{INPUTS}")).write_text(text)
-    assert len(uncached(plan_of().cells, OUT)) == 1
+    assert len(find_uncached(plan_of().cells, OUT)) == 1
 
 
 @pytest.mark.parametrize("name", ["arithmetic", "data"])
 def test_a_node_of_ray_must_have_the_callers_inputs(change, name, monkeypatch):
     monkeypatch.setattr(inputs, "joined_ray", lambda: None)
     cells = plan_of(seeds=1, **{"machine.accelerator": "cpu"}).cells
-    assert orders_of(cells, OUT, "ray") == orders_of(cells, OUT)
-    (order,) = orders_of(cells, OUT, "ray").values()
+    assert specify_runs(cells, OUT, "ray") == specify_runs(cells, OUT)
+    (order,) = specify_runs(cells, OUT, "ray").values()
     assert train_on_node(order)[0] == {"val_loss": 1}
     getattr(change, name)()
     with pytest.raises(ConfigError):

@@ -23,7 +23,8 @@ from workbench.importers.field_map import map_of
 from workbench.protocol.records import SUPERVISOR, Kind, process_of
 from workbench.tape.notes import write_note
 from workbench.views.sharing import run_file
-from workbench.virtual.train import RunFailed, train_virtual
+from workbench.virtual.results import RunFailed
+from workbench.virtual.train import train_virtual
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from workbench.config.load import to_toml
 from workbench.dashboard.components import curve_grid
 from workbench.views.palette import LIGHT
 from workbench.views.seed_groups import seed_groups
-from workbench.virtual.train import TrainedRun
+from workbench.virtual.results import TrainedRun
 
 
 def steady(value: float, steps: int = 10) -> Tables:

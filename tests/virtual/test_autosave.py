@@ -14,7 +14,8 @@ from workbench.protocol.records import Kind, adopts_autosave, learner_of
 from workbench.replay.machines import rerun_machines
 from workbench.tape import read_journal
 from workbench.virtual import autosave, autosave_files
-from workbench.virtual.train import resume_virtual, train_virtual
+from workbench.virtual.resume import resume_virtual
+from workbench.virtual.train import train_virtual
 
 EVENTS_BETWEEN = 150
 LOST_AT_MERGE = 24

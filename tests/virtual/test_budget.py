@@ -18,7 +18,8 @@ from workbench.protocol.records import Kind
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
 from workbench.tape import open_tape
-from workbench.virtual.train import resume_virtual, train_virtual
+from workbench.virtual.resume import resume_virtual
+from workbench.virtual.train import train_virtual
 from workbench.virtual.world import World
 
 CONFIG = config_of({"start_s": 0.2}, learners=3, rounds=80, period=6, fragments=6, overlap=2)

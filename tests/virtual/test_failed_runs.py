@@ -14,7 +14,8 @@ from workbench.config import RunConfig, to_toml
 from workbench.engine.launch import RunEnded
 from workbench.replay.exact import replay
 from workbench.replay.machines import rerun_machines
-from workbench.virtual.train import RunFailed, train_virtual
+from workbench.virtual.results import RunFailed
+from workbench.virtual.train import train_virtual
 
 TOO_FAST = {"inner.rate": 1000.0, "inner.schedule": "constant"}
 WARMS_UP = {"inner.rate": 100.0}

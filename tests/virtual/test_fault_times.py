@@ -9,7 +9,7 @@ import pytest
 
 import workbench as wb
 from tests.messages import assert_mentions
-from workbench.virtual.train import resume_virtual
+from workbench.virtual.resume import resume_virtual
 from workbench.virtual.world import World
 
 SETTINGS = {

@@ -27,7 +27,9 @@ from workbench.tape.journal import file as journal_file
 from workbench.tape.journal.file import iter_record_frames, read_journal
 from workbench.tape.ledger.incremental import Ledger
 from workbench.tape.run_folder import RunFolder
-from workbench.virtual.train import RunLost, TrainingProgress, resume_virtual, train_virtual
+from workbench.virtual.results import RunLost, TrainingProgress
+from workbench.virtual.resume import resume_virtual
+from workbench.virtual.train import train_virtual
 
 MS = 1_000_000
 ROUNDS = 48

@@ -7,7 +7,7 @@ import pytest
 
 import workbench as wb
 from tests.engine.real_runs import tiny
-from workbench.virtual.train import RunLost
+from workbench.virtual.results import RunLost
 
 
 def failing(v, w, state, ctx, *, every=3):

@@ -36,8 +36,7 @@ from workbench.datasets import ValidationSet, corpus_of, yardstick_of
 from workbench.errors import ConfigError
 from workbench.replay.approximation import ApproximationCheck
 from workbench.replay.environment import admit_parts, check_training, prepare_replay
-from workbench.replay.exact import Replay, Replayed, replay
-from workbench.replay.exact import opened as to_replay
+from workbench.replay.exact import Replay, Replayed, open_with_programs, replay
 from workbench.replay.execution import Progress
 from workbench.tape import TapeError, open_tape
 from workbench.tape.causality.rollbacks import is_undone
@@ -281,7 +280,7 @@ def geometry(run: RunLike, progress: Progress | None = None, trust: Any = False)
     ReplayDiffers
         The replay differs from the run, in the run's own environment.
     """
-    tape, config, text, programs = to_replay(opened(run), trust=trust, data=None)
+    tape, config, text, programs = open_with_programs(opened(run), trust=trust, data=None)
     recorded = recorded_geometry(tables_of(tape))
     merges, learners = recorded["norm"].shape
     if merges * learners * learners > CELLS_MAX:

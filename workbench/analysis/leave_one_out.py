@@ -18,7 +18,7 @@ from workbench.analysis.tables import config_of, tables_of, yardstick
 from workbench.config.combinations import has_rows
 from workbench.replay.approximation import ApproximationCheck
 from workbench.replay.environment import check_training
-from workbench.replay.exact import opened
+from workbench.replay.exact import open_with_programs
 from workbench.replay.execution import Replay
 from workbench.replay.extent import cut_of, limits, merge_table_differences
 from workbench.replay.program import ProgramStep
@@ -82,7 +82,7 @@ class _LeaveOneOutReplay:
     """
 
     def __init__(self, tape: xr.DataTree, histories: dict[int, str], trust: Any, data: str | Path | None) -> None:
-        tape, config, corpus, programs = opened(tape, trust, data)
+        tape, config, corpus, programs = open_with_programs(tape, trust, data)
         if contradictions := merge_table_differences(tape, programs.merges):
             raise ReplayDiffers(f"the tape contradicts itself: {contradictions[0].text()}")
         self._program = open_program(config, corpus, source=folder_of(tape))

@@ -22,7 +22,7 @@ from workbench.utils.finding import Finding, without_repeats
 if TYPE_CHECKING:
     import xarray as xr
 
-    from workbench.sweeps.sweep import SweepPlan
+    from workbench.sweeps.plan import SweepPlan
     from workbench.sweeps.training import SweepAxis
 
 STUDY_OPTIONS = ("search", "margin")
@@ -64,12 +64,12 @@ def run_sweep(arguments: argparse.Namespace) -> int:
     paper/staleness.
     """
     from workbench.analysis.run_sets.figures import RUN_RECORD
-    from workbench.sweeps.sweep import planned
+    from workbench.sweeps.planning import plan_sweep
     from workbench.sweeps.verdicts import findings, verdict, verdicts
 
     if arguments.tune and arguments.no_tune:
         raise ConfigError("--tune and --no-tune contradict each other; give one")
-    plan = planned(
+    plan = plan_sweep(
         arguments.file,
         seeds=arguments.seeds,
         chaos=arguments.chaos,

@@ -24,7 +24,7 @@ from workbench.datasets.discovery import check_exists
 from workbench.errors import ConfigError
 from workbench.protocol.divergence import FAILED
 from workbench.protocol.settings import require_live
-from workbench.run_plan import plan_run, with_script_length
+from workbench.run_plan import plan_run, resolve_script_length
 from workbench.tape.outages import SimulatedCluster, as_long, read_simulated, settings_under
 from workbench.utils.files import typed, write_toml
 from workbench.utils.progress import reporting
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     import xarray as xr
 
     from workbench.faults.kinds import FaultPlan
-    from workbench.virtual.train import TrainedRun, TrainingProgress
+    from workbench.virtual.results import TrainedRun, TrainingProgress
 
 
 KEY_WIDTH = 34
@@ -112,7 +112,7 @@ def run_train(arguments: argparse.Namespace) -> int:
     admit_command(config.script, arguments.trust)
     if arguments.out is not None:
         check_free(arguments.out)
-    config = with_script_length(config, on_this_host=not arguments.on)  # random faults are spread over that length
+    config = resolve_script_length(config, on_this_host=not arguments.on)  # random faults are spread over that length
     faults = options.faults_of(arguments, config)
     given = typed_keys(arguments.config, options.sets_of(arguments))
     plan = plan_run(
@@ -313,7 +313,7 @@ def virtual_outcome(
     from workbench.tape import open_tape
     from workbench.tape.checkpoints.last_failure import last_checkpoint_failure
     from workbench.tape.errors import TapeError
-    from workbench.virtual.train import RunFailed
+    from workbench.virtual.results import RunFailed
 
     def total(now: TrainingProgress) -> int | None:
         return rounds - now.declined if has_total(rounds) else None
@@ -444,7 +444,7 @@ def run_resume(arguments: argparse.Namespace) -> int:
         code, more = see_through(run)
     else:
         refuse_mirror(arguments.mirror)
-        from workbench.virtual.train import resume_virtual
+        from workbench.virtual.resume import resume_virtual
 
         code, more = virtual_outcome(
             path,

@@ -34,7 +34,9 @@ from workbench.tape.run_folder import create_run_folder
 from workbench.training.devices.environment import code_version
 from workbench.utils.limits import PLANNED_FAULTS_MAX, check_total
 from workbench.virtual.backend import StepOutput, SymbolicBackend
-from workbench.virtual.train import TapeWriter, TrainingProgress, finish
+from workbench.virtual.event_loop import run_world
+from workbench.virtual.results import TrainingProgress
+from workbench.virtual.tape_writer import TapeWriter
 from workbench.virtual.world import World
 
 SECOND = 1_000_000_000
@@ -239,7 +241,7 @@ def simulate_tape(
     def build_world() -> World:
         return World(config, numbers, numbered(plan), journal=writer.append)
 
-    return finish(build_world, numbers.digest, writer, progress, began).path
+    return run_world(build_world, numbers.digest, writer, progress, began).path
 
 
 def _long_enough(cluster: Cluster, method: str, steps: int, seed: int) -> tuple[ClusterRun, ClusterRun]:

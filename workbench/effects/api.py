@@ -1,10 +1,11 @@
-"""`effect`: what a fault or a change cost, with an interval."""
+"""`effect`: the cost of a fault or a change of settings, with a confidence interval."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,7 @@ from workbench.faults.scenario import FaultPlanLike
 from workbench.replay.environment import check_room_for, process_setup_of
 from workbench.replay.what_if.api import question_of
 from workbench.replay.what_if.plan import AFTER_THE_END, Planner, WhatIfQuestion
+from workbench.training.devices.workload import Workload
 from workbench.utils.call_scope import call_scope
 from workbench.utils.formatting import plural
 from workbench.utils.limits import SEEDS_MAX
@@ -35,6 +37,7 @@ from workbench.utils.progress import QUIET_S, ProgressCallback, reporting
 logger = logging.getLogger(__name__)
 
 EACH = "each"
+"""Value of ``without`` that leaves out every fault and live change in turn."""
 
 
 @call_scope()
@@ -68,15 +71,21 @@ def effect(
     ----------
     run : path or xarray.DataTree
         Run folder or open tape. Of a live run, the tape so far is used.
-    changes, **values, from_round, moved, added, trust
-        As for `workbench.what_if`. Settings without ``from_round`` fork at the start of the run.
+    changes : mapping, optional
+        Settings of the changed arm by key, as in ``{"merge": "mean"}``.
+    from_round : int, optional
+        Global step of the round from which the settings change; by default the arms fork at the start of the run.
+    moved : mapping of int to float, optional
+        New times of faults, by fault number [s from the start of training].
+    added : list of dict, path or FaultPlan, optional
+        Further faults for the changed arm, as for `workbench.what_if`.
     without : str, or sequence of int or str
         Faults and live changes to leave out, as for `workbench.what_if`. ``"each"`` leaves out one at a time, and gives
-        the result the dimension ``change``; its intervals are widened so that all hold together at 95 %.
+        the result the dimension ``change``; its 95 % intervals are Bonferroni-corrected.
     pairs : int
         Number of pairs. With 0 nothing is trained, and all stored pairs are returned.
     horizon : int, optional
-        Merges after the fork; by default up to the end of the tape.
+        Length of the arms after the fork [merges]; by default up to the end of the tape.
     while_it_lasted : bool
         Whether to stop at the end of the fault, or at the next intervention if that comes first, and to answer with the
         mean over all evaluations until then. The arms cover at least two sync intervals. By default the answer is the
@@ -85,6 +94,10 @@ def effect(
         ``"ray"`` trains on a Ray cluster; by default this machine trains as many arms at once as fit.
     progress : callable, optional
         Called with (pairs done, pairs in all) whenever a pair has been stored. A calibration adds two pairs.
+    trust : bool, function or list of functions
+        Allows functions that are stored with the run to be executed; see `workbench.replay`.
+    **values
+        Further changes of settings by name, as in ``grace="none"``.
 
     Returns
     -------
@@ -127,115 +140,226 @@ def effect(
     """
     _check_arguments(pairs, horizon, while_it_lasted, on)
     planner = planner_of(run, trust)
-    tape = planner.tape
-    question = replace(question_of(tape, {**(changes or {}), **values}, from_round, without, moved, added), paired=True)
-    is_each = EACH in question.without
-    if is_each:
-        rows = _each_row(planner, question, horizon, while_it_lasted)
+
+    if changes:
+        values = {**changes, **values}
+    question = question_of(planner.tape, values, from_round=from_round, without=without, moved=moved, added=added)
+    question = replace(question, paired=True)
+
+    leaves_out_each = EACH in question.without
+    if leaves_out_each:
+        comparisons = _plan_each_incident(planner, question, horizon, while_it_lasted)
     else:
-        rows = [comparison_of(planner, question, horizon, while_it_lasted)]
+        comparisons = [comparison_of(planner, question, horizon, while_it_lasted)]
+
     with reporting("pairs", progress, QUIET_S) as report:
-        _train_missing(rows, pairs, on, report)
-        asked = pairs * len(rows)
+        _PairTrainer(comparisons, pairs, on, report).train_missing_pairs()
+        train_calibration = partial(_train_calibration, on=on, report=report, pairs_before=pairs * len(comparisons))
+        comparisons = calibrated(planner, comparisons, pairs, train_calibration)
 
-        def calibrate(shorter: PairedComparison) -> None:
-            _train_missing([shorter], CALIBRATION_PAIRS, on, lambda done, total: report(asked + done, asked + total))
+    if pairs > 0:
+        for comparison in comparisons:
+            comparison.store_finding(pairs)
 
-        rows = calibrated(planner, rows, pairs, calibrate)
-    if pairs:
-        for row in rows:
-            row.store_finding(pairs)
-    return _result(rows, pairs, is_each)
+    effects = [comparison.effect(pairs) for comparison in comparisons]
+    if leaves_out_each:
+        return _stack_effects(effects)
+    return effects[0]
 
 
 def _check_arguments(pairs: int, horizon: int | None, while_it_lasted: bool, on: str) -> None:
+    """Raise `ConfigError` if one of these arguments of `effect` has a wrong type or value."""
     if not isinstance(while_it_lasted, bool):
         raise ConfigError(f"while_it_lasted = {while_it_lasted!r:.60}; allowed: True or False", key="while_it_lasted")
-    if not isinstance(pairs, int | np.integer) or not 0 <= pairs <= SEEDS_MAX:
-        raise ConfigError(
-            f"pairs = {pairs!r:.60}; allowed: 1 to {SEEDS_MAX}, or 0 to read the stored ones",
-            code="out_of_range",
-            key="pairs",
-        )
-    if horizon is not None and (not isinstance(horizon, int | np.integer) or horizon < 1):
-        raise ConfigError(
-            f"horizon = {horizon!r:.60} leaves nothing to compare; allowed: merges, from 1", key="horizon"
-        )
+
+    is_pair_count = isinstance(pairs, int | np.integer) and 0 <= pairs <= SEEDS_MAX
+    if not is_pair_count:
+        message = f"pairs = {pairs!r:.60}; allowed: 1 to {SEEDS_MAX}, or 0 to read the stored pairs"
+        raise ConfigError(message, code="out_of_range", key="pairs")
+
+    is_merge_count = isinstance(horizon, int | np.integer) and horizon >= 1
+    if horizon is not None and not is_merge_count:
+        raise ConfigError(f"horizon = {horizon!r:.60}; allowed: a whole number of merges, at least 1", key="horizon")
+
     if on not in ("", "ray"):
-        raise ConfigError(
-            f"on = {on!r:.60} is not a place to train; allowed: 'ray', or nothing for this machine", key="on"
-        )
+        raise ConfigError(f"on = {on!r:.60} is unknown; allowed: 'ray', or leave it out to train locally", key="on")
 
 
-def _each_row(
+def _plan_each_incident(
     planner: Planner, question: WhatIfQuestion, horizon: int | None, while_it_lasted: bool
 ) -> list[PairedComparison]:
-    if question != WhatIfQuestion(without=(EACH,), paired=True):
-        raise ConfigError(f"without = {EACH!r} leaves out one thing at a time; give no other change", code="conflict")
-    rows: list[PairedComparison] = []
-    for _, name, _ in sorted(incidents_of(planner.outline)):
+    """Return a comparison for each fault and live change of the run, which leaves out only that one, in order of time.
+
+    One that no merge follows is skipped with a warning. The confidence levels are Bonferroni-corrected.
+    """
+    has_other_changes = question != WhatIfQuestion(without=(EACH,), paired=True)
+    if has_other_changes:
+        raise ConfigError(f"without = {EACH!r} cannot be combined with another change", code="conflict")
+
+    comparisons: list[PairedComparison] = []
+    for incident in sorted(incidents_of(planner.outline)):
+        without_incident = replace(question, without=(incident.without,))
         try:
-            rows.append(comparison_of(planner, replace(question, without=(name,)), horizon, while_it_lasted))
+            comparisons.append(comparison_of(planner, without_incident, horizon, while_it_lasted))
         except ConfigError as error:
             if error.code != AFTER_THE_END:
                 raise
             logger.warning("%s", error)
-    if not rows:
-        raise ConfigError("the tape has no fault and no live change before its last merge", code=AFTER_THE_END)
-    return [row._replace(level=widened_level(LEVEL, len(rows))) for row in rows]
+    if not comparisons:
+        message = "nothing to leave out: the run has no fault or live change before its last merge"
+        raise ConfigError(message, code=AFTER_THE_END)
+
+    level = widened_level(LEVEL, len(comparisons))
+    return [comparison._replace(level=level) for comparison in comparisons]
 
 
-def _train_missing(rows: list[PairedComparison], pairs: int, on: str, report: ProgressCallback) -> None:
-    missing = {row.job.ticket: row.missing(pairs, on) for row in rows}
-    if not any(missing.values()):
-        return
-    parent = rows[0].plan.parent
-    run = Path(rows[0].job.run)
-    workload = workload_of(rows[0].plan)
-    row_of = {row.job.ticket: row for row in rows}
+def _train_calibration(calibration: PairedComparison, on: str, report: ProgressCallback, pairs_before: int) -> None:
+    """Train the missing pairs of a calibration. Its progress counts on from the question's ``pairs_before``."""
 
-    def list_tasks(batch: list[PairedComparison]) -> list[PairTask]:
-        return [(row.job, number) for row in batch for number in missing[row.job.ticket]]
+    def report_overall(pairs_done: int, pairs_total: int) -> None:
+        report(pairs_before + pairs_done, pairs_before + pairs_total)
 
-    def done() -> int:
-        return sum(number < pairs for row in rows for number in row.pairs)
+    _PairTrainer([calibration], CALIBRATION_PAIRS, on, report_overall).train_missing_pairs()
 
-    def keep(job: EffectJob, number: int, pair: Pair) -> None:
-        row_of[job.ticket].keep(number, pair)
-        report(done(), pairs * len(rows))
 
-    try:
-        if on:
-            checkpoints = {row.plan.checkpoint.number for row in rows if row.plan.checkpoint}
-            train_on_ray(workload, run, checkpoints, list_tasks(rows), keep)
+class _PairTrainer:
+    """Trainer of the pairs that comparisons lack. Each finished pair is stored, and added to its comparison.
+
+    Parameters
+    ----------
+    comparisons : list of PairedComparison
+        At least one, all of the same run. The ticket of its job identifies each.
+    pairs : int
+        Number of pairs that each should have.
+    on : str
+        ``"ray"``, or empty for this machine.
+    report : callable
+        Called with (pairs done, pairs in all) after each pair.
+    """
+
+    def __init__(self, comparisons: list[PairedComparison], pairs: int, on: str, report: ProgressCallback) -> None:
+        self._comparisons = comparisons
+        self._pairs = pairs
+        self._on = on
+        self._report = report
+        self._comparison_by_ticket = {comparison.job.ticket: comparison for comparison in comparisons}
+        self._missing_by_ticket = {comparison.job.ticket: comparison.missing(pairs, on) for comparison in comparisons}
+
+    def train_missing_pairs(self) -> None:
+        """Train and store all missing pairs. After Ctrl-C, the `KeyboardInterrupt` says how to continue."""
+        if not any(self._missing_by_ticket.values()):
+            return
+
+        workload = workload_of(self._comparisons[0].plan)
+        try:
+            if self._on == "ray":
+                self._train_on_ray(workload)
+            else:
+                self._train_locally(workload)
+        except KeyboardInterrupt:
+            raise KeyboardInterrupt(self._describe_interruption()) from None
+
+    def _train_on_ray(self, workload: Workload) -> None:
+        """Train the missing pairs on a Ray cluster, whose nodes get the checkpoints from which the arms start."""
+        checkpoint_numbers = set()
+        for comparison in self._comparisons:
+            if comparison.plan.checkpoint:
+                checkpoint_numbers.add(comparison.plan.checkpoint.number)
+
+        run_path = Path(self._comparisons[0].job.run)
+        tasks = self._list_tasks(self._comparisons)
+        train_on_ray(workload, run_path, checkpoint_numbers, tasks, self._store_pair)
+
+    def _train_locally(self, workload: Workload) -> None:
+        """Train the missing pairs on this machine, where comparisons with the same fork share their unchanged arms."""
+        tape = self._comparisons[0].plan.parent.tape
+        check_room_for(tape, Work.EFFECT)
+
+        incomplete = [comparison for comparison in self._comparisons if self._missing_by_ticket[comparison.job.ticket]]
+        for stage in _split_into_stages(incomplete):
+            comparisons = [self._reuse_stored_arms(comparison) for comparison in stage]
+            tasks = self._list_tasks(comparisons)
+            train_here(workload, process_setup_of(tape), tasks, self._store_pair)
+
+    def _reuse_stored_arms(self, comparison: PairedComparison) -> PairedComparison:
+        """Return a copy of a comparison that skips unchanged arms which are already stored; new pairs now go to it.
+
+        The copy shares its dict of finished pairs with the original.
+        """
+        missing_numbers = self._missing_by_ticket[comparison.job.ticket]
+        comparison = comparison.share_arms(missing_numbers)
+        self._comparison_by_ticket[comparison.job.ticket] = comparison
+        return comparison
+
+    def _list_tasks(self, comparisons: list[PairedComparison]) -> list[PairTask]:
+        """Return a task for each missing pair of some comparisons."""
+        tasks: list[PairTask] = []
+        for comparison in comparisons:
+            for pair_number in self._missing_by_ticket[comparison.job.ticket]:
+                tasks.append((comparison.job, pair_number))
+        return tasks
+
+    def _store_pair(self, job: EffectJob, pair_number: int, pair: Pair) -> None:
+        """Store a finished pair in the run's folder and in its comparison, and report the progress."""
+        comparison = self._comparison_by_ticket[job.ticket]
+        comparison.keep(pair_number, pair)
+
+        pairs_total = self._pairs * len(self._comparisons)
+        self._report(self._count_finished_pairs(), pairs_total)
+
+    def _count_finished_pairs(self) -> int:
+        """Count the requested pairs that are finished. An earlier call may have stored more, which do not count."""
+        count = 0
+        for comparison in self._comparisons:
+            count += sum(pair_number < self._pairs for pair_number in comparison.pairs)
+        return count
+
+    def _describe_interruption(self) -> str:
+        """Return the message after Ctrl-C: what is saved, and how to continue."""
+        comparison = self._comparisons[0]
+        if comparison.plan.question.calibrates:  # a calibration begins only after the user's pairs
+            saved_pairs = "all pairs"
         else:
-            check_room_for(parent.tape, Work.EFFECT)
-            for batch in _split_by_sharing([row for row in rows if missing[row.job.ticket]]):
-                sharing = [row.share_arms(missing[row.job.ticket]) for row in batch]
-                row_of.update({row.job.ticket: row for row in sharing})
-                train_here(workload, process_setup_of(parent.tape), list_tasks(sharing), keep)
-    except KeyboardInterrupt:
-        design = rows[0].job.design
-        # By default the horizon of a live run grows, and other horizons have other pairs.
-        again = "again" if parent.is_closed else f"with horizon = {design.last_merge - design.fork_merge}"
-        finished = "all pairs finished" if rows[0].plan.question.calibrates else plural(done(), "finished pair")
-        raise KeyboardInterrupt(f"interrupted with {finished}; ask {again} to go on") from None
+            saved_pairs = plural(self._count_finished_pairs(), "pair")
+
+        if comparison.plan.parent.is_closed:
+            return f"interrupted with {saved_pairs} saved; run it again to continue"
+
+        # The default horizon of a live run keeps growing, and another horizon would need other pairs.
+        design = comparison.job.design
+        horizon = design.last_merge - design.fork_merge
+        return f"interrupted with {saved_pairs} saved; run it again with horizon = {horizon} to continue"
 
 
-def _split_by_sharing(rows: list[PairedComparison]) -> list[list[PairedComparison]]:
-    """Return the first row of each fork, and then the others, which can share the arms of those."""
-    first: list[PairedComparison] = []
-    later: list[PairedComparison] = []
-    for row in rows:
-        shares_fork = any(other.plan.fork_ns == row.plan.fork_ns for other in first)
-        (later if shares_fork else first).append(row)
-    return [batch for batch in (first, later) if batch]
+def _split_into_stages(comparisons: list[PairedComparison]) -> list[list[PairedComparison]]:
+    """Return up to two groups to train in turn: the first comparison of each fork, and then all others.
+
+    The second group can reuse the unchanged arms of the first.
+    """
+    first_stage: list[PairedComparison] = []
+    second_stage: list[PairedComparison] = []
+    seen_forks_ns = set()
+    for comparison in comparisons:
+        if comparison.plan.fork_ns in seen_forks_ns:
+            second_stage.append(comparison)
+        else:
+            first_stage.append(comparison)
+            seen_forks_ns.add(comparison.plan.fork_ns)
+    return [stage for stage in (first_stage, second_stage) if stage]
 
 
-def _result(rows: list[PairedComparison], pairs: int, is_each: bool) -> Effect:
-    effects = [row.effect(pairs) for row in rows]
-    if not is_each:
-        return effects[0]
-    dataset = xr.concat(effects, "change", "all", "all", compat="equals", join="outer", fill_value={"outcome": ""})
-    attrs = {name: text for effect in effects for name, text in effect.attrs.items()}
+def _stack_effects(effects: list[Effect]) -> Effect:
+    """Stack effects along the dimension ``change``, with the attributes of all. Gaps get NaN, or an empty outcome."""
+    dataset = xr.concat(
+        effects,
+        dim="change",
+        data_vars="all",
+        coords="all",
+        compat="equals",
+        join="outer",
+        fill_value={"outcome": ""},
+    )
+    attrs: dict[str, Any] = {}
+    for single_effect in effects:
+        attrs.update(single_effect.attrs)
     return Effect(dataset.data_vars, dataset.coords, attrs)

@@ -23,10 +23,10 @@ from workbench.errors import ConfigError
 from workbench.faults.kinds import NO_FAULTS
 from workbench.faults.plan import REAL, numbered
 from workbench.faults.scenario import FaultPlanLike
-from workbench.run_plan import plan_run, requested_config, with_script_length
+from workbench.run_plan import RunPlan, build_run_config, plan_run, predict_folder, resolve_script_length
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.outages import read_simulated
-from workbench.tape.run_folder import RunFolder, check_free, folder_for
+from workbench.tape.run_folder import RunFolder, check_free
 from workbench.training.devices.room import Demand, refuse_oversized
 from workbench.training.devices.scheduler import preview_run
 from workbench.utils.interrupts import sigterm_as_interrupt
@@ -64,7 +64,7 @@ def launch(
     detach : bool
         Whether the run continues when this process ends; otherwise it ends within seconds, its tape closed.
     faults : list of dict, path or FaultPlan, optional
-        Tables of a scenario (`docs/faults/faults.md`), or its file; times count from the start of training.
+        Tables of a scenario (`docs/faults/faults.md`), or its file; times count from the start of training [s].
     listening : Listening, optional
         Start no learners: standalone ones connect to this address.
     under : path, optional
@@ -75,13 +75,13 @@ def launch(
     on : str
         With ``ray``, the learners run on the Ray cluster that this machine belongs to.
     elastic : bool
-        A node that joins the cluster becomes one more learner.
+        With ``on="ray"``: each node that joins the cluster becomes one more learner.
     mirror : str or path, optional
         URL or folder to which journal, checkpoints and tape are copied in the background (`docs/deploy/mirror.md`).
     lease_s : float
         Time for which a mirrored run must be silent before another host may take over [s].
     trust : bool
-        Whether a script's command that ``config`` has from a run or a file may be executed.
+        Whether to execute a script's command if ``config`` took it from a run or a file.
     **settings
         Settings that override ``config``, such as ``learners=8``, ``preset="storm"``, ``merge=my_rule``;
         dotted ones as ``**{"model.width": 64}``. ``script=["python", "train.py"]`` trains with a loop of your own.
@@ -103,65 +103,127 @@ def launch(
     ...     run.kill(2)
     ...     run.wait()
     """
-    cluster = None if under is None else read_simulated(under)
-    config = requested_config(config, settings, REAL, cluster, trust)
-    work = Work.REAL if listening is None and not on else Work.SYNCER
-    refuse_oversized(Demand(config, work, folder=folder_for(config) if out is None else Path(out)))
-    if out is not None:
-        check_free(Path(out))  # before hours of tokenization
+    cluster = None
+    if under is not None:
+        cluster = read_simulated(under)
+    config = build_run_config(config, settings, REAL, cluster=cluster, trust=trust)
+    has_local_learners = listening is None and not on
+
+    # The folder and the mirror are checked first, because tokenizing the corpus can take hours.
+    _check_room_and_folder(config, out, has_local_learners)
+    mirroring = None
     if mirror is not None:
-        check_apart(mirror, folder_for(config) if out is None else Path(out))
-    mirrored = None if mirror is None else new_mirror(mirror, lease_s)
+        check_apart(mirror, predict_folder(config, out))
+        mirroring = new_mirror(mirror, lease_s)
 
-    config, data_note = prepare_data(resolve_pretrained(config))
-    config = with_script_length(config, on_this_host=listening is None and not on)
-    # Standalone learners compare their config with the syncer's, so that one must stay as it was typed.
-    given_keys = () if allows_rare_hand_overs(config) and listening is None else None
+    config = resolve_pretrained(config)
+    config, corpus_report = prepare_data(config)
+    config = resolve_script_length(config, on_this_host=has_local_learners)
+
+    given_keys = _choose_given_keys(config, listening)
     plan = plan_run(config, REAL, faults, cluster=cluster, keep_batch=keep_batch, given_keys=given_keys)
-    config = plan.config
-    if on not in ("", "ray") or (elastic and not on):
-        raise ConfigError(f"on = {on!r}, elastic = {elastic}; allowed: on='ray', with or without elastic=True")
-    check_cores(config)
+    _check_ray_arguments(on, elastic)
+    check_cores(plan.config)
     if on:
-        config, host, waiting = _fit_to_ray_nodes(config)
-        placement_notes = [waiting]
-    else:
-        placement_notes = [preview_run(config), crowding_here(config)] if listening is None else []
+        plan, syncer_host = _fit_to_ray_nodes(plan)
+    elif has_local_learners:
+        plan = _add_placement_notes(plan)
+    warnings = _log_plan(plan, corpus_report)
 
-    data_lines = data_note.splitlines()  # a description of the corpus, then warnings about it
-    log_notes(logger, data_lines[:1])
-    warnings = [*data_lines[1:], *continuation_warnings(config)]
-    log_notes(logger, warnings, logging.WARNING)
-    log_notes(logger, plan.faults.warnings, logging.WARNING)
-    log_notes(logger, [*plan.notes, *placement_notes])
-
-    folder = plan._replace(config=config).create_folder(out)
+    # The supervisor reads all that it needs from the run's folder.
+    folder = plan.create_folder(out)
     save(folder.path / PLAN_FILE, numbered(plan.faults))
     if on:
-        make_key_folder(folder.path / KEYS, config.learners)
-        listening = new_listening(f"tcp://{host}:0", folder.path / KEYS, on=on, elastic=elastic)
+        listening = _create_ray_endpoint(folder, syncer_host, plan.config.learners, elastic)
     if listening is not None:
         save(folder.path / LISTENING_FILE, listening)
-    store_mirror(folder, mirrored)
+    store_mirror(folder, mirroring)
     _store_warnings(folder, warnings)
 
-    run = Run(folder, start_supervisor(folder, detach))
-    if not data_note:  # very many files: they are searched while the supervisor imports JAX
-        _warn_of_data(run, folder, config.data)
+    supervisor = start_supervisor(folder, detach)
+    run = Run(folder, supervisor)
+    if not corpus_report:  # a corpus of very many files is checked only now, while the supervisor imports JAX
+        _report_corpus_warnings(run, folder, plan.config.data)
     return run
 
 
-def _fit_to_ray_nodes(config: RunConfig) -> tuple[RunConfig, str, str]:
-    """Return the config for the Ray cluster's nodes, this host's address there, and a note if learners must wait."""
+def _check_room_and_folder(config: RunConfig, out: str | Path | None, has_local_learners: bool) -> None:
+    """Raise `ConfigError` if this machine is too small for its part of the run, or if the folder ``out`` is taken."""
+    work = Work.REAL if has_local_learners else Work.SYNCER
+    demand = Demand(config=config, work=work, folder=predict_folder(config, out))
+    refuse_oversized(demand)
+
+    if out is not None:
+        check_free(Path(out))
+
+
+def _choose_given_keys(config: RunConfig, listening: Listening | None) -> tuple[str, ...] | None:
+    """Return ``given_keys`` for `plan_run`: empty if it may lengthen a data-parallel run's sync interval, else None."""
+    if not allows_rare_hand_overs(config):
+        return None
+    if listening is not None:
+        return None  # standalone learners compare their config with the syncer's, so it must stay as it was typed
+    return ()
+
+
+def _check_ray_arguments(on: str, elastic: bool) -> None:
+    if on not in ("", "ray"):
+        raise ConfigError(f"on = {on!r} is unknown; allowed: on='ray', or leave it out to train locally")
+    if elastic and not on:
+        raise ConfigError(f"elastic = {elastic} needs a Ray cluster; add on='ray'")
+
+
+def _fit_to_ray_nodes(plan: RunPlan) -> tuple[RunPlan, str]:
+    """Return the plan with the threads and the accelerator of the Ray nodes, and this host's address in the cluster.
+
+    The plan gains a note if learners must wait for nodes.
+    """
     from workbench.engine.remote.ray_nodes import check_nodes
 
-    # bits depend on the number of threads, and the nodes' cores are not ours to count
-    config = config.set({"machine.threads": config.machine.threads or 1})
-    host, accelerator, waiting = check_nodes(config)
-    return config.set({"machine.accelerator": accelerator}), host, waiting
+    # The bits of a result depend on the number of threads, and the default would need the nodes' cores to be counted.
+    threads = plan.config.machine.threads
+    if not threads:
+        threads = 1
+    config = plan.config.set({"machine.threads": threads})
+
+    host, accelerator, waiting_note = check_nodes(config)
+    config = config.set({"machine.accelerator": accelerator})
+    return plan._replace(config=config, notes=(*plan.notes, waiting_note)), host
 
 
-def _warn_of_data(run: Run, folder: RunFolder, data: DataConfig) -> None:
+def _add_placement_notes(plan: RunPlan) -> RunPlan:
+    """Return the plan with any notes on how its learners will share the devices and cores of this machine."""
+    device_note = preview_run(plan.config)
+    crowding_note = crowding_here(plan.config)
+    return plan._replace(notes=(*plan.notes, device_note, crowding_note))
+
+
+def _log_plan(plan: RunPlan, corpus_report: str) -> list[str]:
+    """Log all notes and warnings before the start, and return the warnings that are to be stored with the run.
+
+    ``corpus_report`` is empty, or has a line that describes the corpus and then a line for each warning about it.
+    """
+    report_lines = corpus_report.splitlines()
+    corpus_description = report_lines[:1]
+    corpus_warnings = report_lines[1:]
+    log_notes(logger, corpus_description)
+
+    warnings = [*corpus_warnings, *continuation_warnings(plan.config)]
+    log_notes(logger, warnings, logging.WARNING)
+    log_notes(logger, plan.faults.warnings, logging.WARNING)
+    log_notes(logger, plan.notes)
+    return warnings
+
+
+def _create_ray_endpoint(folder: RunFolder, syncer_host: str, learners: int, elastic: bool) -> Listening:
+    """Write the keys with which learners on Ray authenticate, and return where the syncer will listen for them."""
+    key_folder = folder.path / KEYS
+    make_key_folder(key_folder, learners)
+    address = f"tcp://{syncer_host}:0"  # any free port
+    return new_listening(address, key_folder, on="ray", elastic=elastic)
+
+
+def _report_corpus_warnings(run: Run, folder: RunFolder, data: DataConfig) -> None:
     """Log and store the warnings about the corpus of a run that has started; an error or Ctrl-C stops the run."""
     try:
         with sigterm_as_interrupt():
@@ -169,16 +231,20 @@ def _warn_of_data(run: Run, folder: RunFolder, data: DataConfig) -> None:
             log_notes(logger, warnings, logging.WARNING)
             _store_warnings(folder, warnings)
     except BaseException:
-        with run:  # leaving the block stops the run as this exception requires
+        # The caller never receives the run, so stop it as the caller's own ``with`` block would on this exception.
+        with run:
             raise
 
 
 def _store_warnings(folder: RunFolder, warnings: list[str]) -> None:
-    """Keep warnings with the run, for users who do not see the stderr of the process that started it."""
-    if warnings:
-        folder.logs.mkdir(exist_ok=True)
-        with (folder.logs / WARNINGS_LOG).open("a", encoding="utf-8", errors="replace") as log:
-            log.write("\n".join(warnings) + "\n")
+    """Append warnings to the run's log, for users who do not see the stderr of the process that started it."""
+    if not warnings:
+        return
+
+    folder.logs.mkdir(exist_ok=True)
+    path = folder.logs / WARNINGS_LOG
+    with path.open("a", encoding="utf-8", errors="replace") as log:
+        log.write("\n".join(warnings) + "\n")
 
 
 def attach(run: str | Path) -> Run:
@@ -195,14 +261,26 @@ def attach(run: str | Path) -> Run:
         It is not running.
     """
     folder = RunFolder(local_path(run).resolve())
-    control.address_of(folder.path)
-    return Run(folder, None)
+    control.address_of(folder.path)  # raises unless the run is running
+    return Run(folder, supervisor=None)
 
 
 def start_supervisor(folder: RunFolder, detach: bool) -> subprocess.Popen[bytes]:
-    """Start the supervisor in a session of its own, which a Ctrl-C or a closed terminal does not reach."""
-    words = [str(folder.path.resolve()), *([] if detach else ["--owned"])]
-    # Nothing is written to the pipe: its end tells the supervisor that this process is gone.
-    stdin = subprocess.DEVNULL if detach else subprocess.PIPE
-    log = folder.logs / "supervisor.log"
-    return child.start("workbench.engine.supervisor.process", *words, log=log, stdin=stdin, start_new_session=True)
+    """Start a run's supervisor in a POSIX session of its own, which a Ctrl-C or a closed terminal does not reach.
+
+    With ``detach`` the run outlives this process. Otherwise it ends when this process does.
+    """
+    arguments = [str(folder.path.resolve())]
+    if detach:
+        stdin = subprocess.DEVNULL
+    else:
+        arguments.append("--owned")
+        stdin = subprocess.PIPE  # never written to: its end of file tells the supervisor that this process is gone
+
+    return child.start(
+        "workbench.engine.supervisor.process",
+        *arguments,
+        log=folder.logs / "supervisor.log",
+        stdin=stdin,
+        start_new_session=True,
+    )

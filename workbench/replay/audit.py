@@ -11,7 +11,7 @@ import xarray as xr
 from workbench.faults.active import RESULT
 from workbench.protocol.records import Kind, label_of
 from workbench.replay.environment import environment_differences
-from workbench.replay.exact import Replay, opened
+from workbench.replay.exact import Replay, open_with_programs
 from workbench.replay.execution import Progress
 from workbench.replay.learners import ReplayedLearner
 from workbench.replay.program import ProgramStep
@@ -173,7 +173,7 @@ def audit(
     An audit names the steps since the last one whose hashes were right. It stops at an error that the tape does not
     explain, because the values with which the run continued are unknown.
     """
-    tape, config, text, programs = opened(run, trust, data)
+    tape, config, text, programs = open_with_programs(run, trust, data)
     program = open_program(config, text, source=folder_of(tape))
     execution = Replay(config, program, programs, learner=_AuditedLearner)
     with closing(execution):

@@ -93,6 +93,11 @@ class SweepCell(NamedTuple):
     # run's identity: further values of a sweep outdate nothing.
     eval_every: int | None = None
 
+    @property
+    def has_first_seed(self) -> bool:
+        """Whether this run has the sweep's first seed, as exactly one run of each combination of values does."""
+        return self.place[-1] == 0
+
 
 def full_key(name: str) -> str:
     """Return the dotted key of a setting or of a part's option, for any of its spellings."""
@@ -365,7 +370,7 @@ def check_run(
     """
     from workbench.training.script.placeholder_trials import check_placeholders
     from workbench.virtual.network import read_trace
-    from workbench.virtual.train import checked_program
+    from workbench.virtual.train import prepare_program
 
     try:
         config, sources = _load(order)
@@ -374,7 +379,7 @@ def check_run(
         if config.virtual.trace:
             read_trace(config.virtual.trace)
         with tracking(sources), read_log():  # the runs of this worker will use the modules that are imported here
-            program = checked_program(config)
+            program = prepare_program(config)
         if not program.evaluates and needs_loss:
             raise ConfigError(
                 "the script has no validation loss to decide by; give its join an evaluate=, or decide by another "
@@ -422,13 +427,14 @@ def train(order: RunSpec) -> dict[str, Any]:
 
 
 def _trained(order: RunSpec, config: RunConfig) -> dict[str, Any]:
-    from workbench.virtual.train import RunFailed, checked_program, train_program
+    from workbench.virtual.results import RunFailed
+    from workbench.virtual.train import prepare_program, train_program
 
     folder = Path(order.folder)
     began = time.monotonic()
     try:
         config, planned_faults = under_conditions(config, order.conditions)
-        program = checked_program(config)  # its config has the length that a script gives
+        program = prepare_program(config)  # its config has the length that a script gives
         random_faults = faults_of(program.config, order.chaos)
         run = train_program(  # without the warnings about the data, which the sweep has given once
             program,

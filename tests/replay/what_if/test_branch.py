@@ -18,7 +18,7 @@ from workbench.replay.what_if.parent import read_parent
 from workbench.tape.checkpoints import machine_states
 from workbench.tape.recorder import Recorder, rebuild_tape
 from workbench.tape.run_folder import RunFolder
-from workbench.virtual.train import resume_virtual
+from workbench.virtual.resume import resume_virtual
 
 FAULTS = [
     Fault("kill", SECOND // 2, learner=1, for_ns=SECOND // 2),

@@ -24,7 +24,9 @@ from workbench.tape.journal.file import iter_record_frames
 from workbench.tape.run_folder import RunFolder
 from workbench.training.checkpoints.checkpoint_files import initial_path, save_initial
 from workbench.training.initial_weights import initial_weights
-from workbench.virtual.train import TrainingProgress, resume_virtual, train_virtual
+from workbench.virtual.results import TrainingProgress
+from workbench.virtual.resume import resume_virtual
+from workbench.virtual.train import train_virtual
 
 ROUNDS = 60
 RELEASED = ModelConfig(layers=1, width=8, heads=2, kv_heads=1, mlp=8, context=8)

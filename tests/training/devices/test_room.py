@@ -22,7 +22,7 @@ from workbench.training.checkpoints import disk_arrays
 from workbench.training.checkpoints.checkpoint_thinning import thinned
 from workbench.training.devices import room
 from workbench.training.devices.room import Demand, check_room, size_text
-from workbench.virtual.train import resume_virtual
+from workbench.virtual.resume import resume_virtual
 
 GB = 10**9
 LARGE = wb.preset("llama-150m")

@@ -23,7 +23,7 @@ from workbench.errors import ConfigError
 from workbench.faults.kinds import FaultPlan
 from workbench.faults.scenario import plan_of, scenario_of
 from workbench.sweeps.duration import is_endless
-from workbench.sweeps.sweep import planned
+from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.training import CHAOS, axis_of, faults_of
 from workbench.utils.files import value_text
 from workbench.utils.limits import FORM_SEEDS_MAX, RUNS_MAX
@@ -89,7 +89,7 @@ class Experiment(NamedTuple):
         """Return the configuration of each combination. Raises ConfigError: one is impossible."""
         if not self.varied:
             return [self.config]
-        cells = planned(self.varied, seeds=1, **self._given).cells
+        cells = plan_sweep(self.varied, seeds=1, **self._given).cells
         for cell in cells:
             faults_of(cell.config, cell.chaos)
         return [cell.config for cell in cells]

@@ -41,8 +41,8 @@ from workbench.faults.kinds import SYNCER_KINDS
 from workbench.host.cores import usable_cores
 from workbench.sweeps.conditions import conditions_of
 from workbench.sweeps.duration import duration_s, is_endless
+from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.spec import QUESTION, read_sweep, spec_toml
-from workbench.sweeps.sweep import planned
 from workbench.tape.run_folder import RunFolder
 from workbench.utils import formatting
 from workbench.views import tape_text
@@ -124,7 +124,7 @@ class _NewExperimentView:
             self.faults = conditions_of(asked.conditions).fault_tables
             # Not with a swept method, whose settings would then be fixed for the other methods too.
             settings = {key: values for key, values in asked.settings.items() if key != "method"}
-            return planned(settings, seeds=1, **asked.fixed).cells[0].config
+            return plan_sweep(settings, seeds=1, **asked.fixed).cells[0].config
         if name:
             return from_toml(RunFolder(site.folders.path(name)).config.read_text(encoding="utf-8"))
         self.question = next(iter(QUESTIONS.values()))

@@ -14,8 +14,9 @@ from workbench.dashboard.new.questions import Question
 from workbench.errors import ConfigError
 from workbench.sweeps.duration import workload_text
 from workbench.sweeps.paper.catalog import STUDIES
+from workbench.sweeps.plan import SweepPlan
+from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.published import PAPER_HEAD
-from workbench.sweeps.sweep import SweepPlan, planned
 from workbench.utils.limits import FORM_SEEDS_MAX
 from workbench.views.markup import html
 
@@ -81,7 +82,7 @@ def read_paper_form(texts: FieldTexts) -> tuple[PaperExperiment | None, dict[str
             problems["data.path"] = "there is no such file or folder"
         if problems:
             return None, problems
-        plan = planned(texts["study"], **arguments)
+        plan = plan_sweep(texts["study"], **arguments)
     except ConfigError as error:
         return None, {"data.path" if path else "study": page_words(str(error))}
     return PaperExperiment(arguments | ({"data": path} if path else {}), plan), {}

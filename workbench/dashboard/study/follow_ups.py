@@ -8,7 +8,9 @@ from typing import Any, NamedTuple
 
 from workbench.analysis.run_sets.sweep_files import TUNING
 from workbench.errors import ConfigError
-from workbench.sweeps.sweep import SweepPlan, seeds_of, uncached
+from workbench.sweeps.plan import SweepPlan
+from workbench.sweeps.planning import list_seeds
+from workbench.sweeps.run_cache import find_uncached
 from workbench.sweeps.tuning import searches_of
 from workbench.utils.files import parse_toml, value_text
 
@@ -27,14 +29,14 @@ def with_more_seeds(toml: str, plan: SweepPlan, folder: Path) -> FollowUp:
     """Return the sweep in ``folder`` with further seeds after its own. Raises ConfigError: it can have no more."""
     added = min(max(len(plan.seeds), SEEDS_ADDED_MIN), SEEDS_ADDED_MAX)
     after = max(plan.seeds) + 1
-    seeds = seeds_of([*plan.seeds, *range(after, after + added)], 0)
+    seeds = list_seeds([*plan.seeds, *range(after, after + added)], 0)
     are_listed = isinstance(parse_toml(toml, "the sweep").get("seeds"), list)
     runs = added * len(plan.cells) // len(plan.seeds)
     cost = f"{runs} runs"
     if plan.searches:
-        if again := len(uncached(plan.first_trials, folder / TUNING)):
+        if again := len(find_uncached(plan.first_trials, folder / TUNING)):
             cost = f"{runs + again + len(plan.cells)} runs or more, since it must be tuned again"
-    elif again := len(uncached(plan.cells, folder)):
+    elif again := len(find_uncached(plan.cells, folder)):
         cost = f"{runs + again} runs, since {again} must be trained again"
     return FollowUp(_with_key(toml, "seeds", seeds if are_listed else len(seeds)), f"Add {added} seeds ({cost})")
 

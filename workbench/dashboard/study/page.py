@@ -34,7 +34,8 @@ from workbench.dashboard.study.results import (
 )
 from workbench.dashboard.urls import COMPARE, NEW, REPLAY, STUDY
 from workbench.errors import ConfigError
-from workbench.sweeps.sweep import SweepPlan
+from workbench.sweeps.plan import SweepPlan
+from workbench.sweeps.plan_warnings import list_corpus_warnings
 from workbench.tape import TapeError
 from workbench.utils.files import read_text, typed
 from workbench.views.map_result import map_figure_html, map_result_html
@@ -138,7 +139,7 @@ class StudyView:
             self._study = study_named(self._session.site, self._study.name)
         # Once training has begun the corpus is tokenized, so this only reads the cache.
         if self._warnings is None and (has_begun or self._study.members) and (plan := self._plan()):
-            self._warnings = plan.corpus_warnings()
+            self._warnings = list_corpus_warnings(plan.cells)
         state = self._study.state
         if self._study.is_sweep and self._results is not None:
             state = tuple(run for run in state if run[-1])  # a run of a sweep counts once it has its result

@@ -23,8 +23,9 @@ from workbench.dashboard.study.finding import Study, lineage_of
 from workbench.dashboard.study.results import SETTING_NAMES, UNTRAINED
 from workbench.sweeps.maps import FAILED, StudyMap, is_map, judge_map, list_varied
 from workbench.sweeps.outdated import OUTDATED_BY
+from workbench.sweeps.plan import SweepPlan
+from workbench.sweeps.planning import plan_sweep
 from workbench.sweeps.spec import QUESTION, read_sweep
-from workbench.sweeps.sweep import SweepPlan, planned
 from workbench.sweeps.verdicts import Verdict, findings, verdict
 from workbench.tape.notes import read_note
 from workbench.tape.validity import outdated_text
@@ -117,7 +118,7 @@ def _judge_study(question: str, runs: xr.Dataset, over: str) -> StudyResults:
 
 def _ended_runs(plan: SweepPlan, folder: Path) -> xr.Dataset:
     """Return a sweep without its half-trained runs, whose loss so far would count as a bad result."""
-    runs = plan.so_far(folder)
+    runs = plan.read_results(folder)
     return runs.assign({RUN: runs[RUN].where(~runs["outcome"].isin(UNTRAINED), "")})
 
 
@@ -129,7 +130,7 @@ def plan_of(folder: Path, is_trusted: bool = False) -> SweepPlan | None:
 
 @lru_cache(PLANS_KEPT)
 def _plan(file: Path, changed_ns: int, is_trusted: bool) -> SweepPlan | None:
-    return planned(file) if is_trusted or not read_sweep(file).code else None
+    return plan_sweep(file) if is_trusted or not read_sweep(file).code else None
 
 
 def _question(folder: Path, settings: list[str]) -> str:

@@ -35,7 +35,7 @@ from workbench.utils.finding import Finding
 from workbench.utils.interrupts import sigterm_as_interrupt
 from workbench.utils.ownership import layout_at, remove_own
 from workbench.utils.run_layout import ANSWERS_LAYOUT
-from workbench.virtual.train import TapeWriter
+from workbench.virtual.tape_writer import TapeWriter
 
 NUMBERS = (
     "val_loss_last",

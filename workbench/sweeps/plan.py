@@ -1,0 +1,285 @@
+"""`SweepPlan`: the runs of a sweep, and the steps that tune, train and label them."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import xarray as xr
+
+from workbench.analysis.run_sets.figures import number
+from workbench.analysis.run_sets.sweep_files import (
+    PLACE,
+    RESULT,
+    SWEEP,
+    TUNING,
+    SweepPlace,
+    outcome_of,
+    write_versioned,
+)
+from workbench.config.script_trust import require_trusted
+from workbench.errors import ConfigError
+from workbench.faults.scenario import plan_of
+from workbench.protocol.divergence import DIVERGED
+from workbench.sweeps.duration import workload_text
+from workbench.sweeps.outdated import OUTDATED_BY, outdated_by, stored_runs
+from workbench.sweeps.paper.corpus import DICTIONARY, corpus_folder, write_corpus
+from workbench.sweeps.plan_warnings import list_corpus_warnings, list_setting_warnings
+from workbench.sweeps.published import annotated
+from workbench.sweeps.results import TrainedCells, labelled
+from workbench.sweeps.run_cache import find_uncached, specify_runs, train_all
+from workbench.sweeps.search_space import TuningResult
+from workbench.sweeps.spec import SweepSpec, is_file_of_study, spec_toml
+from workbench.sweeps.training import (
+    SweepAxis,
+    SweepCell,
+)
+from workbench.sweeps.tuning import (
+    HyperparameterSearch,
+    Side,
+    tune_sides,
+    with_tuned_values,
+)
+from workbench.tape.run_folder import free_name
+from workbench.utils.files import typed, write_private
+from workbench.utils.logs import NO_PREFIX
+from workbench.utils.ownership import foreign_files
+from workbench.utils.paths import local_path
+from workbench.utils.progress import ProgressCallback
+from workbench.utils.run_layout import holds_run
+
+logger = logging.getLogger(__name__)
+
+FOLDER = "runs/sweep"
+"""Default folder of a sweep."""
+
+
+class SweepPlan(NamedTuple):
+    """The runs of a sweep, and the searches that tune them first.
+
+    A *side* is one combination of the swept values. A *cell* is a side with a seed, and so one run. A *trial* is a run
+    that serves only for tuning.
+
+    Attributes
+    ----------
+    axes : list of SweepAxis
+        The swept settings, in the order of the result's dimensions.
+    seeds : list of int
+        The seeds with which each side is trained.
+    cells : list of SweepCell
+        All runs, before tuning.
+    searches : mapping
+        The hyperparameter search of each side that is tuned.
+    spec : SweepSpec
+        All that was asked for, by the file and by the caller.
+    study : str
+        Name of one of the paper's studies, such as ``paper/failures``; empty for any other sweep.
+    """
+
+    axes: list[SweepAxis]
+    seeds: list[int]
+    cells: list[SweepCell]
+    searches: Mapping[Side, HyperparameterSearch] = {}
+    spec: SweepSpec = SweepSpec(settings={}, fixed={})
+    study: str = ""
+
+    @property
+    def first_trials(self) -> list[SweepCell]:
+        """The runs with which tuning begins."""
+        trials: list[SweepCell] = []
+        for search in self.searches.values():
+            for _grid_point, cells in search.trials():
+                trials += cells
+        return trials
+
+    def run(
+        self, out: str | Path, progress: ProgressCallback | None = None, on: str = "", needs_loss: bool = False
+    ) -> xr.Dataset:
+        """Tune and train the runs that are not cached, and log warnings and failed runs.
+
+        Parameters
+        ----------
+        out : path
+            Folder of the sweep. A study replaces the default `FOLDER` with one of its own.
+        progress : callable, optional
+            Called with (merges done, merges, remark).
+        on : str
+            ``ray``, or empty for this machine.
+        needs_loss : bool
+            Whether to refuse a script that has no validation loss, before any run.
+
+        Returns
+        -------
+        xarray.Dataset
+            As from `workbench.sweep`. After Ctrl-C, its attribute ``interrupted`` is 1.
+        """
+        self._check_runnable(on)
+        self.prepare_corpus()
+        for warning in self.list_warnings():
+            logger.warning("%s", warning)
+
+        if self.study and str(out) == FOLDER:
+            out = Path(FOLDER).with_name(self.study.replace("/", "-"))
+        folder = local_path(out, "out")
+        _refuse_run_folder(folder)
+        self._log_remaining_work(folder, on)
+        if self.study:
+            self._write_study_file(folder)
+
+        train_trials = partial(_train_trials, out=Path(out, TUNING), progress=progress, on=on)
+        tuned = tune_sides(self.searches, train_trials)
+        if tuned is None:  # Ctrl-C during tuning
+            return self._build_dataset(runs={}, tuned=None).assign_attrs(interrupted=1)
+
+        cells = with_tuned_values(self.cells, tuned)
+        runs, is_interrupted = train_all(cells, out, progress, on=on, needs_loss=needs_loss)
+        _log_failures(runs)
+        self._store_swept_values(runs, tuned)
+        return self._build_dataset(runs, tuned).assign_attrs(interrupted=int(is_interrupted))
+
+    def read_results(self, out: Path) -> xr.Dataset:
+        """Return the dataset of `run` from what the folder ``out`` holds so far, with NaN for unfinished runs.
+
+        Nothing is trained. If inputs of the stored runs have changed, the attribute `OUTDATED_BY` names them.
+        """
+        tuned = tune_sides(self.searches, partial(_read_stored_losses, out=out / TUNING))
+        runs: TrainedCells = {}
+        if tuned is not None:  # until tuning has finished, the settings of the runs are unknown
+            cells = with_tuned_values(self.cells, tuned)
+            runs = stored_runs(specify_runs(cells, out))
+
+        changed_names = outdated_by(runs)
+        results = self._build_dataset(runs, tuned)
+        if changed_names:
+            return results.assign_attrs({OUTDATED_BY: changed_names})
+        return results
+
+    def list_warnings(self) -> list[str]:
+        """Return the warnings that are known before training. Corpora that are not cached are tokenized for this."""
+        setting_warnings = list_setting_warnings(self.cells, self.axes, self.spec.tune)
+        return setting_warnings + list_corpus_warnings(self.cells)
+
+    def prepare_corpus(self) -> None:
+        """Write the corpus of the paper's studies into the cache, if these runs need it and it is not there yet."""
+        folder = corpus_folder()
+        if any(cell.config.data.path == str(folder) for cell in self.cells):
+            write_corpus(DICTIONARY, folder)
+
+    def _check_runnable(self, on: str) -> None:
+        """Raise `ConfigError` for an unknown ``on``, an untrusted script or invalid faults, before workers start."""
+        if on not in ("", "ray"):
+            raise ConfigError(f"on = {on!r:.60} is unknown; allowed: 'ray', or leave it out to train locally")
+
+        for cell in self.cells:
+            require_trusted(cell.config.script)
+            if cell.conditions.faults and cell.has_first_seed:
+                plan_of(cell.conditions.fault_tables, cell.config)  # called only for its checks
+
+    def _log_remaining_work(self, out: Path, on: str) -> None:
+        """Log the number of runs and tuning trials that are left to train, and their expected time."""
+        pending_trials: list[SweepCell] = []
+
+        def read_losses_if_cached(trials: list[SweepCell]) -> dict[SweepCell, float] | None:
+            pending_trials.extend(find_uncached(trials, out / TUNING, on))
+            if pending_trials:
+                return None
+            return _read_stored_losses(trials, out / TUNING, on)
+
+        # Follow the tuning as far as the cache goes. If it is unfinished, all runs count as pending.
+        tuned = tune_sides(self.searches, read_losses_if_cached)
+        pending_runs = self.cells
+        if tuned is not None:
+            pending_runs = find_uncached(with_tuned_values(self.cells, tuned), out, on)
+        if not pending_runs:
+            return
+
+        run_configs = [cell.config for cell in pending_runs]
+        trial_configs = [cell.config for cell in pending_trials]
+        logger.info("%s", workload_text(run_configs, trial_configs, on))
+
+    def _write_study_file(self, out: Path) -> None:
+        """Write a study's spec beside its runs, so that its page and its shared file have its question and figures."""
+        path = out / SWEEP
+        if foreign_files(path, is_file_of_study):
+            message = f"the study would overwrite {path}, which is not a study's file; choose another folder (out)"
+            raise ConfigError(message, code="conflict", key="out")
+
+        out.mkdir(parents=True, exist_ok=True)
+        try:
+            write_private(path, spec_toml(self.spec).encode())
+        except TypeError:  # TOML cannot hold a Python function; pages then read the runs alone
+            path.unlink(missing_ok=True)
+
+    def _build_dataset(self, runs: TrainedCells, tuned: Mapping[Side, TuningResult] | None) -> xr.Dataset:
+        """Return the runs' results over the axes and seeds, with what the spec adds, such as published figures."""
+        results = labelled(self.axes, self.seeds, runs, tuned)
+        return annotated(results, self.spec)
+
+    def _store_swept_values(self, runs: TrainedCells, tuned: Mapping[Side, TuningResult]) -> None:
+        """Write into each ended run's folder what was swept and tuned, for `workbench.open_runs` and `compare`."""
+        for cell, (run_spec, result) in runs.items():
+            if result is None:
+                continue
+
+            side = cell.place[:-1]  # the index on each axis, without that of the seed
+            swept_values = {axis.key: axis.values[index] for axis, index in zip(self.axes, side, strict=True)}
+            tuning = tuned.get(side, TuningResult(values={}))
+            place = SweepPlace(
+                values=swept_values,
+                seed=cell.config.seed,
+                tuned=list(tuning.values),
+                at_edge=list(tuning.at_edge),
+            )
+            with suppress(OSError):  # a folder that cannot be written still serves its cached results
+                write_versioned(Path(run_spec.folder, PLACE), place._asdict())
+
+
+def _refuse_run_folder(out: Path) -> None:
+    """Raise `ConfigError` if ``out`` is the folder of a single run, unless an earlier release began a sweep there."""
+    if not holds_run(out):
+        return
+    has_sweep_results = any(out.glob(f"*/{RESULT}"))
+    if has_sweep_results:
+        return
+
+    suggestion = typed(free_name(out.resolve()))
+    message = f"{out} already holds a run; give the sweep a folder of its own, for example --out {suggestion}"
+    raise ConfigError(message, code="conflict", key="out")
+
+
+def _train_trials(
+    trials: list[SweepCell], out: Path, progress: ProgressCallback | None, on: str
+) -> dict[SweepCell, float] | None:
+    """Train tuning trials in ``out``, and return their validation losses; None if Ctrl-C left any unfinished."""
+    runs, _is_interrupted = train_all(trials, out, progress, on=on, needs_loss=True)
+    _log_failures(runs, expected_outcome=DIVERGED)  # a search does try learning rates that are too high
+    return _collect_losses(runs)
+
+
+def _read_stored_losses(cells: list[SweepCell], out: Path, on: str = "") -> dict[SweepCell, float] | None:
+    """Return the validation losses that the folder ``out`` holds for some runs; None if any has not ended."""
+    run_specs = specify_runs(cells, out, on)
+    return _collect_losses(stored_runs(run_specs))
+
+
+def _collect_losses(runs: TrainedCells) -> dict[SweepCell, float] | None:
+    """Return the validation loss of each run, which is NaN for a failed one; None if any run has not ended."""
+    losses = {}
+    for cell, (_run_spec, result) in runs.items():
+        if result is None:
+            return None
+        losses[cell] = number(result, "val_loss")
+    return losses
+
+
+def _log_failures(runs: TrainedCells, expected_outcome: str | None = None) -> None:
+    """Warn of each run that failed, except for those with the expected outcome."""
+    for cell, (_run_spec, result) in runs.items():
+        if result is None or "lost" not in result:  # that key holds the error message of a failed run
+            continue
+        if outcome_of(result) != expected_outcome:
+            logger.warning("%s, seed %s: %s", cell.name, cell.config.seed, result["lost"], extra=NO_PREFIX)

@@ -1,0 +1,136 @@
+"""Warnings about a sweep that are known before training: settings without effect, and unfair comparisons."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import chain
+
+from workbench.analysis.compare.settings import WITHIN
+from workbench.config import RunConfig
+from workbench.config.capabilities import plans_tokens
+from workbench.config.continuation import continuation_warnings
+from workbench.config.learning_rates import has_unknown_outer_learning_rate
+from workbench.config.methods import merges_per_period, step_tokens
+from workbench.config.placeholders import UNFITTED_SCHEDULE, takes_batch, takes_steps
+from workbench.config.validate import idle_in_all
+from workbench.datasets.prepare import data_warnings
+from workbench.faults.default_durations import describe_default_durations
+from workbench.sweeps.conditions import ignores_transfer_steps
+from workbench.sweeps.results import no_effect_notes
+from workbench.sweeps.training import (
+    SweepAxis,
+    SweepCell,
+)
+from workbench.sweeps.tuning import (
+    TuneSpec,
+)
+
+FEWER_FAULTS = (
+    "data_parallel gets fewer faults than the other methods, because chaos is drawn for each learner and it has only "
+    "one; use elastic_data_parallel for the same faults"
+)
+UNTUNED_OUTER_OPTIMIZER = (
+    "an outer optimiser is not tuned, because it has no float option named learning_rate, lr or rate. "
+    'Name the option to tune, as in tune=["inner.learning_rate", "outer.step_size"]. '
+    "Wrap an optax object in a function that takes learning_rate, and give a schedule an option named peak"
+)
+IGNORED_TRANSFER_STEPS = "transfer_steps has no effect on runs that set virtual.bandwidth"
+
+
+def list_setting_warnings(cells: Sequence[SweepCell], axes: list[SweepAxis], tune: TuneSpec) -> list[str]:
+    """Return the warnings that follow from a sweep's settings alone.
+
+    Parameters
+    ----------
+    cells : sequence of SweepCell
+        All runs of the sweep.
+    axes : list of SweepAxis
+        The swept settings.
+    tune : bool, list of str, mapping or None
+        The hyperparameters to tune, as for `workbench.sweep`.
+    """
+    configs = [cell.config for cell in cells if cell.has_first_seed]
+    warnings = _describe_ineffective_settings(configs, axes)
+
+    token_warning = _describe_unequal_tokens(cells, configs)
+    if token_warning is not None:
+        warnings.append(token_warning)
+    if any(_is_data_parallel_under_chaos(cell) for cell in cells):
+        warnings.append(FEWER_FAULTS)
+    if any(_has_unfitted_schedule(cell) for cell in cells):
+        warnings.append(UNFITTED_SCHEDULE)
+    if tune is True and any(has_unknown_outer_learning_rate(config) for config in configs):
+        warnings.append(UNTUNED_OUTER_OPTIMIZER)
+    if any(ignores_transfer_steps(cell.config, cell.conditions) for cell in cells):
+        warnings.append(IGNORED_TRANSFER_STEPS)
+
+    fault_tables = chain.from_iterable(cell.conditions.fault_tables for cell in cells)
+    warnings += describe_default_durations(fault_tables)
+    warnings += _join_distinct(continuation_warnings(config) for config in configs)
+    return warnings
+
+
+def list_corpus_warnings(cells: Sequence[SweepCell]) -> list[str]:
+    """Return the warnings about the runs' corpora, such as leaked validation data. Uncached ones are tokenized."""
+    distinct_corpora = dict.fromkeys(cell.config.data for cell in cells if cell.has_first_seed)
+    return _join_distinct(data_warnings(data) for data in distinct_corpora)
+
+
+def _join_distinct(groups: Iterable[Iterable[str]]) -> list[str]:
+    """Return the warnings of all groups in their order, without repeats."""
+    warnings = chain.from_iterable(groups)
+    return list(dict.fromkeys(warnings))
+
+
+def _describe_ineffective_settings(configs: list[RunConfig], axes: list[SweepAxis]) -> list[str]:
+    """Return warnings about swept settings that have no effect in some config, and settings that have none in any."""
+    notes_by_config = [no_effect_notes(config, axes) for config in configs]
+    common_notes = idle_in_all(configs, clock="virtual")
+    return _join_distinct([*notes_by_config, common_notes])
+
+
+def _describe_unequal_tokens(cells: Sequence[SweepCell], configs: list[RunConfig]) -> str | None:
+    """Return a warning if the planned tokens of the cells' ``configs`` differ by more than the share `WITHIN`."""
+    if any(cell.conditions.total_steps for cell in cells):
+        return None  # at equal steps, the arms differ in tokens on purpose
+
+    token_counts = []
+    for config in configs:
+        if plans_tokens(config) and not config.until.seconds:
+            token_counts.append(_estimate_tokens(config))
+    if not token_counts:
+        return None
+
+    fewest = min(token_counts)
+    most = max(token_counts)
+    if fewest >= (1 - WITHIN) * most:
+        return None
+    return f"unequal budgets: about {fewest:,} to {most:,} tokens; set until.tokens instead of rounds"
+
+
+def _estimate_tokens(config: RunConfig) -> int:
+    """Return the tokens that all learners of a run will process, until ``rounds`` or ``until.tokens`` ends it."""
+    merges_per_fragment = config.rounds / config.fragments
+    sync_intervals = merges_per_fragment / merges_per_period(config.pace, config.learners, config.quorum)
+    steps = sync_intervals * config.period
+    tokens = round(steps * step_tokens(config))
+
+    if config.until.tokens:
+        return min(tokens, config.until.tokens)
+    return tokens
+
+
+def _is_data_parallel_under_chaos(cell: SweepCell) -> bool:
+    """Return whether a run has random faults, and one process that reads the data streams of several learners."""
+    return bool(cell.chaos) and cell.config.data.streams > 1
+
+
+def _has_unfitted_schedule(cell: SweepCell) -> bool:
+    """Return whether a script's learning rate schedule cannot be fitted to the steps that a cluster's outages leave.
+
+    That concerns a run with a time budget, whose command has a placeholder for the batch size but not for the steps.
+    """
+    if not cell.conditions.cluster or not cell.config.until.seconds:
+        return False
+    script = cell.config.script
+    return takes_batch(script) and not takes_steps(script)

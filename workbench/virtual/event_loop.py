@@ -1,0 +1,267 @@
+"""Event loop of a run in virtual time: it steps the world to its end, and stops a run that cannot succeed."""
+
+from __future__ import annotations
+
+import logging
+import time
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+
+from workbench.algorithms.part_errors import keep_last_error
+from workbench.config.custom_code.loading import changed_variables
+from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED
+from workbench.protocol.events import StopRequested
+from workbench.protocol.records import FOREVER
+from workbench.protocol.same_data import SAME_DATA, SAME_DATA_ADVICE
+from workbench.protocol.syncer import budget, guards
+from workbench.tape.checkpoints.last_failure import last_checkpoint_failure
+from workbench.tape.run_folder import RunFolder
+from workbench.training.checkpoints.checkpoint_thinning import make_room_for_journal
+from workbench.training.script.errors import ScriptError
+from workbench.training.script.run_warnings import final_warnings
+from workbench.utils.formatting import plural
+from workbench.utils.interrupts import first_interrupt
+from workbench.utils.logs import log_notes
+from workbench.utils.ownership import remove_own
+from workbench.utils.run_layout import AUTOSAVE_LAYOUT
+from workbench.virtual.autosave import autosaving
+from workbench.virtual.jax_backend import JaxBackend
+from workbench.virtual.results import RunFailed, RunLost, TrainedRun, TrainingProgress
+from workbench.virtual.stalls import StallDetector
+from workbench.virtual.tape_writer import RecordMonitor, TapeWriter
+from workbench.virtual.world import World
+
+logger = logging.getLogger(__name__)
+
+EVENTS_PER_CHECK = 200
+"""Events after which the loop checks for a stall, updates the tape and reports progress."""
+FAILURES_MAX = 30
+"""Errors of custom parts in a row beyond which a run ends, since nobody can replace a part in virtual time."""
+EXTRA_FAILURES_PER_MERGE = 10
+"""Amount by which each merge so far raises `FAILURES_MAX`."""
+BYTES_PER_PARAM = 4
+INTERRUPTED = "interrupted"
+"""Reason for the end of a run after Ctrl-C."""
+
+
+def run_world(
+    build_world: Callable[[], World],
+    digest_weights: Callable[[], int],
+    writer: TapeWriter,
+    progress: Callable[[TrainingProgress], None] | None,
+    started_s: float,
+    autosaves: bool = True,
+) -> TrainedRun:
+    """Build a world, run it to its end and close its tape. Raises as `train_virtual` does.
+
+    Parameters
+    ----------
+    build_world : callable
+        Returns the world. It is called here, so that an error in it also releases the writer.
+    digest_weights : callable
+        Returns the digest of the global weights; it is called after the end.
+    writer : TapeWriter
+        Receives the world's records. It is closed or released however the run ends.
+    progress : callable or None
+        Called with a `TrainingProgress` every `EVENTS_PER_CHECK` events, and at the end.
+    started_s : float
+        The `time.monotonic` from which ``wall_s`` of the result counts [s].
+    autosaves : bool
+        Whether a run that trains a model writes autosaves.
+    """
+    try:
+        world = build_world()
+        weak_world = weakref.proxy(world)  # avoids a cycle, since the world refers to its writer
+        writer.make_room = partial(_free_disk_space, writer.folder, weak_world)
+        with first_interrupt() as is_interrupted, keep_last_error() as part_errors:
+            stop_cause = _process_events(world, writer, progress, is_interrupted, part_errors, autosaves)
+    except (KeyboardInterrupt, ScriptError):
+        writer.close()
+        raise
+    except BaseException:
+        writer.release()
+        raise
+    writer.close()
+
+    run = TrainedRun(
+        path=writer.folder.path,
+        merges=world.syncer.machine.state.merges,
+        wall_s=time.monotonic() - started_s,
+        virtual_s=world.now / 1e9,
+        digest=digest_weights(),
+    )
+    _log_problems(run, world, writer.monitor)
+
+    if world.finished == INTERRUPTED:
+        raise KeyboardInterrupt
+    if world.finished in (*FAILED, SAME_DATA):
+        raise RunFailed(run, outcome=world.finished, cause=stop_cause)
+
+    if world.finished in budget.REACHED and isinstance(world.arithmetic, JaxBackend):
+        with suppress(OSError):
+            remove_own(writer.folder.autosave, AUTOSAVE_LAYOUT)  # nothing is left to resume
+        world.arithmetic.finish()  # a script now runs the code after its loop
+    if world.config.script.command:
+        log_notes(logger, final_warnings(run.path, run.tape), logging.WARNING)
+    return run
+
+
+def _process_events(
+    world: World,
+    writer: TapeWriter,
+    progress: Callable[[TrainingProgress], None] | None,
+    is_interrupted: Callable[[], bool],
+    part_errors: Sequence[BaseException],
+    autosaves: bool,
+) -> str:
+    """Process the world's events until the run ends, with regular updates of the tape and of ``progress``.
+
+    The syncer is asked to stop after Ctrl-C, and if the run diverges, stalls, or its learners see the same data.
+    ``part_errors`` holds the latest exception of a custom part, if there is one.
+
+    Returns
+    -------
+    str
+        The ``cause`` for `RunFailed`; empty unless this loop stopped the run as failed.
+
+    Raises
+    ------
+    RunLost
+        No events are left, a state is invalid, or custom parts keep failing.
+    """
+    monitor = writer.monitor
+    stalls = _build_stall_detector(world)
+    autosaver: Iterator[None] = iter(())
+    if autosaves and isinstance(world.arithmetic, JaxBackend):
+        autosaver = autosaving(world, world.arithmetic.syncer, writer.folder)
+
+    stop_cause = ""
+    event_count = 0
+    while not world.finished and not world.failed:
+        if not world.heap:
+            raise RunLost(f"the run is stuck at {world.now / 1e9:.1f} s of virtual time: no events are left")
+        world.step()
+        next(autosaver, None)  # works on an autosave, if one is due
+        event_count += 1
+        is_check_due = event_count % EVENTS_PER_CHECK == 0
+
+        state = world.syncer.machine.state
+        if world.syncer.alive and not state.ending:
+            if is_interrupted():
+                world.give(world.syncer, StopRequested(INTERRUPTED, save_within_ns=FOREVER))
+            elif monitor.divergence.has_diverged(state):
+                stop_cause = ADVICE
+                world.give(world.syncer, StopRequested(DIVERGED))
+            elif monitor.same_data is not None and monitor.same_data.has_found:
+                stop_cause = SAME_DATA_ADVICE
+                world.give(world.syncer, StopRequested(SAME_DATA))
+            elif is_check_due and stalls is not None and stalls.has_stalled():
+                stop_cause = _explain_stall(world)
+                world.give(world.syncer, StopRequested(STALLED))
+
+        if monitor.failures_since_merge:
+            _check_part_failures(world, monitor.failures_since_merge, part_errors)
+        if is_check_due:
+            writer.update_tape_if_due()
+            _report_progress(world, progress)
+
+    _report_progress(world, progress)
+    if world.failed:
+        raise RunLost(world.failed)
+    world.evaluations.when_due(last=True)  # evaluates the final weights
+    return stop_cause
+
+
+def _build_stall_detector(world: World) -> StallDetector | None:
+    """Return a detector of stalls; None for a simulated cluster, which trains no model and repairs all its outages."""
+    backend = world.arithmetic
+    if not isinstance(backend, JaxBackend):
+        return None
+    param_count = sum(backend.fragmentation.sizes)
+    return StallDetector(world, model_bytes=BYTES_PER_PARAM * param_count)
+
+
+def _check_part_failures(world: World, failures: list[str], part_errors: Sequence[BaseException]) -> None:
+    """Raise `RunLost` if custom parts have failed too often since the last merge.
+
+    ``failures`` has the messages of those errors, and ``part_errors`` the latest exception, if one was kept.
+    """
+    merges = world.syncer.machine.state.merges
+    failures_max = FAILURES_MAX + EXTRA_FAILURES_PER_MERGE * merges
+    if len(failures) <= failures_max:
+        return
+
+    part_traceback = None
+    if part_errors:
+        part_traceback = part_errors[0].__traceback__  # with it, a debugger opens in the part's own code
+    raise RunLost(f"merges keep failing: {failures[-1]}").with_traceback(part_traceback)
+
+
+def _free_disk_space(folder: RunFolder, world: World) -> bool:
+    """Remove an old checkpoint if the disk is too full for the journal; return whether that freed space."""
+    return make_room_for_journal(folder.snapshots, world.syncer.machine.state)
+
+
+def _report_progress(world: World, progress: Callable[[TrainingProgress], None] | None) -> None:
+    if progress is None:
+        return
+
+    state = world.syncer.machine.state
+    current = TrainingProgress(
+        merges=state.merges,
+        rounds=state.opened_t,
+        time_s=world.now / 1e9,
+        loss=world.evaluations.last_loss,
+        declined=state.declined,
+    )
+    wait_reason = _explain_wait(world)
+    if wait_reason is not None:
+        current = current._replace(waits_for=wait_reason)
+    progress(current)
+
+
+def _explain_stall(world: World) -> str:
+    """Return why a stalled run no longer merges, or else where the user can find out."""
+    wait_reason = _explain_wait(world)
+    if wait_reason is None:
+        return "nothing is being merged; run workbench inspect to see why"
+    return wait_reason
+
+
+def _explain_wait(world: World) -> str | None:
+    """Return why nothing can be merged now; None if the syncer is alive and has its quorum."""
+    if not world.syncer.alive:
+        return "the syncer is down"
+    state = world.syncer.machine.state
+    if not state.quorum_lost:
+        return None
+
+    available = set()
+    for member in state.members.values():
+        if member.connected and not member.quarantined:
+            available.add(member.learner)
+    missing = [learner for learner in guards.expected_learners(state) if learner not in available]
+    quorum = state.book.policy.quorum
+    reason = f"no quorum: {len(available)} of {plural(quorum, 'required learner')}, missing {_name_learners(missing)}"
+
+    quarantined_names = _name_learners(guards.quarantined_learners(state))
+    if quarantined_names:
+        reason += f"; a guard has quarantined {quarantined_names}"
+    return reason
+
+
+def _name_learners(learners: Iterable[int]) -> str:
+    return ", ".join(f"L{learner}" for learner in learners)
+
+
+def _log_problems(run: TrainedRun, world: World, monitor: RecordMonitor) -> None:
+    """Warn, after a run's end, of custom parts that changed variables or failed, and of a failed checkpoint."""
+    if isinstance(world.arithmetic, JaxBackend):
+        log_notes(logger, changed_variables(), logging.WARNING)
+    if monitor.failure_count:
+        calls = plural(monitor.failure_count, "call")  # a lower bound: a policy's repeated failure is recorded once
+        logger.warning("at least %s of a custom part failed; first error: %s", calls, monitor.first_failure)
+    if monitor.has_lost_checkpoint:
+        log_notes(logger, [last_checkpoint_failure(run.tape)], logging.WARNING)
