@@ -7,8 +7,9 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from docs.make.findings import design, folds, main_study, neighbours, page, staleness
-from docs.make.findings.estimates import Estimate, Gap, gap
+import workbench as wb
+from docs.make.findings import design, folds, main_study, maps, neighbours, page, staleness
+from docs.make.findings.estimates import Estimate, Gap
 from docs.make.findings.results import Results
 from docs.make.findings.section import DIFFERS, HOLDS, INCONCLUSIVE, if_lower, if_no_cost
 from workbench.config import RunConfig
@@ -80,15 +81,20 @@ def test_the_default_fold_is_beaten_in_no_row():
     assert (RunConfig().fold, [row.difference.sign for row in gaps]) == ("overwrite", [0, 0, 1, 1])
 
 
-def test_the_readme_quotes_the_main_result():
+@pytest.mark.parametrize(
+    ("name", "regime", "choice", "sign"),
+    [
+        ("grace", {"stragglers": "3 of 4, 1.25x slower"}, "five steps", -1),
+        ("merge", {"corruption": "scaled by -2"}, "median", -1),
+        ("staleness", {"sync_interval": 8}, "staleness 1", -1),
+        ("staleness", {"sync_interval": 8}, "staleness 4", 1),
+    ],
+)
+def test_the_readme_quotes_the_maps(name, regime, choice, sign):
     readme = (page.DOCS.parent / "README.md").read_text("utf-8")
-    elastic, decoupled = design.failure_sides(design.STEPS)
-    for baseline in (elastic, design.DETUNED_ELASTIC[-1]):
-        difference = gap(Results(), decoupled, baseline).difference
-        assert f"{-difference.mean:.3f} ± {difference.half:.3f}" in readme
-    larger = design.larger(design.LEARNERS)
-    assert f"{gap(Results(), larger, design.larger(1)).difference} nats higher" in readme
-    assert f"{Results().of(larger)[0]['params']:,}" in readme
+    difference = maps.estimate_difference(wb.example_map(name).sel(regime), choice)
+    assert difference.sign == sign
+    assert f"{abs(difference.mean):.3f} ± {difference.half:.3f}" in readme
 
 
 def test_the_page_is_made_through_the_public_names_alone():

@@ -33,6 +33,7 @@ inconclusive at 16, and loses from 32 on. That turn lies at a twelfth of the run
 end is lost, so expect the turn later in a longer run, as [after 768 steps](#how-stale-is-too-stale).""",
 }
 """The rule of thumb that each map supports."""
+HEADINGS = {"grace": "Grace window", "merge": "Merge rule", "staleness": "Staleness"}
 
 
 def estimate_difference(regime: xr.Dataset, choice: Any) -> Estimate:
@@ -59,5 +60,5 @@ def _tabulate(study: xr.Dataset) -> str:
 def rules_of_thumb() -> Section:
     paragraphs = [METHOD]
     for name, rule in RULES.items():
-        paragraphs += [rule, _tabulate(wb.example_map(name))]
+        paragraphs += [f"### {HEADINGS[name]}", rule, _tabulate(wb.example_map(name))]
     return Section("Rules of thumb", paragraphs)
