@@ -110,7 +110,7 @@ class GoodputFigure:
         at = float(np.log2(knee))
         self._knee.update(location=at, visible=True)
         align, offset = ("right", -7) if at > x.max() - 0.5 else ("left", 7)
-        self._take.update(x=at, text=f"recommended: {knee}", text_align=align, x_offset=offset)
+        self._take.update(x=at, text=f"use {knee}", text_align=align, x_offset=offset)
         chosen = learners == own
         self._own.data = {"x": x[chosen], "goodput": goodput[chosen]}
 
