@@ -23,7 +23,7 @@ from tests.benchmarks.windows import spread_of
 from workbench.engine.learner.process import compiled_arithmetic
 from workbench.engine.microbenchmarks import ReferenceWorkers, peak_bytes
 from workbench.training.initial_weights import fragmentation_of, initial_weights
-from workbench.training.step import train_step
+from workbench.training.step import get_train_step
 from workbench.utils.environ import child_environment
 
 WIDE = {"layers": 6, "width": 512, "heads": 8, "kv_heads": 4, "mlp": 1600}
@@ -109,8 +109,8 @@ def engine():
 def compiled():
     for dtype in ("bf16", "float32"):
         config = wb.preset("llama-150m").set({"model.dtype": dtype})
-        step = train_step(config.model, config.inner, fragmentation_of(config).tensors)
-        size = step.memory(np.zeros((8, 1025), np.int32))
+        step = get_train_step(config.model, config.inner, fragmentation_of(config).tensors)
+        size = step.measure_memory(np.zeros((8, 1025), np.int32))
         yield at_most(f"llama-150m in {dtype}: a step on 8 x 1,024 tokens", size / 1e9, "GB", 6)
 
 

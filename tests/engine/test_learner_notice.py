@@ -15,10 +15,10 @@ from workbench.protocol.settings import SECOND
     [(1, False, True, None), (3, False, True, 22 * SECOND), (26, True, True, None), (26, True, False, 1)],
 )
 def test_a_notice_waits_for_a_stop_and_keeps_its_deadline(waited_s, is_stopping, has_syncer, left_ns):
-    driver = Mock(_signal=0, now=Mock(side_effect=[0, waited_s * SECOND]))
+    driver = Mock(_pending_signal=None, now=Mock(side_effect=[0, waited_s * SECOND]))
     driver.arithmetic.config.machine.notice_s = 25.0
     driver.machine.state.stopping = is_stopping
     driver.machine.state.welcomed = has_syncer
-    LearnerDriver.signalled(driver, signal.SIGTERM)
+    LearnerDriver.on_signal(driver, signal.SIGTERM)
     LearnerDriver._handle_signal(driver)
     assert driver.give.mock_calls == ([call(LeaveRequested("SIGTERM", left_ns))] if left_ns else [])

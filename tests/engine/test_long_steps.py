@@ -82,7 +82,7 @@ def test_an_update_goes_to_the_device_only_with_the_next_step():
     learner, _ = learner_of(config_of(DECODER))
     theta = learner.weights()[0] + 1
     with jax.transfer_guard_host_to_device("disallow_explicit"):
-        learner.fold(0, learner.incoming(0, theta), 1, "overwrite", 0.0, None)
+        learner.fold(0, learner.copy_incoming(theta), 1, "overwrite", 0.0, None)
         np.testing.assert_array_equal(learner.capture(0, 0, "f32").payload, theta)
 
 
@@ -129,6 +129,6 @@ def test_a_donor_gets_its_next_step_while_its_state_is_being_copied():
     driver.give(events.Woken())
     assert copying.wait(GUARD_S)
     driver.give(events.Woken())
-    assert driver._jobs.get_nowait() is step and not copied.is_set()
+    assert driver._training_jobs.get_nowait() is step and not copied.is_set()
     released.set()
     assert copied.wait(GUARD_S) and isinstance(handle.call_args.args[1], events.StateCopied)

@@ -6,7 +6,7 @@ import pytest
 
 import workbench as wb
 from tests.engine.real_runs import GUARD_S, tiny
-from workbench.engine.learner import driver as learner_driver
+from workbench.engine.learner import step_timing
 from workbench.protocol.actions import StartStep
 
 MS = 10**6
@@ -26,9 +26,9 @@ COMPUTED_NS = 100 * MS
 def test_time_without_faults_and_policy(deadline_ms, slowdown, fault, lasted_ms, progress, monkeypatch):
     clock = SimpleNamespace(now_ns=COMPUTED_NS, monotonic_ns=lambda: clock.now_ns)
     clock.sleep = lambda seconds: setattr(clock, "now_ns", clock.now_ns + int(seconds * 1e9) + 1)
-    monkeypatch.setattr(learner_driver, "time", clock)
+    monkeypatch.setattr(step_timing, "time", clock)
     order = StartStep(1, 0, 2, 1, 1.0, deadline_ms * MS, slowdown)
-    timing = learner_driver.last_as_ordered(order, 0, lambda: fault, lambda: False)
+    timing = step_timing.pace_step(order, 0, lambda: fault, lambda: False)
     assert (clock.now_ns, timing.progress) == pytest.approx((lasted_ms * MS, progress))
     assert (clock.now_ns - timing.injected_ns) / timing.time_factor == pytest.approx(COMPUTED_NS)
 

@@ -83,7 +83,7 @@ def traced(kernel, **model):
     config = wb.RunConfig().set(model=SMALL | {"dtype": "bf16", "remat": True} | model)
     step = TrainStep(config.model, config.inner, trained_tensors(config.model))
     batch = jax.ShapeDtypeStruct((2, config.model.context + 1), np.int32)
-    return jax.jit(step.function_with(kernel)).trace(*step.shapes, batch, np.float32(0))
+    return jax.jit(step.get_function(kernel)).trace(*step.shapes, batch, np.float32(0))
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,7 @@ def test_an_error_that_nobody_injected_is_found_too(
 
     def broken(self: LearnerArithmetic, order: StartStep) -> StepResult:
         if (self.learner, order.step) == (2, 9):
-            self._on_result.append((1, Corruption("miscompute", seed=3)))
+            self._result_faults.append((1, Corruption("miscompute", seed=3)))
         return step(self, order)
 
     with monkeypatch.context() as patch:

@@ -44,7 +44,7 @@ def later_updates(records):
 def decoded(monkeypatch):
     """Fragment, version and digest of the merges that learners repeat, as real ones do; none may fail."""
     versions = []
-    updated = LearnerArithmetic.updated
+    updated = LearnerArithmetic.decode_update
 
     def noted(executor, p, base, payload, version):
         try:
@@ -55,7 +55,7 @@ def decoded(monkeypatch):
         return incoming
 
     monkeypatch.setattr(JaxBackend, "repeats_merges", True)
-    monkeypatch.setattr(LearnerArithmetic, "updated", noted)
+    monkeypatch.setattr(LearnerArithmetic, "decode_update", noted)
     return versions
 
 

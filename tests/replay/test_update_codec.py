@@ -42,7 +42,7 @@ def folded(monkeypatch):
 
     def noted_fold(executor, p, theta, version, *arguments):
         fold(executor, p, theta, version, *arguments)
-        folds.append((p, version, digest(executor.base(p)[0])))
+        folds.append((p, version, digest(executor.get_base(p)[0])))
 
     def checked_decode(backend, learner, message):
         assert backend.payloads[message.handle].dtype == np.uint8

@@ -137,7 +137,7 @@ def test_runs_fit_on_the_device_and_on_the_host(host, monkeypatch, device_gb, on
 
 def test_the_check_of_a_run_reports_the_compilers_count(cells, monkeypatch, tmp_path):
     monkeypatch.setattr("workbench.training.memory.device_memory", lambda: LIMIT)
-    monkeypatch.setattr(TrainStep, "memory", lambda *_: 2 * 10**9)
+    monkeypatch.setattr(TrainStep, "measure_memory", lambda *_: 2 * 10**9)
     monkeypatch.setattr("workbench.virtual.train.prepare_process", lambda *_: None)  # this process has its threads
     sizes, limit = check_run(order_of(cells[0], tmp_path, ""))
     assert (sizes.step_bytes, limit) == (2 * 10**9, LIMIT)

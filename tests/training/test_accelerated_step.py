@@ -118,7 +118,7 @@ def test_the_rows_of_gossip_count_as_memory(monkeypatch):
     config = config_of(DECODER | {"width": 512, "mlp": 2048, "context": 4}).set(method="diloco")
     star, gossip = (TrainingProgram(each, open_text(each.data)) for each in (config, config.set(method="noloco")))
     copy_bytes = 4 * sum(star.fragmentation.sizes)
-    monkeypatch.setattr(star.train_step, "memory", lambda batch: 4 * copy_bytes)
+    monkeypatch.setattr(star.train_step, "measure_memory", lambda batch: 4 * copy_bytes)
     monkeypatch.setattr(memory, "total_memory", lambda: config.learners * (6 * copy_bytes + LEARNER_BYTES))
     memory.check_memory(star, config.learners)
     with pytest.raises(ConfigError):

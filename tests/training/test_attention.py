@@ -23,7 +23,7 @@ SHORT = {"rounds": 2, "fragments": 1, "period": 1, "overlap": 0, "eval_every": 0
 
 
 def forget_kernels():
-    step._shared.cache_clear()
+    step._build_train_step.cache_clear()
     validation._shared_loss.cache_clear()
 
 

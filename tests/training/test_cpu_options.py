@@ -61,7 +61,7 @@ def test_a_step_with_remat_keeps_the_order_that_takes_less_memory(monkeypatch):
 
     def memory():
         step = TrainStep(config.model, config.inner, trained_tensors(config.model))
-        return step.memory(np.zeros((4, 257), np.int32))
+        return step.measure_memory(np.zeros((4, 257), np.int32))
 
     chosen = memory()
     monkeypatch.setattr("workbench.training.step.memory_options", lambda has_mesh, remat: memory_options(has_mesh))

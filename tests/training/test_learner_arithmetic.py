@@ -13,8 +13,9 @@ from workbench.config import RunConfig
 from workbench.datasets import Corpus
 from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
 from workbench.training.checkpoints.states import from_bytes, learner_arrays, learner_state
+from workbench.training.fragment_copies import HostCopy
 from workbench.training.initial_weights import initial_weights
-from workbench.training.learner_arithmetic import HostCopy, LearnerArithmetic
+from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
 
 
@@ -203,12 +204,12 @@ def test_opt_state_is_kept_across_folds_and_forgotten_on_request(
     arithmetic: LearnerArithmetic, config: RunConfig
 ) -> None:
     arithmetic.step(1, 1)
-    before = [leaf.copy() for leaf in arithmetic.moments()]
+    before = [leaf.copy() for leaf in arithmetic.read_opt_state()]
     arithmetic.fold(0, fragment_like(config, 0, 0.3), 1, "overwrite", 0.0, None)
-    assert all(np.array_equal(a, b) for a, b in zip(arithmetic.moments(), before, strict=True))
+    assert all(np.array_equal(a, b) for a, b in zip(arithmetic.read_opt_state(), before, strict=True))
     assert any(leaf.any() for leaf in before)
     arithmetic.reset_opt_state()
-    assert not any(leaf.any() for leaf in arithmetic.moments())
+    assert not any(leaf.any() for leaf in arithmetic.read_opt_state())
 
 
 def test_state_of_a_peer_continues_like_the_peer(
@@ -219,7 +220,7 @@ def test_state_of_a_peer_continues_like_the_peer(
     joiner.load(initial_weights(config))
     for p, flat in enumerate(arithmetic.weights()):
         joiner.adopt(p, flat)
-    joiner.load_opt_state(arithmetic.moments())
+    joiner.load_opt_state(arithmetic.read_opt_state())
     assert joiner.step(2, 2) == arithmetic.step(2, 2)
     assert joiner.digest() == arithmetic.digest()
 
@@ -257,7 +258,7 @@ def test_update_that_was_prepared_folds_like_one_that_was_not(config: RunConfig,
         learner.load(initial_weights(config))
         for p, rule in enumerate(("overwrite", "blend", "delay_corrected")):
             theta = fragment_like(config, p, 0.25)
-            learner.fold(p, learner.incoming(p, theta) if prepare else theta, 1, rule, 0.5, None)
+            learner.fold(p, learner.copy_incoming(theta) if prepare else theta, 1, rule, 0.5, None)
         theta[:] = 0.0
         digests.add(learner.digest())
     assert len(digests) == 1
@@ -268,7 +269,7 @@ def test_a_renewed_learner_has_what_it_last_folded_and_a_fresh_opt_state(
 ) -> None:
     theta = fragment_like(config, 0, 0.3)
     first = initial_weights(config)
-    fresh = arithmetic.moments()
+    fresh = arithmetic.read_opt_state()
     arithmetic.step(1, 1)
     arithmetic.fold(0, theta, 1, "overwrite", 0.0, None)
     arithmetic.poison(1, Corruption("nan"))
@@ -277,7 +278,7 @@ def test_a_renewed_learner_has_what_it_last_folded_and_a_fresh_opt_state(
     arithmetic.renew()
     for flat, expected in zip(arithmetic.weights(), [theta, *first[1:]], strict=True):
         np.testing.assert_array_equal(flat, expected)
-    assert all(map(np.array_equal, arithmetic.moments(), fresh))
+    assert all(map(np.array_equal, arithmetic.read_opt_state(), fresh))
     assert np.isfinite(arithmetic.step(3, 3).loss)
 
 

@@ -49,14 +49,14 @@ def proposed(config):
 def test_activations_that_do_not_fit_the_device_get_a_smaller_micro_batch(monkeypatch):
     config = config_of(DECODER | {"layers": 1, "context": 512, "remat": True}, **{"inner.batch": 2})
     program = program_of(config)
-    needed = program.train_step.memory(program.batch(0, 1))
+    needed = program.train_step.measure_memory(program.batch(0, 1))
     monkeypatch.setattr(memory, "device_memory", lambda: needed - 1)
     assert proposed(config) == {"inner.batch": 1, "inner.accumulation": 2}
 
 
 def test_virtual_learners_fit_if_each_has_a_device(monkeypatch):
     program = program_of(config_of(DECODER, learners=4))
-    monkeypatch.setattr(TrainStep, "memory", lambda *_: GB)
+    monkeypatch.setattr(TrainStep, "measure_memory", lambda *_: GB)
     monkeypatch.setattr(memory, "_activations_at_most", lambda config: GB)
     monkeypatch.setattr(memory, "device_memory", lambda: GB)
     with pytest.raises(ConfigError):
@@ -74,7 +74,7 @@ def like_a_tpu(monkeypatch):
             raise jax.errors.JaxRuntimeError("RESOURCE_EXHAUSTED: XLA:TPU compile permanent error")
         return 10**6
 
-    monkeypatch.setattr(TrainStep, "memory", step_memory)
+    monkeypatch.setattr(TrainStep, "measure_memory", step_memory)
     for module in (memory, process):
         monkeypatch.setattr(module, "device_memory", lambda: 10**6)
     return config_of(DECODER | {"context": 64, "remat": True, "remat_policy": "keep_matmuls"})
@@ -97,7 +97,7 @@ def test_the_host_is_refused_only_for_what_it_certainly_holds(device_limit, monk
     params = 4 * sum(program.fragmentation.sizes)
     state = memory.nbytes_of(program.train_step.shapes)
     certain = config.learners * (LEARNER_BYTES + params + (0 if device_limit else state + params))
-    monkeypatch.setattr(TrainStep, "memory", lambda step, batch: state + params)
+    monkeypatch.setattr(TrainStep, "measure_memory", lambda step, batch: state + params)
     monkeypatch.setattr(memory, "device_memory", lambda: device_limit)
 
     monkeypatch.setattr(memory, "total_memory", lambda: certain)
@@ -135,7 +135,7 @@ def refusal_on_h100s(host, monkeypatch):  # noqa: F811
             return str(refusal)
         return ""
 
-    monkeypatch.setattr(TrainStep, "memory", lambda step, batch: 26.5 * GB)
+    monkeypatch.setattr(TrainStep, "measure_memory", lambda step, batch: 26.5 * GB)
     monkeypatch.setattr(memory, "_activations_at_most", lambda config: 100 * GB)
     monkeypatch.setattr(memory, "total_memory", lambda: 1000 * GB)
     return check
@@ -161,7 +161,7 @@ def test_learners_that_wait_hold_their_params_on_every_device_of_the_axis_data(m
         program.config.model, program.config.inner, program.fragmentation.tensors, AbstractMesh((4,), ("data",))
     )
     monkeypatch.setattr(program, "train_step", step)
-    monkeypatch.setattr(TrainStep, "memory", lambda step, batch: GB)
+    monkeypatch.setattr(TrainStep, "measure_memory", lambda step, batch: GB)
     monkeypatch.setattr(memory, "_activations_at_most", lambda config: GB)
     params, opt_state = map(memory.nbytes_of, step.shapes)
     monkeypatch.setattr(memory, "device_memory", lambda: GB + 2 * (params + opt_state // 2))

@@ -299,4 +299,4 @@ def test_stages_keep_their_schedules_and_evaluation_params():
 def test_a_fault_finds_the_opt_state_of_a_fragment_in_the_models_tree():
     learner, program = learner_of(config_with(kinds.frozen_trunk))
     learner.trainer.poison_opt_state(program.fragmentation.layout(0), Corruption("nan"))
-    assert not all(np.isfinite(leaf).all() for leaf in learner.moments())
+    assert not all(np.isfinite(leaf).all() for leaf in learner.read_opt_state())

@@ -30,7 +30,7 @@ def train(program):
     learner.load(weights)
     results = [learner.step(n, n) for n in range(1, 6)]
     learner.fold(1, weights[1], 1, "overwrite", 0.0, None)
-    learner.load_opt_state(learner.moments())
+    learner.load_opt_state(learner.read_opt_state())
     results += [learner.step(n, n) for n in range(6, 12)]
     return results, learner.hold().arrays(program.fragmentation).to_bytes()
 

@@ -21,7 +21,7 @@ from workbench.models.building import measured_loss
 from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
-from workbench.training.step import compiled_step, fresh_state
+from workbench.training.step import get_step_fn, init_opt_state
 
 REPOSITORY = Path(__file__).parents[2]
 
@@ -31,7 +31,7 @@ def test_sgd_step_is_parameters_minus_rate_times_gradient(config: RunConfig, pro
     parameters = all_tensors(initial_weights(config), program.fragmentation)
     batch = program.batch(0, 1)
     gradients = jax.jit(jax.grad(measured_loss(config.model), has_aux=True))(parameters, batch)[0]
-    moved, *_ = compiled_step(config.model, inner)(parameters, fresh_state(inner, parameters), batch, np.float32(0.5))
+    moved, *_ = get_step_fn(config.model, inner)(parameters, init_opt_state(inner, parameters), batch, np.float32(0.5))
     for name, value in parameters.items():
         expected = np.asarray(value) - np.float32(0.5) * np.asarray(gradients[name])
         np.testing.assert_allclose(np.asarray(moved[name]), expected, rtol=1e-6, atol=1e-7)
@@ -41,8 +41,8 @@ def test_accumulated_step_equals_one_with_the_joint_batch(config: RunConfig, pro
     inner = InnerConfig(optimizer="sgd", clip=0.0)
     parameters = all_tensors(initial_weights(config), program.fragmentation)
     micro = np.stack([program.batch(0, n) for n in (1, 2, 3)])
-    step = compiled_step(config.model, inner)
-    state = fresh_state(inner, parameters)
+    step = get_step_fn(config.model, inner)
+    state = init_opt_state(inner, parameters)
     split, _, split_loss, _ = step(parameters, state, micro, np.float32(1.0))
     joint, _, joint_loss, _ = step(parameters, state, micro.reshape(6, -1), np.float32(1.0))
     assert float(split_loss) == pytest.approx(float(joint_loss), rel=1e-5)
@@ -52,8 +52,8 @@ def test_accumulated_step_equals_one_with_the_joint_batch(config: RunConfig, pro
 
 def test_programs_that_differ_in_schedule_and_rate_share_one_compiled_step(config: RunConfig) -> None:
     other = replace(config.inner, rate=1.0, warmup=99, schedule="constant", horizon=5, accumulation=4)
-    assert compiled_step(config.model, other) is compiled_step(config.model, config.inner)
-    assert compiled_step(config.model, replace(other, beta1=0.5)) is not compiled_step(config.model, other)
+    assert get_step_fn(config.model, other) is get_step_fn(config.model, config.inner)
+    assert get_step_fn(config.model, replace(other, beta1=0.5)) is not get_step_fn(config.model, other)
 
 
 def test_the_same_step_gives_the_same_bits_again(arithmetic: LearnerArithmetic, config: RunConfig) -> None:

@@ -102,6 +102,6 @@ def test_room_on_an_accelerator(donates, limit, expected, monkeypatch):
     monkeypatch.setattr(jax, "local_devices", lambda: [device])
     tensor = jax.ShapeDtypeStruct((100,), np.float32)
     step = SimpleNamespace(
-        shapes=(tensor, [tensor] * 2), shardings=(None, None), donates=donates, memory=lambda _: 5200
+        shapes=(tensor, [tensor] * 2), shardings=(None, None), donates=donates, measure_memory=lambda _: 5200
     )
     assert concurrency.concurrent_steps(step, lambda: None) == expected

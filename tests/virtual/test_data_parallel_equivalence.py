@@ -19,7 +19,7 @@ from workbench.protocol.records import Kind, process_of
 from workbench.protocol.rules import FIRST
 from workbench.training.initial_weights import all_tensors, flatten, fragmentation_of, initial_weights
 from workbench.training.program import TrainingProgram
-from workbench.training.step import compiled_step, fresh_state
+from workbench.training.step import get_step_fn, init_opt_state
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
 
@@ -48,7 +48,7 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> DataConfig:
 
 def gradient(parameters: Parameters, batch: np.ndarray) -> Parameters:
     """Gradient of the model's loss on one batch: the way of a plain step with a rate of 1."""
-    moved, *_ = compiled_step(MODEL, INNER)(parameters, fresh_state(INNER, parameters), batch, np.float32(1))
+    moved, *_ = get_step_fn(MODEL, INNER)(parameters, init_opt_state(INNER, parameters), batch, np.float32(1))
     return jax.tree.map(lambda value, after: value - after, parameters, moved)
 
 

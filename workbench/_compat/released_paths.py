@@ -556,7 +556,13 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Target": "engine.fault_actions.ProcessTarget",
         "number_of": "engine.fault_actions.number_of",
     },
-    "engine.learner.driver": {"Outgoing": "NetworkWorkQueue", "LOOK_EVERY_S": "POLL_EVERY_S"},
+    "engine.learner.driver": {
+        "Outgoing": "NetworkWorkQueue",
+        "LOOK_EVERY_S": "POLL_EVERY_S",
+        "StepTiming": "engine.learner.step_timing.StepTiming",
+        "last_as_ordered": "engine.learner.step_timing.pace_step",
+        "stretch": "engine.learner.step_timing.stretch_step",
+    },
     "engine.learner.state_copy": {"Laid": "SerializedState", "StateGiver": "StateProvider"},
     "engine.microbenchmarks": {
         "Measured": "StepMeasurements",
@@ -1224,7 +1230,11 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "holds_tpu": "holds_exclusive_devices",
         "MALLOC_ADVICE": "utils.environ.MALLOC_ADVICE",
     },
-    "training.learner_arithmetic": {"Captured": "CapturedPayload", "Incoming": "IncomingFragment"},
+    "training.learner_arithmetic": {
+        "Captured": "CapturedPayload",
+        "Incoming": "IncomingFragment",
+        "NO_STEP": "training.fragment_copies.NO_STEP",
+    },
     "training.multihost": {
         "Gather": "GatherOptState",
         "Inputs": "StepInputs",
@@ -1250,7 +1260,12 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Held": "StateReferences",
         "SyncerPart": "SyncerArrays",
     },
-    "training.step": {"Step": "StepFn"},
+    "training.step": {
+        "Step": "StepFn",
+        "compiled_step": "get_step_fn",
+        "fresh_state": "init_opt_state",
+        "train_step": "get_train_step",
+    },
     "utils.environ": {"python_path": "_compat.released_files.python_path"},
     "utils.formatting": {
         "labels": "views.tape_text.labels",

@@ -109,7 +109,7 @@ def lower_step(config: RunConfig, gpu: Gpu, devices: Sequence[Any]) -> jax.stage
         by_sequence = PartitionSpec(*[None for _ in micro_batches], DATA if DATA in step.mesh.shape else None)
         options["in_shardings"] = (*step.shardings, NamedSharding(step.mesh, by_sequence), None, step.frozen_shardings)
         options["out_shardings"] = (*step.shardings, None, None)
-    jitted = jax.jit(step.function_with(kernel_on(config, gpu).kernel), **options)
+    jitted = jax.jit(step.get_function(kernel_on(config, gpu).kernel), **options)
 
     def has_capability(capability: str) -> bool:
         return gpu.compute_capability >= float(capability)

@@ -20,7 +20,7 @@ from workbench.models.layers import DTYPES
 from workbench.training.attention import check_kernel
 from workbench.training.initial_weights import fragmentation_of
 from workbench.training.memory import nbytes_of
-from workbench.training.step import train_step
+from workbench.training.step import get_train_step
 
 GIB = 2**30
 TARGETS = {
@@ -74,11 +74,11 @@ def estimate_step(config: RunConfig, chip: Chip) -> StepEstimate:
     shards = parse_mesh(config.inner.mesh).get(DATA, 1)
     model = share.model
     inner = share.inner
-    step = train_step(model, inner, fragmentation_of(share).tensors)
+    step = get_train_step(model, inner, fragmentation_of(share).tensors)
     shape = (inner.accumulation, inner.batch, model.context + 1)
     batch = jax.ShapeDtypeStruct(shape if inner.accumulation > 1 else shape[1:], np.int32)
     arguments: tuple[Any, ...] = (*step.shapes, batch, np.float32(0), step.frozen_shapes)
-    jaxpr = jax.make_jaxpr(step.function_with(attention.kernel))(*arguments)
+    jaxpr = jax.make_jaxpr(step.get_function(attention.kernel))(*arguments)
     head_bytes = model.head_size * np.dtype(DTYPES[model.dtype]).itemsize
     cost = program_cost(jaxpr, chip, causal_share(model.context, head_bytes))
 

@@ -306,10 +306,10 @@ def need(config: RunConfig) -> Diagnostic:
     """Return the memory that a learner's step takes on its device, from the compiler."""
     import numpy as np
 
-    from workbench.training.step import train_step
+    from workbench.training.step import get_train_step
 
     batch = np.zeros((config.inner.batch, config.model.context + 1), np.uint8)
-    taken = train_step(config.model, config.set({"inner.mesh": ""}).inner).memory(batch)
+    taken = get_train_step(config.model, config.set({"inner.mesh": ""}).inner).measure_memory(batch)
     return Diagnostic("a learner needs", f"{byte_size(taken, 'GB', '.3g')} on its device for a step of {config.preset}")
 
 

@@ -70,14 +70,14 @@ def main() -> None:
     from workbench.engine.processes.launchers import preload
     from workbench.training.devices.process_setup import REPLAY, prepare_process
     from workbench.training.initial_weights import all_tensors, fragmentation_of, initial_weights
-    from workbench.training.step import train_step
+    from workbench.training.step import get_train_step
 
     preload()
     config = RunConfig().set({"model": MODEL, "fragments": 1})
     prepare_process(config, REPLAY)  # a run may be using most of the device's memory
     warm_up()  # the syncer's kernels, which Numba compiles
     fragmentation = fragmentation_of(config)
-    program = train_step(config.model, config.inner, fragmentation.tensors)
+    program = get_train_step(config.model, config.inner, fragmentation.tensors)
     params = all_tensors(initial_weights(config), fragmentation)
     batch = np.arange(config.model.context + 1, dtype=np.uint8)[None]
     params, opt_state, loss_before, _ = program.step(params, program.init(params), batch, np.float32(LEARNING_RATE))

@@ -119,7 +119,7 @@ class _AuditedLearner(ReplayedLearner):
             names = sorted(spec.name for spec in self.program.fragmentation.tensors)
             unlike = tuple(name for name, a, b in zip(names, recorded, computed, strict=True) if a != b)
             if self._injected:
-                done.measures[TENSORS] = self.executor.tensor_digests()
+                done.measures[TENSORS] = self.executor.digest_tensors()
             if unlike:
                 self._note(step, n, unlike, injected=done.measures[TENSORS] == recorded)
             self.right = n

@@ -406,7 +406,7 @@ def _measured(program: Program) -> tuple[ModelSizes, int]:
         return ModelSizes(sum(program.fragmentation.sizes), sum(tensor.size for tensor in program.frozen.values())), 0
     if not (limit := device_memory()):
         return traced_sizes(program), 0
-    return traced_sizes(program)._replace(step_bytes=program.train_step.memory(program.batch(0, 1))), limit
+    return traced_sizes(program)._replace(step_bytes=program.train_step.measure_memory(program.batch(0, 1))), limit
 
 
 @call_scope()

@@ -26,7 +26,7 @@ from workbench.training.optimizers import traits_of
 from workbench.training.program import TrainingProgram
 from workbench.training.schedules import schedule_of
 from workbench.training.stages import split_into_stages
-from workbench.training.step import train_step
+from workbench.training.step import get_train_step
 from workbench.training.validation import scores
 from workbench.training.written_tensors import check_kept
 
@@ -69,7 +69,7 @@ def _check_step(program: TrainingProgram) -> None:
         check_combination(traits, program.config.inner)
     # With the optimiser, wherever that runs; without the mesh, whose devices may be on another machine.
     inner = replace(program.config.inner, payload="params", mesh="")
-    step = train_step(program.config.model, inner, program.fragmentation.tensors)
+    step = get_train_step(program.config.model, inner, program.fragmentation.tensors)
     step.trace(program.batch(0, 1))
     for leaf in jax.tree.leaves(step.shapes[1]):
         if str(leaf.dtype) not in DTYPES:

@@ -29,7 +29,7 @@ def concurrent_steps(train_step: TrainStep, example_batch: Callable[[], Any]) ->
     inputs_bytes, results_bytes = _step_bytes(train_step)
     if work_platform() == "cpu":
         return CPU_BYTES // results_bytes
-    spare = _usable_bytes() - train_step.memory(example_batch())
+    spare = _usable_bytes() - train_step.measure_memory(example_batch())
     return max(0, 1 + spare // (inputs_bytes + results_bytes))
 
 

@@ -20,7 +20,7 @@ from workbench.host.cores import size_of
 from workbench.models.building import Parameters
 from workbench.training.mesh import mesh_of
 from workbench.training.optimizer_context import NO_POSITION
-from workbench.training.step import StepFn, train_step
+from workbench.training.step import StepFn, get_train_step
 from workbench.utils.call_scope import work_devices
 
 
@@ -53,7 +53,7 @@ class DeviceGroup:
         if mesh is not None:
             mesh = Mesh(np.array(devices).reshape(mesh.devices.shape), mesh.axis_names)
         self._device = devices[0]
-        self.train_step = train_step(config.model, config.inner, tensors, mesh)
+        self.train_step = get_train_step(config.model, config.inner, tensors, mesh)
         self.step: StepFn = partial(self.train_step.step, frozen=self._put(frozen, self.train_step.frozen_shardings))
 
     def fresh_state(self, params: Parameters, position: np.ndarray = NO_POSITION) -> Any:

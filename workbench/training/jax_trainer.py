@@ -43,71 +43,92 @@ if TYPE_CHECKING:
     from workbench.training.program import TrainingProgram
 
 
+_BatchKey = tuple[int, int, int]
+"""The local step, the sequences in a micro-batch and the number of micro-batches, which determine a batch."""
+_LoadedBatch = tuple[Any, int, list[LogEntry]]
+"""A batch on its way to the device, its number of tokens, and the values that its source logged."""
+_StepArguments = tuple[int, int, float, int, int, float | None]
+"""The arguments of `JaxTrainer.begin_step`."""
+
+
 class DispatchedStep(NamedTuple):
     """A step that the device has been given; reading its ``outputs`` waits for it."""
 
     learning_rate: np.float32
-    tokens: int
+    tokens: int  # in its batch
     outputs: StepOutput | PackedOutput
     logged: list[LogEntry]  # by the data source and the schedule
 
 
 class JaxTrainer:
-    """The built-in `workbench.training.trainer.Trainer`; all learners of a process share ``program``."""
+    """The built-in `workbench.training.trainer.Trainer`.
+
+    Parameters
+    ----------
+    program
+        The compiled step and the data, which all learners of a process share.
+    inner
+        Settings of the inner optimiser, from which the learning rate schedule is taken.
+    learner
+        The learner's id, which chooses its batches and its devices.
+    """
 
     def __init__(self, program: TrainingProgram, inner: InnerConfig, learner: int) -> None:
-        self._traits = program.train_step.traits
-        self._schedule = schedule_of(inner, program.horizon, self._traits)
-        self._records_rate = numerics_of(program.config.model).records_learning_rate
-        self._records_rate &= uses_learning_rate(inner, self._traits)
         self._program = program
         self._learner = learner
-        self._sharded = mesh_of(program.config.inner.mesh) is not None
+        self._traits = program.train_step.traits  # of a custom optimiser, unless older numerics ignore them
+        self._schedule = schedule_of(inner, program.horizon, self._traits)
+        numerics = numerics_of(program.config.model)
+        self._records_learning_rate = uses_learning_rate(inner, self._traits) and numerics.records_learning_rate
+        self._is_sharded = mesh_of(program.config.inner.mesh) is not None
         self.in_host_memory = self._devices.in_host_memory
+
         self.params: dict[str, Any] = {}
         self.descent: Mapping[str, Any] = {}
         self._opt_state: Any = None
-        self._lender = Lender(program.to_host)
-        self._prefetched: dict[tuple[int, int, int], tuple[Any, int, list[LogEntry]]] = {}
-        self._on_gradient: list[tuple[FragmentLayout, Corruption]] = []
-        # By the arguments of `begin_step`. Whatever changes an input of that step clears it.
-        self._begun: dict[tuple[int, int, float, int, int, float | None], DispatchedStep | Exception] = {}
+        self._lender = Lender(program.to_host)  # of arrays that another thread reads for a checkpoint or a peer
+
+        # For the next step. Each dict has at most one entry, and whatever changes an input of a begun step drops it.
+        self._prefetched: dict[_BatchKey, _LoadedBatch] = {}
+        self._begun: dict[_StepArguments, DispatchedStep | Exception] = {}
+        self._gradient_faults: list[tuple[FragmentLayout, Corruption]] = []
 
     @property
     def _devices(self) -> TrainingProgram | DeviceGroup:
-        # Looked up each time: a copy of this trainer shares only the program.
+        """The step and the transfers for this learner's devices."""
+        # Looked up each time, because a deep copy of this trainer shares only the program with it.
         return self._program.devices_of(self._learner)
 
     @property
     def _packed_step(self) -> PackedStep:
+        """The step of a tiny model, which keeps its state in two vectors. Other models have none."""
         assert self._program.packed_step is not None
         return self._program.packed_step
 
-    def write(self, tensors: Mapping[str, np.ndarray]) -> None:
-        self._begun.clear()
-        self.params |= tensors
+    def close(self) -> None:
+        """Do nothing, since this trainer starts no process."""
 
-    def remember_fold(self, names: Iterable[str]) -> None:
-        if isinstance(self._opt_state, FoldState):
-            earlier = self._opt_state.fold_params
-            folded = {name: np.array(self.params[name]) for name in names if name in earlier}  # a step may donate them
-            self._opt_state = self._opt_state._replace(fold_params=earlier | folded)
-
-    def copy_to_host(self, names: Iterable[str]) -> None:
-        for name in names:
-            if isinstance(tensor := self.params[name], jax.Array):
-                tensor.copy_to_host_async()
+    # Steps
 
     def begin_step(
         self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int, time_s: float | None = None
     ) -> None:
-        if self._on_gradient:  # the host makes a part of such a step, so nothing would run beside it
+        """Let the device start on a step, without waiting. A donated opt_state is gone until `step` has ended it.
+
+        Parameters
+        ----------
+        n, g, rate_scale, sequences, accumulation, time_s
+            The arguments with which `step` will be called next; ``n`` is the local step, and ``g`` the global one.
+        """
+        if self._gradient_faults:  # the host makes a part of such a step, so nothing would run beside it
             return
-        order = (n, g, rate_scale, sequences, accumulation, time_s)
+
+        arguments = (n, g, rate_scale, sequences, accumulation, time_s)
         try:
-            self._begun = {order: self._dispatch(*order)}
-        except Exception as error:  # the run may end before this step does, for example together with its data
-            self._begun = {order: error}
+            self._begun = {arguments: self._dispatch(*arguments)}
+        except Exception as error:
+            # Left for `step` to raise: the run may end before this step does, for example together with its data.
+            self._begun = {arguments: error}
 
     def step(
         self,
@@ -119,166 +140,296 @@ class JaxTrainer:
         meanwhile: Callable[[], object],
         time_s: float | None = None,
     ) -> StepResult:
-        config = self._program.config
-        order = (n, g, rate_scale, sequences, accumulation, time_s)
-        dispatched = self._begun.get(order) or self._dispatch(*order)
+        """Make one inner step, or end the one that `begin_step` has started, and replace params and opt_state.
+
+        With ``inner.payload = gradient`` the params stay, and `descent` is replaced.
+
+        Parameters
+        ----------
+        n
+            Local step, from 1, which chooses the batch.
+        g
+            Global step, at which the learning rate schedule is read.
+        rate_scale
+            Factor on the schedule's learning rate.
+        sequences
+            Sequences in a micro-batch.
+        accumulation
+            Number of micro-batches.
+        meanwhile
+            Called once the device has begun.
+        time_s
+            The run's time, for a custom optimiser that reads it [s].
+
+        Returns
+        -------
+        StepResult
+            The loss before the step, the size of the batch, and the metrics.
+        """
+        arguments = (n, g, rate_scale, sequences, accumulation, time_s)
+        dispatched = self._begun.get(arguments)
+        if dispatched is None:
+            dispatched = self._dispatch(*arguments)
         self._begun.clear()
         if isinstance(dispatched, Exception):
             raise dispatched
+
+        # The host works ahead while the device computes.
         meanwhile()
+        next_batch_key = (n + 1, sequences, accumulation)
         with suppress(Exception):  # the data may end with this step; if another follows, that one raises
-            self._prefetched = {(n + 1, sequences, accumulation): self._fetch(n + 1, sequences, accumulation)}
-        learning_rate, tokens, outputs, logged = dispatched
+            self._prefetched = {next_batch_key: self._load_batch(*next_batch_key)}
+
+        outputs = dispatched.outputs
         if isinstance(outputs, PackedOutput):
             outputs = self._packed_step.unpack(outputs)
-        result, self._opt_state, loss, on_device = outputs
-        if config.inner.payload == "gradient":
-            self.descent = result
+        tensors, self._opt_state, loss, device_metrics = outputs
+        if self._program.config.inner.payload == "gradient":
+            self.descent = tensors
         else:
-            self.params = result
-        metrics, traced = split_outputs(as_numbers(on_device))
-        metrics = with_entries(metrics, [*logged, *traced])
-        if TOKENS in metrics:
+            self.params = tensors
+
+        metrics = self._read_metrics(device_metrics, dispatched)
+        tokens = dispatched.tokens
+        if TOKENS in metrics:  # the loss has counted them itself, and a metric is a mean over the micro-batches
             tokens = round(metrics.pop(TOKENS) * accumulation)
-        if not math.isfinite(metrics.get(GRAD_NORM, 0)):
-            del metrics[GRAD_NORM]  # records must equal themselves; the tape's column shows NaN
-        if self._records_rate:
-            metrics["learning_rate"] = float(learning_rate)
-        return StepResult(float(loss), max(1, tokens), sequences, accumulation, metrics)
+        return StepResult(
+            loss=float(loss),
+            tokens=max(1, tokens),
+            batch=sequences,
+            accumulation=accumulation,
+            measures=metrics,
+        )
 
-    def drain(self) -> None:
-        self._lender.recall()
-        self.params, self._opt_state = self._devices.train_step.drain(self.params, self._opt_state)
-
-    def close(self) -> None:
-        """It has no process to end."""
+    def _read_metrics(self, device_metrics: Metrics, dispatched: DispatchedStep) -> dict[str, Any]:
+        """Wait for a step's metrics, and return them as plain numbers, with its logged values and its learning rate."""
+        metrics, logged_on_device = split_outputs(as_numbers(device_metrics))
+        metrics = with_entries(metrics, [*dispatched.logged, *logged_on_device])
+        if GRAD_NORM in metrics and not math.isfinite(metrics[GRAD_NORM]):
+            del metrics[GRAD_NORM]  # a record with NaN would not equal itself; the tape shows a missing value as NaN
+        if self._records_learning_rate:
+            metrics["learning_rate"] = float(dispatched.learning_rate)
+        return metrics
 
     def _dispatch(
-        self, n: int, g: int, rate_scale: float, sequences: int, accumulation: int, time_s: float | None
+        self,
+        local_step: int,
+        global_step: int,
+        rate_scale: float,
+        sequences: int,
+        accumulation: int,
+        time_s: float | None,
     ) -> DispatchedStep:
-        request = (n, sequences, accumulation)
-        batch, tokens, logged = self._prefetched.get(request) or self._fetch(*request)
-        with LogCollector() as collector:
-            learning_rate = np.float32(self._schedule(g) * rate_scale)
-        self._lender.recall()  # the device may have no room for a checkpoint's state beside the step's
-        if not self.in_host_memory:  # else the step takes numpy arrays faster than `jax.device_put` does
+        """Gather the batch and the learning rate of a step, and start it on the device."""
+        batch_key = (local_step, sequences, accumulation)
+        loaded_batch = self._prefetched.get(batch_key)
+        if loaded_batch is None:
+            loaded_batch = self._load_batch(*batch_key)
+        batch, tokens, logged_by_data = loaded_batch
+
+        with LogCollector() as collector:  # a custom schedule may log values
+            learning_rate = np.float32(self._schedule(global_step) * rate_scale)
+
+        # Lent arrays go to the host first: the step may donate them, and the device may have no room for two states.
+        self._lender.recall()
+        if not self.in_host_memory:  # on one CPU, the step takes numpy arrays faster than `jax.device_put` does
             self._put_params()
-        inputs = self._program.train_step.inputs(learning_rate, self._position(n, g, time_s))
+
+        position = self._encode_position(local_step, global_step, time_s)
+        inputs = self._program.train_step.make_inputs(learning_rate, position)
         outputs = self._call_step(batch, inputs)
-        return DispatchedStep(learning_rate, tokens, outputs, [*logged, *collector.entries])
+        logged = [*logged_by_data, *collector.entries]
+        return DispatchedStep(learning_rate=learning_rate, tokens=tokens, outputs=outputs, logged=logged)
 
     def _call_step(self, batch: Any, inputs: Any) -> StepOutput | PackedOutput:
-        if self._on_gradient:
-            return self._poisoned_step(self.params, self._opt_state_tree(), batch, inputs)
+        """Call the form of the step that applies: in halves for a fault, packed for a tiny model, or the usual one."""
+        if self._gradient_faults:
+            return self._call_poisoned_step(self.params, self._unpack_opt_state(), batch, inputs)
         devices = self._devices
         if devices.packed_step is not None:
             return devices.packed_step.dispatch(self.params, self._opt_state, batch, inputs)
         return devices.step(self.params, self._opt_state, batch, inputs)
 
-    def _opt_state_tree(self) -> Any:
-        if isinstance(self._opt_state, PackedOptState):
-            return self._packed_step.unpack_opt_state(self._opt_state)
-        return self._opt_state
-
-    def _position(self, n: int, g: int, time_s: float | None = 0.0) -> np.ndarray:
-        if self._traits is None:
+    def _encode_position(self, local_step: int, global_step: int, time_s: float | None = 0.0) -> np.ndarray:
+        """Return what a custom optimiser is told: learner, global step, random key and time, as int32 (5,)."""
+        if self._traits is None:  # a built-in optimiser reads none of it
             return NO_POSITION
-        # ``init`` has step 0, and draws with the seed of the first step.
-        seed = data_seed(self._program.config, self._program.fresh_data, self._learner, max(n, 1))
-        return position_of(seed, self._learner, n, g, time_s)
+        seed_step = max(local_step, 1)  # the optimiser's ``init`` has step 0, and draws with the seed of the first step
+        seed = data_seed(self._program.config, self._program.fresh_data, self._learner, seed_step)
+        return position_of(seed, self._learner, local_step, global_step, time_s)
 
-    def _fetch(self, n: int, sequences: int, accumulation: int) -> tuple[Any, int, list[LogEntry]]:
-        """Return a batch on its way to the device, its tokens, and what its source logged."""
+    def _load_batch(self, local_step: int, sequences: int, accumulation: int) -> _LoadedBatch:
+        """Return a step's batch on its way to the device, its number of tokens, and what its source logged."""
         with LogCollector() as collector:
-            batch = self._program.batch(self._learner, n, sequences, accumulation)
+            batch = self._program.batch(self._learner, local_step, sequences, accumulation)
         tokens = self._program.count_tokens(batch, sequences, accumulation)
-        return self._devices.put_batch(batch), tokens, average_entries(collector.entries)
+        device_batch = self._devices.put_batch(batch)
+        return device_batch, tokens, average_entries(collector.entries)
+
+    def drain(self) -> None:
+        """Apply the grads that the stages of a pipeline still delay (``inner.delay_per = stage``)."""
+        self._lender.recall()  # lent arrays go to the host before the opt_state is donated
+        self.params, self._opt_state = self._devices.train_step.drain(self.params, self._opt_state)
+
+    # Params
+
+    def write(self, tensors: Mapping[str, np.ndarray]) -> None:
+        """Replace some params by arrays that never change; they go to the device with the next step."""
+        self._begun.clear()
+        self.params |= tensors
+
+    def remember_fold(self, names: Iterable[str]) -> None:
+        """Copy params that a fold has just written into the opt_state, if the optimiser reads ``ctx.fold_params``."""
+        if not isinstance(self._opt_state, FoldState):
+            return
+        fold_params = dict(self._opt_state.fold_params)
+        for name in names:
+            if name in fold_params:
+                fold_params[name] = np.array(self.params[name])  # a copy, since a step may donate the opt_state
+        self._opt_state = self._opt_state._replace(fold_params=fold_params)
+
+    def copy_to_host(self, names: Iterable[str]) -> None:
+        """Start the transfer of params that will be read soon, without waiting for it."""
+        for name in names:
+            tensor = self.params[name]
+            if isinstance(tensor, jax.Array):
+                tensor.copy_to_host_async()
 
     def _put_params(self) -> None:
-        """Move written tensors to the device; on a mesh the step does, shard by shard."""
-        on_host = {name: value for name, value in self.params.items() if isinstance(value, np.ndarray)}
-        if on_host and not self._sharded:
-            self.params |= self._devices.put_params(on_host)
+        """Move the params that `write` has left on the host to the device."""
+        if self._is_sharded:  # on a mesh the step does that, shard by shard
+            return
+        host_params = {name: tensor for name, tensor in self.params.items() if isinstance(tensor, np.ndarray)}
+        if host_params:
+            self.params |= self._devices.put_params(host_params)
 
     def held_params(self) -> dict[str, Any]:
+        """Return the params for any thread to read later; the next step waits until they are on the host."""
         if self.in_host_memory:
             return dict(self.params)
         return {name: self._lender.lend(tensor) for name, tensor in self.params.items()}
 
+    # The opt_state
+
     def opt_state(self) -> list[Any]:
-        return [self._lender.lend(leaf) for leaf in jax.tree.leaves(self._opt_state_tree())]
+        """Return the opt_state's leaves for any thread to read later; the next step waits for their host copies."""
+        leaves = jax.tree.leaves(self._unpack_opt_state())
+        return [self._lender.lend(leaf) for leaf in leaves]
+
+    def _unpack_opt_state(self) -> Any:
+        """Return the opt_state as a tree, also if the step of a tiny model keeps it packed in one vector."""
+        if isinstance(self._opt_state, PackedOptState):
+            return self._packed_step.unpack_opt_state(self._opt_state)
+        return self._opt_state
 
     def set_opt_state(self, leaves: list[np.ndarray] | None) -> None:
-        expected, structure = jax.tree.flatten(self._program.train_step.shapes[1])
-        if leaves is not None and _types(leaves) != _types(expected):
+        """Replace the opt_state by a copy of these leaves, or by a fresh one for None.
+
+        Leaves of another model or optimiser raise `ValueError`, and change nothing.
+        """
+        _, opt_state_shapes = self._program.train_step.shapes
+        expected_leaves, structure = jax.tree.flatten(opt_state_shapes)
+        if leaves is not None and _list_shapes_and_dtypes(leaves) != _list_shapes_and_dtypes(expected_leaves):
             raise ValueError(
-                f"moments with {len(leaves)} arrays came; expected {len(expected)} with the shapes of "
+                f"moments with {len(leaves)} arrays came; expected {len(expected_leaves)} with the shapes of "
                 f"inner.optimizer = {self._program.config.inner.optimizer!r} and this model"
             )
+
+        # The old opt_state leaves the device first, which may have no room for two.
         self._begun.clear()
         self._lender.recall()
-        self._opt_state = None  # the device may have no room for two
+        self._opt_state = None
+
         if leaves is None:
             self._put_params()
-            self._opt_state = self._devices.fresh_state(self.params, self._position(0, 0))
+            position = self._encode_position(local_step=0, global_step=0)
+            self._opt_state = self._devices.fresh_state(self.params, position)
         else:
-            self._opt_state = self._devices.put_opt_state(jax.tree.unflatten(structure, leaves))
+            host_opt_state = jax.tree.unflatten(structure, leaves)
+            self._opt_state = self._devices.put_opt_state(host_opt_state)
 
     def accepts(self, leaves: list[np.ndarray]) -> bool:
-        """Return whether no second moment is negative: its root would be NaN."""
-        paths, _ = jax.tree_util.tree_flatten_with_path(self._program.train_step.shapes[1])
-        return all(
-            leaf.min(initial=0) >= 0
-            for leaf, (path, _) in zip(leaves, paths, strict=False)
-            if any(getattr(key, "name", "") == "nu" for key in path)
-        )
+        """Return whether the leaves of an opt_state have no negative second moment, whose square root would be NaN."""
+        _, opt_state_shapes = self._program.train_step.shapes
+        paths_and_shapes, _ = jax.tree_util.tree_flatten_with_path(opt_state_shapes)
+
+        second_moments = []
+        for leaf, (path, _shape) in zip(leaves, paths_and_shapes, strict=False):
+            field_names = [getattr(key, "name", None) for key in path]
+            if "nu" in field_names:  # optax's name of the second moment
+                second_moments.append(leaf)
+        return all(moment.min(initial=0) >= 0 for moment in second_moments)
+
+    # Numeric faults
 
     def poison_opt_state(self, layout: FragmentLayout, poison: Corruption) -> None:
-        """Let a fault act on the opt_state of a fragment's tensors, as one vector in the order of the leaves."""
-        names = set(map(whole_name, layout.names))
-        ends = [] if self._traits is None else self._traits.paths_of(names)
-        paths, _ = jax.tree_util.tree_flatten_with_path(self._opt_state_tree())
-        injected = [
-            index
-            for index, (path, leaf) in enumerate(paths)
-            if leaf.dtype == np.float32
-            and (
-                any(getattr(key, "key", None) in names for key in path) or any(path[-len(end) :] == end for end in ends)
-            )
-        ]
-        if not injected:
+        """Corrupt the opt_state of a fragment's tensors, as one vector in the order of the leaves."""
+        indices = self._find_opt_state_leaves(layout)
+        if not indices:
             return
+
         leaves = [np.asarray(leaf) for leaf in self.opt_state()]
-        rest = corrupt_values(np.concatenate([leaves[index].reshape(-1) for index in injected]), None, poison)
-        for index in injected:
-            values, rest = np.split(rest, [leaves[index].size])
-            leaves[index] = values.reshape(leaves[index].shape)
+        values = np.concatenate([leaves[index].reshape(-1) for index in indices])
+        values = corrupt_values(values, base=None, poison=poison)
+
+        start = 0
+        for index in indices:
+            end = start + leaves[index].size
+            leaves[index] = values[start:end].reshape(leaves[index].shape)
+            start = end
         self.set_opt_state(leaves)
 
+    def _find_opt_state_leaves(self, layout: FragmentLayout) -> list[int]:
+        """Return the indices of the opt_state's float32 leaves that belong to a fragment's tensors."""
+        # Such a leaf has a tensor's name in its path. A custom optimiser may see the params as another tree, and then
+        # the leaf's path ends with the tensor's path in that tree.
+        tensor_names = {whole_name(name) for name in layout.names}
+        tensor_paths: list[Any] = []
+        if self._traits is not None:
+            tensor_paths = self._traits.paths_of(tensor_names)
+
+        indices = []
+        paths_and_leaves, _ = jax.tree_util.tree_flatten_with_path(self._unpack_opt_state())
+        for index, (path, leaf) in enumerate(paths_and_leaves):
+            if leaf.dtype != np.float32:
+                continue
+            has_tensor_name = any(getattr(key, "key", None) in tensor_names for key in path)
+            ends_with_tensor_path = any(path[-len(suffix) :] == suffix for suffix in tensor_paths)
+            if has_tensor_name or ends_with_tensor_path:
+                indices.append(index)
+        return indices
+
     def poison_gradient(self, layout: FragmentLayout, poison: Corruption) -> None:
+        """Have the next step corrupt its grads of a fragment's tensors."""
         self._begun.clear()
-        self._on_gradient.append((layout, poison))
+        self._gradient_faults.append((layout, poison))
 
     def compile_poisoned_step(self) -> None:
-        gradient, update = self._devices.train_step.halves
-        params = dict(self.params)
-        (loss, metrics), grads = gradient(params, self._program.batch(self._learner, 1), self._program.frozen)
-        inputs = self._program.train_step.inputs(np.float32(0))
-        jax.block_until_ready(update(params, self._devices.fresh_state(params), grads, inputs, metrics, loss))
+        """Compile the step for `poison_gradient`, by a trial whose result is dropped. Any thread may call this."""
+        gradient_fn, update_fn = self._devices.train_step.halves
+        params = dict(self.params)  # the training thread may replace some meanwhile
+        batch = self._program.batch(self._learner, n=1)
+        (loss, metrics), grads = gradient_fn(params, batch, self._program.frozen)
 
-    def _poisoned_step(
-        self, params: Any, opt_state: Any, batch: Any, inputs: Any
-    ) -> tuple[Any, Any, jax.Array, Metrics]:
-        gradient, update = self._devices.train_step.halves
-        (loss, metrics), grads = gradient(params, jax.device_get(batch), self._program.frozen)
-        grads = cut_blocks(grads, params)
-        for layout, poison in self._on_gradient:
-            grads |= unflatten(corrupt_values(flatten(grads, layout), None, poison), layout)
-        self._on_gradient.clear()
+        inputs = self._program.train_step.make_inputs(learning_rate=np.float32(0))
+        outputs = update_fn(params, self._devices.fresh_state(params), grads, inputs, metrics, loss)
+        jax.block_until_ready(outputs)
+
+    def _call_poisoned_step(self, params: Any, opt_state: Any, batch: Any, inputs: Any) -> StepOutput:
+        """Make a step in two halves, between which the waiting faults corrupt the grads on the host and are used up."""
+        gradient_fn, update_fn = self._devices.train_step.halves
+        (loss, metrics), grads = gradient_fn(params, jax.device_get(batch), self._program.frozen)
+
+        grads = cut_blocks(grads, params)  # a fragment may have only some rows of a tensor
+        for layout, poison in self._gradient_faults:
+            corrupted = corrupt_values(flatten(grads, layout), base=None, poison=poison)
+            grads |= unflatten(corrupted, layout)
+        self._gradient_faults.clear()
         grads = join_blocks(grads, jnp.concatenate)
-        params, opt_state, metrics = update(params, opt_state, grads, inputs, metrics, loss)
+
+        params, opt_state, metrics = update_fn(params, opt_state, grads, inputs, metrics, loss)
         return params, opt_state, loss, metrics
 
 
-def _types(leaves: list[Any]) -> list[Any]:
+def _list_shapes_and_dtypes(leaves: list[Any]) -> list[Any]:
     return [(leaf.shape, leaf.dtype) for leaf in leaves]

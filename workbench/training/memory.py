@@ -27,7 +27,7 @@ from workbench.training.devices.memory_remedies import (
 )
 from workbench.training.devices.process_setup import FRACTION, LEARNER, MEMORY_SHARE, process_variables
 from workbench.training.program import TrainingProgram
-from workbench.training.step import train_step
+from workbench.training.step import get_train_step
 from workbench.utils.call_scope import work_devices, work_platform
 from workbench.utils.environ import user_environment
 from workbench.utils.formatting import byte_size, plural
@@ -132,9 +132,9 @@ class _MemoryBudget:
         inner = config.inner
         key = (model, inner)
         if key not in self._compiled:
-            step = train_step(model, inner, self._program.fragmentation.tensors)
+            step = get_train_step(model, inner, self._program.fragmentation.tensors)
             try:
-                self._compiled[key] = step.memory(self._program.batch(0, 1, inner.batch, inner.accumulation))
+                self._compiled[key] = step.measure_memory(self._program.batch(0, 1, inner.batch, inner.accumulation))
             except jax.errors.JaxRuntimeError as error:
                 if "RESOURCE_EXHAUSTED" not in str(error):
                     raise

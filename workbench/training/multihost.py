@@ -28,7 +28,7 @@ from workbench.training.initial_weights import fragmentation_of
 from workbench.training.mesh import mesh_of, put, reserve
 from workbench.training.optimizer_context import NO_POSITION, OptimizerInputs, learning_rate_in
 from workbench.training.program import TrainingProgram, step_input
-from workbench.training.step import train_step
+from workbench.training.step import get_train_step
 
 
 class InitHosts(msgspec.Struct, frozen=True, tag="meet"):
@@ -84,7 +84,7 @@ class HostWorker:
         assert mesh is not None
         self._number = order.number
         self._host_of = _meet(mesh, order.number)
-        self._compiled = compiled = train_step(config.model, config.inner, fragmentation_of(config).tensors)
+        self._compiled = compiled = get_train_step(config.model, config.inner, fragmentation_of(config).tensors)
         self._opt_state_shardings, self.structure = jax.tree.flatten(compiled.shardings[1])
         self._opt_state_shapes = [leaf.shape for leaf in jax.tree.leaves(compiled.shapes[1])]
         data = CustomLoader(config).batch(0, 1) if config.data.own else 0
@@ -108,7 +108,7 @@ class HostWorker:
             self.opt_state[place] = self._put_shards(place, shards)
         opt_state = jax.tree.unflatten(self.structure, self.opt_state)
         batch = jax.tree.unflatten(self._batch, order.batch)
-        inputs = self._compiled.inputs(np.float32(order.rate), np.array(order.position, np.int32))
+        inputs = self._compiled.make_inputs(np.float32(order.rate), np.array(order.position, np.int32))
         self.parameters, opt_state, loss, metrics = self._compiled.step(
             self.parameters, opt_state, batch, inputs, self.frozen
         )

@@ -48,7 +48,7 @@ from workbench.training.mesh import mesh_of, places, reserve
 from workbench.training.optimizer_context import NO_POSITION
 from workbench.training.packed_step import PackedStep, is_packable, packed_step_of
 from workbench.training.run_tensors import frozen_tensors_of
-from workbench.training.step import StepFn, TrainStep, train_step
+from workbench.training.step import StepFn, TrainStep, get_train_step
 from workbench.training.trainer import Program, Trainer, ValidationScores
 from workbench.training.validation import evaluation_mesh, scores
 from workbench.utils.call_scope import work_platform
@@ -160,7 +160,7 @@ class TrainingProgram:
 
     @cached_property
     def train_step(self) -> TrainStep:
-        return train_step(self.config.model, self.config.inner, self.fragmentation.tensors)
+        return get_train_step(self.config.model, self.config.inner, self.fragmentation.tensors)
 
     @cached_property
     def step(self) -> StepFn:

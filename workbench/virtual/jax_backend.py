@@ -44,8 +44,9 @@ from workbench.training.checkpoints.states import (
     state_digest,
     syncer_part,
 )
+from workbench.training.fragment_copies import IncomingFragment
 from workbench.training.gradients import inner_step_of
-from workbench.training.learner_arithmetic import IncomingFragment, LearnerArithmetic
+from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.script.trainer import ScriptTrainer
 from workbench.training.trainer import Program, ValidationScores
 from workbench.virtual.backend import CaptureOutput, PayloadStore, StepOutput
@@ -252,10 +253,12 @@ class JaxBackend(PayloadStore):
         executor = self.learners.get(learner)
         if payload.dtype == np.float32:  # the version is in place of its differences
             return True
-        if executor is None or (base := executor.base(message.fragment)) is None:
+        if executor is None or (base := executor.get_base(message.fragment)) is None:
             return False
         try:
-            self.payloads[message.handle] = executor.updated(message.fragment, base, payload, message.version).theta
+            self.payloads[message.handle] = executor.decode_update(
+                message.fragment, base, payload, message.version
+            ).theta
         except ValueError:
             return False
         return True

@@ -35,7 +35,7 @@ class OptStateSaver:
     def hold(self, process: VirtualLearner, step: int) -> None:
         """Take the opt_state of a wanted learner, whose local ``step`` has just been computed."""
         self.wanted.remove(process.learner)
-        self.held[process.learner] = (process, SavedOptState(step, self._executor(process.learner).moments()))
+        self.held[process.learner] = (process, SavedOptState(step, self._executor(process.learner).read_opt_state()))
 
     def confirm(self) -> None:
         """Save the held opt_states whose steps are in the journal."""

@@ -34,7 +34,7 @@ class Driver:
     def halt(self) -> None:
         pass
 
-    def signalled(self, number: int) -> None:
+    def on_signal(self, number: int) -> None:
         self.given.append(number)
         self.left = "interrupted"
 

@@ -45,7 +45,7 @@ def test_a_held_state_is_off_the_device_during_the_next_steps(learner, monkeypat
 
 
 def test_a_held_state_is_off_the_device_before_another_is_adopted(learner):
-    expected = learner.moments()
+    expected = learner.read_opt_state()
     gc.collect()
     before = device_bytes()
     held = learner.hold()
@@ -59,7 +59,11 @@ def test_a_trainer_that_has_lent_its_state_can_be_forked(learner):
     program = learner.program
     twin = copy.deepcopy(learner.trainer, {id(program): program})
     twin.step(2, 2, 1.0, program.config.inner.batch, 1, lambda: None)
-    assert [int(np.asarray(leaves[0])) for leaves in (held.moments, learner.moments(), twin.opt_state())] == [1, 1, 2]
+    assert [int(np.asarray(leaves[0])) for leaves in (held.moments, learner.read_opt_state(), twin.opt_state())] == [
+        1,
+        1,
+        2,
+    ]
 
 
 def test_a_recall_waits_for_a_reader_and_transfers_only_what_is_held_and_unread():

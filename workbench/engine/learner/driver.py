@@ -1,13 +1,16 @@
 """Driver of a learner's machine in real time: one thread trains, one serves the network, and a lock guards the machine.
 
-A thread that brings the machine an input carries out the returned actions, in order, before it releases the lock. Only
-new states and inner steps are left to the training thread. So host copies and folds are always as the machine believes
-when a PULL is answered, and the training thread waits for no socket.
+A thread that gives the machine an input carries out the returned actions, in order, before it releases the lock. So
+host copies and folds are always as the machine believes when a PULL is answered. Only these jobs have a fixed thread:
 
-The network thread sends the heartbeats, so it never waits for a device. Where params are not in host memory, a third
-thread brings the machine what has arrived, in order, since a message may make it read them. Under an all-gather
-one more thread takes the bulk channel, since repeating a merge may take longer than the syncer waits for a heartbeat.
-While the network thread encodes or decodes a fragment, or waits for the lock, `BusyHeartbeats` stands in for it.
+- The *network thread* owns the sockets. It sends the heartbeats, so it never waits for a device. While it encodes or
+  decodes a fragment, or waits for the lock, `BusyHeartbeats` stands in for it.
+- The *training thread* makes the steps and adopts states. It never waits for a socket of the wire.
+- The *receive thread* exists if params are not in host memory. It gives the machine what has arrived, in order, since a
+  message may make it read them.
+- The *decode thread* exists under an all-gather. It takes the bulk channel, since repeating a merge may take longer
+  than the syncer waits for a heartbeat.
+- The thread of `StateCopier` serialises the learner's state for peers and checkpoints.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 import numpy as np
@@ -31,6 +34,7 @@ from workbench.config import registry
 from workbench.config.requirements import ALL_GATHER
 from workbench.engine.learner.busy_heartbeats import BusyHeartbeats
 from workbench.engine.learner.state_copy import SerializedState, StateCopier, StateProvider
+from workbench.engine.learner.step_timing import POLL_EVERY_S, pace_step
 from workbench.engine.processes import child
 from workbench.engine.remote.checkpoint_download import PartDownloader
 from workbench.engine.transport.blocks import BlockDescriptor
@@ -39,6 +43,8 @@ from workbench.engine.transport.sockets import wait_ms
 from workbench.faults.active import TO_LEARNER, ActiveFault, Corruptions
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
+from workbench.protocol.learner.boundary import ALL_FRAGMENTS
+from workbench.protocol.learner.folding import NO_REFERENCE
 from workbench.protocol.learner.machine import LearnerMachine
 from workbench.protocol.messages import (
     BULK,
@@ -53,45 +59,66 @@ from workbench.protocol.messages import (
     Welcome,
 )
 from workbench.protocol.settings import LIMITS_MAX
-from workbench.training.learner_arithmetic import IncomingFragment, LearnerArithmetic
+from workbench.training.fragment_copies import IncomingFragment
+from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.script.trainer import ScriptTrainer
 
 logger = logging.getLogger(__name__)
 
 OWN_HANDLES = 1 << 48
-"""First handle of outgoing copies; those of received payloads are lower."""
+"""Lower bound of the handles of outgoing payloads; those of received payloads are below it."""
 POLL_MAX_MS = 250
+"""Longest wait of the network thread at its sockets."""
 STOP_WAIT_NS = 2_000_000_000
-"""Time in which a learner hears of the end of the run, if the syncer has had the same notice."""
-POLL_EVERY_S = 0.05
-"""Interval at which a sleeping thread checks whether to go on [s]."""
+"""Time in which a learner hears of the end of the run, if the syncer has had the same notice of preemption."""
 SOURCE_LIMIT_S = 2.0
-"""Longest wait for the source file of a custom codec, which may arrive after the PULL that names it [s]."""
+"""Longest wait for the source file of a custom part, which may arrive after the message that names it [s]."""
 
 TrainingJob = act.Adopt | act.StartStep | Callable[[], None]
+_OutgoingMessage = tuple[int, int, Any, np.ndarray | BlockDescriptor | None]
+"""Connection, channel, header and payload of a message."""
 
 
 class NetworkWorkQueue:
-    """Work that the training thread leaves to the network thread."""
+    """Work on the sockets, which any thread may leave here for the network thread."""
 
     def __init__(self) -> None:
-        self.messages: deque[tuple[int, int, Any, np.ndarray | BlockDescriptor | None] | act.CancelState] = deque()
-        self.released: deque[int] = deque()
-        self.connect = False
-        self.needs_wake = False
-        """Whether the training thread has left work here without waking the network thread."""
+        self.messages: deque[_OutgoingMessage | act.CancelState] = deque()
+        self.released: deque[int] = deque()  # handles of received payloads that are no longer needed
+        self.connect = False  # whether to open a new connection
+        self.needs_wake = False  # whether the training thread has left messages without waking the network thread
 
 
 class LearnerDriver:
-    """Driver that passes events to the machine and carries out its actions in order.
+    """Driver that passes events to a learner's machine and carries out its actions in order.
 
-    ``wire`` belongs to the thread that calls `turn`. ``arithmetic`` has the initial weights and a compiled step. The
-    run began at the monotonic time ``origin_ns``. ``checkpoint_dir`` is None if this process cannot read it. The
-    training thread stays on ``step_cores``, or on those of the thread that calls `begin`. On another machine than the
-    syncer's, ``downloader`` brings its parts of checkpoints.
+    Parameters
+    ----------
+    machine
+        The learner's state machine, not yet started.
+    wire
+        The sockets to the syncer. They belong to the network thread, which is the one that calls `begin` and `turn`.
+    arithmetic
+        The learner's arrays, with the initial weights and a compiled step.
+    origin_ns
+        Start of the run, by `time.monotonic_ns`.
+    checkpoint_dir
+        Folder of the checkpoints, inside the run's folder. None if this process cannot read it.
+    step_cores
+        Cores of the training thread; by default those of the network thread.
+    downloader
+        Fetches the learner's parts of checkpoints, on another machine than the syncer's.
 
-    ``links`` applies link faults to received messages, ``poisons`` holds numeric faults that wait for this process.
-    ``left`` is the reason that the machine has left, empty before. ``has_stepped`` is true after the first step.
+    Attributes
+    ----------
+    left
+        The reason for which the machine has left, and None until then.
+    has_stepped
+        Whether this driver has made a step.
+    links
+        Faults that delay or drop received messages, slow the steps down, or shrink the batches.
+    poisons
+        Numeric faults that wait for a step or a capture.
     """
 
     def __init__(
@@ -108,469 +135,584 @@ class LearnerDriver:
         self.wire = wire
         self.arithmetic = arithmetic
         self.origin_ns = origin_ns
-        self.left = ""
+        self.left: str | None = None
         self.has_stepped = False
-        self._signal = 0
-        self._signalled_at = 0
-        self._halted = False
-        self._step_cores = step_cores
         self.links = LinkFilter(TO_LEARNER, wire, machine.state.learner)
         self.poisons = Corruptions()
-        self._lock = threading.Lock()
-        self._jobs: queue.SimpleQueue[TrainingJob | None] = queue.SimpleQueue()
-        self._out = NetworkWorkQueue()
-        self._updates: dict[int, IncomingFragment] = {}
-        self._differences: dict[int, np.ndarray] = {}  # payloads of UPDATEs that are not decoded yet
+
+        self._checkpoint_dir = checkpoint_dir
+        self._step_cores = step_cores
+        self._is_all_gather = arithmetic.config.topology == ALL_GATHER
+        self._is_halted = False
+        self._is_decoding = False
         self._has_warned_of_decoding = False
-        self._copies: dict[int, np.ndarray | BlockDescriptor] = {}
-        self._peers: dict[int, np.ndarray] = {}
+        self._pending_signal: int | None = None
+        self._signalled_at_ns = 0
+        self._next_flow_report_ns = 0
+
+        # Payloads by handle
+        self._updates: dict[int, IncomingFragment] = {}
+        self._encoded_updates: dict[int, np.ndarray] = {}  # differences that are not decoded yet
+        self._peer_states: dict[int, np.ndarray] = {}
+        self._outgoing_payloads: dict[int, np.ndarray | BlockDescriptor] = {}
+        self._last_own_handle = OWN_HANDLES
+
+        # Threads and their queues, in which None ends the thread
+        self._lock = threading.Lock()
+        self._thread_error: BaseException | None = None
+        self._network_work = NetworkWorkQueue()
+        self._training_jobs: queue.SimpleQueue[TrainingJob | None] = queue.SimpleQueue()
+        self._receive_queue: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self._decode_queue: queue.SimpleQueue[ev.Received | None] = queue.SimpleQueue()
+        self._training_thread = threading.Thread(target=self._run_training_thread, name="train", daemon=True)
+        self._busy_heartbeats = BusyHeartbeats(self._send_busy_heartbeat)
+
+        # Whole states, to and from peers and checkpoints
         self._copier = StateCopier(
-            arithmetic.fragmentation, arithmetic.is_sound, wire.stage, self._state_copied, self._failed
+            fragmentation=arithmetic.fragmentation,
+            is_sound=arithmetic.is_sound,
+            stage=wire.stage,
+            done=self._on_state_copied,
+            failed=self._on_thread_error,
         )
         download = None
         if downloader is not None:
-            download = partial(downloader.download, is_cancelled=lambda: self._halted)
+            download = partial(downloader.download, is_cancelled=lambda: self._is_halted)
         self._state_provider = StateProvider(arithmetic, machine.state, checkpoint_dir, download)
-        self._checkpoints = checkpoint_dir
-        self._next_copy = OWN_HANDLES
-        self._flows_due_at = 0
-        self._error: BaseException | None = None
-        self._trainer = threading.Thread(target=self._train, name="train", daemon=True)
-        self._arrivals: queue.SimpleQueue[Any] = queue.SimpleQueue()
-        self._gathers = arithmetic.config.topology == ALL_GATHER
-        self._bulk: queue.SimpleQueue[ev.Received | None] = queue.SimpleQueue()
-        self._is_decoding = False
-        self._busy_heartbeats = BusyHeartbeats(self._send_busy_heartbeat)
 
     def now(self) -> int:
         """Return the time since the run began [ns]."""
         return time.monotonic_ns() - self.origin_ns
 
     def begin(self) -> None:
-        """Start training thread and machine."""
-        self._trainer.start()
+        """Start the other threads and the machine, which connects to the syncer."""
+        self._training_thread.start()
         fixed = self.machine.state.fixed
-        self._busy_heartbeats.start(fixed.heartbeat_ns / 1e9, LIMITS_MAX * fixed.state_limit_ns / 1e9)
+        self._busy_heartbeats.start(
+            interval_s=fixed.heartbeat_ns / 1e9,
+            limit_s=LIMITS_MAX * fixed.state_limit_ns / 1e9,
+        )
         if not self.arithmetic.trainer.in_host_memory:
-            threading.Thread(target=self._receive, name="receive", daemon=True).start()
-        if self._gathers:
-            threading.Thread(target=self._receive_bulk, name="decode", daemon=True).start()
+            threading.Thread(target=self._run_receive_thread, name="receive", daemon=True).start()
+        if self._is_all_gather:
+            threading.Thread(target=self._run_decode_thread, name="decode", daemon=True).start()
+
         with self._lock:
-            self._do_all(self.machine.start(self.now()))
-        self._flush()
+            actions = self.machine.start(self.now())
+            self._execute_actions(actions)
+        self._flush_network_work()
 
     def halt(self) -> None:
-        """Stop training after the current step, without notifying the syncer; the caller then owns ``arithmetic``."""
-        self._halted = True
+        """Wait for the current step and stop, without telling the syncer. The caller then owns ``arithmetic``."""
+        self._is_halted = True
         self._end_threads()
-        self._trainer.join()
-        with self._lock:  # the thread that receives may still be in the machine
-            self._updates.clear()
-            self._differences.clear()
-            self._peers.clear()
-            self._copies.clear()
+        self._training_thread.join()
 
-    def between_steps(self, job: Callable[[], None]) -> None:
-        """Let the training thread call a function when the device is free."""
-        self._jobs.put(job)
+        with self._lock:  # the receive thread may still be in the machine
+            self._updates.clear()
+            self._encoded_updates.clear()
+            self._peer_states.clear()
+            self._outgoing_payloads.clear()
 
     def _end_threads(self) -> None:
-        self._jobs.put(None)
-        self._arrivals.put(None)
-        self._bulk.put(None)
+        """Tell the threads of `begin` to end after the work in their queues, without waiting for them."""
+        self._training_jobs.put(None)
+        self._receive_queue.put(None)
+        self._decode_queue.put(None)
         self._busy_heartbeats.stop()
 
-    def signalled(self, number: int) -> None:
-        """Let the learner leave, from the handler of a signal: after its step for Ctrl-C, else with its work merged."""
-        # Only a flag and a wake-up: the handler may have interrupted this thread while it holds the lock.
-        if not self._signal:
-            self._signalled_at = self.now()
-        self._signal = number
+    def _on_thread_error(self, error: BaseException) -> None:
+        """Keep the error that has ended another thread, and wake the network thread, whose `turn` raises it."""
+        self._thread_error = error
         self.wire.wake()
 
-    # the network's side
+    def call_between_steps(self, job: Callable[[], None]) -> None:
+        """Let the training thread call a function when the device is free."""
+        self._training_jobs.put(job)
+
+    def on_signal(self, number: int) -> None:
+        """Note a signal that asks the learner to leave, for `turn` to act on. A signal handler may call this."""
+        # Only a flag and a wake-up: the handler may have interrupted this thread while it holds the lock.
+        if self._pending_signal is None:
+            self._signalled_at_ns = self.now()
+        self._pending_signal = number
+        self.wire.wake()
+
+    def inject(self, acting: ActiveFault) -> None:
+        """Arm a numeric fault. One on gradients is armed later, when a thread has compiled the step that it needs."""
+        if acting.fault.part == "gradient":
+            threading.Thread(target=self._compile_and_inject, args=(acting,), name="compile", daemon=True).start()
+        else:
+            self.poisons.add(acting)
+
+    def _compile_and_inject(self, acting: ActiveFault) -> None:
+        """Compile the step whose gradient can be corrupted, while training goes on, and then arm the fault."""
+        try:
+            self.arithmetic.trainer.compile_poisoned_step()
+            self.poisons.add(acting)
+        except BaseException as error:
+            self._on_thread_error(error)
+
+    # The network thread
 
     def turn(self) -> None:
-        """Wait until something arrives or is due; send what waits."""
-        due_at = (self.machine.wake_at, self.links.next_at, self._flows_due_at)
-        messages = self.wire.poll(wait_ms(self.now(), POLL_MAX_MS, *due_at))
+        """Run the network loop once: wait until something arrives or is due, handle it, and send what is queued.
+
+        If another thread of the driver has failed, its error is raised here.
+        """
+        deadlines_ns = (self.machine.wake_at, self.links.next_at, self._next_flow_report_ns)
+        timeout_ms = wait_ms(self.now(), POLL_MAX_MS, *deadlines_ns)
+        messages = self.wire.poll(timeout_ms)
+
         with self._busy_heartbeats.covering():
             self._handle_signal()
             self._handle_arrivals(messages)
-        self._flush()
-        if self._error is not None:
-            raise self._error
+        self._flush_network_work()
+
+        if self._thread_error is not None:
+            raise self._thread_error
 
     def _handle_signal(self) -> None:
-        if not self._signal:
+        """Turn a pending signal into a request to leave, or keep it pending for a later turn.
+
+        After Ctrl-C the learner leaves at the end of its step. Any other signal is a notice of preemption, which gives
+        it ``machine.notice_s`` to have its work merged.
+        """
+        if self._pending_signal is None:
             return
-        number = signal.Signals(self._signal)
-        if number == signal.SIGINT:
-            self._signal = 0
-            self.give(ev.LeaveRequested("interrupted"))
+        pending_signal = signal.Signals(self._pending_signal)
+        if pending_signal == signal.SIGINT:
+            self._pending_signal = None
+            self.give(ev.LeaveRequested(reason="interrupted"))
             return
-        if self.machine.state.stopping and self.machine.state.welcomed:
-            return  # the syncer decides how long the checkpoint of a stop waits for this learner
+
+        state = self.machine.state
+        if state.stopping and state.welcomed:
+            return  # the syncer decides how long the run's last checkpoint waits for this learner
+
+        # The syncer may have had the same notice, and be about to begin that checkpoint. Without this wait, a learner
+        # that has no unmerged work would leave at once, and be missing from it.
         notice_ns = int(self.arithmetic.config.machine.notice_s * 1e9)
-        waited_ns = self.now() - self._signalled_at
-        # A learner with nothing to hand in would leave at once, and be missing from the checkpoint of a stop.
-        if waited_ns >= min(STOP_WAIT_NS, notice_ns // 2):
-            self._signal = 0
-            self.give(ev.LeaveRequested(number.name, max(notice_ns - waited_ns, 1) if notice_ns else 0))
+        waited_ns = self.now() - self._signalled_at_ns
+        if waited_ns < min(STOP_WAIT_NS, notice_ns // 2):
+            return
+
+        remaining_ns = 0  # stands for no notice at all
+        if notice_ns:
+            remaining_ns = max(notice_ns - waited_ns, 1)
+        self._pending_signal = None
+        self.give(ev.LeaveRequested(reason=pending_signal.name, for_ns=remaining_ns))
 
     def _handle_arrivals(self, messages: list[tuple[int, SyncerMessage]]) -> None:
+        """Make events of polled (connection, message) pairs, of changed connections, and of the machine's timer."""
         self._report_flows()
-        if self._is_decoding and 0 <= self.machine.wake_at <= self.now():
+        if self._is_decoding and 0 <= self.machine.wake_at <= self.now():  # an unset timer is negative
             self.give(ev.StillDecoding())
+
         # In this order, the machine knows a connection before its messages, and gets them before its end.
         for connection in self.wire.opened():
-            self._arrived(ev.Connected(connection))
-        for connection, message in self.links.passing(self.now(), messages):
-            if isinstance(message, Update) and message.nbytes:
-                self._differences[message.handle] = self.wire.payload(message.handle)
-            elif isinstance(message, Update):
-                theta = self.wire.payload(message.handle).view(np.float32)
-                theta.flags.writeable = True  # nobody writes it, but folds are compiled for such arrays
-                self._updates[message.handle] = IncomingFragment(theta)
+            self._accept_event(ev.Connected(connection))
+        for connection, message in self.links.passing(self.now(), messages):  # those that no fault delays or drops
+            if isinstance(message, Update):
+                self._keep_update_payload(message)
             elif isinstance(message, PeerState) and message.handle >= 0:
-                self._peers[message.handle] = self.wire.payload(message.handle)
-            self._arrived(ev.Received(connection, message))
+                self._peer_states[message.handle] = self.wire.payload(message.handle)
+            self._accept_event(ev.Received(connection, message))
         for connection in self.wire.closed():
             self.links.cancel_state(self.now(), connection)
-            self._arrived(ev.Disconnected(connection))
+            self._accept_event(ev.Disconnected(connection))
+
         if 0 <= self.machine.wake_at <= self.now():
             self.give(ev.Woken())
 
-    def _send_busy_heartbeat(self) -> None:
-        if (order := self.machine.busy_heartbeat()) is not None:
-            self.wire.send(order.connection, order.channel, order.message)
+    def _keep_update_payload(self, message: Update) -> None:
+        """Keep an UPDATE's payload under its handle, without a copy: differences to decode, or a whole fragment."""
+        payload = self.wire.payload(message.handle)
+        if message.nbytes:  # set only for differences
+            self._encoded_updates[message.handle] = payload
+            return
+        theta = payload.view(np.float32)
+        theta.flags.writeable = True  # nobody writes it, but folds are compiled for such arrays
+        self._updates[message.handle] = IncomingFragment(theta)
 
     def _report_flows(self) -> None:
-        """Tell the machine of a payload that is still arriving, if that is due."""
-        state = self.machine.state
-        now = self.now()
-        if now < self._flows_due_at:
+        """Tell the machine at intervals of payloads that are still arriving, so that slow transfers do not time out."""
+        now_ns = self.now()
+        if now_ns < self._next_flow_report_ns:
             return
-        self._flows_due_at = now + state.fixed.flow_report_ns
+
+        state = self.machine.state
+        self._next_flow_report_ns = now_ns + state.fixed.flow_report_ns
         if state.flags.waits_while_bytes_flow:
-            for flow in self.links.flows(now):
-                self.give(flow)
+            for bytes_arrived in self.links.flows(now_ns):
+                self.give(bytes_arrived)
 
-    def _arrived(self, event: Any) -> None:
-        # A PULL reads params, which may wait for the device; the network thread must go on sending heartbeats.
+    def _flush_network_work(self) -> None:
+        """Do the queued work on the sockets: connect, send, and free received payloads. Only on the network thread."""
+        work = self._network_work
+        if work.connect:
+            work.connect = False
+            if not self.links.is_cut():  # a cut link reaches nobody; the machine will ask again
+                self.wire.connect()
+
+        while work.messages:
+            outgoing = work.messages.popleft()
+            if isinstance(outgoing, act.CancelState):
+                self.wire.cancel_state(outgoing.connection, outgoing.number)
+            else:
+                self.wire.send(*outgoing)
+
+        while work.released:
+            self.wire.release(work.released.popleft())
+
+    def _send_busy_heartbeat(self) -> None:
+        """Send a heartbeat without the lock, on the thread that borrows the sockets from a busy network thread."""
+        order = self.machine.busy_heartbeat()
+        if order is not None:  # the learner is a member of the run
+            self.wire.send(order.connection, order.channel, order.message)
+
+    # The way from the sockets to the machine: accept, route, deliver
+
+    def _accept_event(self, event: Any) -> None:
+        """Handle an event of the sockets on the network thread, or leave it to the receive thread."""
         if self.arithmetic.trainer.in_host_memory:
-            self._route(event)
-        else:
-            self._arrivals.put(event)
+            self._route_event(event)
+        else:  # a PULL reads params, which may wait for the device; the network thread must go on sending heartbeats
+            self._receive_queue.put(event)
 
-    def _route(self, event: Any) -> None:
-        """Pass an event on; under an all-gather a message of the bulk channel waits for the UPDATEs before it."""
-        if self._gathers and _is_bulk(getattr(event, "message", None)):
-            self._bulk.put(event)
-        else:
-            self._pass_on(event)
+    def _run_receive_thread(self) -> None:
+        """Handle the events of the sockets in order, for a learner whose params are not in host memory."""
+        try:
+            while True:
+                event = self._receive_queue.get()
+                if event is None:
+                    return
+                if isinstance(event, ev.Received) and isinstance(event.message, Pull):
+                    # Wait for the device before taking the lock, which heartbeats need.
+                    self.arithmetic.fetch(event.message.fragment)
+                self._route_event(event)
+                self.wire.wake()  # so that the network thread sends any answer
+        except BaseException as error:
+            self._on_thread_error(error)
 
-    def _pass_on(self, event: Any) -> None:
-        """Give the machine what has arrived; an UPDATE that cannot be decoded counts as lost, and is sent again."""
+    def _route_event(self, event: Any) -> None:
+        """Deliver an event now, unless it must keep its place among the UPDATEs that the decode thread handles."""
+        if self._is_all_gather and isinstance(event, ev.Received) and _is_bulk(event.message):
+            self._decode_queue.put(event)
+        else:
+            self._deliver_event(event)
+
+    def _run_decode_thread(self) -> None:
+        """Deliver the bulk channel's messages in order, under an all-gather, where decoding repeats a whole merge."""
+        try:
+            while True:
+                event = self._decode_queue.get()
+                if event is None:
+                    return
+                self._is_decoding = isinstance(event.message, Update) and event.message.nbytes > 0
+                self._deliver_event(event)
+                self._is_decoding = False
+                self.wire.wake()  # so that the network thread sends any answer
+        except BaseException as error:
+            self._on_thread_error(error)
+
+    def _deliver_event(self, event: Any) -> None:
+        """Give the machine an event of the sockets, after decoding it if it is an UPDATE with differences."""
         message = getattr(event, "message", None)
-        if isinstance(message, Update) and message.nbytes and not self._decode(message):
-            self._release(message.handle)
+        if not isinstance(message, Update):
+            self.give(event)
             return
-        incoming = self._updates.get(message.handle) if isinstance(message, Update) else None
-        self.give(event)
-        trainer = self.arithmetic.trainer
-        state = self.machine.state
-        if incoming is None or not isinstance(trainer, ScriptTrainer):
-            return
-        if len(state.inbox) == 1 and state.settings.fold == "overwrite":  # then it is the next thing written
-            trainer.stage(incoming.theta)
 
-    def _decode(self, message: Update) -> bool:
-        """Make the version of an UPDATE from its differences; return whether that succeeded."""
-        payload = self._differences.pop(message.handle, None)
-        with self._lock:  # a fold replaces the base and its number one after the other
-            base = self.arithmetic.base(message.fragment)
+        if message.nbytes:
+            is_decoded = self._decode_update(message)
+            if not is_decoded:  # it counts as lost, so the syncer will send it again
+                self._release_payload(message.handle)
+                return
+        incoming = self._updates.get(message.handle)  # now, since the machine may release it at once
+        self.give(event)
+
+        # If these values are the next thing that is written to a script, their transfer can be prepared already.
+        trainer = self.arithmetic.trainer
+        if incoming is not None and isinstance(trainer, ScriptTrainer):
+            state = self.machine.state
+            if len(state.inbox) == 1 and state.settings.fold == "overwrite":
+                trainer.stage(incoming.theta)
+
+    def _decode_update(self, message: Update) -> bool:
+        """Rebuild an UPDATE's fragment from its differences, and keep it for the fold. Return whether that worked."""
+        payload = self._encoded_updates.pop(message.handle, None)
+        with self._lock:  # a fold replaces the base's values and its version one after the other
+            base = self.arithmetic.get_base(message.fragment)
         if payload is None or base is None:  # the learner has halted, or is still restoring its state
             return False
+
         try:
-            self._updates[message.handle] = self.arithmetic.updated(message.fragment, base, payload, message.version)
+            incoming = self.arithmetic.decode_update(message.fragment, base, payload, message.version)
         except ValueError as error:
             if not self._has_warned_of_decoding:
                 logger.warning("an update is dropped, and will come whole if that goes on: %s", error)
             self._has_warned_of_decoding = True
             return False
+        self._updates[message.handle] = incoming
         return True
 
-    def _receive(self) -> None:
-        try:
-            while (event := self._arrivals.get()) is not None:
-                if isinstance(event, ev.Received) and isinstance(event.message, Pull):
-                    self.arithmetic.fetch(event.message.fragment)  # before the lock, which heartbeats need
-                self._route(event)
-                self.wire.wake()
-        except BaseException as error:
-            self._failed(error)
-
-    def _receive_bulk(self) -> None:
-        try:
-            while (event := self._bulk.get()) is not None:
-                self._is_decoding = isinstance(event.message, Update) and event.message.nbytes > 0
-                self._pass_on(event)
-                self._is_decoding = False
-                self.wire.wake()
-        except BaseException as error:
-            self._failed(error)
-
-    def _flush(self) -> None:
-        if self._out.connect:
-            self._out.connect = False
-            if not self.links.is_cut():  # a cut link reaches nobody; the machine will ask again
-                self.wire.connect()
-        while self._out.messages:
-            order = self._out.messages.popleft()
-            if isinstance(order, act.CancelState):
-                self.wire.cancel_state(order.connection, order.number)
-            else:
-                self.wire.send(*order)
-        while self._out.released:
-            self.wire.release(self._out.released.popleft())
-
-    def inject(self, acting: ActiveFault) -> None:
-        """Arm a numeric fault; one on gradients waits until the step that it needs is compiled."""
-        if acting.fault.part == "gradient":
-            threading.Thread(target=self._inject_when_compiled, args=(acting,), name="compile", daemon=True).start()
-        else:
-            self.poisons.add(acting)
-
-    def _inject_when_compiled(self, acting: ActiveFault) -> None:
-        try:
-            self.arithmetic.trainer.compile_poisoned_step()
-            self.poisons.add(acting)
-        except BaseException as error:
-            self._failed(error)
-
-    # both sides
+    # The machine and its actions, on any thread
 
     def give(self, event: Any) -> None:
-        """Pass an event to the machine, and the events that follow from it at once."""
+        """Pass an event to the machine and carry out its actions, under the lock, which the caller must not hold."""
         message = getattr(event, "message", None)
-        if isinstance(message, Welcome | Change) and self._checkpoints is not None:
-            load_part_source(message.settings["fold"], self._checkpoints.parent)
+        if isinstance(message, Welcome | Change) and self._checkpoint_dir is not None:
+            # New settings may name a custom fold, which the machine will need.
+            load_part_source(message.settings["fold"], run=self._checkpoint_dir.parent)
+
         with self._lock:
-            if not self._halted:
-                self._do_all(self.machine.handle(self.now(), event))
+            if not self._is_halted:
+                actions = self.machine.handle(self.now(), event)
+                self._execute_actions(actions)
 
-    def _do_all(self, todo: list[act.Action]) -> None:
-        events: deque[Any] = deque()
-        actions = deque(todo)
-        # All actions of an input are done before the next input, so that the machine never sees them half done.
-        while actions or events:
-            if actions:
-                self._do(actions.popleft(), events)
-            else:
-                actions.extend(self.machine.handle(self.now(), events.popleft()))
+    def _on_state_copied(self, serialized: SerializedState) -> None:
+        """Tell the machine that its state is ready to be sent to a peer or a checkpoint; on the copier's thread."""
+        if self._is_halted:
+            return
+        with self._lock:
+            event = ev.StateCopied(
+                number=serialized.number,
+                digest=serialized.digest,
+                nbytes=serialized.nbytes,
+                handle=self._keep_outgoing_payload(serialized.payload),
+                sound=serialized.sound,
+            )
+            actions = self.machine.handle(self.now(), event)
+            self._execute_actions(actions)
+        self.wire.wake()
 
-    def _do(self, action: Any, events: deque[Any]) -> None:
+    def _execute_actions(self, actions: list[act.Action]) -> None:
+        """Carry out actions, and feed the events that they cause back to the machine. The caller holds the lock."""
+        caused_events: deque[Any] = deque()
+        while True:
+            # All actions of an input are done before the next input, so that the machine never sees them half done.
+            for action in actions:
+                self._execute_action(action, caused_events)
+            if not caused_events:
+                return
+            actions = self.machine.handle(self.now(), caused_events.popleft())
+
+    def _execute_action(self, action: Any, caused_events: deque[Any]) -> None:
+        """Carry out one action under the lock, or queue it for its thread. A capture appends to ``caused_events``."""
         kind = type(action)
         if kind is act.Send:
-            self._send(action)
+            self._queue_message(action)
         elif kind is act.StartStep or kind is act.Adopt:
-            self._jobs.put(action)
+            self._training_jobs.put(action)
         elif kind is act.Publish:
-            if action.fragment < 0:  # a fold renews the host copy of its fragment itself
+            if action.fragment == ALL_FRAGMENTS:  # a single one has been published by its fold already
                 self.arithmetic.publish()
         elif kind is act.CopyToHost:
             self.arithmetic.copy_to_host(action.fragments)
         elif kind is act.Capture:
-            events.extend(self._capture(action))
+            caused_events.extend(self._capture_fragment(action))
         elif kind is act.Fold:
-            self._fold(action)
+            self._fold_update(action)
         elif kind is act.CopyState:
-            self._copier.put(action.number, self.arithmetic.hold(action.captured if action.snapshot else None))
+            captured = action.captured if action.snapshot else None  # only a checkpoint needs them, a peer does not
+            self._copier.put(action.number, self.arithmetic.hold(captured))
         elif kind is act.CancelState:
-            self._out.messages.append(action)  # behind its state, which may still wait here
+            self._network_work.messages.append(action)  # behind the state that it cancels, which may still wait there
         elif kind is act.ForgetCapture:
             self.arithmetic.forget(action.fragment, action.step, action.taken)
         elif kind is act.Release:
-            self._release(action.handle)
+            self._release_payload(action.handle)
         elif kind is act.Connect:
-            self._out.connect = True
+            self._network_work.connect = True
         elif kind is act.Leave:
             self.left = action.reason
             self._end_threads()
             self.wire.wake()
 
-    def _send(self, action: act.Send) -> None:
-        message = action.message
-        payload = self._copies.pop(message.handle) if isinstance(message, Fragment | StateCopy) else None
-        # Queued, not sent: any thread may get here, but the sockets belong to the network thread.
-        self._out.messages.append((action.connection, action.channel, message, payload))
-        if threading.current_thread() is self._trainer:
-            self._out.needs_wake = True
+    def _queue_message(self, order: act.Send) -> None:
+        """Queue a message with its payload: any thread may get here, but the sockets belong to the network thread."""
+        message = order.message
+        payload = None
+        if isinstance(message, Fragment | StateCopy):
+            payload = self._outgoing_payloads.pop(message.handle)
+        self._network_work.messages.append((order.connection, order.channel, message, payload))
 
-    def _capture(self, order: act.Capture) -> list[Any]:
-        poisoning = self.poisons.on_capture(order.fragment, order.round)
-        poison, faults = (poisoning[0], [poisoning[1]]) if poisoning is not None else (None, [])
-        if self._checkpoints is not None:
-            load_part_source(order.codec, self._checkpoints.parent)
+        if threading.current_thread() is self._training_thread:
+            self._network_work.needs_wake = True  # it starts its next step first, and wakes the network thread then
+
+    def _capture_fragment(self, order: act.Capture) -> list[ev.LearnerInput]:
+        """Encode a fragment for a PULL. Return the events: `FaultActed` if a fault hits it, and then `Captured`."""
+        fault_events = []
+        poison = None
+        armed_fault = self.poisons.on_capture(order.fragment, order.round)
+        if armed_fault is not None:
+            poison, fault_acted = armed_fault
+            fault_events.append(fault_acted)
+
+        if self._checkpoint_dir is not None:  # the PULL may name a new custom codec
+            load_part_source(order.codec, run=self._checkpoint_dir.parent)
         try:
             captured = self.arithmetic.capture(order.fragment, order.step, order.codec, poison, order.time_s)
         except RuleFailed as error:
-            return [*faults, ev.Captured(order.round, order.fragment, 0, 0, -1, trouble=str(error))]
-        self._next_copy += 1
-        self._copies[self._next_copy] = captured.payload
-        where = (order.round, order.fragment, captured.digest, captured.nbytes, self._next_copy)
-        return [
-            *faults,
-            ev.Captured(*where, captured.sound, error=captured.error, logged=captured.logged or msgspec.UNSET),
-        ]
+            return [*fault_events, _make_failed_capture(order, error)]
 
-    def _fold(self, order: act.Fold) -> None:
-        reference = order.reference if order.reference >= 0 else None
+        event = ev.Captured(
+            round=order.round,
+            fragment=order.fragment,
+            digest=captured.digest,
+            nbytes=captured.nbytes,
+            handle=self._keep_outgoing_payload(captured.payload),
+            sound=captured.sound,
+            error=captured.error,
+        )
+        if captured.logged:  # else it stays unset, and out of the journal
+            event.logged = captured.logged
+        return [*fault_events, event]
+
+    def _fold_update(self, order: act.Fold) -> None:
+        """Fold the received fragment under the order's handle into the params. The machine orders it between steps."""
+        reference_step = None if order.reference == NO_REFERENCE else order.reference
         self.arithmetic.fold(
-            order.fragment,
-            self._updates[order.handle],
-            order.version,
-            order.rule,
-            order.alpha,
-            reference,
-            order.global_step,
-            order.time_s,
+            fragment=order.fragment,
+            theta=self._updates[order.handle],
+            version=order.version,
+            rule=order.rule,
+            alpha=order.alpha,
+            reference_step=reference_step,
+            global_step=order.global_step,
+            time_s=order.time_s,
         )
 
-    def _release(self, handle: int) -> None:
+    def _keep_outgoing_payload(self, payload: np.ndarray | BlockDescriptor) -> int:
+        """Keep a payload until the machine sends or releases it, and return its handle. The caller holds the lock."""
+        self._last_own_handle += 1
+        self._outgoing_payloads[self._last_own_handle] = payload
+        return self._last_own_handle
+
+    def _release_payload(self, handle: int) -> None:
+        """Drop an outgoing or a received payload. The network thread later frees a received one in the wire too."""
         if handle >= OWN_HANDLES:
-            self._copies.pop(handle, None)
-        else:
-            self._updates.pop(handle, None)
-            self._peers.pop(handle, None)
-            self._out.released.append(handle)
-
-    def _state_copied(self, serialized: SerializedState) -> None:
-        """Handle a finished copy of the state (in the copier's thread)."""
-        if self._halted:
+            self._outgoing_payloads.pop(handle, None)
             return
-        with self._lock:
-            self._next_copy += 1
-            self._copies[self._next_copy] = serialized.payload
-            event = ev.StateCopied(
-                serialized.number, serialized.digest, serialized.nbytes, self._next_copy, serialized.sound
-            )
-            self._do_all(self.machine.handle(self.now(), event))
-        self.wire.wake()
+        self._updates.pop(handle, None)
+        self._peer_states.pop(handle, None)
+        self._network_work.released.append(handle)
 
-    def _failed(self, error: BaseException) -> None:
-        """Keep the error of a thread for `turn` to raise."""
-        self._error = error
-        self.wire.wake()
+    # The training thread
 
-    # the training's side
-
-    def _train(self) -> None:
+    def _run_training_thread(self) -> None:
+        """Do the jobs that need the device, in order and outside the lock: adoptions, steps, and queued functions."""
         child.stay_on(self._step_cores)
         try:
-            while (job := self._next_job()) is not None:
+            while True:
+                job = self._take_next_job()
+                if job is None:
+                    return
                 if isinstance(job, act.Adopt):
-                    self.give(self._state_provider.take(job, self._peers.get(job.handle)))
+                    adopted = self._state_provider.take(job, self._peer_states.get(job.handle))
+                    self.give(adopted)
                     self._wake_network()
                 elif isinstance(job, act.StartStep):
-                    self._step(job)
+                    self._make_step(job)
                 else:
                     job()
                     self.wire.wake()
         except BaseException as error:
-            self._failed(error)
+            self._on_thread_error(error)
 
-    def _next_job(self) -> TrainingJob | None:
+    def _take_next_job(self) -> TrainingJob | None:
+        """Return the training thread's next job, or None to end it. Before any wait, have its queued messages sent."""
         try:
-            return self._jobs.get_nowait()
+            return self._training_jobs.get_nowait()
         except queue.Empty:
             self._wake_network()
-            return self._jobs.get()
+            return self._training_jobs.get()
 
     def _wake_network(self) -> None:
-        """Wake the network thread. Called while the device computes or no job waits, as both threads need the GIL."""
-        if self._out.needs_wake:
-            self._out.needs_wake = False
+        """Wake the network thread, if the training thread has queued messages since the last call.
+
+        Both threads need the GIL, so after a step this is put off until the device computes again or no job waits.
+        """
+        if self._network_work.needs_wake:
+            self._network_work.needs_wake = False
             self.wire.wake()
 
-    def _step(self, order: act.StartStep) -> None:
-        for part, fragment, poison, event in self.poisons.before_step(self.machine.state.fixed.fragments, order.step):
-            self.give(event)
+    def _make_step(self, order: act.StartStep) -> None:
+        """Make one inner step under the faults that act now, and tell the machine, which then does the boundary."""
+        config = self.arithmetic.config
+        num_fragments = self.machine.state.fixed.fragments
+        for part, fragment, poison, fault_acted in self.poisons.before_step(num_fragments, order.step):
+            self.give(fault_acted)
             self.arithmetic.poison(fragment, poison, part)
-        start = self.now()
-        if not self.arithmetic.config.data.own:  # a custom batch has the size that its function gives it
-            order = msgspec.structs.replace(order, batch=self.links.sequences(order.batch, order.step))
-        done = self.arithmetic.make_step(order, self._wake_network)
-        self.has_stepped = True
-        # The sleep counts as the step's own time, which a slow-down multiplies.
-        if (rest_s := self.arithmetic.config.machine.min_step_s - (self.now() - start) / 1e9) > 0:
-            time.sleep(rest_s)
-        timing = last_as_ordered(order, start + self.origin_ns, self.links.slow_factor, self._is_ending)
-        counted = (done.loss, done.tokens, done.batch, done.accumulation)
-        self.give(ev.StepEnded(*counted, start, timing.injected_ns, done.measures, timing.progress, timing.time_factor))
 
-    def _is_ending(self) -> bool:
-        return bool(self.machine.state.ending) or self.machine.state.stopping
+        start_ns = self.now()
+        if not config.data.own:  # a fault may shrink the batch, but a custom one has the size that its function gives
+            sequences = self.links.sequences(order.batch, order.step)
+            order = msgspec.structs.replace(order, batch=sequences)
+        result = self.arithmetic.make_step(order, self._wake_network)
+        self.has_stepped = True
+
+        # This sleep counts as the step's own time, which a slowdown then multiplies.
+        elapsed_s = (self.now() - start_ns) / 1e9
+        if elapsed_s < config.machine.min_step_s:
+            time.sleep(config.machine.min_step_s - elapsed_s)
+        timing = pace_step(
+            order,
+            began_ns=self.origin_ns + start_ns,
+            slow_factor=self.links.slow_factor,
+            in_a_hurry=self._is_last_step,
+        )
+
+        step_ended = ev.StepEnded(
+            loss=result.loss,
+            tokens=result.tokens,
+            batch=result.batch,
+            accumulation=result.accumulation,
+            start_ns=start_ns,
+            injected_ns=timing.injected_ns,
+            measures=result.measures,
+            progress=timing.progress,
+            time_factor=timing.time_factor,
+        )
+        self.give(step_ended)
+
+    def _is_last_step(self) -> bool:
+        """Return whether the learner leaves after the step in progress, or the run's last checkpoint has begun."""
+        state = self.machine.state
+        return bool(state.ending) or state.stopping
+
+
+def _make_failed_capture(order: act.Capture, codec_error: RuleFailed) -> ev.Captured:
+    """Return the answer to a capture whose codec has failed, which has no payload."""
+    return ev.Captured(
+        round=order.round, fragment=order.fragment, digest=0, nbytes=0, handle=-1, trouble=str(codec_error)
+    )
 
 
 def _is_bulk(message: Any) -> bool:
     """Return whether a message of the syncer takes the bulk channel."""
-    return isinstance(message, Update | PeerState) or (isinstance(message, Marker) and message.channel == BULK)
-
-
-class StepTiming(NamedTuple):
-    """The fields of these names in `workbench.protocol.events.StepEnded`."""
-
-    injected_ns: int
-    progress: float = 1.0
-    time_factor: float = 1.0
-
-
-def last_as_ordered(
-    order: act.StartStep, began_ns: int, slow_factor: Callable[[], float], in_a_hurry: Callable[[], bool]
-) -> StepTiming:
-    """Stretch a computed step by its slowdown and by faults, up to its deadline; see `stretch` for the arguments.
-
-    A real step cannot be shortened, so its ``time_factor`` is measured: it may be above the ordered one.
-    """
-    computed_ns = max(time.monotonic_ns() - began_ns, 1)
-    slowdown = max(order.slowdown, 1.0)
-
-    def whole() -> float:
-        return slowdown * max(slow_factor(), 1.0)
-
-    added_ns = stretch(began_ns, lambda: whole() * order.progress(computed_ns * whole()), in_a_hurry)
-    fault = max(slow_factor(), 1.0)
-    progress = order.progress(computed_ns * slowdown * fault)
-    if slowdown == progress == 1.0:
-        return StepTiming(added_ns)
-    lasted_ns = computed_ns + added_ns
-    return StepTiming(int(lasted_ns * (1 - 1 / fault)), progress, lasted_ns / fault / computed_ns)
+    if isinstance(message, Marker):  # a checkpoint sends one on each channel
+        return message.channel == BULK
+    return isinstance(message, Update | PeerState)
 
 
 def load_part_source(value: str, run: Path) -> None:
-    """Read the source of a part that was set while the run goes on; on another machine it may still be on its way."""
-    until = time.monotonic() + SOURCE_LIMIT_S
+    """Make sure that this process knows a custom part that was set while the run goes on.
+
+    On another machine the source may still be on its way, so this waits for up to `SOURCE_LIMIT_S`. It then returns
+    without an error, and the use of the part fails.
+
+    Parameters
+    ----------
+    value
+        The value of a setting such as ``fold`` or ``codec``.
+    run
+        The run's folder, which stores the sources of its parts.
+    """
+    deadline_s = time.monotonic() + SOURCE_LIMIT_S
     while not registry.known(value):
-        registry.trust(registry.stored(run))
-        if registry.known(value) or time.monotonic() > until:
+        stored_sources = registry.stored(run)
+        registry.trust(stored_sources)
+        if registry.known(value) or time.monotonic() > deadline_s:
             return
         time.sleep(POLL_EVERY_S)
-
-
-def stretch(began_ns: int, factor: Callable[[], float], in_a_hurry: Callable[[], bool]) -> int:
-    """Make a step last ``factor()`` times as long; return the time that was added [ns].
-
-    It began at ``began_ns`` (of `time.monotonic_ns`) and ends now. The factor is re-read while sleeping, since the
-    fault may end. ``in_a_hurry`` says whether the process is about to leave.
-    """
-    if factor() <= 1.0:
-        return 0
-    ended_ns = time.monotonic_ns()
-    while not in_a_hurry():
-        left_s = (ended_ns - began_ns) * (factor() - 1.0) / 1e9 - (time.monotonic_ns() - ended_ns) / 1e9
-        if left_s <= 0.0:
-            break
-        time.sleep(min(left_s, POLL_EVERY_S))
-    return time.monotonic_ns() - ended_ns

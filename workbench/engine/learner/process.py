@@ -216,7 +216,7 @@ class LearnerProcess:
         state = self.driver.machine.state
         self._await_the_others()
         for notice in child.NOTICES:
-            signal.signal(notice, lambda number, frame: driver.signalled(number))
+            signal.signal(notice, lambda number, frame: driver.on_signal(number))
         began = reported_at = time.monotonic()
         driver.begin()
         self._watch()
@@ -291,7 +291,7 @@ class LearnerProcess:
     def _open_evaluations(self) -> LearnerEvaluations:
         program = self.driver.arithmetic.program
         evaluator = Evaluator(self.run_folder, program)
-        evaluations = LearnerEvaluations(evaluator, self.driver.between_steps, self.driver.machine.state)
+        evaluations = LearnerEvaluations(evaluator, self.driver.call_between_steps, self.driver.machine.state)
         if isinstance(program, TrainingProgram):
             program.on_validation_batch = evaluations.on_batch
         return evaluations

@@ -27,6 +27,6 @@ def save_orphan(arithmetic: LearnerArithmetic, run_id: str, step: int, parent: P
     merges = sum(max(version, 0) for version in arithmetic.base_versions)
     weights = RunWeights(params, arithmetic.config, run_id, merges, f"{arithmetic.digest():016x}")
     write_safetensors(weights, folder / PARAMS_FILE)
-    leaves = {f"{index:05d}": leaf for index, leaf in enumerate(arithmetic.moments())}
+    leaves = {f"{index:05d}": leaf for index, leaf in enumerate(arithmetic.read_opt_state())}
     save_tensors(leaves, folder / OPT_STATE_FILE, {"run_id": run_id, "step": str(step)})
     return folder / PARAMS_FILE

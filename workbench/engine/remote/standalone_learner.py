@@ -502,7 +502,7 @@ class ForegroundLoop:
             return
         self.signal = number
         if not (self.orphaned or self.has_moved):  # else its wire is closed
-            self.driver.signalled(number)
+            self.driver.on_signal(number)
 
     def _poll_syncer(self, now: float) -> str:
         """Report changes; return a line if there has been no syncer for too long."""
