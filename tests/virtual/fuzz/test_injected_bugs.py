@@ -87,8 +87,8 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "weights divided by M instead of the contributors": (
         weighing,
-        "weights.append(weight)",
-        "weights.append(weight / core.state.fixed.learners)",
+        "staleness)\n        weights.append(weight)",
+        "staleness)\n        weights.append(weight / core.state.fixed.learners)",
     ),
     "restart repeats a recorded n": (
         restart,
