@@ -106,10 +106,10 @@ def never_ends(v: Any, w: Any, state: Any) -> Any:
 def test_a_rule_that_never_ends_is_ended_at_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time_limit, "POLL_EVERY_S", 0.02)
     for _ in range(2):
-        monkeypatch.setattr(time_limit._watch, "limit_s", 0.1)
+        monkeypatch.setattr(time_limit._watchdog, "limit_s", 0.1)
         with pytest.raises(RuleFailed, match=r"never_ends, line \d+: .*machine.call_limit_s"):
             apply_rule(custom_part(never_ends), V, W, b"")
-        monkeypatch.setattr(time_limit._watch, "limit_s", 60.0)  # one garbage collection can take 0.1 s
+        monkeypatch.setattr(time_limit._watchdog, "limit_s", 60.0)  # one garbage collection can take 0.1 s
         assert len(apply_rule(custom_part(summed), V, W, b"")[0]) == 4
 
 
@@ -229,7 +229,7 @@ def test_blas_has_one_thread_until_the_last_of_overlapping_calls_ends() -> None:
     def threads() -> set[int]:
         return {library["num_threads"] for library in blas.info()}
 
-    blas = custom_parts._blas().select(user_api="blas")
+    blas = custom_parts._get_thread_pools().select(user_api="blas")
     first, second = (custom_parts.run_part("aggregators", read_part("mean")) for _ in range(2))
     with blas.limit(limits=2):
         before = threads()

@@ -107,7 +107,7 @@ def test_blank_slots_have_the_shapes_of_those_in_memory(tmp_path: Path) -> None:
             assert mapped.shape == fresh.shape and mapped.dtype == fresh.dtype and not mapped.any()
         assert slots.theta.ctypes.data % 64 == slots.theta[1].ctypes.data % 64 == 0
         assert slots.outer[2, 1].ctypes.data % 64 == 0
-        assert slots.find(0) == -1
+        assert slots.find(0) is None
     assert os.stat(tmp_path / "c").st_mode & 0o777 == 0o600
 
 

@@ -326,7 +326,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "running": "run_part",
         "for_journal": "check_recordable",
         "discount_of": "staleness_discount",
-        "owner_of": "_compat.released_states.owner_of",
+        "owner_of": "_compat.released_parts.owner_of",
     },
     "algorithms.eval_memory": {"judged_at": "select_eval_params"},
     "algorithms.eval_params": {"averages": "has_eval_params", "eval_params_of": "compute_eval_params"},
@@ -336,7 +336,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     "algorithms.gathered_updates": {"payload_for": "build_update_payload", "gather": "gather_contributions"},
     "algorithms.gossip": {"rows_in": "unpack_rows", "rows_bytes": "config.footprint.rows_bytes"},
     "algorithms.interfaces": {"Geometry": "GeometrySums"},
-    "algorithms.logged.collector": {"source_of": "locate_function", "setting_up": "suspend_logging"},
+    "algorithms.logged.collector": {"source_of": "_compat.released_parts.source_of", "setting_up": "suspend_logging"},
     "algorithms.logged.entries": {
         "array_of": "read_array",
         "value_of": "read_value",

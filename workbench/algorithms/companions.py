@@ -15,27 +15,34 @@ WRITE = "write:"
 
 
 def is_companion(name: str) -> bool:
+    """Return whether the tensor of this name only travels beside a param, and is no part of the model."""
     return name.startswith((EVAL_OFFSET, WRITE))
 
 
 def without_companions(tensors: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the model's own tensors, at which it trains."""
+    """Return only the model's own tensors, with the values at which it trains."""
     return {name: tensor for name, tensor in tensors.items() if not is_companion(name)}
 
 
 def eval_offsets(eval_params: Mapping[str, Any], params: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the companions from which `with_eval_offsets` gives the evaluation params."""
-    return {EVAL_OFFSET + name: eval_params[name] - param for name, param in params.items()}
+    """Return ``eval_params - params`` as companion tensors, which `with_eval_offsets` adds back."""
+    offsets = {}
+    for name, param in params.items():
+        offsets[EVAL_OFFSET + name] = eval_params[name] - param
+    return offsets
 
 
 def with_eval_offsets(tensors: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the model's own tensors, at which it is judged. ``tensors`` are whole, not blocks of rows.
+    """Return the model's evaluation params: its own tensors, each plus its offset if it has one.
+
+    ``tensors`` must be whole, not blocks of rows.
 
     >>> with_eval_offsets({"kernel": 1.0, "eval_offset:kernel": 0.5, "mean": 3.0})
     {'kernel': 1.5, 'mean': 3.0}
     """
     params = without_companions(tensors)
     for name in params:
-        if EVAL_OFFSET + name in tensors:
-            params[name] = params[name] + tensors[EVAL_OFFSET + name]
+        offset_name = EVAL_OFFSET + name
+        if offset_name in tensors:
+            params[name] = params[name] + tensors[offset_name]
     return params

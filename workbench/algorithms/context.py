@@ -20,15 +20,20 @@ class TensorContext:
 
     def unflatten(self, flat: np.ndarray) -> dict[str, np.ndarray]:
         """Return the tensors (..., *shape) of an array (..., n) by name."""
-        pieces = np.split(flat, np.cumsum([math.prod(shape) for shape in self.shapes])[:-1], axis=-1)
-        return {
-            name: piece.reshape((*flat.shape[:-1], *shape))
-            for name, shape, piece in zip(self.names, self.shapes, pieces, strict=True)
-        }
+        sizes = [math.prod(shape) for shape in self.shapes]
+        boundaries = np.cumsum(sizes)[:-1]
+        pieces = np.split(flat, boundaries, axis=-1)
+
+        leading_shape = flat.shape[:-1]
+        tensors = {}
+        for name, shape, piece in zip(self.names, self.shapes, pieces, strict=True):
+            tensors[name] = piece.reshape((*leading_shape, *shape))
+        return tensors
 
     def flatten(self, tensors: Mapping[str, Any]) -> np.ndarray:
         """Return tensors by name as one vector (n,)."""
-        return np.concatenate([np.asarray(tensors[name]).reshape(-1) for name in self.names])
+        pieces = [np.asarray(tensors[name]).reshape(-1) for name in self.names]
+        return np.concatenate(pieces)
 
 
 @dataclass(frozen=True)
@@ -56,7 +61,9 @@ class PartContext(TensorContext):
         Draw random numbers only from it, so that a replay draws the same. It is new for each version, and for each
         round in a trigger's decision.
         """
-        return np.array([self.seed >> 32 & 0xFFFFFFFF, self.seed & 0xFFFFFFFF], np.uint32)
+        high_word = (self.seed >> 32) & 0xFFFFFFFF
+        low_word = self.seed & 0xFFFFFFFF
+        return np.array([high_word, low_word], np.uint32)
 
 
 @dataclass(frozen=True)
@@ -116,11 +123,13 @@ class SteeringContext(PartContext):
 
 def trial_context(size: int) -> EncodeContext:
     """Return the context for trying a codec outside a run: one matrix of ``size`` elements, as square as possible."""
-    rows = max(rows for rows in range(1, math.isqrt(size) + 1) if size % rows == 0) if size else 1
+    divisors = [divisor for divisor in range(1, math.isqrt(size) + 1) if size % divisor == 0]
+    rows = max(divisors, default=1)
+    shape = (rows, size // rows)
     return EncodeContext(
-        ("kernel",),
-        ((rows, size // rows),),
-        ("matrix",),
+        names=("kernel",),
+        shapes=(shape,),
+        kinds=("matrix",),
         fragment=0,
         seed=0,
         learner=0,

@@ -14,22 +14,23 @@ PIECE = 256 * LANES
 
 
 @kernel
-def _add_squares(anchor, value, low, high, lanes):  # type: ignore[no-untyped-def]
-    """Add (anchor - value)^2 over [low, high) to the lanes, in float64 throughout; vectors are given by address."""
+def _add_squares(anchor_address, values_address, low, high, lanes):  # type: ignore[no-untyped-def]
+    """Add (anchor - values)^2 over the elements [low, high) to the partial sums ``lanes``, in float64 throughout."""
     for start in range(low, high, LANES):
         count = min(LANES, high - start)
-        a = vector(anchor, start, count)
-        x = vector(value, start, count)
-        for j in range(count):
-            v = np.float64(a[j]) - np.float64(x[j])
-            lanes[j] += v * v
+        anchor = vector(anchor_address, start, count)
+        values = vector(values_address, start, count)
+        for lane in range(count):
+            difference = np.float64(anchor[lane]) - np.float64(values[lane])
+            lanes[lane] += difference * difference
 
 
 @kernel
-def _total(lanes):  # type: ignore[no-untyped-def]
+def _sum_in_order(lanes):  # type: ignore[no-untyped-def]
+    """Add the partial sums from first to last. numpy's pairwise sum would give other bits."""
     total = 0.0
-    for lane in lanes:
-        total += lane
+    for partial_sum in lanes:
+        total += partial_sum
     return total
 
 
@@ -48,4 +49,4 @@ def square_and_digest(anchor: np.ndarray, values: np.ndarray) -> tuple[float, in
             high = min(low + PIECE, values.size)
             _add_squares(anchor_address, values_address, low, high, lanes)
             hasher.update(data[low:high])
-        return _total(lanes), hasher.intdigest()
+        return _sum_in_order(lanes), hasher.intdigest()

@@ -52,33 +52,58 @@ from workbench.errors import ConfigError
 logger = logging.getLogger(__name__)
 
 
+FOLDER = "codecs"
+TEXT_MAX = 256
+"""Most characters of a codec's name with its options, since that text is sent with each contribution."""
+_ENCODE = Arguments(inputs=("v",), following=STATE)
+_DECODE = Arguments(inputs=("data", "n"))
+
+# The last byte of a payload. Without it a codec could turn NaN into a number, and no guard would see it.
+FINITE = 0
+NOT_FINITE = 1
+
+
 def view_payload(payload: Any, dtype: np.dtype[Any], base: np.ndarray | None) -> np.ndarray:
-    """Return a payload (array or any buffer) as a vector of ``dtype`` and of the base's size, without a copy."""
-    raw = np.frombuffer(np.ascontiguousarray(payload) if isinstance(payload, np.ndarray) else payload, np.uint8)
-    expected = raw.nbytes // dtype.itemsize if base is None else base.size
-    if raw.nbytes != expected * dtype.itemsize:
+    """View a payload's bytes as a vector. Raise `ValueError` if their number does not fit.
+
+    Parameters
+    ----------
+    payload : ndarray or buffer
+        The bytes. Only an array that is not contiguous is copied.
+    dtype : dtype
+        The type of the vector's elements.
+    base : ndarray or None
+        An array with the expected number of elements. None allows any number.
+    """
+    if isinstance(payload, np.ndarray):
+        payload = np.ascontiguousarray(payload)
+    data = np.frombuffer(payload, np.uint8)
+
+    size = data.nbytes // dtype.itemsize if base is None else base.size
+    expected_bytes = size * dtype.itemsize
+    if data.nbytes != expected_bytes:
         raise ValueError(
-            f"a payload of {raw.nbytes} bytes came; expected {expected * dtype.itemsize}, "
-            f"{dtype.itemsize} for each of {expected} parameters"
+            f"a payload of {data.nbytes} bytes came; expected {expected_bytes}, "
+            f"{dtype.itemsize} for each of {size} parameters"
         )
-    return raw.view(dtype)
+    return data.view(dtype)
 
 
 def require_base(base: np.ndarray | None, codec: str) -> np.ndarray:
-    """Return the base of a difference; raise `ValueError` if there is none."""
+    """Return ``base``, or raise `ValueError` if it is None, since this codec encodes the difference to it."""
     if base is None:
         raise ValueError(f"codec {codec} codes the difference to a base; expected the base version's values, not None")
     return base
 
 
 def check_block(block: int) -> None:
-    """Raise `ValueError` unless rows of this length fill whole bytes."""
+    """Raise `ValueError` unless a block of this many values fills whole bytes, even at one bit for each."""
     if block < 8 or block % 8:
         raise ValueError(f"block = {block}; allowed: a multiple of 8")
 
 
 class BlockCodec(NamedTuple):
-    """A codec whose blocks do not depend on each other; see `make_block_codec`."""
+    """A codec that encodes blocks of values independently of each other. `make_block_codec` explains the fields."""
 
     block: int
     section_bytes: tuple[int, ...]
@@ -87,23 +112,36 @@ class BlockCodec(NamedTuple):
     feedback: bool
 
     def blocks(self, size: int) -> int:
-        return -(-size // self.block)
+        """Return the number of blocks for ``size`` values, including a last partial one."""
+        return (size + self.block - 1) // self.block
 
     def max_bytes(self, size: int) -> int:
+        """Return the length of ``size`` encoded values."""
         return self.blocks(size) * sum(self.section_bytes)
 
     def encode_without_feedback(self, v: np.ndarray) -> bytes:
-        padding = -v.size % self.block
-        padded = np.concatenate([v, np.zeros(padding, np.float32)]) if padding else v
-        return self.encode_rows(np.asarray(padded, np.float32).reshape(-1, self.block), v.size)
+        """Pad the differences ``v`` (size,) with zeros to whole blocks, and encode them."""
+        size = v.size
+        padding = -size % self.block
+        if padding:
+            v = np.concatenate([v, np.zeros(padding, np.float32)])
+        rows = np.asarray(v, np.float32).reshape(-1, self.block)
+        return self.encode_rows(rows, size)
 
-    def encode(self, v: np.ndarray, left: np.ndarray | None) -> Any:
-        v = v if left is None else v + left
+    def encode(self, v: np.ndarray, residual: np.ndarray | None) -> Any:
+        """Encode ``v + residual`` (size,). Return the bytes, and with error feedback also the next residual."""
+        if residual is not None:
+            v = v + residual
         data = self.encode_without_feedback(v)
-        return (data, v - self.decode(np.frombuffer(data, np.uint8), v.size)) if self.feedback else data
+        if not self.feedback:
+            return data
+        next_residual = v - self.decode(np.frombuffer(data, np.uint8), v.size)
+        return data, next_residual
 
     def decode(self, data: np.ndarray, size: int) -> np.ndarray:
-        return self.decode_rows(data, self.blocks(size)).reshape(-1)[:size]
+        """Decode uint8 data into the differences (size,), without the last block's padding."""
+        rows = self.decode_rows(data, self.blocks(size))
+        return rows.reshape(-1)[:size]
 
 
 def make_block_codec(
@@ -114,37 +152,39 @@ def make_block_codec(
     *,
     feedback: bool,
 ) -> Any:
-    """Return the functions of a codec that turns each block of differences into ``nbytes`` bytes.
+    """Return ``(encode, decode, max_bytes)`` of a codec that turns each block of differences into ``nbytes`` bytes.
 
-    ``encode`` takes rows (block, ``block``), the last one filled up with zeros, and the size without these; ``decode``
-    takes the number of rows, and returns them. With ``feedback`` the error of the last merged payload is added to the
-    next differences (error feedback, arXiv 1901.09847). If the bytes come in sections, such as all scales and then
-    all steps, ``nbytes`` has a block's bytes in each of them.
+    Parameters
+    ----------
+    block : int
+        Values in a block.
+    nbytes : int or tuple of int
+        Bytes of an encoded block. If the payload has sections, such as all scales and then all quantised values, a
+        block's bytes in each section.
+    encode : callable
+        ``encode(rows, size)`` returns bytes. ``rows`` is float32 (blocks, block), with zeros after ``size`` values.
+    decode : callable
+        ``decode(data, blocks)`` returns those rows.
+    feedback : bool
+        Whether the last merged payload's error is added to the next differences (error feedback, arXiv 1901.09847).
     """
-    codec = BlockCodec(block, nbytes if isinstance(nbytes, tuple) else (nbytes,), encode, decode, feedback)
+    section_bytes = nbytes if isinstance(nbytes, tuple) else (nbytes,)
+    codec = BlockCodec(
+        block=block,
+        section_bytes=section_bytes,
+        encode_rows=encode,
+        decode_rows=decode,
+        feedback=feedback,
+    )
     return codec.encode, codec.decode, codec.max_bytes
 
 
-FOLDER = "codecs"
-_ENCODE = Arguments(("v",), STATE)
-_DECODE = Arguments(("data", "n"))
-TEXT_MAX = 256
-"""Largest length of the setting's value, since it is sent with each contribution."""
-
-# Last byte of a payload. Without it a codec could turn NaN into a number, and no guard would see it.
-FINITE = 0
-NOT_FINITE = 1
-
-
 class EncodedContribution(NamedTuple):
-    """A contribution's payload, and the codec's packed state for use if the payload is merged.
-
-    The error is ||v - v'|| / ||v||, with the decoded v'; 0 if it is not measured.
-    """
+    """Result of encoding a difference v."""
 
     payload: np.ndarray
-    memory: bytes = b""
-    error: float = 0.0
+    memory: bytes = b""  # the codec's next packed state, which applies only if the payload is merged
+    error: float = 0.0  # ||v - decoded v|| / ||v||; 0 if it is not measured
 
 
 class _CodecFunctions(NamedTuple):
@@ -154,71 +194,105 @@ class _CodecFunctions(NamedTuple):
 
 
 def bytes_max(size: int) -> int:
-    """Return the length limit of all codecs' payloads for ``size`` parameters [bytes]."""
+    """Return the limit on any codec's payload for ``size`` parameters: twice their float32 bytes, plus 64 KiB."""
     return 8 * size + (1 << 16)
 
 
-def _functions_of(value: str) -> _CodecFunctions:
-    part = read_part(value)
-    return _made_functions(value, function_of(FOLDER, part) if part.digest else None)
+def _default_max_bytes(size: int) -> int:
+    """Return the payload limit of a codec that declares none: ``size`` float32 values, and 64 bytes to spare."""
+    return 4 * size + 64
+
+
+def _load_functions(codec: str) -> _CodecFunctions:
+    """Return the functions of a codec, which is given by its name and options."""
+    part = read_part(codec)
+    is_custom = bool(part.digest)
+    custom_factory = function_of(FOLDER, part) if is_custom else None
+    return _call_factory(codec, custom_factory)
 
 
 @functools.lru_cache(maxsize=64)
-def _made_functions(value: str, instance: Callable[..., Any] | None) -> _CodecFunctions:
-    """Call a codec's factory, once for each ``instance`` of a custom one."""
-    part = read_part(value)
+def _call_factory(codec: str, factory: Callable[..., Any] | None) -> _CodecFunctions:
+    """Call a codec's factory with its options, and raise `TypeError` unless it returns a codec's functions.
+
+    ``factory`` is None for a built-in codec. A custom one is passed, so that each loaded copy is cached separately.
+    """
+    part = read_part(codec)
     with suspend_logging():
-        functions = (instance or function_of(FOLDER, part))(**part.options)
-    if type(functions) is not tuple or len(functions) not in (2, 3) or not all(map(callable, functions)):
+        if factory is None:
+            factory = function_of(FOLDER, part)
+        functions = factory(**part.options)
+
+    is_pair_or_triple = type(functions) is tuple and len(functions) in (2, 3)
+    if not is_pair_or_triple or not all(map(callable, functions)):
         raise TypeError("it returned something else than the functions encode, decode and, if wanted, max_bytes")
-    encode, decode, *bound = functions
+    if len(functions) == 2:
+        functions = (*functions, _default_max_bytes)
+
+    encode, decode, max_bytes = functions
     if binding_of(decode, _DECODE).takes(STATE):
         raise TypeError("its decode takes a state, but every process must be able to decode a payload by itself")
-    max_bytes = bound[0] if bound else lambda size: 4 * size + 64
     return _CodecFunctions(encode, decode, max_bytes)
 
 
-def payload_bound(value: str, size: int) -> int:
+def payload_bound(codec: str, size: int) -> int:
     """Return the most bytes that a codec declares for ``size`` parameters."""
-    return _functions_of(value).max_bytes(size)
+    return _load_functions(codec).max_bytes(size)
 
 
 @functools.lru_cache(maxsize=64)
-def find_block_codec(value: str) -> BlockCodec | None:
-    """Return a built-in codec that is made by `make_block_codec`; None for any other function."""
-    if read_part(value).digest:
+def find_block_codec(codec: str) -> BlockCodec | None:
+    """Return the `BlockCodec` behind a built-in codec; None if it is custom, or does not work in blocks."""
+    is_custom = bool(read_part(codec).digest)
+    if is_custom:
         return None
-    owner = getattr(_functions_of(value).max_bytes, "__self__", None)
-    return owner if isinstance(owner, BlockCodec) else None
+    max_bytes = _load_functions(codec).max_bytes
+    owner = getattr(max_bytes, "__self__", None)  # `make_block_codec` returns bound methods
+    if isinstance(owner, BlockCodec):
+        return owner
+    return None
 
 
-def load_custom(value: str, key: str = "codec") -> None:
-    """Load the functions of the codec in the setting ``key``, so that errors show early."""
-    part = read_part(value)
-    if len(value) > TEXT_MAX:
-        raise ConfigError(f"{key} = {value:.60}… has {len(value)} characters with its options; allowed: {TEXT_MAX}")
+def load_custom(codec: str, key: str = "codec") -> None:
+    """Load and try the codec in the setting ``key``, so that an unusable one raises `ConfigError` before the run.
+
+    It warns if a custom ``encode`` changes a variable outside its state.
+    """
+    part = read_part(codec)
+    if len(codec) > TEXT_MAX:
+        raise ConfigError(f"{key} = {codec:.60}… has {len(codec)} characters with its options; allowed: {TEXT_MAX}")
     try:
-        _functions_of(value)
+        functions = _load_functions(codec)
     except ConfigError:
         raise
     except Exception as error:
         raise ConfigError(f"{where(FOLDER, part, error)} is not a codec: {type(error).__name__}: {error}") from error
-    variables = FactoryVariables(_functions_of(value).encode)
-    _try_floats(value, key)
-    if part.digest and (changed := variables.changed()):
+
+    variables = FactoryVariables(functions.encode)  # remembers their values before the trial
+    _check_accepts_floats(codec, key)
+    is_built_in = not part.digest
+    if is_built_in:
+        return
+
+    packed_changes = variables.changed()
+    if packed_changes:
+        first_variable = next(iter(unpack(packed_changes)))
         logger.warning(
             "%s changes %s, a variable outside its state; learners in virtual time share that and restarts lose it, "
             "so keep it in the state unless it is only a cache",
             part.name,
-            next(iter(unpack(changed))),
+            first_variable,
         )
 
 
-def _try_floats(value: str, key: str) -> None:
-    """Refuse a codec that only accepts whole numbers; other errors may be due to the few values of this trial."""
-    some = np.linspace(-1, 1, 64, dtype=np.float32)
+def _check_accepts_floats(codec: str, key: str) -> None:
+    """Encode a few floats, and raise `ConfigError` for the setting ``key`` if the codec only takes whole numbers.
+
+    Other failures are ignored, since they may be due to the small size of this trial.
+    """
+    values = np.linspace(-1, 1, 64, dtype=np.float32)
     try:
-        encode_custom(value, some, np.zeros_like(some), b"", trial_context(some.size))
+        encode_custom(codec, values, base=np.zeros_like(values), memory=b"", ctx=trial_context(values.size))
     except RuleFailed as error:
         if isinstance(error.__cause__, TypeError | struct.error):
             raise ConfigError(
@@ -229,60 +303,108 @@ def _try_floats(value: str, key: str) -> None:
 
 
 @functools.lru_cache(maxsize=256)
-def is_codec_name(value: str) -> bool:
-    """Return whether a text from another process can be a codec, without executing anything."""
+def is_codec_name(text: str) -> bool:
+    """Return whether a text from another process can name a codec, without executing anything."""
+    if len(text) > TEXT_MAX:
+        return False
     try:
-        part = read_part(value if len(value) <= TEXT_MAX else "")
+        part = read_part(text)
     except ValueError:
         return False
-    return bool(part.digest) or part.name in members(FOLDER)
+    is_custom = bool(part.digest)
+    return is_custom or part.name in members(FOLDER)
 
 
 def encode_custom(
-    value: str, values: np.ndarray, base: np.ndarray, memory: bytes, ctx: EncodeContext
+    codec: str, values: np.ndarray, base: np.ndarray, memory: bytes, ctx: EncodeContext
 ) -> EncodedContribution:
-    """Encode the difference between ``base`` (size,) and ``values`` (size,).
+    """Encode the difference ``base - values``, and decode it again to measure the error.
 
-    It raises `RuleFailed` if the codec does, or returns something other than bytes of an allowed length.
+    Parameters
+    ----------
+    codec : str
+        The codec's name and options.
+    values, base : ndarray
+        The params to send, and the version that the receiver has, both float32 (size,).
+    memory : bytes
+        The codec's packed state after its last merged payload.
+    ctx : EncodeContext
+        The context, which ``encode`` gets if it asks for it.
+
+    Returns
+    -------
+    EncodedContribution
+        Its payload ends with the byte `FINITE`. For a difference with NaN or infinity it is just `NOT_FINITE`.
+
+    Raises
+    ------
+    RuleFailed
+        The codec raises an error, or returns something other than bytes of an allowed length.
     """
-    part = read_part(value)
+    part = read_part(codec)
     with flush_to_zero(), np.errstate(all="ignore"):
-        v = base - values
-        if not np.isfinite(v).all():
-            return EncodedContribution(np.array([NOT_FINITE], np.uint8), memory)
+        difference = base - values
+        size = difference.size
+        if not np.isfinite(difference).all():
+            return EncodedContribution(payload=np.array([NOT_FINITE], np.uint8), memory=memory)
+
         with run_part(FOLDER, part):
-            codec = _functions_of(value)
-            data, state = call(codec.encode, _ENCODE, (v.copy(),), ctx, unpack_part_state(part, memory))
-            raw = np.frombuffer(data, np.uint8)
-            most = min(int(codec.max_bytes(v.size)), bytes_max(v.size) - 1)
-            if raw.size > most:
-                raise ValueError(f"it returned {raw.size} bytes for {v.size} parameters; its bound is {most}")
-        payload = np.append(raw, np.uint8(FINITE))
-        # the syncer's decode knows only the tensors
-        decoded = _decoded(value, payload, v.size, TensorContext(ctx.names, ctx.shapes, ctx.kinds))
-        lost = norm(v, minus=decoded)
-        total_norm = norm(v)
-    return EncodedContribution(
-        payload,
-        b"" if state is None else pack_part_state(FOLDER, part, state),
-        lost / total_norm if total_norm else 0.0,
-    )
+            functions = _load_functions(codec)
+            state = unpack_part_state(part, memory)
+            encoded, state = call(functions.encode, _ENCODE, (difference.copy(),), ctx, state)
+            data = np.frombuffer(encoded, np.uint8)
+            declared_bytes = int(functions.max_bytes(size))
+            allowed_bytes = min(declared_bytes, bytes_max(size) - 1)  # leaves room for the last byte
+            if data.size > allowed_bytes:
+                raise ValueError(f"it returned {data.size} bytes for {size} parameters; its bound is {allowed_bytes}")
+        payload = np.append(data, np.uint8(FINITE))
+
+        decode_ctx = TensorContext(ctx.names, ctx.shapes, ctx.kinds)  # all that the receiver's decode will know
+        decoded = _decode_difference(codec, payload, size, decode_ctx)
+        error_norm = norm(difference, minus=decoded)
+        difference_norm = norm(difference)
+
+    next_memory = b""
+    if state is not None:
+        next_memory = pack_part_state(FOLDER, part, state)
+    relative_error = error_norm / difference_norm if difference_norm else 0.0
+    return EncodedContribution(payload=payload, memory=next_memory, error=relative_error)
 
 
-def decode_custom(value: str, payload: Any, base: np.ndarray, ctx: TensorContext) -> np.ndarray:
-    """Return the values (size,) of a payload; raise `RuleFailed` if the codec does, or returns another shape."""
-    # The sender has decoded it too, and recorded what that logs.
+def decode_custom(codec: str, payload: Any, base: np.ndarray, ctx: TensorContext) -> np.ndarray:
+    """Decode a payload of `encode_custom` into the sender's params, float32 (size,).
+
+    Parameters
+    ----------
+    codec : str
+        The codec's name and options.
+    payload : ndarray or buffer
+        The encoded difference.
+    base : ndarray
+        The version from which that was measured, float32 (size,).
+    ctx : TensorContext
+        The context, which ``decode`` gets if it asks for it.
+
+    Raises
+    ------
+    RuleFailed
+        The payload is damaged, or the codec raises an error or returns another shape.
+    """
+    # The collector discards what ``decode`` logs: the sender has decoded the payload too, and recorded that.
     with flush_to_zero(), np.errstate(all="ignore"), LogCollector():
-        return base - _decoded(value, payload, base.size, ctx)
+        return base - _decode_difference(codec, payload, base.size, ctx)
 
 
-def _decoded(value: str, payload: Any, size: int, ctx: TensorContext) -> np.ndarray:
-    part = read_part(value)
-    raw = view_payload(payload, np.dtype(np.uint8), None)
-    if not raw.size or raw[-1] not in (FINITE, NOT_FINITE):
-        raise RuleFailed(f"{part.name}: a payload of {raw.size} bytes is damaged")
-    if raw[-1] == NOT_FINITE:
+def _decode_difference(codec: str, payload: Any, size: int, ctx: TensorContext) -> np.ndarray:
+    """Return the difference (size,) in a payload. It is all NaN if the last byte says that it was not finite."""
+    part = read_part(codec)
+    data = view_payload(payload, np.dtype(np.uint8), base=None)
+    if not data.size or data[-1] not in (FINITE, NOT_FINITE):
+        raise RuleFailed(f"{part.name}: a payload of {data.size} bytes is damaged")
+    if data[-1] == NOT_FINITE:
         return np.full(size, np.nan, np.float32)
+
     with run_part(FOLDER, part):
-        decoded, _ = call(_functions_of(value).decode, _DECODE, (raw[:-1], size), ctx)
+        decode = _load_functions(codec).decode
+        decoded, _no_state = call(decode, _DECODE, (data[:-1], size), ctx)
     return convert_to_vector(FOLDER, part, decoded, size, finite=False)

@@ -41,18 +41,35 @@ class FoldContext(PartContext):
     @property
     def reference(self) -> np.ndarray:
         """The params (n,) at which its unmerged steps began: ``sent``, or ``base`` if that is None."""
-        return self.base if self.sent is None else self.sent
+        if self.sent is None:
+            return self.base
+        return self.sent
 
 
 def apply_fold(
-    value: str, local: np.ndarray, update: np.ndarray, ctx: FoldContext, memory: bytes
+    fold: str, local: np.ndarray, update: np.ndarray, ctx: FoldContext, memory: bytes
 ) -> tuple[np.ndarray, bytes]:
-    """Call a custom fold; return the learner's next fragment (n,) and the fold's packed state.
+    """Call a custom fold. Return the learner's next params, float32 (n,), and the fold's next packed state.
 
-    `RuleFailed` if it raises, returns another shape, or turns finite values into others.
+    Parameters
+    ----------
+    fold : str
+        The fold's name and options.
+    local, update : ndarray
+        The learner's params of the fragment, and the syncer's new version, both float32 (n,).
+    ctx : FoldContext
+        The context, which the fold gets if it asks for it.
+    memory : bytes
+        The packed state from the previous call.
+
+    Raises
+    ------
+    RuleFailed
+        The fold raises an error, returns another shape, or turns finite params into NaN or infinity.
     """
-    part = read_part(value)
-    was_finite = bool(np.isfinite(local).all())  # else the learner is at fault, and the guards must see that
+    part = read_part(fold)
+    was_finite = bool(np.isfinite(local).all())  # if not, the learner is at fault, and the guards must see that
     with flush_to_zero(), np.errstate(all="ignore"):
-        folded, memory = call_part(FOLDER, part, (local, update), ctx, memory)
-        return convert_to_vector(FOLDER, part, folded, update.size, finite=was_finite), memory
+        result, next_memory = call_part(FOLDER, part, (local, update), ctx, memory)
+        params = convert_to_vector(FOLDER, part, result, update.size, finite=was_finite)
+    return params, next_memory

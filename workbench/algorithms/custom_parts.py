@@ -54,86 +54,120 @@ from workbench.utils.call_scope import call_setup
 
 logger = logging.getLogger(__name__)
 
-_ABSENT = object()
+# The registry's folders for merge rules, outer optimisers, weight rules and corrections.
+FOLDER = "aggregators"
+OUTER = "outer"
+WEIGHT = "weights"
+CORRECTIONS = "corrections"
+
 RECORDED_BYTES_MAX = 1 << 14
-"""Largest packed state of a part that the syncer's machine calls."""
+"""Largest packed state of a part that the syncer's state machine calls [bytes]."""
+WEIGHT_MAX = 1e200
+"""Largest weight of a contribution, so that a sum of weights is finite."""
+_NO_STATE = object()
+"""State of a correction that returned none, as opposed to one that returned the state None."""
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 class RuleFailed(ValueError):
-    """Error in a custom function, or in its result; the message names function, line and reason."""
-
-
-def unpack_part_state(part: PartSpec, memory: bytes) -> Any:
-    """Return the state that a function returned before; None if it is from another function."""
-    owner, state = unpack(memory) if memory else ("", None)
-    return state if owner == without_options(str(part)) else None
-
-
-def pack_part_state(folder: str, part: PartSpec, state: Any) -> bytes:
-    """Return a part's state as bytes that `unpack_part_state` reads."""
-    try:
-        return pack((without_options(str(part)), state))
-    except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise RuleFailed(f"{where(folder, part)}: {error}") from error
-
-
-def convert_to_vector(folder: str, part: PartSpec, returned: Any, size: int, finite: bool = True) -> np.ndarray:
-    """Return a function's result as float32 (size,); raise `RuleFailed` for another shape or, if asked, NaN."""
-    try:
-        if returned is None or np.iscomplexobj(returned):
-            raise TypeError
-        vector = np.ascontiguousarray(np.asarray(returned), np.float32)
-    except (TypeError, ValueError) as error:
-        if returned is None:
-            held = "nothing"
-        elif np.iscomplexobj(returned):
-            held = "complex numbers"
-        else:
-            held = type(returned).__name__
-        raise RuleFailed(f"{where(folder, part)}: it returned {held}; expected {size} real numbers") from error
-    if vector.shape != (size,):
-        raise RuleFailed(f"{where(folder, part)}: it returned shape {vector.shape}; expected {(size,)}")
-    if finite and not np.isfinite(vector).all():
-        bad = np.flatnonzero(~np.isfinite(vector))
-        raise RuleFailed(
-            f"{where(folder, part)}: it returned {len(bad):,} values that are not finite, the first at {bad[0]}"
-        )
-    return vector
-
-
-@contextlib.contextmanager
-def run_part(folder: str, part: PartSpec) -> Iterator[Callable[..., Any]]:
-    """Yield the function of a part; calls in this context run on the host.
-
-    They use one BLAS thread, because sums by several threads differ from run to run.
-    """
-    try:
-        function = function_of(folder, part)
-        jax = sys.modules.get("jax")
-        host = jax.default_device(call_setup().host_device) if jax else contextlib.nullcontext()
-        with _one_blas_thread, host, enforce_time_limit(), separate_call():
-            yield function
-    except TimeLimitExceeded as error:
-        raise RuleFailed(f"{where(folder, part, error)}: it ran for longer than machine.call_limit_s allows") from error
-    except (Exception, SystemExit) as error:
-        note_error(error)
-        raise RuleFailed(f"{where(folder, part, error)}: {line_about(error)}") from error
+    """Error in a custom function, or in its result. The message names the function, the line and the reason."""
 
 
 def call_part(folder: str, part: PartSpec, inputs: Sequence[Any], ctx: Any, memory: bytes = b"") -> tuple[Any, bytes]:
-    """Call the function in a slot as `workbench.config.calling` describes; return its result and its packed state.
+    """Call a part's function with its state and options, as `workbench.config.calling` describes.
 
-    ``memory`` is the packed state of the call before; that of another function is ignored. Without a state it is empty.
-    `RuleFailed` if the function raises, or returns a state that cannot be kept.
+    Parameters
+    ----------
+    folder, part : str, PartSpec
+        The kind of part, such as ``"aggregators"``, and the part with its options.
+    inputs : sequence
+        The positional arguments of that kind, such as ``(v, w)``.
+    ctx : PartContext or None
+        The context, which the function gets if it asks for it.
+    memory : bytes
+        The packed state from the previous call. That of another function is ignored.
+
+    Returns
+    -------
+    result : object
+        The function's result, unchecked.
+    memory : bytes
+        Its next packed state; empty if it has none.
+
+    Raises
+    ------
+    RuleFailed
+        The function raises an error, or returns a state that cannot be packed.
     """
     state = unpack_part_state(part, memory)
     with run_part(folder, part) as function:
         result, state = call(function, ARGUMENTS[folder], inputs, ctx, state, part.options)
-    return result, b"" if state is None else pack_part_state(folder, part, state)
+    if state is None:
+        return result, b""
+    return result, pack_part_state(folder, part, state)
+
+
+@contextlib.contextmanager
+def run_part(folder: str, part: PartSpec) -> Iterator[Callable[..., Any]]:
+    """Yield a part's function for the block to call, and turn the block's errors into `RuleFailed`.
+
+    The block runs on the CPU and under the time limit, and what it logs counts as one call. It has one BLAS thread,
+    because sums by several threads differ from run to run.
+    """
+    try:
+        function = function_of(folder, part)
+        on_cpu: contextlib.AbstractContextManager[Any] = contextlib.nullcontext()
+        jax = sys.modules.get("jax")  # a part that does without JAX should not load it
+        if jax is not None:
+            on_cpu = jax.default_device(call_setup().host_device)
+        with _one_blas_thread, on_cpu, enforce_time_limit(), separate_call():
+            yield function
+    except TimeLimitExceeded as error:
+        location = where(folder, part, error)
+        raise RuleFailed(f"{location}: it ran for longer than machine.call_limit_s allows") from error
+    except (Exception, SystemExit) as error:
+        note_error(error)
+        location = where(folder, part, error)
+        raise RuleFailed(f"{location}: {line_about(error)}") from error
+
+
+def pack_part_state(folder: str, part: PartSpec, state: Any) -> bytes:
+    """Serialise a state together with the name of its part, for `unpack_part_state`.
+
+    Parameters
+    ----------
+    folder, part : str, PartSpec
+        The kind of part, and the part. Its options are left out, so the state survives a change of them.
+    state : object
+        Numbers, text and arrays, in tuples, lists and dicts. Anything else raises `RuleFailed`.
+    """
+    try:
+        owner = without_options(str(part))
+        return pack((owner, state))
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
+        raise RuleFailed(f"{where(folder, part)}: {error}") from error
+
+
+def unpack_part_state(part: PartSpec, memory: bytes) -> Any:
+    """Return the state in ``memory``; None if there is none, or if it belongs to another part."""
+    if not memory:
+        return None
+    owner, state = unpack(memory)
+    if owner != without_options(str(part)):
+        return None
+    return state
 
 
 def check_recordable(folder: str, part: PartSpec, memory: bytes) -> bytes:
-    """Return a packed state that goes into a record at every change; `RuleFailed` if it is too large for that."""
+    """Return ``memory`` unchanged, or raise `RuleFailed` if it is too large to be recorded at every change.
+
+    Parameters
+    ----------
+    folder, part : str, PartSpec
+        The kind of part and the part, which the error names.
+    memory : bytes
+        Its packed state.
+    """
     if len(memory) > RECORDED_BYTES_MAX:
         raise RuleFailed(
             f"{where(folder, part)}: its state has {len(memory):,} bytes; allowed: {RECORDED_BYTES_MAX:,}, "
@@ -142,8 +176,51 @@ def check_recordable(folder: str, part: PartSpec, memory: bytes) -> bytes:
     return memory
 
 
+def convert_to_vector(folder: str, part: PartSpec, returned: Any, size: int, finite: bool = True) -> np.ndarray:
+    """Convert a part's result to a contiguous float32 vector (size,), or raise `RuleFailed` if it is not one.
+
+    Parameters
+    ----------
+    folder, part : str, PartSpec
+        The kind of part and the part, which an error names.
+    returned : object
+        Its result. It is copied only if necessary.
+    size : int
+        The expected length.
+    finite : bool
+        Whether to refuse NaN and infinity too.
+    """
+    try:
+        if returned is None or np.iscomplexobj(returned):  # numpy would cast these instead of refusing them
+            raise TypeError
+        vector = np.ascontiguousarray(np.asarray(returned), np.float32)
+    except (TypeError, ValueError) as error:
+        description = _describe_result(returned)
+        raise RuleFailed(f"{where(folder, part)}: it returned {description}; expected {size} real numbers") from error
+
+    if vector.shape != (size,):
+        raise RuleFailed(f"{where(folder, part)}: it returned shape {vector.shape}; expected {(size,)}")
+    if finite and not np.isfinite(vector).all():
+        bad_indices = np.flatnonzero(~np.isfinite(vector))
+        raise RuleFailed(
+            f"{where(folder, part)}: it returned {len(bad_indices):,} values that are not finite, "
+            f"the first at {bad_indices[0]}"
+        )
+    return vector
+
+
+def _describe_result(returned: Any) -> str:
+    """Name what a part returned in place of real numbers, for an error message."""
+    if returned is None:
+        return "nothing"
+    if np.iscomplexobj(returned):
+        return "complex numbers"
+    return type(returned).__name__
+
+
 @functools.cache
-def _blas() -> ThreadpoolController:
+def _get_thread_pools() -> ThreadpoolController:
+    """Return the controller of the BLAS and OpenMP libraries that were loaded at the first call."""
     return ThreadpoolController()
 
 
@@ -152,32 +229,23 @@ class _OneBlasThread:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._calls = 0
+        self._active_calls = 0
 
     def __enter__(self) -> None:
         with self._lock:
-            limiter = _blas().limit(limits=1)  # at each call: OpenMP has a limit for each thread
-            if not self._calls:
-                self._first_limiter = limiter
-            self._calls += 1
+            limiter = _get_thread_pools().limit(limits=1)  # at each call, since OpenMP has a limit for each thread
+            if self._active_calls == 0:
+                self._first_limiter = limiter  # only this one knows the original limits
+            self._active_calls += 1
 
     def __exit__(self, *error: object) -> None:
         with self._lock:
-            self._calls -= 1
-            if not self._calls:
+            self._active_calls -= 1
+            if self._active_calls == 0:
                 self._first_limiter.restore_original_limits()
 
 
 _one_blas_thread = _OneBlasThread()
-
-
-FOLDER = "aggregators"
-OUTER = "outer"
-WEIGHT = "weights"
-CORRECTIONS = "corrections"
-WEIGHT_MAX = 1e200
-"""Largest weight of a contribution, so that a sum of weights is finite."""
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 def merge_rule(function: F) -> F:
@@ -202,12 +270,8 @@ def merge_rule(function: F) -> F:
     ... def largest(v, w, state, *, scale=1.0):
     ...     return scale * v[w.argmax()]
     """
-    plain(function)
-    arguments = ARGUMENTS[FOLDER]
-    by_place = [p for p in signature_of(function).parameters.values() if p.kind is not p.KEYWORD_ONLY]
-    further = by_place[len(arguments.inputs) + len(binding_of(function, arguments).positional) :]
-    is_open = any(p.kind is p.VAR_POSITIONAL for p in by_place)
-    if len(by_place) < len(arguments.inputs) or is_open or not all(map(is_state_or_context, further)):
+    plain(function)  # refuses other callables
+    if not _has_merge_rule_signature(function):
         raise ConfigError(
             f"{function.__name__} takes other arguments than a merge rule; write def {function.__name__}(v, w, state, "
             "*, option=0.5)"
@@ -215,42 +279,95 @@ def merge_rule(function: F) -> F:
     return function
 
 
+def _has_merge_rule_signature(function: Callable[..., Any]) -> bool:
+    """Return whether a function's positional parameters are v and w, followed at most by a state and a context."""
+    arguments = ARGUMENTS[FOLDER]
+    parameters = signature_of(function).parameters.values()
+    positional = [parameter for parameter in parameters if parameter.kind is not parameter.KEYWORD_ONLY]
+    if len(positional) < len(arguments.inputs):
+        return False
+    if any(parameter.kind is parameter.VAR_POSITIONAL for parameter in positional):
+        return False
+
+    binding = binding_of(function, arguments)
+    passed_by_position = len(arguments.inputs) + len(binding.positional)
+    return all(is_state_or_context(parameter) for parameter in positional[passed_by_position:])
+
+
 def apply_correction(
     part: PartSpec, v: Sequence[np.ndarray], contexts: Sequence[MergeContext], memory: bytes
 ) -> tuple[list[np.ndarray], bytes]:
-    """Correct the differences (n,) of a merge; return them, and the packed states, one for each learner."""
-    states = unpack_part_state(part, memory) or {}
+    """Call a correction on each outer gradient of a merge, with a separate state for each learner.
+
+    Parameters
+    ----------
+    part : PartSpec
+        The correction and its options.
+    v : sequence of ndarray
+        The outer gradient of each contribution, float32 (n,).
+    contexts : sequence of MergeContext
+        The context of each.
+    memory : bytes
+        The packed states after the fragment's last merge.
+
+    Returns
+    -------
+    corrected : list of ndarray
+        The new outer gradients, float32 (n,).
+    memory : bytes
+        The next packed states, including those of absent learners; empty if there are none.
+    """
+    state_by_learner = unpack_part_state(part, memory) or {}
+    arguments = ARGUMENTS[CORRECTIONS]
     corrected = []
-    for difference, ctx in zip(v, contexts, strict=True):
+    for outer_grad, ctx in zip(v, contexts, strict=True):
         learner = int(ctx.learners[ctx.index])
         with separate_call(learner), run_part(CORRECTIONS, part) as function:
-            state = states.pop(learner, None)
-            result, state = call(function, ARGUMENTS[CORRECTIONS], (difference,), ctx, state, part.options, _ABSENT)
-        if state is not _ABSENT:  # stored digests tell a state of None from none
-            states[learner] = state
-        corrected.append(convert_to_vector(CORRECTIONS, part, result, difference.size))
-    return corrected, pack_part_state(CORRECTIONS, part, states) if states else b""
+            state = state_by_learner.pop(learner, None)
+            result, state = call(function, arguments, (outer_grad,), ctx, state, part.options, absent=_NO_STATE)
+        if state is not _NO_STATE:  # a state of None is kept too, because stored digests cover it
+            state_by_learner[learner] = state
+        corrected.append(convert_to_vector(CORRECTIONS, part, result, outer_grad.size))
+
+    if not state_by_learner:
+        return corrected, b""
+    return corrected, pack_part_state(CORRECTIONS, part, state_by_learner)
 
 
 def apply_rule(
     part: PartSpec, v: np.ndarray, w: np.ndarray, memory: bytes, ctx: MergeContext | None = None
 ) -> tuple[np.ndarray, bytes]:
-    """Call a user's rule on v (learner, n) and w (learner,), both float32; return delta (n,) and the rule's packed
-    state.
+    """Call a merge rule. Return the merged outer gradient, float32 (n,), and the rule's next packed state.
 
-    ``memory`` is its state after the last merge of the fragment; that of another rule is ignored. It raises
-    `RuleFailed` if the rule does, or returns another shape, values that are not finite, or a state that cannot be kept.
+    Parameters
+    ----------
+    part : PartSpec
+        The rule and its options.
+    v : ndarray
+        The outer gradients, float32 (learner, n).
+    w : ndarray
+        Their shares, float32 (learner,), with sum 1.
+    memory : bytes
+        The packed state after the fragment's last merge. That of another rule is ignored.
+    ctx : MergeContext, optional
+        The context, which the rule gets if it asks for it.
+
+    Raises
+    ------
+    RuleFailed
+        The rule raises an error, or returns another shape, NaN, infinity or a state that cannot be packed.
     """
-    delta, kept = call_part(FOLDER, part, (v, w), ctx, memory)
-    return convert_to_vector(FOLDER, part, delta, v.shape[1]), kept
+    result, next_memory = call_part(FOLDER, part, (v, w), ctx, memory)
+    delta = convert_to_vector(FOLDER, part, result, size=v.shape[1])
+    return delta, next_memory
 
 
 class OuterResult(NamedTuple):
-    """Result of an outer step with a function; arrays are float32 (n,)."""
+    """Result of an `outer_step`."""
 
-    theta: np.ndarray
-    memory: bytes  # packed state, never empty
-    eval_params: np.ndarray | None  # of an optimiser that averages
+    theta: np.ndarray  # float32 (n,): the next params
+    memory: bytes  # the packed state, never empty
+    eval_params: np.ndarray | None  # float32 (n,), if the optimiser averages
 
 
 def apply_outer(
@@ -261,7 +378,13 @@ def apply_outer(
     ctx: MergeContext | None = None,
     shaped: bool = False,
 ) -> tuple[np.ndarray, bytes]:
-    """Return what training needs of an `outer_step`: the next theta (n,) and the packed state."""
+    """Make an outer step, and return only the next params (n,) and the packed state.
+
+    Parameters
+    ----------
+    part, theta, delta, memory, ctx, shaped
+        As in `outer_step`.
+    """
     result = outer_step(part, theta, delta, memory, ctx, shaped)
     return result.theta, result.memory
 
@@ -275,42 +398,113 @@ def outer_step(
     shaped: bool = False,
     keeps_eval_params: bool = True,
 ) -> OuterResult:
-    """Make an outer step with a function.
+    """Make an outer step with a plain function, or with the optax optimiser that a function returns.
 
-    ``theta`` and ``delta`` are float32 (n,): the syncer's fragment, read-only, and the outer gradient. Memory and
-    errors are as in `apply_rule`. With ``shaped`` an optax optimiser gets the tensors of ``ctx``, not one vector.
-    Without ``keeps_eval_params``, as in old runs, an optimiser that averages only causes a warning.
+    Parameters
+    ----------
+    part : PartSpec
+        The outer optimiser and its options.
+    theta : ndarray
+        The syncer's params of the fragment, float32 (n,), read-only.
+    delta : ndarray
+        The merged outer gradient, float32 (n,).
+    memory : bytes
+        The packed state after the fragment's last merge. That of another optimiser is ignored.
+    ctx : MergeContext, optional
+        The context, which the function gets if it asks for it.
+    shaped : bool
+        Whether an optax optimiser gets a dict of the tensors that ``ctx`` describes, instead of one vector.
+    keeps_eval_params : bool
+        False in old runs, where evaluation params are ignored with a warning.
+
+    Raises
+    ------
+    RuleFailed
+        The optimiser raises an error, or returns another shape, NaN, infinity or a state that cannot be packed.
     """
     state = unpack_part_state(part, memory)
-    tensors = None
+    tensor_ctx = None
     with run_part(OUTER, part) as function:
-        if returns_another(function):
-            optimizer, _ = call(function, Arguments(()), (), ctx, None, part.options)
-            tensors = ctx if shaped else None
-            after, opt_state, state = _transformed(optimizer, theta, delta, state, tensors)
+        is_optax_factory = returns_another(function)
+        if is_optax_factory:
+            optimizer, _no_state = call(function, Arguments(inputs=()), inputs=(), ctx=ctx, options=part.options)
+            if shaped:
+                tensor_ctx = ctx
+            returned, opt_state, state = _apply_optax_update(optimizer, theta, delta, state, tensor_ctx)
         else:
-            after, state = call(function, ARGUMENTS[OUTER], (theta, delta), ctx, state, part.options)
+            returned, state = call(function, ARGUMENTS[OUTER], (theta, delta), ctx, state, part.options)
             opt_state = state
-    result = OuterResult(convert_to_vector(OUTER, part, after, theta.size), pack_part_state(OUTER, part, state), None)
-    if not has_eval_params(opt_state):
-        return result
-    if not keeps_eval_params:
-        _warn_of_training_params(part.name)
-        return result
-    return result._replace(eval_params=_flat_eval_params(part, opt_state, result.theta, tensors))
+    next_theta = convert_to_vector(OUTER, part, returned, theta.size)
+    next_memory = pack_part_state(OUTER, part, state)
+
+    eval_params = None
+    if has_eval_params(opt_state):
+        if keeps_eval_params:
+            eval_params = _compute_flat_eval_params(part, opt_state, next_theta, tensor_ctx)
+        else:
+            _warn_of_ignored_eval_params(part.name)
+    return OuterResult(theta=next_theta, memory=next_memory, eval_params=eval_params)
 
 
-def _flat_eval_params(part: PartSpec, opt_state: Any, theta: np.ndarray, ctx: MergeContext | None) -> np.ndarray:
-    """Return the evaluation params (n,) of an opt_state whose params are the tensors of ``ctx``, or else one vector."""
+def _apply_optax_update(
+    optimizer: Any,
+    theta: np.ndarray,
+    delta: np.ndarray,
+    saved_leaves: list[np.ndarray] | None,
+    ctx: MergeContext | None,
+) -> tuple[np.ndarray, Any, list[np.ndarray]]:
+    """Update ``theta`` (n,) with the gradient ``delta`` (n,). Return the new theta, the opt_state and its leaves.
+
+    Only the leaves can be packed, so the next call gets them as ``saved_leaves``. With a ``ctx`` the optimiser sees a
+    dict of tensors, and otherwise one vector.
+    """
+    import jax
+
+    params: Any = theta
+    grads: Any = delta
+    if ctx is not None:
+        params = ctx.unflatten(theta)
+        grads = ctx.unflatten(delta)
+
+    fresh_leaves, structure = jax.tree.flatten(optimizer.init(params))
+    # A change of an option can change the structure of the state, as adding momentum does for SGD.
+    structure_changed = saved_leaves is not None and len(saved_leaves) != len(fresh_leaves)
+    if saved_leaves is None or structure_changed:
+        opt_state = jax.tree.unflatten(structure, fresh_leaves)
+    else:
+        opt_state = jax.tree.unflatten(structure, saved_leaves)
+
+    updates, opt_state = optimizer.update(grads, opt_state, params)
+    leaves = jax.tree.leaves(opt_state)
+    if structure_changed and len(leaves) != len(fresh_leaves):  # it would start afresh at every merge
+        raise ValueError(
+            f"the optimiser's update returns a state of {len(leaves)} arrays, its init of {len(fresh_leaves)}"
+        )
+
+    flat_updates = np.asarray(updates) if ctx is None else ctx.flatten(updates)
+    next_theta = theta + flat_updates
+    return next_theta, opt_state, [np.asarray(leaf) for leaf in leaves]
+
+
+def _compute_flat_eval_params(
+    part: PartSpec, opt_state: Any, theta: np.ndarray, ctx: MergeContext | None
+) -> np.ndarray:
+    """Return an averaging optimiser's evaluation params as a new vector (n,).
+
+    ``ctx`` describes the tensors that the optimiser works on. It is None if that works on the flat ``theta``.
+    """
     with run_part(OUTER, part):
-        eval_params: Any = compute_eval_params(opt_state, theta if ctx is None else ctx.unflatten(theta))
-        flat = eval_params if ctx is None else ctx.flatten(eval_params)
+        if ctx is None:
+            eval_params = compute_eval_params(opt_state, theta)
+        else:
+            tensors: Any = compute_eval_params(opt_state, ctx.unflatten(theta))
+            eval_params = ctx.flatten(tensors)
     # NaN shows in the validation loss. Refusing it would skip the round, and so change the training.
-    return convert_to_vector(OUTER, part, flat, theta.size, finite=False).copy()
+    return convert_to_vector(OUTER, part, eval_params, theta.size, finite=False).copy()
 
 
-@functools.cache
-def _warn_of_training_params(name: str) -> None:
+@functools.cache  # warns once for each optimiser
+def _warn_of_ignored_eval_params(name: str) -> None:
     logger.warning(
         "outer = %s has evaluation params, but this run began before they were used: its validation losses and "
         "weights are those of the training params; train a new run for the others",
@@ -318,54 +512,58 @@ def _warn_of_training_params(name: str) -> None:
     )
 
 
-def _transformed(
-    optimizer: Any, theta: np.ndarray, delta: np.ndarray, state: Any, ctx: MergeContext | None
-) -> tuple[np.ndarray, Any, list[np.ndarray]]:
-    """Return theta after an optax update, the opt_state, and its leaves, which are the next ``state``."""
-    import jax
-
-    params, grads = (flat if ctx is None else ctx.unflatten(flat) for flat in (theta, delta))
-    fresh, structure = jax.tree.flatten(optimizer.init(params))
-    # A change of an option can change the form of the state, as a momentum does for SGD.
-    has_other_form = state is not None and len(state) != len(fresh)
-    opt_state = jax.tree.unflatten(structure, fresh if state is None or has_other_form else state)
-    updates, opt_state = optimizer.update(grads, opt_state, params)
-    leaves = jax.tree.leaves(opt_state)
-    if has_other_form and len(leaves) != len(fresh):  # it would start afresh at every merge
-        raise ValueError(f"the optimiser's update returns a state of {len(leaves)} arrays, its init of {len(fresh)}")
-    step = np.asarray(updates) if ctx is None else ctx.flatten(updates)
-    return theta + step, opt_state, [np.asarray(leaf) for leaf in leaves]
-
-
 def weight_rule(value: str) -> WeightRule:
-    """Return the function of a rule that `weighs_by_counts`; a custom function raises `RuleFailed` on errors."""
-    return WEIGHTS[value] if value in WEIGHTS else functools.partial(_weight, read_part(value))
+    """Return the function ``(steps, tokens, age) -> weight`` for a value of the setting ``weights``.
+
+    The rule must need no state or context (`weighs_by_counts`). A custom one raises `RuleFailed` on errors.
+    """
+    if value in WEIGHTS:
+        return WEIGHTS[value]
+    return functools.partial(_weigh_without_state, read_part(value))
+
+
+def _weigh_without_state(part: PartSpec, steps: int, tokens: int, age: int) -> float:
+    """Return a contribution's weight under a rule that needs no state or context."""
+    weight, _memory = call_weights(part, (steps, tokens, age), ctx=None, memory=b"")
+    return weight
 
 
 def weighs_by_counts(value: str) -> bool:
-    """Return whether weights follow from steps, tokens and age alone; only the syncer's machine can compute others."""
+    """Return whether the rule in the setting ``weights`` needs only steps, tokens and age.
+
+    A rule that also takes a state or a context can only be computed by the syncer's state machine.
+    """
     part = read_part(value)
-    if not part.digest:
+    is_built_in = not part.digest
+    if is_built_in:
         return True
     with run_part(WEIGHT, part) as function:
         return binding_of(function, ARGUMENTS[WEIGHT]).takes_only_inputs
 
 
-def staleness_discount(weights: Sequence[float], fresh_weights: Sequence[float]) -> float:
-    """Return the factor on the outer gradient, from the weights of its contributions and those at age 0.
-
-    It is the ratio of their sums, which normalisation would cancel, and at most 1.
-    """
-    discounted = math.fsum(weights)
-    fresh = math.fsum(fresh_weights)
-    return discounted / fresh if discounted < fresh else 1.0
-
-
 def call_weights(
     part: PartSpec, counts: tuple[int, int, int], ctx: PartContext | None, memory: bytes
 ) -> tuple[float, bytes]:
-    """Return the weight for a contribution's steps, tokens and age, and the rule's packed state."""
-    result, memory = call_part(WEIGHT, part, counts, ctx, memory)
+    """Call a weight rule on one contribution. Return its weight, and the rule's next packed state.
+
+    Parameters
+    ----------
+    part : PartSpec
+        The rule and its options.
+    counts : tuple of int
+        The contribution's local steps, its tokens, and its age [versions].
+    ctx : PartContext or None
+        The context, which the rule gets if it asks for it.
+    memory : bytes
+        The packed state from the previous call.
+
+    Raises
+    ------
+    RuleFailed
+        The rule raises an error, returns no number from 0 to `WEIGHT_MAX`, or has a state too large to record.
+    """
+    result, next_memory = call_part(WEIGHT, part, counts, ctx, memory)
+
     expected = f"expected a number from 0 to {WEIGHT_MAX:g}"
     try:
         weight = float(result)
@@ -373,8 +571,19 @@ def call_weights(
         raise RuleFailed(f"{where(WEIGHT, part)}: it returned {type(result).__name__}; {expected}") from error
     if not 0 <= weight <= WEIGHT_MAX:
         raise RuleFailed(f"{where(WEIGHT, part)}: it returned {weight}; {expected}")
-    return weight, check_recordable(WEIGHT, part, memory)
+
+    check_recordable(WEIGHT, part, next_memory)
+    return weight, next_memory
 
 
-def _weight(part: PartSpec, steps: int, tokens: int, age: int) -> float:
-    return call_weights(part, (steps, tokens, age), None, b"")[0]
+def staleness_discount(weights: Sequence[float], fresh_weights: Sequence[float]) -> float:
+    """Return the factor on the merged outer gradient: min(1, sum(weights) / sum(fresh_weights)).
+
+    ``fresh_weights`` are those that the same contributions would have at age 0. Without this factor, normalising the
+    weights would cancel a discount that all contributions share.
+    """
+    total = math.fsum(weights)
+    fresh_total = math.fsum(fresh_weights)
+    if total < fresh_total:
+        return total / fresh_total
+    return 1.0

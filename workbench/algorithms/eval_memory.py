@@ -16,17 +16,21 @@ _MARK = b"\xc3"
 """Start of a packed memory that begins with evaluation params, in format 1."""
 _HEAD = struct.Struct("<c7xQ")
 """That mark, and the number of float32 values that follow."""
+_FLOAT32_BYTES = 4
 
 
 def prepend_eval_params(eval_params: np.ndarray | None, memory: bytes | memoryview) -> bytes | memoryview:
-    """Return a packed memory behind evaluation params, float32 (size,); without them, the memory itself."""
+    """Put evaluation params, float32 (size,), in front of a packed memory. For None, return the memory itself."""
     if eval_params is None:
         return memory
-    return b"".join([_HEAD.pack(_MARK, eval_params.size), eval_params.data, memory])
+    head = _HEAD.pack(_MARK, eval_params.size)
+    return b"".join([head, eval_params.data, memory])
 
 
 def split_eval_params(memory: bytes | memoryview) -> tuple[np.ndarray | None, bytes | memoryview]:
-    """Return views of the two parts of `prepend_eval_params`; a memory that is cut short has no evaluation params.
+    """Return views of a packed memory's evaluation params (size,), and of the rest.
+
+    If it has none, or they are truncated, the result is None and the whole memory.
 
     >>> eval_params, rest = split_eval_params(prepend_eval_params(np.ones(2, np.float32), b"state"))
     >>> eval_params.tolist(), bytes(rest)
@@ -34,19 +38,26 @@ def split_eval_params(memory: bytes | memoryview) -> tuple[np.ndarray | None, by
     """
     if memory[:1] != _MARK or len(memory) < _HEAD.size:
         return None, memory
-    _, size = _HEAD.unpack_from(memory)
-    end = _HEAD.size + 4 * size
-    if len(memory) < end:
+    _mark, size = _HEAD.unpack_from(memory)
+    params_end = _HEAD.size + _FLOAT32_BYTES * size
+    if len(memory) < params_end:
         return None, memory
-    return np.frombuffer(memory, np.float32, size, _HEAD.size), memoryview(memory)[end:]
+
+    eval_params = np.frombuffer(memory, np.float32, count=size, offset=_HEAD.size)
+    return eval_params, memoryview(memory)[params_end:]
 
 
 def select_eval_params(theta: np.ndarray, memory: bytes | memoryview) -> np.ndarray:
-    """Return the params (size,) at which a version is judged: a copy of those in its memory, or else ``theta``."""
-    eval_params, _ = split_eval_params(memory)
-    return theta if eval_params is None else eval_params.copy()
+    """Return a copy of the evaluation params (size,) in a version's packed memory, or ``theta`` if it has none."""
+    eval_params, _training_memory = split_eval_params(memory)
+    if eval_params is None:
+        return theta
+    return eval_params.copy()
 
 
 def eval_tag(eval_params: np.ndarray | None) -> int:
-    """Return the number by which a slot's header names evaluation params; 0 only for none."""
-    return 0 if eval_params is None else digest(eval_params) >> 1 | 1
+    """Return the checksum of evaluation params that a slot's header stores. There, 0 stands for none."""
+    if eval_params is None:
+        return 0
+    tag = digest(eval_params) >> 1  # fits into an int64
+    return tag | 1  # never 0

@@ -1,4 +1,4 @@
-"""Evaluation params of an averaging optimiser, which trains at one point and is judged at another.
+"""Evaluation params of an averaging optimiser, which trains at one point and is evaluated at another.
 
 optax's Schedule-Free has them. A custom optimiser declares them in its state, as an entry ``eval_params``.
 """
@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Iterable, Mapping
-from itertools import accumulate, pairwise
 from typing import Any
 
 import numpy as np
@@ -19,11 +18,11 @@ EVAL_PARAMS = "eval_params"
 
 def has_eval_params(opt_state: Any) -> bool:
     """Return whether an opt_state has evaluation params. Its leaves may be mere shapes."""
-    return bool(_averaging_states(opt_state))
+    return bool(_find_averaging_states(opt_state))
 
 
 def compute_eval_params(opt_state: Any, params: Any) -> Any | None:
-    """Return the params at which an optimiser is judged, or None if it does not average. It can be traced.
+    """Return the params at which an optimiser is evaluated, or None if it does not average. It can be traced.
 
     Parameters
     ----------
@@ -47,93 +46,125 @@ def compute_eval_params(opt_state: Any, params: Any) -> Any | None:
     >>> compute_eval_params(({"count": 3}, {"eval_params": np.ones(2)}), np.zeros(2))
     array([1., 1.])
     """
-    states = _averaging_states(opt_state)
+    states = _find_averaging_states(opt_state)
     if not states:
         return None
     import jax
 
     averaged: dict[Any, Any] = {}
     for state in states:
-        for path, tensor in _averaged_tensors(state, params).items():
+        for path, tensor in _compute_averaged_tensors(state, params).items():
             if path in averaged:
-                raise ValueError(f"two states of the optimiser average {_name_of(path)}; keep one of them")
+                raise ValueError(f"two states of the optimiser average {_format_path(path)}; keep one of them")
             averaged[path] = tensor
-    return jax.tree_util.tree_map_with_path(averaged.get, params)
+    return jax.tree_util.tree_map_with_path(lambda path, param: averaged.get(path, param), params)
 
 
-def _averaging_states(node: Any) -> list[Any]:
-    if _declared(node) is not None or _is_schedule_free(node):
+def _find_averaging_states(node: Any) -> list[Any]:
+    """Return the outermost nodes of an opt_state that have evaluation params."""
+    if _get_declared_eval_params(node) is not None or _is_schedule_free(node):
         return [node]
-    return [state for child in _children(node) for state in _averaging_states(child)]
+    states = []
+    for child in _list_children(node):
+        states.extend(_find_averaging_states(child))
+    return states
 
 
-def _children(node: Any) -> Iterable[Any]:
+def _list_children(node: Any) -> Iterable[Any]:
+    """Return the direct children of a pytree's node. A leaf has none."""
     # Plain containers need no JAX, which would also refuse a dict whose keys it cannot sort.
     if isinstance(node, dict):
         return node.values()
     if isinstance(node, list | tuple):
         return node
-    if (jax := sys.modules.get("jax")) is None:
+
+    jax = sys.modules.get("jax")
+    if jax is None:  # so no other type is registered as a container
         return ()
-    children = jax.tree.leaves(node, is_leaf=lambda child: child is not node)
+    children = jax.tree.leaves(node, is_leaf=lambda child: child is not node)  # flattens one level
     return [child for child in children if child is not node]
 
 
-def _declared(node: Any) -> Any | None:
-    return node.get(EVAL_PARAMS) if isinstance(node, Mapping) else getattr(node, EVAL_PARAMS, None)
+def _get_declared_eval_params(node: Any) -> Any | None:
+    """Return the entry or field ``eval_params`` of an opt_state's node, or None if it has none."""
+    if isinstance(node, Mapping):
+        return node.get(EVAL_PARAMS)
+    return getattr(node, EVAL_PARAMS, None)
 
 
 def _is_schedule_free(node: Any) -> bool:
-    # By name, so that a state without optax does not import it.
-    kind = type(node)
-    return kind.__name__ == "ScheduleFreeState" and kind.__module__.startswith("optax")
+    """Return whether a node is the state of optax's Schedule-Free, without importing optax."""
+    node_type = type(node)
+    return node_type.__name__ == "ScheduleFreeState" and node_type.__module__.startswith("optax")
 
 
-def _averaged_tensors(state: Any, params: Any) -> dict[Any, Any]:
+def _compute_averaged_tensors(state: Any, params: Any) -> dict[Any, Any]:
     """Return the evaluation params of one averaging state by their paths in ``params``, without masked ones."""
-    trained = _by_path(params)
-    declared = _declared(state)
+    param_by_path = _index_by_path(params)
+    declared = _get_declared_eval_params(state)
     if declared is not None:
-        averaged = _matched(declared, params, EVAL_PARAMS)
+        averaged = _match_to_params(declared, params, label=EVAL_PARAMS)
     else:
         from optax.contrib import schedule_free_eval_params
 
-        z = _matched(state.z, params, "Schedule-Free's z")
-        y = [trained[path] for path in z]
-        x = schedule_free_eval_params(state._replace(z=list(z.values())), y)
-        averaged = dict(zip(z, x, strict=True))
-    return {path: _cast_like(tensor, trained[path]) for path, tensor in averaged.items()}
+        # Schedule-Free trains at y, which lies between its base iterate z and the average x.
+        z_by_path = _match_to_params(state.z, params, label="Schedule-Free's z")
+        z = list(z_by_path.values())
+        y = [param_by_path[path] for path in z_by_path]
+        x = schedule_free_eval_params(state._replace(z=z), y)
+        averaged = dict(zip(z_by_path, x, strict=True))
+    return {path: _cast_like(tensor, param_by_path[path]) for path, tensor in averaged.items()}
 
 
-def _matched(tree: Any, params: Any, label: str) -> dict[Any, Any]:
-    """Return the tensors of a tree by their paths in ``params``; `ValueError` if one has no param of its shape."""
-    shapes = {path: np.shape(param) for path, param in _by_path(params).items()}
-    tensors = _by_path(tree)
-    is_raveled = list(tensors) == [()] and () not in shapes  # as under optax.flatten
-    offsets = [0, *accumulate(math.prod(shape) for shape in shapes.values())]
-    if is_raveled and np.shape(tree) == (offsets[-1],):
-        spans = zip(shapes.items(), pairwise(offsets), strict=True)
-        return {path: tree[begin:end].reshape(shape) for (path, shape), (begin, end) in spans}
+def _match_to_params(tree: Any, params: Any, label: str) -> dict[Any, Any]:
+    """Return the tensors of ``tree`` by their paths in ``params``. A vector of all params is split into tensors.
+
+    If a tensor has no param of its path and shape, it raises a `ValueError` that calls the tree ``label``.
+    """
+    shapes = {path: np.shape(param) for path, param in _index_by_path(params).items()}
+    tensors = _index_by_path(tree)
+
+    root_path = ()
+    is_raveled = list(tensors) == [root_path] and root_path not in shapes  # as under optax.flatten
+    total_size = sum(math.prod(shape) for shape in shapes.values())
+    if is_raveled and np.shape(tree) == (total_size,):
+        return _unravel(tree, shapes)
+
     for path, tensor in tensors.items():
         if path not in shapes:
             raise ValueError(f"{label} has another structure than the params; expected the same tree")
         if np.shape(tensor) != shapes[path]:
-            raise ValueError(f"{label} has shape {np.shape(tensor)} for {_name_of(path)}; expected {shapes[path]}")
+            raise ValueError(f"{label} has shape {np.shape(tensor)} for {_format_path(path)}; expected {shapes[path]}")
     return tensors
 
 
-def _by_path(tree: Any) -> dict[Any, Any]:
-    """Return the leaves of a tree by path. optax's ``MaskedNode`` has none."""
+def _unravel(vector: Any, shapes: Mapping[Any, tuple[int, ...]]) -> dict[Any, Any]:
+    """Split a vector into consecutive tensors of these shapes, by path."""
+    tensors = {}
+    start = 0
+    for path, shape in shapes.items():
+        end = start + math.prod(shape)
+        tensors[path] = vector[start:end].reshape(shape)
+        start = end
+    return tensors
+
+
+def _index_by_path(tree: Any) -> dict[Any, Any]:
+    """Return the leaves of a pytree by path. optax's ``MaskedNode`` has none."""
     import jax
 
     return dict(jax.tree_util.tree_leaves_with_path(tree))
 
 
 def _cast_like(tensor: Any, param: Any) -> Any:
-    return tensor.astype(param.dtype) if hasattr(tensor, "astype") and hasattr(param, "dtype") else tensor
+    """Cast a tensor to the dtype of ``param``, if both are arrays."""
+    if hasattr(tensor, "astype") and hasattr(param, "dtype"):
+        return tensor.astype(param.dtype)
+    return tensor
 
 
-def _name_of(path: Any) -> str:
+def _format_path(path: Any) -> str:
+    """Return a pytree path as text, such as ``params['kernel']``."""
     import jax
 
     return f"params{jax.tree_util.keystr(path)}"

@@ -80,27 +80,47 @@ class _GatheredRow(NamedTuple):
 def gather_contributions(
     job: MergeJob, info: MergeInfo, payloads: Mapping[int, ReceivedPayload]
 ) -> tuple[MergeInfo, bytes]:
-    """Return the ``info`` of a finished merge with the sizes of its difference, and that difference.
+    """Pack a merge's settings and encoded contributions into a difference, from which a learner can repeat it.
 
-    ``payloads`` are by learner. The difference is empty, and ``info`` unchanged, if a learner cannot repeat the merge
-    or the whole fragment is no larger.
+    Parameters
+    ----------
+    job, info : MergeJob, MergeInfo
+        A finished merge and its results.
+    payloads : mapping
+        The encoded contributions, by learner.
+
+    Returns
+    -------
+    info : MergeInfo
+        With the difference's sizes as its metrics. Unchanged if the difference is empty.
+    difference : bytes
+        As the syncer stores it. Empty if a learner cannot repeat the merge, or if the whole fragment is no larger.
     """
-    if not _is_repeatable(job) or not payloads.keys() >= set(job.learners):
+    has_all_payloads = payloads.keys() >= set(job.learners)
+    if not _is_repeatable(job) or not has_all_payloads:
         return info, b""
-    merged = [payloads[learner] for learner in job.learners]
-    if len(job.memory) + sum(len(payload.data) for payload in merged) >= job.theta.nbytes:
+    payload_data = [payloads[learner].data for learner in job.learners]
+    bytes_to_send = len(job.memory) + sum(map(len, payload_data))
+    if bytes_to_send >= job.theta.nbytes:
         return info, b""
-    codec_names = sorted({payload.codec for payload in merged})
-    settings: tuple[Any, ...] = job.settings[:_SENT_SETTINGS]
-    if job.tells_inner_step_time:
-        settings = MergeSettings(*settings)._replace(time_s=job.settings.time_s)[:_SENT_WITH_TIME]
-    recipe = msgspec.msgpack.encode((settings, codec_names, job.memory))  # a `_MergeRecipe`
-    columns = zip(job.learners, job.weights.tolist(), job.local_steps, merged, strict=True)
-    rows = [
-        _GatheredRow(learner, codec_names.index(payload.codec), weight, steps, payload.digest, len(payload.data))
-        for learner, weight, steps, payload in columns
-    ]
-    difference = frame_difference(job.version, info.digest, _pack(recipe, rows, [payload.data for payload in merged]))
+
+    codec_names = sorted({payloads[learner].codec for learner in job.learners})
+    rows = []
+    for learner, weight, steps in zip(job.learners, job.weights.tolist(), job.local_steps, strict=True):
+        payload = payloads[learner]
+        row = _GatheredRow(
+            learner=learner,
+            codec=codec_names.index(payload.codec),
+            weight=weight,
+            steps=steps,
+            digest=payload.digest,
+            nbytes=len(payload.data),
+        )
+        rows.append(row)
+
+    recipe = _pack_recipe(job, codec_names)
+    body = _pack_body(recipe, rows, payload_data)
+    difference = frame_difference(job.version, info.digest, body)
     metrics = {
         "update_bytes": len(difference),
         "whole_bytes": job.theta.nbytes,
@@ -110,36 +130,71 @@ def gather_contributions(
 
 
 def _is_repeatable(job: MergeJob) -> bool:
-    """Return whether a learner has all that a merge needs: it lacks outer momentum and older versions.
+    """Return whether a learner can repeat this merge.
 
-    It may also lack what a custom part of the syncer imports or reads.
+    A learner has neither the outer momentum nor older versions, and may lack what a custom part imports or reads.
     """
     parts = (job.settings.merge, job.settings.outer, job.settings.correct)
-    is_custom = any(read_part(part).digest for part in parts)
-    return not is_custom and not len(job.state) and not any(job.ages)
+    has_custom_part = any(read_part(part).digest for part in parts)
+    has_outer_momentum = len(job.state) > 0
+    has_stale_contribution = any(job.ages)
+    return not (has_custom_part or has_outer_momentum or has_stale_contribution)
+
+
+def _pack_recipe(job: MergeJob, codec_names: list[str]) -> bytes:
+    """Serialise a merge's `_MergeRecipe`, with only the leading settings, which a learner needs."""
+    sent_settings: tuple[Any, ...] = job.settings[:_SENT_SETTINGS]
+    if job.tells_inner_step_time:
+        # Settings travel by position, so those before the time are filled up with their defaults.
+        settings_with_time = MergeSettings(*sent_settings)._replace(time_s=job.settings.time_s)
+        sent_settings = settings_with_time[:_SENT_WITH_TIME]
+    return msgspec.msgpack.encode((sent_settings, codec_names, job.memory))
 
 
 def build_update_payload(
-    recent: RecentDifferences, p: int, base_version: int, version: int, nbytes: int, sender: int
+    recent: RecentDifferences, fragment: int, base_version: int, version: int, nbytes: int, omitted_learner: int
 ) -> np.ndarray | None:
-    """Return the payload of an UPDATE, uint8 (nbytes,); None if its differences are not kept.
+    """Return the payload of an UPDATE that carries differences, uint8 (nbytes,); None if they are no longer kept.
 
-    With a ``sender`` of 0 or more it is the one difference to ``version``, without that learner's contribution.
+    Parameters
+    ----------
+    recent : RecentDifferences
+        The differences that the syncer keeps.
+    fragment, base_version, version : int
+        The fragment, the version that the addressee has, and the one that it is to reach.
+    nbytes : int
+        The length that the UPDATE announces.
+    omitted_learner : int
+        The UPDATE's field ``without``, which is -1 for nobody. Otherwise the payload is the one difference to
+        ``version``, without this learner's contribution, which it still has itself.
     """
-    if sender < 0:
-        return recent.payload(p, base_version, version, nbytes)
-    difference = recent.get(p, version)
+    if omitted_learner < 0:
+        return recent.payload(fragment, base_version, version, nbytes)
+    difference = recent.get(fragment, version)
     if difference is None or not difference.size:
         return None
-    _, theta_digest, body = next(split_differences(difference))
-    recipe, rows, payloads = _unpack(body)
-    of_others = [payload.data for row, payload in zip(rows, payloads, strict=True) if row.learner != sender]
-    rows = [row._replace(nbytes=0) if row.learner == sender else row for row in rows]
-    return np.frombuffer(frame_difference(version, theta_digest, _pack(recipe, rows, of_others)), np.uint8)
+
+    _version, theta_digest, body = next(split_differences(difference))
+    shorter_body = _omit_payload(body, omitted_learner)
+    return np.frombuffer(frame_difference(version, theta_digest, shorter_body), np.uint8)
+
+
+def _omit_payload(body: np.ndarray, learner: int) -> bytes:
+    """Return a difference's body without one learner's payload. Its row stays, with a length of 0."""
+    recipe, rows, payloads = _unpack_body(body)
+    sent_rows = []
+    sent_payloads = []
+    for row, payload in zip(rows, payloads, strict=True):
+        if row.learner == learner:
+            sent_rows.append(row._replace(nbytes=0))
+        else:
+            sent_rows.append(row)
+            sent_payloads.append(payload.data)
+    return _pack_body(recipe, sent_rows, sent_payloads)
 
 
 def repeat_merge(
-    p: int,
+    fragment: int,
     layout: FragmentLayout,
     inner_step: InnerStep | None,
     own_payloads: Mapping[int, np.ndarray],
@@ -147,34 +202,62 @@ def repeat_merge(
     version: int,
     body: np.ndarray,
 ) -> np.ndarray:
-    """Return ``version`` (size,) of fragment ``p``, from ``theta`` (size,) before it and the body of its difference.
+    """Repeat the syncer's merge at a learner, and return the new params, float32 (size,).
 
-    ``own_payloads`` are those that this learner has sent, by digest. With an ``inner_step`` contributions are
-    gradients. It raises `ValueError` if the body is damaged, a payload is missing, or a part fails.
+    Parameters
+    ----------
+    fragment, layout : int, FragmentLayout
+        The fragment and its tensors.
+    inner_step : InnerStep or None
+        The step that replaces the outer optimiser, if contributions are gradients.
+    own_payloads : mapping
+        The payloads that this learner has sent, by digest. The syncer may omit these.
+    theta : ndarray
+        The params of the previous version, float32 (size,).
+    version : int
+        The version to compute.
+    body : ndarray
+        The body of its difference, uint8.
+
+    Raises
+    ------
+    ValueError
+        The body is damaged, a payload is missing, or a part fails.
     """
-    packed_recipe, rows, payloads = _unpack(body)
+    packed_recipe, rows, payloads = _unpack_body(body)
     try:
         recipe = msgspec.msgpack.decode(packed_recipe, type=_MergeRecipe)
         codec_names = [recipe.codecs[row.codec] for row in rows]
     except (msgspec.DecodeError, IndexError) as error:
-        raise ValueError(f"the settings of version {version} of fragment {p} are damaged: {error}") from error
+        raise ValueError(f"the settings of version {version} of fragment {fragment} are damaged: {error}") from error
+
     theta = read_only(theta)
-    anchor = theta if inner_step is None else read_only(np.zeros_like(theta))
+    anchor = theta
+    if inner_step is not None:  # gradients are measured from zero
+        anchor = read_only(np.zeros_like(theta))
+
     ctx = TensorContext(layout.names, layout.shapes, layout.kinds)
-    values = []
+    contributions = []
     for row, payload, codec in zip(rows, payloads, codec_names, strict=True):
-        if not row.nbytes and row.digest not in own_payloads:
-            raise ValueError(f"version {version} of fragment {p} has a contribution that this process did not send")
-        # An aligned copy, read-only: another kind of array would have a kernel compiled again.
-        encoded = read_only((payload if row.nbytes else own_payloads[row.digest]).copy())
-        values.append(codecs.decode(p, encoded, anchor, codec, ctx))
+        if row.nbytes:
+            encoded = payload
+        elif row.digest in own_payloads:
+            encoded = own_payloads[row.digest]
+        else:
+            raise ValueError(
+                f"version {version} of fragment {fragment} has a contribution that this process did not send"
+            )
+        # The copy is aligned. For an unaligned or writable array, the codec's kernel would be compiled again.
+        encoded = read_only(encoded.copy())
+        contributions.append(codecs.decode(fragment, encoded, anchor, codec, ctx))
+
     no_state = np.zeros((0, theta.size), np.float32)
     job = MergeJob(
         layout=layout,
         settings=recipe.settings,
         learners=tuple(row.learner for row in rows),
         anchors=(anchor,) * len(rows),
-        values=tuple(values),
+        values=tuple(contributions),
         weights=np.array([row.weight for row in rows]),
         theta=theta,
         state=no_state,
@@ -182,35 +265,49 @@ def repeat_merge(
         theta_out=aligned(theta.shape),
         state_out=no_state,
         memory=recipe.memory,
-        fragment=p,
+        fragment=fragment,
         version=version,
         ages=(0,) * len(rows),
         local_steps=tuple(row.steps for row in rows),
         inner_step=inner_step,
     )
-    merge_fragment(job, aligned((scratch_size(layout),)), digests=False)
+    scratch = aligned((scratch_size(layout),))
+    merge_fragment(job, scratch, digests=False)
     return job.theta_out
 
 
-def _pack(recipe: bytes, rows: list[_GatheredRow], payloads: list[bytes] | list[memoryview]) -> bytes:
+def _pack_body(recipe: bytes, rows: list[_GatheredRow], payloads: list[bytes] | list[memoryview]) -> bytes:
+    """Serialise the body of a gathered difference, with the recipe padded to a multiple of `RECIPE_BLOCK`."""
     counts = _COUNTS.pack(len(recipe), len(rows))
     padding = bytes(-len(recipe) % RECIPE_BLOCK)
-    return b"".join([counts, recipe, padding, *(_ROW.pack(*row) for row in rows), *payloads])
+    packed_rows = [_ROW.pack(*row) for row in rows]
+    return b"".join([counts, recipe, padding, *packed_rows, *payloads])
 
 
-def _unpack(body: np.ndarray) -> tuple[bytes, list[_GatheredRow], list[np.ndarray]]:
-    """Return the recipe, the rows and views of the payloads in a body, uint8; `ValueError` if they do not fill it."""
+def _unpack_body(body: np.ndarray) -> tuple[bytes, list[_GatheredRow], list[np.ndarray]]:
+    """Split the body of a gathered difference, uint8, into its packed recipe, its rows and views of their payloads.
+
+    Raises `ValueError` if it has no row, or if the lengths do not add up.
+    """
+    rows = []
     try:
-        recipe_bytes, count = _COUNTS.unpack_from(body.data)
-        rows_at = _COUNTS.size + recipe_bytes + -recipe_bytes % RECIPE_BLOCK
-        rows = [_GatheredRow(*_ROW.unpack_from(body.data, rows_at + index * _ROW.size)) for index in range(count)]
+        recipe_bytes, row_count = _COUNTS.unpack_from(body.data)
+        recipe_end = _COUNTS.size + recipe_bytes
+        padding = -recipe_bytes % RECIPE_BLOCK
+        offset = recipe_end + padding
+        for _ in range(row_count):
+            fields = _ROW.unpack_from(body.data, offset)
+            rows.append(_GatheredRow(*fields))
+            offset += _ROW.size
     except (struct.error, OverflowError) as error:
         raise ValueError(f"a difference of {body.size} bytes ends before its contributions") from error
+
     payloads = []
-    end = rows_at + count * _ROW.size
     for row in rows:
-        payloads.append(body[end : end + row.nbytes])
-        end += row.nbytes
-    if not rows or end != body.size:
-        raise ValueError(f"a difference has {body.size} bytes, but its {count} contributions end at byte {end}")
-    return body[_COUNTS.size : _COUNTS.size + recipe_bytes].tobytes(), rows, payloads
+        payloads.append(body[offset : offset + row.nbytes])
+        offset += row.nbytes
+    if not rows or offset != body.size:
+        raise ValueError(f"a difference has {body.size} bytes, but its {row_count} contributions end at byte {offset}")
+
+    recipe = body[_COUNTS.size : recipe_end].tobytes()
+    return recipe, rows, payloads

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -30,148 +30,291 @@ from workbench.algorithms.topology import Mixing, layer_names
 from workbench.config.registry import without_options
 
 ROWS = "rows"
+"""Owner's name of the packed rows, which take the place of a merge rule's state."""
+
+
+class _SteppedRow(NamedTuple):
+    """A learner's row after its outer step. Arrays are float32."""
+
+    params: np.ndarray  # (size,)
+    state: np.ndarray  # (vector, size): state of a compiled outer optimiser
+    memory: bytes  # packed state of any other outer optimiser
+    eval_params: np.ndarray | None  # (size,), if the optimiser averages
 
 
 def unpack_rows(memory: bytes) -> dict[int, np.ndarray]:
-    """Return the params (size,) of each learner in a fragment's packed memory; none before the first merge."""
-    packed = split_states(memory)[0]
-    return {learner: read_only(row) for learner, row in unpack(packed)[1].items()} if packed else {}
+    """Return each learner's params, read-only (size,), from a fragment's packed memory; none before the first merge."""
+    packed_rows = split_states(memory)[0]  # the outer states are not needed
+    if not packed_rows:
+        return {}
+    _owner, params_by_learner = unpack(packed_rows)
+    return {learner: read_only(params) for learner, params in params_by_learner.items()}
 
 
 def merge_rows(job: MergeJob, mixing: Mixing, scratch: np.ndarray) -> MergeInfo:
-    """Mix and step the rows, which are the job's ``anchors``; norms and cosines are those of a plain mean."""
+    """Make one outer step for each learner, and write the weighted means of the results to the job's outputs.
+
+    Parameters
+    ----------
+    job : MergeJob
+        The merge. Its ``anchors`` are the learners' rows before it.
+    mixing : Mixing
+        The weights with which each learner averages its neighbours.
+    scratch : ndarray
+        Working memory, float32, of at least `scratch_size`.
+
+    Returns
+    -------
+    MergeInfo
+        Its ``memory`` holds the new rows. Norms and cosines are those of a plain mean.
+    """
+    # This merge only measures the norms and cosines. Its output is overwritten below.
+    plain_job = job._replace(settings=job.settings._replace(outer="sgd"), state_out=job.state_out[:0])
+    plain_info = merge_fragment(plain_job, scratch, digests=False)
+
+    unmixed_spans = _find_unmixed_spans(job.layout, mixing.layers)
+    rows, mixed_norms = _mix_and_step_rows(job, mixing, unmixed_spans, scratch)
+
     shares = normalize_weights(job.weights)
-    mean_settings = job.settings._replace(outer="sgd")
-    geometry = merge_fragment(job._replace(settings=mean_settings, state_out=job.state_out[:0]), scratch, digests=False)
-    differences = [row - values for row, values in zip(job.anchors, job.values, strict=True)]
-    packed = split_states(job.memory)[1]
-    before = unpack(packed)[1] if packed else {}
-    own_memories = {learner: bytes(memory) for learner, (_, memory) in before.items()}
-    states = [before[learner][0] if learner in before else job.state for learner in job.learners]
-    newcomers = [learner for learner in job.learners if learner not in before]
-    if before and newcomers:
-        mean = _mixed_memory(np.full(len(before), 1 / len(before)), list(own_memories.values()))
-        own_memories |= dict.fromkeys(newcomers, mean)
-    memories = [own_memories.get(learner, b"") for learner in job.learners]
-    rows = []
-    outer_states = {}
-    mixed_norms = []
-    eval_rows: list[np.ndarray | None] = []
-    unmixed = _unmixed_spans(job.layout, mixing.layers)
-    for index, learner in enumerate(job.learners):
-        gradient = _weighted(mixing.gradients[index], differences)
-        for span in unmixed:
-            gradient[span] = differences[index][span]
-        mixed_norms.append(math.sqrt(_square(gradient)))
-        if mixing.pull:
-            gradient += np.float32(mixing.pull) * (job.anchors[index] - _weighted(mixing.gradients[index], job.anchors))
-        state = _weighted(mixing.params[index], states) if mixing.with_momentum else states[index]
-        start = job._replace(theta=_weighted(mixing.params[index], job.anchors), state=state)
-        memory = _mixed_memory(mixing.params[index], memories) if mixing.with_momentum else memories[index]
-        row, state, memory, eval_row = _outer_step(start, index, gradient, memory, scratch)
-        _mix_statistics(job, mixing.gradients[index], row, index, unmixed)
-        rows.append(row)
-        eval_rows.append(eval_row)
-        outer_states[learner] = (state, np.frombuffer(memory, np.uint8))
-    job.theta_out[:] = _weighted(shares, rows)
-    job.state_out[:] = _weighted(shares, [state for state, _ in outer_states.values()])
-    outer = without_options(job.settings.outer)
-    memory = join_states(pack((ROWS, dict(zip(job.learners, rows, strict=True)))), pack((outer, outer_states)))
-    variance = math.fsum(share * _square(row - job.theta_out) for share, row in zip(shares, rows, strict=True))
+    job.theta_out[:] = _weighted_sum(shares, [row.params for row in rows])
+    job.state_out[:] = _weighted_sum(shares, [row.state for row in rows])
+
+    optimizer_name = without_options(job.settings.outer)
+    memory = _pack_rows(job.learners, rows, optimizer_name)
     rows_digest = digest(memory)
-    metrics = {"consensus_distance": math.sqrt(variance), "mixed_norms": mixed_norms, "rows_digest": rows_digest}
+    metrics = {
+        "consensus_distance": _consensus_distance(shares, rows, mean=job.theta_out),
+        "mixed_norms": mixed_norms,
+        "rows_digest": rows_digest,
+    }
     if mixing.layers:
-        metrics["mixed_share"] = 1 - sum(span.stop - span.start for span in unmixed) / job.layout.size
-    return geometry._replace(
+        unmixed_size = sum(span.stop - span.start for span in unmixed_spans)
+        metrics["mixed_share"] = 1 - unmixed_size / job.layout.size
+
+    state_digests = [digest(vector) for vector in job.state_out]
+    return plain_info._replace(
         digest=digest(job.theta_out),
-        outer_digest=outer_digest(outer, job.steps + 1, [*map(digest, job.state_out), rows_digest]),
+        outer_digest=outer_digest(optimizer_name, job.steps + 1, [*state_digests, rows_digest]),
         memory=memory,
         measures=metrics,
-        eval_params=copy_statistics(job, _mean_eval_params(shares, rows, eval_rows)),
+        eval_params=copy_statistics(job, _average_eval_params(shares, rows)),
     )
 
 
-def _mean_eval_params(
-    shares: np.ndarray, rows: Sequence[np.ndarray], eval_rows: Sequence[np.ndarray | None]
-) -> np.ndarray | None:
-    """Return the mean (size,) of the rows' evaluation params, if any has some; one without counts with its params."""
-    if all(eval_row is None for eval_row in eval_rows):
-        return None
-    judged = [row if eval_row is None else eval_row for row, eval_row in zip(rows, eval_rows, strict=True)]
-    return _weighted(shares, judged)
+def _mix_and_step_rows(
+    job: MergeJob, mixing: Mixing, unmixed_spans: list[slice], scratch: np.ndarray
+) -> tuple[list[_SteppedRow], list[float]]:
+    """Return each learner's next row, and the norm of its mixed outer gradient before the pull.
+
+    With params X and outer gradients D, both (learner, size), and G = ``mixing.gradients``, the learners step from
+    ``mixing.params @ X`` with the gradients ``G @ D + pull * (X - G @ X)``. In ``unmixed_spans``, D replaces ``G @ D``.
+    """
+    outer_grads = [anchor - values for anchor, values in zip(job.anchors, job.values, strict=True)]
+    states, memories = _unpack_outer_states(job)
+
+    rows = []
+    mixed_norms = []
+    for index, own_params in enumerate(job.anchors):
+        gradient_weights = mixing.gradients[index]
+        gradient = _weighted_sum(gradient_weights, outer_grads)
+        for span in unmixed_spans:
+            gradient[span] = outer_grads[index][span]
+        mixed_norms.append(math.sqrt(_squared_norm(gradient)))
+        if mixing.pull:
+            gradient += np.float32(mixing.pull) * (own_params - _weighted_sum(gradient_weights, job.anchors))
+
+        param_weights = mixing.params[index]
+        if mixing.with_momentum:
+            state = _weighted_sum(param_weights, states)
+            memory = _average_packed_states(param_weights, memories)
+        else:
+            state = states[index]
+            memory = memories[index]
+        start = job._replace(theta=_weighted_sum(param_weights, job.anchors), state=state, memory=memory)
+
+        row = _step_row(start, index, gradient, scratch)
+        _mix_statistics(job, index, gradient_weights, unmixed_spans, out=row.params)
+        rows.append(row)
+    return rows, mixed_norms
 
 
-def _unmixed_spans(layout: FragmentLayout, layers: str) -> list[slice]:
-    """Return the places of the tensors whose outer gradients `Mixing.layers` leaves out."""
-    if not layers:
-        return []
-    names = layer_names(layout.kinds, layout.layers)
-    selected = layers.split()
-    return [slice(*layout.offsets[index : index + 2]) for index, name in enumerate(names) if name not in selected]
+def _step_row(job: MergeJob, index: int, gradient: np.ndarray, scratch: np.ndarray) -> _SteppedRow:
+    """Make the outer step of ``job.learners[index]`` with ``gradient`` (size,), from the job's theta and outer state.
 
-
-def _outer_step(
-    job: MergeJob, index: int, gradient: np.ndarray, memory: bytes, scratch: np.ndarray
-) -> tuple[np.ndarray, np.ndarray, bytes, np.ndarray | None]:
-    """Return a row's params, outer state, packed memory and evaluation params after a merge of one contribution."""
-    alone = job._replace(
-        learners=job.learners[index : index + 1],
+    The step is a merge of a single contribution, whose anchor minus its values is that gradient. It writes new arrays.
+    """
+    this_learner = slice(index, index + 1)
+    row_learner = job.learners[index] if job.settings.tells_row_learner else None
+    row_job = job._replace(
+        learners=job.learners[this_learner],
         anchors=(gradient,),
         values=(np.zeros_like(gradient),),
         weights=np.ones(1),
-        ages=job.ages[index : index + 1],
-        local_steps=job.local_steps[index : index + 1],
+        ages=job.ages[this_learner],
+        local_steps=job.local_steps[this_learner],
         theta_out=np.empty_like(job.theta),
         state_out=np.empty_like(job.state),
-        memory=memory,
-        row_learner=job.learners[index] if job.settings.tells_row_learner else None,
+        row_learner=row_learner,
     )
-    with separate_call(alone.row_learner):
-        info = merge_fragment(alone, scratch, digests=False)
-    return alone.theta_out, alone.state_out, bytes(info.memory), info.eval_params
+    with separate_call(row_learner):
+        info = merge_fragment(row_job, scratch, digests=False)
+    return _SteppedRow(
+        params=row_job.theta_out,
+        state=row_job.state_out,
+        memory=bytes(info.memory),
+        eval_params=info.eval_params,
+    )
 
 
-def _mixed_memory(weights: np.ndarray, memories: Sequence[bytes]) -> bytes:
-    """Return the weighted mean of packed states of an outer optimiser that is a function, such as one of optax."""
-    mixed = [(weight, memory) for weight, memory in zip(weights, memories, strict=True) if weight]
-    if len({memory for _, memory in mixed}) == 1:
-        return mixed[0][1]
-    states = [unpack(split_states(memory)[1]) for _, memory in mixed]
-    return join_states(b"", pack(_mixed_state(np.array([weight for weight, _ in mixed]), states)))
+def _pack_rows(learners: Sequence[int], rows: Sequence[_SteppedRow], optimizer_name: str) -> bytes:
+    """Serialise the learners' params and outer states as the fragment's packed memory."""
+    params_by_learner = {}
+    outer_by_learner = {}
+    for learner, row in zip(learners, rows, strict=True):
+        params_by_learner[learner] = row.params
+        outer_by_learner[learner] = (row.state, np.frombuffer(row.memory, np.uint8))  # `pack` takes no bytes
+    packed_rows = pack((ROWS, params_by_learner))
+    packed_outer = pack((optimizer_name, outer_by_learner))
+    return join_states(packed_rows, packed_outer)
 
 
-def _mixed_state(weights: np.ndarray, states: Sequence[Any]) -> Any:
-    """Average the real numbers in states; counts, and parts of unequal shapes, are those of the heaviest state."""
+def _unpack_outer_states(job: MergeJob) -> tuple[list[np.ndarray], list[bytes]]:
+    """Return the outer optimiser's state vectors (vector, size) and its packed state, for each of ``job.learners``.
+
+    A learner that was not in the last merge starts from the mean of those that were.
+    """
+    _packed_rows, packed_outer = split_states(job.memory)
+    state_by_learner = {}
+    memory_by_learner = {}
+    if packed_outer:
+        _optimizer_name, outer_by_learner = unpack(packed_outer)
+        for learner, (state, memory) in outer_by_learner.items():
+            state_by_learner[learner] = state
+            memory_by_learner[learner] = bytes(memory)
+
+    mean_state = job.state
+    mean_memory = b""
+    has_newcomer = any(learner not in memory_by_learner for learner in job.learners)
+    if memory_by_learner and has_newcomer:
+        count = len(memory_by_learner)
+        equal_weights = np.full(count, 1 / count)
+        mean_memory = _average_packed_states(equal_weights, list(memory_by_learner.values()))
+
+    states = [state_by_learner.get(learner, mean_state) for learner in job.learners]
+    memories = [memory_by_learner.get(learner, mean_memory) for learner in job.learners]
+    return states, memories
+
+
+def _consensus_distance(shares: np.ndarray, rows: Sequence[_SteppedRow], mean: np.ndarray) -> float:
+    """Return how far the learners' params are from their mean: sqrt(sum_m share_m ||params_m - mean||^2)."""
+    squared_distances = np.array([_squared_norm(row.params - mean) for row in rows])
+    variance = math.fsum(shares * squared_distances)
+    return math.sqrt(variance)
+
+
+def _average_eval_params(shares: np.ndarray, rows: Sequence[_SteppedRow]) -> np.ndarray | None:
+    """Return the weighted mean (size,) of the rows' evaluation params, or None if no row has any."""
+    if all(row.eval_params is None for row in rows):
+        return None
+    vectors = []
+    for row in rows:
+        if row.eval_params is None:
+            vectors.append(row.params)
+        else:
+            vectors.append(row.eval_params)
+    return _weighted_sum(shares, vectors)
+
+
+def _find_unmixed_spans(layout: FragmentLayout, layers: str) -> list[slice]:
+    """Return the slices of a fragment in which each learner keeps its own outer gradient.
+
+    ``layers`` names the layers that are mixed, separated by spaces. If it is empty, all are.
+    """
+    if not layers:
+        return []
+    mixed_layers = layers.split()
+    spans = []
+    for tensor, layer in enumerate(layer_names(layout.kinds, layout.layers)):
+        if layer not in mixed_layers:
+            spans.append(slice(layout.offsets[tensor], layout.offsets[tensor + 1]))
+    return spans
+
+
+def _average_packed_states(weights: np.ndarray, memories: Sequence[bytes]) -> bytes:
+    """Return the weighted mean of packed states of an outer optimiser, such as one of optax. The weights sum to 1."""
+    contributors = np.flatnonzero(weights)
+    memories = [memories[index] for index in contributors]
+    if len(set(memories)) == 1:  # also if none has a state
+        return memories[0]
+
+    states = []
+    for memory in memories:
+        _merge_rule_state, outer_state = split_states(memory)
+        states.append(unpack(outer_state))
+    mean_state = _average_states(weights[contributors], states)
+    no_merge_rule_state = b""
+    return join_states(no_merge_rule_state, pack(mean_state))
+
+
+def _average_states(weights: np.ndarray, states: Sequence[Any]) -> Any:
+    """Return the weighted mean of nested optimiser states, leaf by leaf. The weights sum to 1.
+
+    Leaves that are not floats, such as counts, come from the state with the largest weight. So do subtrees whose
+    structures differ.
+    """
     heaviest = states[int(weights.argmax())]
-    if any(_form(state) != _form(heaviest) for state in states):
+    if not all(_has_same_structure(state, heaviest) for state in states):
         return heaviest
+
     if isinstance(heaviest, dict):
-        return {key: _mixed_state(weights, [state[key] for state in states]) for key in heaviest}
+        means = {}
+        for key in heaviest:
+            means[key] = _average_states(weights, [state[key] for state in states])
+        return means
     if isinstance(heaviest, list | tuple):
-        return type(heaviest)(_mixed_state(weights, items) for items in zip(*states, strict=True))
-    if np.asarray(heaviest).dtype.kind != "f":
+        mean_items = [_average_states(weights, items) for items in zip(*states, strict=True)]
+        return type(heaviest)(mean_items)
+
+    is_floating = np.asarray(heaviest).dtype.kind == "f"
+    if not is_floating:
         return heaviest
     mean = sum(np.float64(weight) * state for weight, state in zip(weights, states, strict=True))
-    return float(mean) if isinstance(heaviest, float) else np.asarray(mean, heaviest.dtype)
+    if isinstance(heaviest, float):
+        return float(mean)
+    return np.asarray(mean, heaviest.dtype)
 
 
-def _form(state: Any) -> tuple[type, Any]:
-    if isinstance(state, dict | list | tuple):
-        return type(state), set(state) if isinstance(state, dict) else len(state)
-    return type(state), np.shape(state)
+def _has_same_structure(first: Any, second: Any) -> bool:
+    """Return whether two states have the same type, and the same keys, length or shape at their top level."""
+    if type(first) is not type(second):
+        return False
+    if isinstance(first, dict):
+        return set(first) == set(second)
+    if isinstance(first, list | tuple):
+        return len(first) == len(second)
+    return np.shape(first) == np.shape(second)
 
 
-def _mix_statistics(job: MergeJob, weights: np.ndarray, row: np.ndarray, index: int, unmixed: list[slice]) -> None:
-    """Average the learners' batch statistics: an outer step could make a variance negative."""
-    for low, high, kind in zip(job.layout.offsets, job.layout.offsets[1:], job.layout.kinds, strict=False):
-        if kind == STATISTIC and slice(low, high) in unmixed:
-            row[low:high] = job.values[index][low:high]
-        elif kind == STATISTIC:
-            row[low:high] = _weighted(weights, [values[low:high] for values in job.values])
+def _mix_statistics(
+    job: MergeJob, index: int, weights: np.ndarray, unmixed_spans: list[slice], out: np.ndarray
+) -> None:
+    """Set the batch statistics in ``out`` (size,), the row of ``job.learners[index]``, to the contributions' mean.
+
+    They get no outer step, which could make a variance negative. In ``unmixed_spans`` the learner keeps its own.
+    """
+    offsets = job.layout.offsets
+    for tensor, kind in enumerate(job.layout.kinds):
+        if kind != STATISTIC:
+            continue
+        span = slice(offsets[tensor], offsets[tensor + 1])
+        if span in unmixed_spans:
+            out[span] = job.values[index][span]
+        else:
+            out[span] = _weighted_sum(weights, [values[span] for values in job.values])
 
 
-def _weighted(weights: np.ndarray, arrays: Sequence[np.ndarray]) -> np.ndarray:
-    """Return the weighted sum of float32 arrays, added in order in float64."""
+def _weighted_sum(weights: np.ndarray, arrays: Sequence[np.ndarray]) -> np.ndarray:
+    """Return the weighted sum of float32 arrays. It is accumulated in order in float64, and rounded to float32."""
     total = np.zeros(arrays[0].shape)
     for weight, array in zip(weights, arrays, strict=True):
         if weight:
@@ -179,5 +322,5 @@ def _weighted(weights: np.ndarray, arrays: Sequence[np.ndarray]) -> np.ndarray:
     return total.astype(np.float32)
 
 
-def _square(vector: np.ndarray) -> float:
+def _squared_norm(vector: np.ndarray) -> float:
     return float(np.square(vector, dtype=np.float64).sum())

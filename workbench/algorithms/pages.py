@@ -37,19 +37,23 @@ def make_writable(*vectors: np.ndarray) -> None:
     """
     for vector in vectors:
         if sys.platform == "linux" and vector.nbytes >= POPULATE_BYTES:
-            into_page = vector.ctypes.data % mmap.PAGESIZE
-            _madvise()(vector.ctypes.data - into_page, into_page + vector.nbytes, POPULATE_WRITE)
+            address = vector.ctypes.data
+            offset_in_page = address % mmap.PAGESIZE  # the range must begin at a page boundary
+            madvise = _load_madvise()
+            madvise(address - offset_in_page, offset_in_page + vector.nbytes, POPULATE_WRITE)
 
 
 def trim_heap() -> None:
-    """Return the heap's free pages to the system, after a whole state has been in it."""
-    with suppress(AttributeError):  # only glibc has it
-        ctypes.CDLL(None).malloc_trim(0)
+    """Give the heap's free pages back to the system. Call it after freeing something as large as a learner's state."""
+    with suppress(AttributeError):  # only glibc has malloc_trim
+        libc = ctypes.CDLL(None)
+        libc.malloc_trim(0)
 
 
 @cache
-def _madvise() -> Callable[[int, int, int], int]:
-    """Return the C function: unlike `mmap.mmap.madvise`, it may wait for a disk without the interpreter lock."""
-    function = ctypes.CDLL(None).madvise
-    function.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
-    return function
+def _load_madvise() -> Callable[[int, int, int], int]:
+    """Return C's ``madvise(address, length, advice)``. Unlike `mmap.mmap.madvise`, it waits without holding the GIL."""
+    libc = ctypes.CDLL(None)
+    madvise = libc.madvise
+    madvise.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
+    return madvise

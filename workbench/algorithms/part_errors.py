@@ -13,16 +13,20 @@ _is_expected: ContextVar[Callable[[BaseException], bool]] = ContextVar("is_expec
 
 
 def note_error(error: BaseException) -> None:
-    """Pass an error to whoever is `keep_last_error`; nobody else should hold on to the arrays in its frames."""
-    if _is_expected.get()(error):
+    """Pass a part's error to every open `keep_last_error` block, unless the caller expects it.
+
+    Outside such a block the error is not kept, because its frames would keep large arrays alive.
+    """
+    is_expected = _is_expected.get()
+    if is_expected(error):
         return
-    for queue in list(_queues.values()):
+    for queue in list(_queues.values()):  # a copy, since other threads may open or close a block
         queue.append(error)
 
 
 @contextmanager
 def expect_errors(is_expected: Callable[[BaseException], bool]) -> Iterator[None]:
-    """Keep the errors that the caller handles from taking the place of a real one."""
+    """Make `note_error` ignore the errors that the caller handles itself, so that they do not displace a real one."""
     token = _is_expected.set(is_expected)
     try:
         yield
@@ -39,6 +43,14 @@ def keep_last_error() -> Iterator[deque[BaseException]]:
         yield queue
     finally:
         del _queues[id(queue)]
-    if queue and hasattr(sys, "ps1"):  # an interactive session
+
+    is_interactive = hasattr(sys, "ps1")
+    if queue and is_interactive:
         error = queue[0]
-        vars(sys).update(last_exc=error, last_type=type(error), last_value=error, last_traceback=error.__traceback__)
+        # Debuggers look for the last uncaught error under these names.
+        vars(sys).update(
+            last_exc=error,
+            last_type=type(error),
+            last_value=error,
+            last_traceback=error.__traceback__,
+        )

@@ -14,36 +14,72 @@ DIFFERENCES_MAX = 16
 
 
 def count_worth_keeping(sizes: Sequence[int], whole_bytes: int) -> int:
-    """Return how many of the newest differences, of these sizes [bytes], are together smaller than the fragment.
+    """Count the newest differences that are together smaller than the whole fragment, up to `DIFFERENCES_MAX`.
+
+    ``sizes`` are the lengths of the differences [bytes], oldest first.
 
     >>> count_worth_keeping([30, 30, 30, 30], 100), count_worth_keeping([30, 100], 100)
     (3, 0)
     """
-    totals = np.cumsum(sizes[::-1][:DIFFERENCES_MAX])
-    return int(np.count_nonzero(totals < whole_bytes))
+    newest_first = sizes[::-1]
+    cumulative_bytes = np.cumsum(newest_first[:DIFFERENCES_MAX])
+    return int(np.count_nonzero(cumulative_bytes < whole_bytes))
 
 
 class RecentDifferences:
-    """Differences, uint8, by fragment and by the version that each leads to; the arrays never change."""
+    """Differences, uint8, by fragment and by the version that each leads to. The arrays never change."""
 
     def __init__(self) -> None:
         self._by_fragment: dict[int, dict[int, np.ndarray]] = {}
 
-    def add(self, p: int, version: int, difference: np.ndarray, whole_bytes: int) -> None:
-        """Keep the difference to a committed version; those to later ones were rolled back."""
-        earlier = {v: kept for v, kept in self._by_fragment.get(p, {}).items() if v < version}
-        differences = earlier | {version: difference}
-        count = count_worth_keeping([kept.nbytes for kept in differences.values()], whole_bytes)
-        self._by_fragment[p] = {v: kept for v, kept in differences.items() if v > version - count}
+    def add(self, fragment: int, version: int, difference: np.ndarray, whole_bytes: int) -> None:
+        """Add the difference to a committed version, and drop those that are not worth sending.
 
-    def get(self, p: int, version: int) -> np.ndarray | None:
-        """Return the difference that leads to a version; None unless it is here."""
-        return self._by_fragment.get(p, {}).get(version)
+        Parameters
+        ----------
+        fragment, version : int
+            The fragment and its new version. Later versions were rolled back, so their differences are dropped.
+        difference : ndarray
+            The encoded difference from the previous version, uint8.
+        whole_bytes : int
+            Size of the whole fragment. The kept differences are together smaller.
+        """
+        previous = self._by_fragment.get(fragment, {})
+        differences = {target: data for target, data in previous.items() if target < version}
+        differences[version] = difference
 
-    def payload(self, p: int, base_version: int, version: int, nbytes: int) -> np.ndarray | None:
-        """Return the differences from one version to another, end to end; None unless they are here, in ``nbytes``."""
-        kept = self._by_fragment.get(p, {})
-        differences = [kept[v] for v in range(base_version + 1, version + 1) if v in kept]
-        if len(differences) < version - base_version or sum(kept.nbytes for kept in differences) != nbytes:
+        sizes = [data.nbytes for data in differences.values()]
+        oldest_base = version - count_worth_keeping(sizes, whole_bytes)
+        self._by_fragment[fragment] = {target: data for target, data in differences.items() if target > oldest_base}
+
+    def get(self, fragment: int, version: int) -> np.ndarray | None:
+        """Return the difference that leads to a version, or None if it is not kept."""
+        return self._by_fragment.get(fragment, {}).get(version)
+
+    def payload(self, fragment: int, base_version: int, version: int, nbytes: int) -> np.ndarray | None:
+        """Concatenate the differences that lead from one version to another.
+
+        Parameters
+        ----------
+        fragment, base_version, version : int
+            The fragment, the version that a learner has, and the one that it is to reach.
+        nbytes : int
+            The length that the UPDATE announces.
+
+        Returns
+        -------
+        ndarray or None
+            uint8 (nbytes,). None if a difference is missing, or if they add up to another length.
+        """
+        by_version = self._by_fragment.get(fragment, {})
+        differences = []
+        for target_version in range(base_version + 1, version + 1):
+            if target_version not in by_version:
+                return None
+            differences.append(by_version[target_version])
+
+        if sum(difference.nbytes for difference in differences) != nbytes:
             return None
-        return differences[0] if len(differences) == 1 else np.concatenate(differences)
+        if len(differences) == 1:  # saves a copy
+            return differences[0]
+        return np.concatenate(differences)

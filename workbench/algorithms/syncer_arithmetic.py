@@ -1,7 +1,15 @@
 """The syncer's arithmetic: checks of contributions, merges and outer steps, on flat host vectors.
 
-It imports no model code. Only one thread may use an object at a time, but others may read the current slot while
-`merge` writes another one.
+Theta stands for the syncer's params of a fragment, and theta_m for those that learner m contributes with weight w_m.
+A round computes (Decoupled DiLoCo, arXiv 2604.21428, Algorithm 2):
+
+    v_m = Theta - theta_m,    Delta = merge(v, w),    Theta' = outer_optimizer(Theta, Delta)
+
+A driver calls `SyncerArithmetic.check_payload` for each contribution, `SyncerArithmetic.carry_out` when the state
+machine orders the merge, and `SyncerArithmetic.commit` once the journal has the merge's record.
+
+This module imports no model code. Only one thread may use an object at a time, but others may read the current slot
+while a merge writes another one.
 """
 
 from __future__ import annotations
@@ -25,8 +33,10 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.eval_memory import eval_tag, prepend_eval_params, split_eval_params
 from workbench.algorithms.fragment_slots import (
     EVAL,
+    FRESH,
     RULE,
     STEPS,
+    UNPUBLISHED,
     VERSION,
     FragmentSlots,
     RuleMemory,
@@ -40,7 +50,7 @@ from workbench.algorithms.gathered_updates import ReceivedPayload, gather_contri
 from workbench.algorithms.gossip import merge_rows, unpack_rows
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.logged.collector import LogCollector
-from workbench.algorithms.logged.entries import with_entries
+from workbench.algorithms.logged.entries import LogEntry, with_entries
 from workbench.algorithms.merging import (
     INNER,
     THREADED_FROM,
@@ -55,123 +65,159 @@ from workbench.algorithms.merging import (
     select_rows_to_merge,
 )
 from workbench.algorithms.outer import OUTER_OPTIMIZERS, count_state_vectors
-from workbench.algorithms.packed_states import join_states, read_state_owner, split_states
+from workbench.algorithms.packed_states import read_state_owner, split_states
 from workbench.algorithms.topology import Mixing
 from workbench.algorithms.update_coding import CodingBuffer, compress_update, read_newest_difference, split_memory
 from workbench.config.registry import read_part, without_options
 from workbench.config.requirements import WHOLE
 from workbench.host.cores import usable_cores
 
+LARGEST = 2.0**63
+"""Limit of valid values, near which a float32 square overflows. Only a flipped bit or a divergence reaches it."""
+OUTER_VECTORS = max(optimizer.vectors for optimizer in OUTER_OPTIMIZERS.values())
+"""Rows of outer state in a slot: enough for every outer optimiser, since that may change during a run."""
+THREADS_MAX = 8
+"""Most threads of a merge. One further thread hashes all their results, which limits what more could gain."""
+
 
 class ContributionCheck(NamedTuple):
-    """Findings about a contribution."""
+    """Result of checking a decoded contribution."""
 
     finite: bool  # neither NaN nor infinity
     digest: int  # xxh3-64 of its bytes
-    norm: float  # ||Theta_p - theta|| with the current version, or the base of a stale contribution
+    norm: float  # ||Theta - theta_m||, where Theta is the current version, or the base of a stale contribution
 
 
 class DecodedContribution(NamedTuple):
-    """A decoded contribution: parameters (size,) and their xxh3-64. Under an all-gather its payload is kept too."""
+    """A contribution that is ready to be merged."""
 
-    values: np.ndarray
-    digest: int
-    payload: ReceivedPayload | None = None
+    values: np.ndarray  # float32 (size,)
+    digest: int  # xxh3-64 of the values
+    payload: ReceivedPayload | None = None  # its encoded form, which an all-gather passes on to the learners
 
 
 class PayloadCheck(NamedTuple):
-    """Result of a payload's check; ``arrived`` is None if it cannot be decoded.
+    """Result of decoding and checking a contribution's payload."""
 
-    A difference to the current version with a norm of at least `LARGEST` counts as not ``finite``.
-    """
+    finite: bool  # false if it decodes to NaN or infinity, or if ``norm`` reaches `LARGEST`
+    fits: bool  # false if its digest or size is wrong, or if the codec fails
+    norm: float  # as in `ContributionCheck`; 0 if it was not decoded
+    arrived: DecodedContribution | None  # None if it is unfit, or its base is gone
+    trouble: str = ""  # error of a custom codec; empty without one, as in the event `Received`
 
-    finite: bool
-    fits: bool
-    norm: float
-    arrived: DecodedContribution | None
-    trouble: str = ""  # error of a custom codec
+    @classmethod
+    def unfit(cls, reason: str = "") -> PayloadCheck:
+        """Return the result for a damaged payload, or for one on which the codec failed for this ``reason``."""
+        return cls(finite=True, fits=False, norm=0.0, arrived=None, trouble=reason)
 
 
 class MergeOrder(Protocol):
-    """Columns of the machine's order that a merge needs."""
+    """The fields of the state machine's action `Merge` that the arithmetic needs."""
 
     fragment: int
-    version: int
+    version: int  # the version that the merge makes
     learners: list[int]
-    weights: list[float]
-    base_versions: list[int]
-    settings: dict[str, Any]
-    fresh_outer: bool
+    weights: list[float]  # one for each learner, before normalisation
+    base_versions: list[int]  # the version from which each learner trained
+    settings: dict[str, Any]  # keys that are not in `MergeSettings` are ignored
+    fresh_outer: bool  # whether to reset the outer state first
     round: int
-    steps: list[int]
-    kept_bases: list[int]
-    gathers: bool
+    steps: list[int]  # local steps in each contribution; may be empty
+    kept_bases: list[int]  # versions that later merges may need as the base of a stale contribution
+    gathers: bool  # whether UPDATEs may carry these contributions in place of their result
 
 
 class MergeOutcome(NamedTuple):
-    """Answer to an order: lists are by the order's learners, other fields as in `MergeInfo`."""
+    """Result of a `MergeOrder`. Fields are ordered as in the event `MergeDone`, and lists as the order's learners."""
 
-    finite: bool
-    digest: int
-    outer_digest: int
-    norm: float
-    norms: list[float]
-    cosines: list[float]
-    digests: list[int]
-    resultant: float | None
-    trouble: str = ""  # error of a failed merge rule; then nothing was written
+    finite: bool  # whether Delta is finite; false after a failure
+    digest: int  # xxh3-64 of the new Theta
+    outer_digest: int  # digest of the new outer state
+    norm: float  # ||Delta||
+    norms: list[float]  # ||v_m||; 0 for a contribution of weight 0
+    cosines: list[float]  # between v_m and the weighted sum of the others; 0 likewise
+    digests: list[int]  # xxh3-64 of each decoded contribution
+    resultant: float | None  # mean resultant length of the directions, if the merge rule measures it
+    trouble: str = ""  # error of a part, in which case no version was made; empty without one
+    # further metrics and logged values, for the merge's record
     measures: dict[str, Any] = {}  # noqa: RUF012
 
+    @classmethod
+    def failed(cls, reason: str, *, digests: Sequence[int] = (), logged: Sequence[LogEntry] = ()) -> MergeOutcome:
+        """Return the outcome of a merge in which a part failed, so that no version was made.
 
-LARGEST = 2.0**63
-"""Limit of valid values. The square of a larger float32 overflows; only a flipped bit or a divergence causes one."""
+        Parameters
+        ----------
+        reason : str
+            The part's error message.
+        digests : sequence of int
+            The xxh3-64 of each contribution that was to be merged.
+        logged : sequence of LogEntry
+            The values that parts logged before the failure.
+        """
+        zeros = [0.0] * len(digests)
+        return cls(
+            finite=False,
+            digest=0,
+            outer_digest=0,
+            norm=0.0,
+            norms=zeros,
+            cosines=zeros,
+            digests=list(digests),
+            resultant=None,
+            trouble=reason,
+            measures=with_entries({}, logged),
+        )
+
+
+class OuterState(NamedTuple):
+    """Everything besides Theta that a checkpoint stores of a fragment."""
+
+    rule: str  # name of the outer optimiser; stored as "" while the state is fresh
+    steps: int  # outer steps made with this state
+    vectors: np.ndarray  # float32 (vector, size): state of a compiled optimiser, such as its momentum
+    memory: bytes = b""  # all other state: see `workbench.algorithms.packed_states`
 
 
 def is_sound(values: np.ndarray) -> bool:
-    """Return whether all values of an array are finite and smaller than `LARGEST`; integers always are.
+    """Return whether all values of an array are finite and smaller in magnitude than `LARGEST`. Integers always pass.
 
     Examples
     --------
     >>> [is_sound(np.array([1.0, bad], np.float32)) for bad in (0.0, np.nan, -np.inf, 1e30)]
     [True, False, False, False]
     """
-    if values.size == 0 or values.dtype.kind in "iub":
+    is_integer_or_bool = values.dtype.kind in "iub"
+    if values.size == 0 or is_integer_or_bool:
         return True
     return bool(values.min() > -LARGEST and values.max() < LARGEST)
 
 
-OUTER_VECTORS = max(rule.vectors for rule in OUTER_OPTIMIZERS.values())
-"""Rows of outer state in a slot, enough for every optimiser, since it may change during a run."""
-
-
-THREADS_MAX = 8
-"""Most threads of a merge. One further thread hashes all their results, which limits what more could gain."""
-
-
-class OuterState(NamedTuple):
-    """Outer state of a fragment: ``rule`` (``""``: fresh), outer ``steps`` made, ``vectors`` (vector, size).
-
-    ``memory`` is the packed state of a custom merge rule and outer optimiser, and the remainder of an update codec.
-    It begins with the evaluation params, if there are any (`workbench.algorithms.eval_memory`).
-    """
-
-    rule: str
-    steps: int
-    vectors: np.ndarray
-    memory: bytes = b""
-
-
 class SyncerArithmetic:
-    """Theta and outer state of all fragments, in slots of which one per fragment is current.
+    """The params (Theta) and outer state of all fragments. Each fragment has several slots, of which one is current.
 
-    ``initial`` is Theta of each fragment, float32 (size,), as version 0. Existing storage with content (``slots``, a
-    mapped file) does not use it; call `restore` then. Otherwise ``slot_count`` slots per fragment are allocated here
-    (`slots_needed`). States of merge rules are kept in ``memory``, by default in this process. With an
-    ``inner_step`` contributions are descent directions, whose base is zero, and that step replaces the outer optimiser.
-    With ``has_rows`` each learner has params of its own, whose mean is Theta (`workbench.algorithms.gossip`).
-    With an ``update_codec`` each version follows from a compressed difference (`workbench.algorithms.update_coding`).
-    With ``gathered`` it keeps the contributions of the last merges there (`workbench.algorithms.gathered_updates`).
-    A large fragment is merged on ``threads`` threads; by default on one for each core, up to `THREADS_MAX`.
+    Parameters
+    ----------
+    fragmentation : Fragmentation
+        The tensors of each fragment.
+    initial : sequence of ndarray
+        Version 0 of each fragment, float32 (size,). It is unused where ``slots`` have content: call `restore` then.
+    slots : sequence of FragmentSlots, optional
+        Storage for each fragment, such as a mapped file. By default it is allocated here.
+    slot_count : int
+        Slots to allocate for each fragment if ``slots`` is not given. See `slots_needed`.
+    memory : RuleMemory, optional
+        Store for the packed states of parts. By default they stay in this process.
+    inner_step : InnerStep, optional
+        Replaces the outer optimiser. Contributions are then descent directions, whose base is zero.
+    has_rows : bool
+        Whether each learner has params of its own, whose mean is Theta (`workbench.algorithms.gossip`).
+    update_codec : str
+        Codec that compresses the difference between two versions (`workbench.algorithms.update_coding`).
+    gathered : RuleMemory, optional
+        Under an all-gather, the store for the last merges' contributions (`workbench.algorithms.gathered_updates`).
+    threads : int, optional
+        Threads that merge a large fragment. By default one for each core, up to `THREADS_MAX`.
     """
 
     def __init__(
@@ -187,236 +233,165 @@ class SyncerArithmetic:
         gathered: RuleMemory | None = None,
         threads: int | None = None,
     ) -> None:
-        self._threads = threads
-        self.update_codec = update_codec
-        self._coding_buffer = CodingBuffer()
-        self._gathered = gathered
-        self._inner_step = inner_step
         self.has_rows = has_rows
-        self._rows: dict[int, tuple[int, dict[int, np.ndarray]]] = {}  # version and rows, by fragment
+        self.update_codec = update_codec
+        self._threads = threads
+        self._inner_step = inner_step
+        self._gathered = gathered
         self._memory = memory or RuleMemory()
-        self._layouts = [fragmentation.layout(p) for p in range(fragmentation.fragments)]
+        self._coding_buffer = CodingBuffer()
+
+        # Everything below is indexed by fragment.
         sizes = fragmentation.sizes
-        self._slots = list(slots) if slots else [allocate_slots(n, slot_count, OUTER_VECTORS) for n in sizes]
-        self._current = [-1] * len(sizes)
+        self._layouts = [fragmentation.layout(fragment) for fragment in range(fragmentation.fragments)]
+        self._current_slots: list[int | None] = [None] * len(sizes)
         self._bases: list[dict[int, np.ndarray]] = [{} for _ in sizes]  # copies by version: see `keep_bases`
-        for p, size in enumerate(sizes):
-            _check_slots(p, size, self._slots[p])
-            if not self._slots[p].header.any():
-                self.install(p, 0, initial[p])
+        self._cached_rows: dict[int, tuple[int, dict[int, np.ndarray]]] = {}  # a version, and its `rows`
+        if slots:
+            self._slots = list(slots)
+        else:
+            self._slots = [allocate_slots(size, slot_count, OUTER_VECTORS) for size in sizes]
 
-    def install(self, p: int, version: int, theta: np.ndarray, outer: OuterState | None = None) -> None:
-        """Replace all versions of fragment ``p`` by an initial or restored one with these values (size,)."""
-        slots = self._slots[p]
-        slots.header[:] = 0
-        slots.theta[0] = self._sized(p, theta)
-        if outer is not None and outer.rule:
-            slots.outer[0, : len(outer.vectors)] = outer.vectors
-            slots.header[0, RULE] = rule_tag(outer.rule)
-            slots.header[0, STEPS] = outer.steps
-        memory = b"" if outer is None else outer.memory
-        self._memory.put(p, version, memory)
-        slots.header[0, EVAL] = eval_tag(split_eval_params(memory)[0])
-        slots.header[0, VERSION] = version + 1
-        self._current[p] = 0
-        self._bases[p] = {}
-        self._rows.pop(p, None)
+        for fragment, size in enumerate(sizes):
+            _check_slot_shapes(fragment, size, self._slots[fragment])
+            is_blank = not self._slots[fragment].header.any()
+            if is_blank:
+                self.install(fragment, version=0, theta=initial[fragment])
 
-    def restore(self, p: int, version: int, expected_digest: int | None = None) -> bool:
-        """Make the slot with ``version`` current; newer slots become blank.
-
-        It returns False, and changes nothing, if no slot has that version with the digest of the journal.
-        """
-        slots = self._slots[p]
-        slot = slots.find(version)
-        if slot < 0 or (expected_digest is not None and digest(slots.theta[slot]) != expected_digest):
-            return False
-        for other in range(len(slots.header)):
-            if slots.version(other) > version:
-                slots.header[other] = 0
-        self._current[p] = slot
-        self._bases[p] = {}
-        self._rows.pop(p, None)
-        return True
-
-    def keep_bases(self, p: int, versions: Iterable[int]) -> None:
-        """Keep copies of exactly these versions of ``p``, which must be at hand, as bases of stale contributions."""
-        kept = self._bases[p]
-        self._bases[p] = {v: kept[v] if v in kept else read_only(self.anchor(p, v).copy()) for v in versions}
-
-    def add_base(self, p: int, version: int, theta: np.ndarray) -> None:
-        """Keep an earlier version (size,) of ``p`` from a checkpoint, until `keep_bases` leaves it out."""
-        self._bases[p][version] = read_only(self._sized(p, theta))
-
-    def theta(self, p: int) -> np.ndarray:
-        """Return the current Theta of fragment ``p``, a read-only view (size,)."""
-        return read_only(self._slots[p].theta[self._slot(p)])
-
-    def eval_params(self, p: int) -> np.ndarray | None:
-        """Return a copy (size,) of the current evaluation params of fragment ``p``; None if it is judged at Theta.
-
-        It raises `LookupError` if their file is missing or damaged.
-        """
-        if not self._slots[p].header[self._slot(p), EVAL]:
-            return None
-        eval_params = read_eval_params(self._slots[p], self._memory, p, self.version(p))
-        if eval_params is None:
-            raise LookupError(f"the evaluation params of version {self.version(p)} of fragment {p} are damaged")
-        return eval_params
-
-    def copy_params_to_evaluate(self, p: int) -> np.ndarray:
-        """Return a copy (size,) of the params at which fragment ``p`` is judged now."""
-        eval_params = self.eval_params(p)
-        return self.theta(p).copy() if eval_params is None else eval_params
-
-    def _training_memory(self, p: int, version: int) -> bytes | memoryview:
-        """Return the packed memory of a version without its evaluation params, unread."""
-        return split_eval_params(self._memory.view(p, version))[1]
-
-    def rows(self, p: int) -> dict[int, np.ndarray]:
-        """Return the current params (size,) of the learners that have their own; the arrays never change."""
-        if not self.has_rows:
-            return {}
-        version = self.version(p)
-        cached = self._rows.get(p)
-        if cached is None or cached[0] != version:
-            self._rows[p] = cached = (version, unpack_rows(bytes(self._training_memory(p, version))))
-        return cached[1]
-
-    def params_for(self, p: int, learner: int) -> np.ndarray:
-        """Return the current version of fragment ``p`` as a learner gets it, read-only (size,)."""
-        row = self.rows(p).get(learner)
-        return self.theta(p) if row is None else row
-
-    @property
-    def has_differences(self) -> bool:
-        """Whether merges may leave a `difference`."""
-        return self.update_codec != WHOLE or self._gathered is not None
-
-    def difference(self, p: int) -> np.ndarray:
-        """Return the difference, uint8, that leads to the current version of fragment ``p``; empty if there is none."""
-        if self._gathered is not None:
-            return np.frombuffer(self._gathered.get(p, self.version(p)), np.uint8)
-        return read_newest_difference(self._training_memory(p, self.version(p)), self._layouts[p].size)
-
-    def version(self, p: int) -> int:
-        return self._slots[p].version(self._slot(p))
-
-    def anchor(self, p: int, version: int) -> np.ndarray:
-        """Return a version of fragment ``p``, a read-only view (size,); raise `LookupError` if no slot holds it."""
-        return self._kept(p, version, written=-1)
-
-    def outer_state(self, p: int) -> OuterState:
-        """Return a copy of the outer state of fragment ``p``, for a checkpoint."""
-        state = self._outer_in(p, self._slot(p), self.version(p))
-        return state._replace(vectors=state.vectors.copy())
-
-    def _outer_in(self, p: int, slot: int, version: int) -> OuterState:
-        slots = self._slots[p]
-        memory = self._memory.get(p, version)
-        rule_memory, _ = split_memory(split_eval_params(memory)[1])
-        own = read_state_owner(split_states(rule_memory)[1])
-        names = {rule_tag(name): name for name in (*OUTER_OPTIMIZERS, own) if name}
-        rule = names.get(int(slots.header[slot, RULE]), "")
-        return OuterState(rule, int(slots.header[slot, STEPS]), slots.outer[slot, : count_state_vectors(rule)], memory)
-
-    def view_versions(self, versions: Sequence[int]) -> tuple[list[np.ndarray], list[OuterState]] | None:
-        """Return Theta and outer state at exactly these versions, in place, or None if one is not there any more.
-
-        A thread beside `merge` may copy them. What it has then is whole if they are still there afterwards.
-        """
-        fence()
-        places = [slots.find(version) for slots, version in zip(self._slots, versions, strict=True)]
-        if min(places) < 0:
-            return None
-        thetas = [slots.theta[slot] for slots, slot in zip(self._slots, places, strict=True)]
-        return thetas, [self._outer_in(p, slot, versions[p]) for p, slot in enumerate(places)]
-
-    def origin(self, params: np.ndarray) -> np.ndarray:
-        """Return what contributions that were made on these params (size,) are a difference to."""
-        return params if self._inner_step is None else self._zeros
-
-    @cached_property
-    def _zeros(self) -> np.ndarray:
-        return read_only(np.zeros(self._layouts[0].size, np.float32))
-
-    def reset_outer(self, p: int) -> None:
-        if self._inner_step is not None:  # the setting ``outer`` has no effect, so neither has its change
-            return
-        self._slots[p].header[self._slot(p), RULE] = 0
-        self._slots[p].header[self._slot(p), STEPS] = 0
-
-    def decode(self, p: int, payload: Any, codec: str, base_version: int) -> np.ndarray:
-        """Return the parameters (size,), float32, of a contribution's payload.
-
-        It raises `ValueError` if the payload has another size, and `LookupError` if the base version is not kept.
-        """
-        layout = self._layouts[p]
-        ctx = TensorContext(layout.names, layout.shapes, layout.kinds)
-        return codecs.decode(p, payload, self.origin(self.anchor(p, base_version)), codec, ctx)
-
-    def check(self, p: int, array: np.ndarray, base_version: int = -1, learner: int = -1) -> ContributionCheck:
-        """Check a decoded contribution (size,)."""
-        theta = self.origin(self._bases[p].get(base_version, self.params_for(p, learner)))
-        square, values_digest = square_and_digest(theta, self._sized(p, array))
-        norm = math.sqrt(square) if square >= 0 else square
-        return ContributionCheck(math.isfinite(square), values_digest, norm)
+    # A round: check each contribution, merge, commit.
 
     def check_payload(
-        self, p: int, payload: Any, codec: str, base_version: int, sent: int, learner: int = -1
+        self, fragment: int, payload: Any, codec: str, base_version: int, sent_digest: int, learner: int | None = None
     ) -> PayloadCheck:
-        """Decode and check a payload before the machine gets its header; ``sent`` is the digest in that."""
-        unfit = PayloadCheck(True, False, 0.0, None)
-        as_sent = codec == "f32"  # its values are the payload's bytes, which the check hashes on its way
-        if not as_sent and digest(payload) != sent:
-            return unfit
-        try:
-            values = self.decode(p, payload, codec, base_version)
-            seen = self.check(p, values, base_version, learner)
-        except RuleFailed as error:
-            return unfit._replace(trouble=str(error))
-        except LookupError:  # the base is gone, so the machine refuses it as stale
-            return unfit._replace(fits=digest(payload) == sent)
-        except ValueError:
-            return unfit
-        if as_sent and seen.digest != sent:
-            return unfit
-        arrived = DecodedContribution(values, seen.digest)
-        if self._gathered is not None and not as_sent:  # a copy, since the payload may be released during the merge
-            arrived = arrived._replace(payload=ReceivedPayload(codec, memoryview(payload).tobytes(), sent))
-        return PayloadCheck(seen.finite and seen.norm < LARGEST, True, seen.norm, arrived)
+        """Decode and check a contribution, before the state machine learns that it has arrived.
 
-    def carry_out(self, order: MergeOrder, arrived: Sequence[DecodedContribution]) -> MergeOutcome:
-        """Merge contributions, in the order's sequence of learners, as the syncer's machine has ordered."""
-        p = order.fragment
-        learners = order.learners
-        steps = order.steps or [0] * len(learners)
-        columns = learners, [a.values for a in arrived], order.weights, order.base_versions, steps
-        rows = [MergeRow(*row) for row in zip(*columns, strict=True)]
-        digests = [a.digest for a in arrived]
-        given = {name: value for name, value in order.settings.items() if name in MergeSettings._fields}
-        settings = MergeSettings(**given, round=order.round)
-        self.keep_bases(p, {*order.kept_bases, *(self._bases[p].keys() & order.base_versions)})
+        Parameters
+        ----------
+        fragment, payload, codec, base_version
+            As in `decode`.
+        sent_digest : int
+            The payload's xxh3-64 according to its sender.
+        learner : int, optional
+            The sender. It matters only under gossip.
+
+        Returns
+        -------
+        PayloadCheck
+            The findings. A bad payload raises no error.
+        """
+        # An f32 payload has the same bytes as its values, which `check` hashes anyway.
+        is_raw = codec == "f32"
+        if not is_raw and digest(payload) != sent_digest:
+            return PayloadCheck.unfit()
+
+        try:
+            values = self.decode(fragment, payload, codec, base_version)
+            check = self.check(fragment, values, base_version, learner)
+        except RuleFailed as error:
+            return PayloadCheck.unfit(str(error))
+        except LookupError:  # its base is gone, so the state machine will refuse it as stale
+            is_intact = digest(payload) == sent_digest
+            return PayloadCheck(finite=True, fits=is_intact, norm=0.0, arrived=None)
+        except ValueError:
+            return PayloadCheck.unfit()
+        if is_raw and check.digest != sent_digest:
+            return PayloadCheck.unfit()
+
+        payload_to_gather = None
+        if self._gathered is not None and not is_raw:
+            data = memoryview(payload).tobytes()  # a copy, since the payload may be released during the merge
+            payload_to_gather = ReceivedPayload(codec=codec, data=data, digest=sent_digest)
+        contribution = DecodedContribution(values, check.digest, payload_to_gather)
+        is_finite = check.finite and check.norm < LARGEST
+        return PayloadCheck(finite=is_finite, fits=True, norm=check.norm, arrived=contribution)
+
+    def decode(self, fragment: int, payload: Any, codec: str, base_version: int) -> np.ndarray:
+        """Decode a contribution's payload into the learner's values, float32 (size,).
+
+        Parameters
+        ----------
+        fragment : int
+            The fragment that it contributes to.
+        payload : ndarray or buffer
+            The bytes that arrived.
+        codec : str
+            The codec that the learner used, with its options.
+        base_version : int
+            The version from which the learner trained. Most codecs encode the difference to it.
+
+        Raises
+        ------
+        ValueError
+            The payload has the wrong size, or the codec fails (`RuleFailed`).
+        LookupError
+            The base version is no longer kept.
+        """
+        layout = self._layouts[fragment]
+        ctx = TensorContext(layout.names, layout.shapes, layout.kinds)
+        base = self.anchor(fragment, base_version)
+        return codecs.decode(fragment, payload, self.origin(base), codec, ctx)
+
+    def check(
+        self, fragment: int, values: np.ndarray, base_version: int | None = None, learner: int | None = None
+    ) -> ContributionCheck:
+        """Hash a decoded contribution and measure the norm of its outer gradient, for the guards.
+
+        Parameters
+        ----------
+        fragment : int
+            The fragment that it contributes to.
+        values : ndarray
+            The contribution, float32 (size,).
+        base_version : int, optional
+            If `keep_bases` holds this version, the norm is measured from it instead of the current one.
+        learner : int, optional
+            The sender, which has current params of its own under gossip.
+        """
+        kept_bases = self._bases[fragment]
+        if base_version in kept_bases:
+            base = kept_bases[base_version]
+        elif learner is None:
+            base = self.theta(fragment)
+        else:
+            base = self.params_for(fragment, learner)
+
+        values = self._require_vector(fragment, values)
+        squared_norm, values_digest = square_and_digest(self.origin(base), values)
+        norm = math.sqrt(squared_norm) if squared_norm >= 0 else squared_norm  # NaN is passed on unchanged
+        return ContributionCheck(finite=math.isfinite(squared_norm), digest=values_digest, norm=norm)
+
+    def carry_out(self, order: MergeOrder, contributions: Sequence[DecodedContribution]) -> MergeOutcome:
+        """Carry out the state machine's order to merge ``contributions``, one for each of ``order.learners``.
+
+        The new version is not current until `commit`. If a part fails, the result is `MergeOutcome.failed`.
+        """
+        fragment = order.fragment
+        rows = _build_merge_rows(order, contributions)
+        settings = _read_merge_settings(order)
+        payloads = _select_payloads_to_gather(order, contributions)
+        digests = [contribution.digest for contribution in contributions]
+
+        bases_in_use = self._bases[fragment].keys() & order.base_versions
+        self.keep_bases(fragment, {*order.kept_bases, *bases_in_use})
         if order.fresh_outer:
-            self.reset_outer(p)
-        payloads = {m: a.payload for m, a in zip(learners, arrived, strict=True) if order.gathers and a.payload}
+            self.reset_outer(fragment)
+
         try:
             with LogCollector() as collector:
-                info = self.merge(p, order.version, rows, settings, payloads)
+                info = self.merge(fragment, order.version, rows, settings, payloads)
         except RuleFailed as error:
-            none = [0.0] * len(learners)
-            return MergeOutcome(
-                False, 0, 0, 0.0, none, none, digests, None, str(error), with_entries({}, collector.entries)
-            )
-        norms = dict(zip(info.used, info.norms, strict=True))
-        cosines = dict(zip(info.used, info.cosines, strict=True))
+            return MergeOutcome.failed(str(error), digests=digests, logged=collector.entries)
+
+        # The merge has sorted the learners, and left out those of weight 0.
+        norm_by_learner = dict(zip(info.used, info.norms, strict=True))
+        cosine_by_learner = dict(zip(info.used, info.cosines, strict=True))
         return MergeOutcome(
             finite=math.isfinite(info.norm),
             digest=info.digest,
             outer_digest=info.outer_digest,
             norm=info.norm,
-            norms=[norms.get(m, 0.0) for m in learners],
-            cosines=[cosines.get(m, 0.0) for m in learners],
+            norms=[norm_by_learner.get(learner, 0.0) for learner in order.learners],
+            cosines=[cosine_by_learner.get(learner, 0.0) for learner in order.learners],
             digests=digests,
             resultant=info.resultant,
             measures=with_entries(dict(info.measures), collector.entries),
@@ -424,142 +399,524 @@ class SyncerArithmetic:
 
     def merge(
         self,
-        p: int,
+        fragment: int,
         new_version: int,
         rows: Sequence[MergeRow],
         settings: MergeSettings,
         payloads: Mapping[int, ReceivedPayload] | None = None,
     ) -> MergeInfo:
-        """Merge contributions to fragment ``p`` and make the outer step, with the result in a slot that is not current.
+        """Merge contributions and make the outer step, into a free slot. The result is not current until `commit`.
 
-        Readers of the current version see no change until `commit`. After a change of the outer optimiser, its state is
-        fresh. ``new_version`` is the current one + 1. Contributions may come in any order. If all their weights are 0,
-        ``used`` of the result is empty and nothing was written. ``payloads``, by learner, are gathered if possible.
+        Parameters
+        ----------
+        fragment : int
+            The fragment to merge.
+        new_version : int
+            The current version + 1.
+        rows : sequence of MergeRow
+            The contributions, in any order.
+        settings : MergeSettings
+            The parts and their hyperparameters. If the outer optimiser has changed, it starts with a fresh state.
+        payloads : mapping, optional
+            The encoded contributions by learner, which an all-gather passes on if it can.
 
-        It raises `ValueError` if the request does not fit, `LookupError` if anchor = base needs a version that is not
-        kept, and `RuleFailed` if the merge rule fails.
+        Returns
+        -------
+        MergeInfo
+            Digests and metrics. If all weights are 0, its ``used`` is empty and nothing was written.
+
+        Raises
+        ------
+        ValueError
+            The version or a row is invalid.
+        LookupError
+            ``anchor = base`` needs a version that is no longer kept.
+        RuleFailed
+            A part has failed.
         """
-        if new_version != self.version(p) + 1:
-            raise ValueError(f"version {new_version} of fragment {p} cannot follow {self.version(p)}; expected + 1")
-        rows = select_rows_to_merge(p, rows)
+        current_version = self.version(fragment)
+        if new_version != current_version + 1:
+            raise ValueError(
+                f"version {new_version} of fragment {fragment} cannot follow {current_version}; expected + 1"
+            )
+        rows = select_rows_to_merge(fragment, rows)
         if not rows:
-            return MergeInfo(0, 0, 0.0, (), (), ())
-        slots = self._slots[p]
-        slot = self._slots[p].free(self._slot(p))
+            return MergeInfo(digest=0, outer_digest=0, norm=0.0, norms=(), cosines=(), used=())
         if self._inner_step is not None:
             settings = settings._replace(outer=INNER)
-        rule_memory, coding_memory = split_memory(self._training_memory(p, new_version - 1))
-        job = self._job(p, new_version, rows, settings, slot, rule_memory)
-        slots.header[slot, VERSION] = 0
+
+        slots = self._slots[fragment]
+        free_slot = slots.choose_free(self._get_current_slot(fragment))
+        part_states, codec_state = split_memory(self._view_training_memory(fragment, current_version))
+        job = self._build_job(fragment, new_version, rows, settings, free_slot, part_states)
+
+        slots.header[free_slot, VERSION] = UNPUBLISHED  # so that no reader trusts the slot while it is written
         fence()
-        if self.has_rows:
-            params, gradients, *rest = settings.mixing
-            info = merge_rows(job, Mixing(np.array(params), np.array(gradients), *rest), self._scratch)
-        else:
-            info = merge_fragment(job, self._scratch, more_scratch=self._more_scratch)
+        info = self._run_job(job)
         if self.update_codec != WHOLE:
-            info = compress_update(job, info, self.update_codec, coding_memory, self._coding_buffer)
+            info = compress_update(job, info, self.update_codec, codec_state, self._coding_buffer)
         if self._gathered is not None:
             info, difference = gather_contributions(job, info, payloads or {})
-            self._gathered.put(p, new_version, difference)
-        # The machine records the time only for the parts in its own settings.
-        if job.tells_inner_step_time or (settings.time_s is not None and read_part(self.update_codec).digest):
-            info = info._replace(measures={**info.measures, "time_s": settings.time_s})
-        if info.eval_params is not None:
-            info = info._replace(measures={**info.measures, "eval_digest": digest(info.eval_params)})
-        self._memory.put(p, new_version, prepend_eval_params(info.eval_params, info.memory))
-        slots.header[slot, EVAL] = eval_tag(info.eval_params)
-        slots.header[slot, RULE] = rule_tag(without_options(settings.outer))
-        slots.header[slot, STEPS] = job.steps + 1
-        fence()
-        slots.header[slot, VERSION] = new_version + 1
+            self._gathered.put(fragment, new_version, difference)
+        info = self._add_replay_metrics(job, info)
+
+        self._publish_slot(free_slot, job, info)
         return info
 
-    def commit(self, p: int, version: int) -> None:
-        """Make a merged version current, if it is not already; raise `LookupError` if no slot holds it."""
-        slot = self._slots[p].find(version)
-        if slot < 0 or version < self.version(p):
-            raise LookupError(f"version {version} of fragment {p} was not merged; current is {self.version(p)}")
-        before = self._current[p]
-        self._current[p] = slot
-        if before != slot:
-            self._slots[p].release_pages(before)
-
-    def _job(
-        self, p: int, new_version: int, rows: list[MergeRow], settings: MergeSettings, slot: int, memory: bytes
+    def _build_job(
+        self,
+        fragment: int,
+        new_version: int,
+        rows: list[MergeRow],
+        settings: MergeSettings,
+        free_slot: int,
+        part_states: bytes,
     ) -> MergeJob:
-        slots = self._slots[p]
-        current = self._slot(p)
-        theta = self.theta(p)
-        vectors = count_state_vectors(settings.outer)
-        fresh = slots.header[current, RULE] != rule_tag(without_options(settings.outer))
-        by_base = settings.anchor == "base"
-        bases = (self._kept(p, row.base_version, slot) if by_base else self.params_for(p, row.learner) for row in rows)
+        """Collect the inputs of a merge from the current slot, and point its outputs at ``free_slot``."""
+        slots = self._slots[fragment]
+        current_slot = self._get_current_slot(fragment)
+        theta = self.theta(fragment)
+
+        vector_count = count_state_vectors(settings.outer)
+        optimizer_tag = rule_tag(without_options(settings.outer))
+        if slots.header[current_slot, RULE] == optimizer_tag:
+            outer_vectors = slots.outer[current_slot, :vector_count]
+            outer_steps = int(slots.header[current_slot, STEPS])
+        else:  # the first merge, a reset or another optimiser: the outer state starts afresh
+            outer_vectors = np.zeros((vector_count, theta.size), np.float32)
+            outer_steps = 0
+            part_states, _dropped_outer_state = split_states(part_states)
+
+        if settings.anchor == "base":
+            bases = [self._find_theta(fragment, row.base_version, excluded_slot=free_slot) for row in rows]
+        else:
+            bases = [self.params_for(fragment, row.learner) for row in rows]
+
+        current_version = new_version - 1
         return MergeJob(
-            layout=self._layouts[p],
+            layout=self._layouts[fragment],
             settings=settings,
             learners=tuple(row.learner for row in rows),
             anchors=tuple(map(self.origin, bases)),
-            values=tuple(self._sized(p, row.values) for row in rows),
+            values=tuple(self._require_vector(fragment, row.values) for row in rows),
             weights=np.array([row.weight for row in rows]),
             theta=theta,
-            state=np.zeros((vectors, theta.size), np.float32) if fresh else slots.outer[current, :vectors],
-            steps=0 if fresh else int(slots.header[current, STEPS]),
-            theta_out=slots.theta[slot],
-            state_out=slots.outer[slot, :vectors],
-            memory=join_states(split_states(memory)[0], b"") if fresh else memory,
-            fragment=p,
+            state=outer_vectors,
+            steps=outer_steps,
+            theta_out=slots.theta[free_slot],
+            state_out=slots.outer[free_slot, :vector_count],
+            memory=part_states,
+            fragment=fragment,
             version=new_version,
-            ages=tuple(new_version - 1 - row.base_version for row in rows),
+            ages=tuple(current_version - row.base_version for row in rows),
             local_steps=tuple(row.steps for row in rows),
             inner_step=self._inner_step,
         )
 
-    def _kept(self, p: int, version: int, written: int) -> np.ndarray:
-        """Return Theta of a version, unless it is in the slot that is about to be ``written``."""
-        if (base := self._bases[p].get(version)) is not None:
-            return base
-        slots = self._slots[p]
-        current = self.version(p)
+    def _run_job(self, job: MergeJob) -> MergeInfo:
+        """Write the job's outputs, by one outer step for all learners, or under gossip by one for each."""
+        if not self.has_rows:
+            return merge_fragment(job, self._scratch, more_scratch=self._more_scratch)
+        params_matrix, gradients_matrix, *options = job.settings.mixing
+        mixing = Mixing(np.array(params_matrix), np.array(gradients_matrix), *options)
+        return merge_rows(job, mixing, self._scratch)
+
+    def _add_replay_metrics(self, job: MergeJob, info: MergeInfo) -> MergeInfo:
+        """Add what a replay needs to ``info``: the time that parts may have read, and the evaluation params' digest."""
+        # The state machine records the time only for the parts in its own settings, which these two are not.
+        time_s = job.settings.time_s
+        custom_codec_saw_time = time_s is not None and bool(read_part(self.update_codec).digest)
+        if job.tells_inner_step_time or custom_codec_saw_time:
+            info = info._replace(measures={**info.measures, "time_s": time_s})
+
+        if info.eval_params is not None:
+            eval_digest = digest(info.eval_params)
+            info = info._replace(measures={**info.measures, "eval_digest": eval_digest})
+        return info
+
+    def _publish_slot(self, slot: int, job: MergeJob, info: MergeInfo) -> None:
+        """Store a finished merge's packed states, then write its slot's header, so that readers find the version."""
+        self._memory.put(job.fragment, job.version, prepend_eval_params(info.eval_params, info.memory))
+
+        header = self._slots[job.fragment].header
+        header[slot, EVAL] = eval_tag(info.eval_params)
+        header[slot, RULE] = rule_tag(without_options(job.settings.outer))
+        header[slot, STEPS] = job.steps + 1
+        fence()  # a reader that sees the version must also see everything above
+        header[slot, VERSION] = job.version + 1  # offset by 1, since 0 is `UNPUBLISHED`
+
+    def commit(self, fragment: int, version: int) -> None:
+        """Make a merged version current. Raise `LookupError` if no slot holds it, or if a newer one is current."""
+        slots = self._slots[fragment]
         slot = slots.find(version)
-        if slot < 0 or slot == written or version > current:
-            held = (slots.version(s) for s in range(len(slots.header)) if s != written)
-            kept = sorted(v for v in held if 0 <= v <= current)
-            raise LookupError(f"version {version} of fragment {p} is not kept; kept are {kept}, current is {current}")
-        return read_only(slots.theta[slot])
+        current_version = self.version(fragment)
+        if slot is None or version < current_version:
+            raise LookupError(f"version {version} of fragment {fragment} was not merged; current is {current_version}")
 
-    @cached_property
-    def _scratch(self) -> np.ndarray:
-        return aligned((max(scratch_size(layout) for layout in self._layouts),))
+        previous_slot = self._get_current_slot(fragment)
+        self._current_slots[fragment] = slot
+        if previous_slot != slot:
+            slots.release_pages(previous_slot)
 
-    @cached_property
-    def _more_scratch(self) -> list[np.ndarray]:
-        """Scratch arrays of the further threads. Only the pages that a thread uses take memory."""
-        if max(layout.size for layout in self._layouts) < THREADED_FROM:
-            return []
-        threads = self._threads or min(usable_cores(), THREADS_MAX)
-        return [aligned(self._scratch.shape) for _ in range(threads - 1)]
+    def reset_outer(self, fragment: int) -> None:
+        """Make the fragment's next merge start the outer optimiser with a fresh state."""
+        if self._inner_step is not None:  # the setting ``outer`` has no effect then, so neither has its change
+            return
+        header = self._slots[fragment].header
+        slot = self._get_current_slot(fragment)
+        header[slot, RULE] = FRESH
+        header[slot, STEPS] = 0
 
-    def _slot(self, p: int) -> int:
-        if self._current[p] < 0:
-            raise RuntimeError(f"fragment {p} lies in slots of an earlier process; call restore or install first")
-        return self._current[p]
+    # The current version.
 
-    def _sized(self, p: int, array: np.ndarray) -> np.ndarray:
-        size = self._layouts[p].size
+    def version(self, fragment: int) -> int:
+        """Return the number of the fragment's current version."""
+        slot = self._get_current_slot(fragment)
+        return self._slots[fragment].version(slot)
+
+    def theta(self, fragment: int) -> np.ndarray:
+        """Return the fragment's current params, as a read-only view (size,)."""
+        slot = self._get_current_slot(fragment)
+        return read_only(self._slots[fragment].theta[slot])
+
+    def rows(self, fragment: int) -> dict[int, np.ndarray]:
+        """Return each learner's own current params (size,) under gossip, and else none. The arrays never change."""
+        if not self.has_rows:
+            return {}
+        version = self.version(fragment)
+        cached = self._cached_rows.get(fragment)
+        if cached is not None:
+            cached_version, rows = cached
+            if cached_version == version:
+                return rows
+
+        memory = bytes(self._view_training_memory(fragment, version))
+        rows = unpack_rows(memory)
+        self._cached_rows[fragment] = (version, rows)
+        return rows
+
+    def params_for(self, fragment: int, learner: int) -> np.ndarray:
+        """Return the current params that a learner is sent, read-only (size,): Theta, or its own under gossip."""
+        row = self.rows(fragment).get(learner)
+        if row is None:
+            return self.theta(fragment)
+        return row
+
+    def eval_params(self, fragment: int) -> np.ndarray | None:
+        """Return a copy (size,) of the current evaluation params, or None if the outer optimiser has none.
+
+        Raises `LookupError` if their file is missing or damaged.
+        """
+        slots = self._slots[fragment]
+        slot = self._get_current_slot(fragment)
+        if not slots.header[slot, EVAL]:
+            return None
+
+        version = self.version(fragment)
+        eval_params = read_eval_params(slots, self._memory, fragment, version)
+        if eval_params is None:
+            raise LookupError(f"the evaluation params of version {version} of fragment {fragment} are damaged")
+        return eval_params
+
+    def copy_params_to_evaluate(self, fragment: int) -> np.ndarray:
+        """Return a copy (size,) of the current evaluation params, or of Theta if the outer optimiser has none."""
+        eval_params = self.eval_params(fragment)
+        if eval_params is None:
+            return self.theta(fragment).copy()
+        return eval_params
+
+    @property
+    def has_differences(self) -> bool:
+        """Whether a merge may leave a `difference`, which an UPDATE can carry in place of the whole fragment."""
+        return self.update_codec != WHOLE or self._gathered is not None
+
+    def difference(self, fragment: int) -> np.ndarray:
+        """Return the encoded difference from the previous version to the current one, uint8; empty if there is none."""
+        version = self.version(fragment)
+        if self._gathered is not None:
+            return np.frombuffer(self._gathered.get(fragment, version), np.uint8)
+        memory = self._view_training_memory(fragment, version)
+        return read_newest_difference(memory, self._layouts[fragment].size)
+
+    # Bases, from which outer gradients are measured.
+
+    def anchor(self, fragment: int, version: int) -> np.ndarray:
+        """Return the params of the current or an earlier version, read-only (size,). `LookupError` if it is gone."""
+        return self._find_theta(fragment, version)
+
+    def origin(self, base: np.ndarray) -> np.ndarray:
+        """Return the point (size,) from which a contribution is measured: its base, or zero if it is a gradient."""
+        if self._inner_step is None:
+            return base
+        return self._zeros
+
+    def keep_bases(self, fragment: int, versions: Iterable[int]) -> None:
+        """Keep copies of these versions as bases of stale contributions, and drop all other copies.
+
+        Raises `LookupError` if a version is already gone.
+        """
+        old_bases = self._bases[fragment]
+        new_bases = {}
+        for version in versions:
+            if version in old_bases:
+                new_bases[version] = old_bases[version]
+            else:
+                theta = self.anchor(fragment, version)
+                new_bases[version] = read_only(theta.copy())
+        self._bases[fragment] = new_bases
+
+    def add_base(self, fragment: int, version: int, theta: np.ndarray) -> None:
+        """Keep an earlier version from a checkpoint as a base, until `keep_bases` leaves it out.
+
+        Parameters
+        ----------
+        fragment, version : int
+            The fragment, and the number of its version.
+        theta : ndarray
+            The params, float32 (size,). The caller must not change them afterwards.
+        """
+        theta = self._require_vector(fragment, theta)
+        self._bases[fragment][version] = read_only(theta)
+
+    def _find_theta(self, fragment: int, version: int, excluded_slot: int | None = None) -> np.ndarray:
+        """Return a committed version's params, read-only (size,), from a kept base or a slot; or raise `LookupError`.
+
+        ``excluded_slot`` does not count, because a merge is about to overwrite it.
+        """
+        base = self._bases[fragment].get(version)
+        if base is not None:
+            return base
+
+        slots = self._slots[fragment]
+        current_version = self.version(fragment)
+        slot = slots.find(version)
+        if slot is not None and slot != excluded_slot and version <= current_version:
+            return read_only(slots.theta[slot])
+
+        kept_versions = []
+        for other_slot in range(len(slots.header)):
+            other_version = slots.version(other_slot)
+            if other_slot != excluded_slot and 0 <= other_version <= current_version:
+                kept_versions.append(other_version)
+        raise LookupError(
+            f"version {version} of fragment {fragment} is not kept; "
+            f"kept are {sorted(kept_versions)}, current is {current_version}"
+        )
+
+    # Checkpoints and restarts.
+
+    def install(self, fragment: int, version: int, theta: np.ndarray, outer: OuterState | None = None) -> None:
+        """Replace all versions of a fragment by the initial one, or by one from a checkpoint.
+
+        Parameters
+        ----------
+        fragment, version : int
+            The fragment, and the number of the version that becomes current.
+        theta : ndarray
+            Its params, float32 (size,), which are copied.
+        outer : OuterState, optional
+            Its outer state. By default a fresh one.
+        """
+        slots = self._slots[fragment]
+        slots.header[:] = 0  # blanks every slot
+
+        slot = 0
+        slots.theta[slot] = self._require_vector(fragment, theta)
+        if outer is not None and outer.rule:
+            slots.outer[slot, : len(outer.vectors)] = outer.vectors
+            slots.header[slot, RULE] = rule_tag(outer.rule)
+            slots.header[slot, STEPS] = outer.steps
+
+        memory = b"" if outer is None else outer.memory
+        self._memory.put(fragment, version, memory)
+        eval_params, _training_memory = split_eval_params(memory)
+        slots.header[slot, EVAL] = eval_tag(eval_params)
+        slots.header[slot, VERSION] = version + 1  # offset by 1, since 0 is `UNPUBLISHED`
+        self._restart_from_slot(fragment, slot)
+
+    def restore(self, fragment: int, version: int, expected_digest: int | None = None) -> bool:
+        """Make a version that is already in a slot current, and blank the slots of newer versions.
+
+        Parameters
+        ----------
+        fragment, version : int
+            The fragment, and the version to continue from.
+        expected_digest : int, optional
+            The xxh3-64 of that version's params according to the journal.
+
+        Returns
+        -------
+        bool
+            False, with nothing changed, if no slot has that version or its digest differs.
+        """
+        slots = self._slots[fragment]
+        slot = slots.find(version)
+        if slot is None:
+            return False
+        if expected_digest is not None and digest(slots.theta[slot]) != expected_digest:
+            return False
+
+        for other_slot in range(len(slots.header)):
+            if slots.version(other_slot) > version:
+                slots.header[other_slot] = 0
+        self._restart_from_slot(fragment, slot)
+        return True
+
+    def _restart_from_slot(self, fragment: int, slot: int) -> None:
+        """Make a slot current, and forget the kept bases and cached rows, which may belong to discarded versions."""
+        self._current_slots[fragment] = slot
+        self._bases[fragment] = {}
+        self._cached_rows.pop(fragment, None)
+
+    def outer_state(self, fragment: int) -> OuterState:
+        """Return a copy of the fragment's current outer state, for a checkpoint."""
+        slot = self._get_current_slot(fragment)
+        state = self._view_outer_state(fragment, slot, self.version(fragment))
+        return state._replace(vectors=state.vectors.copy())
+
+    def view_versions(self, versions: Sequence[int]) -> tuple[list[np.ndarray], list[OuterState]] | None:
+        """Return views of each fragment's params and outer state at ``versions[fragment]``; None if any is gone.
+
+        Another thread may copy the views while merges go on. Its copy is intact if a second call still finds them.
+        """
+        fence()
+        slot_by_fragment = []
+        for slots, version in zip(self._slots, versions, strict=True):
+            slot = slots.find(version)
+            if slot is None:
+                return None
+            slot_by_fragment.append(slot)
+
+        thetas = []
+        outer_states = []
+        for fragment, slot in enumerate(slot_by_fragment):
+            thetas.append(self._slots[fragment].theta[slot])
+            outer_states.append(self._view_outer_state(fragment, slot, versions[fragment]))
+        return thetas, outer_states
+
+    def _view_outer_state(self, fragment: int, slot: int, version: int) -> OuterState:
+        """Return the outer state of the ``version`` in ``slot``. Its vectors are a view of that slot."""
+        slots = self._slots[fragment]
+        memory = self._memory.get(fragment, version)
+        optimizer_tag = int(slots.header[slot, RULE])
+        optimizer_name = _identify_outer_optimizer(optimizer_tag, memory)
+        if optimizer_name is None:
+            optimizer_name = ""  # as checkpoints store a fresh state
+        vector_count = count_state_vectors(optimizer_name)
+        return OuterState(
+            rule=optimizer_name,
+            steps=int(slots.header[slot, STEPS]),
+            vectors=slots.outer[slot, :vector_count],
+            memory=memory,
+        )
+
+    # Storage.
+
+    def _get_current_slot(self, fragment: int) -> int:
+        """Return the index of the slot that holds the fragment's current version."""
+        slot = self._current_slots[fragment]
+        if slot is None:
+            raise RuntimeError(
+                f"fragment {fragment} lies in slots of an earlier process; call restore or install first"
+            )
+        return slot
+
+    def _view_training_memory(self, fragment: int, version: int) -> bytes | memoryview:
+        """Return a view of a version's packed states, without the evaluation params, which no merge reads."""
+        memory = self._memory.view(fragment, version)
+        _eval_params, training_memory = split_eval_params(memory)
+        return training_memory
+
+    def _require_vector(self, fragment: int, array: np.ndarray) -> np.ndarray:
+        """Return ``array`` in contiguous memory. Raise `ValueError` unless it is float32 of the fragment's size."""
+        size = self._layouts[fragment].size
         if array.shape != (size,) or array.dtype != np.float32:
             raise ValueError(
-                f"fragment {p} came as {array.dtype} of shape {array.shape}; expected float32 of shape ({size},)"
+                f"fragment {fragment} came as {array.dtype} of shape {array.shape}; expected float32 of shape ({size},)"
             )
         return np.ascontiguousarray(array)
 
+    @cached_property
+    def _zeros(self) -> np.ndarray:
+        """The `origin` (size,) of contributions that are gradients. Such a run has a single fragment."""
+        size = self._layouts[0].size
+        return read_only(np.zeros(size, np.float32))
 
-def _check_slots(p: int, size: int, slots: FragmentSlots) -> None:
-    count = len(slots.header)
-    if slots.theta.shape != (count, size) or slots.outer.shape[::2] != (count, size) or count < 2:
+    @cached_property
+    def _scratch(self) -> np.ndarray:
+        """Working memory of a merge, float32, large enough for any fragment."""
+        size = max(scratch_size(layout) for layout in self._layouts)
+        return aligned((size,))
+
+    @cached_property
+    def _more_scratch(self) -> list[np.ndarray]:
+        """A scratch array for each merge thread beyond the first. Only the pages that a thread uses take memory."""
+        largest_size = max(layout.size for layout in self._layouts)
+        if largest_size < THREADED_FROM:
+            return []
+        threads = self._threads
+        if not threads:
+            threads = min(usable_cores(), THREADS_MAX)
+        return [aligned(self._scratch.shape) for _ in range(threads - 1)]
+
+
+def _build_merge_rows(order: MergeOrder, contributions: Sequence[DecodedContribution]) -> list[MergeRow]:
+    """Pair each contribution with its learner, weight, base version and local steps from the order."""
+    local_steps = order.steps
+    if not local_steps:
+        local_steps = [0] * len(order.learners)
+
+    columns = zip(order.learners, contributions, order.weights, order.base_versions, local_steps, strict=True)
+    rows = []
+    for learner, contribution, weight, base_version, steps in columns:
+        rows.append(MergeRow(learner, contribution.values, weight, base_version, steps))
+    return rows
+
+
+def _read_merge_settings(order: MergeOrder) -> MergeSettings:
+    """Return the order's round, and those of its settings that concern the arithmetic."""
+    settings = {name: value for name, value in order.settings.items() if name in MergeSettings._fields}
+    return MergeSettings(**settings, round=order.round)
+
+
+def _select_payloads_to_gather(
+    order: MergeOrder, contributions: Sequence[DecodedContribution]
+) -> dict[int, ReceivedPayload]:
+    """Return the encoded contributions that an all-gather may pass on, by learner."""
+    if not order.gathers:
+        return {}
+    payloads = {}
+    for learner, contribution in zip(order.learners, contributions, strict=True):
+        if contribution.payload is not None:
+            payloads[learner] = contribution.payload
+    return payloads
+
+
+def _identify_outer_optimizer(tag: int, memory: bytes) -> str | None:
+    """Return the name of the outer optimiser whose `rule_tag` is ``tag``; None if none matches, as for a fresh state.
+
+    The candidates are the compiled optimisers, and the one whose state is in the fragment's packed ``memory``.
+    """
+    _eval_params, training_memory = split_eval_params(memory)
+    part_states, _codec_state = split_memory(training_memory)
+    _merge_rule_state, outer_state = split_states(part_states)
+    state_owner = read_state_owner(outer_state)
+
+    for name in (*OUTER_OPTIMIZERS, state_owner):
+        if name is not None and rule_tag(name) == tag:
+            return name
+    return None
+
+
+def _check_slot_shapes(fragment: int, size: int, slots: FragmentSlots) -> None:
+    """Raise `ValueError` unless there are at least two slots, each for ``size`` parameters."""
+    slot_count = len(slots.header)
+    theta_fits = slots.theta.shape == (slot_count, size)
+    outer_fits = slots.outer.shape[::2] == (slot_count, size)  # with any number of vectors in between
+    if not theta_fits or not outer_fits or slot_count < 2:
         raise ValueError(
-            f"slots of fragment {p} have shapes {slots.theta.shape} and {slots.outer.shape}; expected "
-            f"({count}, {size}) and ({count}, vectors, {size}) with at least 2 slots"
+            f"slots of fragment {fragment} have shapes {slots.theta.shape} and {slots.outer.shape}; expected "
+            f"({slot_count}, {size}) and ({slot_count}, vectors, {size}) with at least 2 slots"
         )
 
 
@@ -568,14 +925,22 @@ def warm_up() -> None:
 
     Kernels start no threads, so children may be forked afterwards.
     """
-    tensors = (TensorSpec("a", (4, 4), "float32", "matrix"), TensorSpec("b", (8,), "float32", "embedding"))
-    sent = [np.full(24, value, np.float32) for value in (1.0, 2.0)]
-    for codec in CODECS.values():  # as from the wire: nobody may write there
-        payload = codec.encode(sent[0], np.zeros(24, np.float32))
-        payload.flags.writeable = False
-        codec.decode(payload, np.zeros(24, np.float32))
+    matrix = TensorSpec("a", shape=(4, 4), dtype="float32", kind="matrix")
+    embedding = TensorSpec("b", shape=(8,), dtype="float32", kind="embedding")
+    fragmentation = Fragmentation(tensors=(matrix, embedding), assignment=(0, 0), fragments=1)
+    fragment = 0
+    theta = np.zeros(matrix.size + embedding.size, np.float32)
+    contributions = [np.full_like(theta, 1.0), np.full_like(theta, 2.0)]
+
+    for codec in CODECS.values():
+        payload = codec.encode(contributions[0], theta)
+        payload.flags.writeable = False  # like a payload from the wire, since read-only arrays have their own kernels
+        codec.decode(payload, theta)
+
     for rule in AGGREGATORS:
-        arithmetic = SyncerArithmetic(Fragmentation(tensors, (0, 0), 1), [np.zeros(24, np.float32)])
-        for values in sent:
-            arithmetic.check_payload(0, values, "f32", 0, digest(values))
-        arithmetic.merge(0, 1, [MergeRow(m, sent[m], 1.0, 0) for m in (0, 1)], MergeSettings(merge=rule))
+        arithmetic = SyncerArithmetic(fragmentation, initial=[theta])
+        rows = []
+        for learner, values in enumerate(contributions):
+            arithmetic.check_payload(fragment, values, codec="f32", base_version=0, sent_digest=digest(values))
+            rows.append(MergeRow(learner, values, weight=1.0, base_version=0))
+        arithmetic.merge(fragment, new_version=1, rows=rows, settings=MergeSettings(merge=rule))

@@ -35,41 +35,61 @@ from workbench.algorithms.rng import sub_seed
 from workbench.config.registry import read_part
 
 _HEAD = struct.Struct("<QQQ")
-"""Version that a difference leads to, the xxh3-64 of that version, and the bytes after this head."""
+"""Head of a difference: the version that it leads to, that version's xxh3-64, and the length of the body [bytes]."""
 _WITH_CODING = b"\xc2"
-"""Start of a fragment's packed memory that ends with its remainder and its newest difference, in format 1."""
+"""First byte of a fragment's packed memory that ends with its remainder and its newest difference, in format 1."""
 _MEMORY_HEAD = struct.Struct("<cQ")
-"""That mark, and the length of the rules' memory, which follows."""
+"""That byte, and the length of the parts' states, which follow."""
+_FLOAT32_BYTES = 4
+_REMAINDER_ALIGNMENT = 16
 
 NextVersion = Callable[[np.ndarray, int, np.ndarray], np.ndarray]
-"""Function from a version (size,), the number of the next and the body of its difference, to that version (size,)."""
+"""Function ``(theta, version, body)`` that computes a version (size,) from the previous one and a difference's body."""
 
 
 def frame_difference(version: int, theta_digest: int, body: bytes) -> bytes:
-    """Return the difference with this body, which leads to a version with this xxh3-64."""
+    """Put the head in front of a difference's body.
+
+    Parameters
+    ----------
+    version, theta_digest : int
+        The version that the difference leads to, and the xxh3-64 of its params.
+    body : bytes
+        The data from which a learner computes that version.
+    """
     return _HEAD.pack(version, theta_digest, len(body)) + body
 
 
 def split_memory(memory: bytes | memoryview) -> tuple[bytes, memoryview]:
-    """Return both parts of a fragment's packed memory: that of its rules, and a view of that of `compress_update`."""
+    """Split a fragment's packed memory into the states of the merge's parts, and a view of the update codec's state.
+
+    The latter is the remainder followed by the newest difference. It is empty unless updates are compressed.
+    """
     if memory[:1] != _WITH_CODING:
         return bytes(memory), memoryview(b"")
-    end = _MEMORY_HEAD.size + int.from_bytes(memory[1 : _MEMORY_HEAD.size], "little")
-    return bytes(memory[_MEMORY_HEAD.size : end]), memoryview(memory)[end:]
+    states_start = _MEMORY_HEAD.size
+    states_length = int.from_bytes(memory[1:states_start], "little")
+    states_end = states_start + states_length
+    part_states = bytes(memory[states_start:states_end])
+    codec_state = memoryview(memory)[states_end:]
+    return part_states, codec_state
 
 
 def read_newest_difference(memory: bytes | memoryview, size: int) -> np.ndarray:
-    """Return the newest difference, uint8, in the packed memory of a fragment of ``size`` parameters; empty if none."""
-    return np.frombuffer(bytes(split_memory(memory)[1][4 * size :]), np.uint8)
+    """Copy the difference, uint8, out of the packed memory of a fragment of ``size`` parameters; empty if none."""
+    _part_states, codec_state = split_memory(memory)
+    remainder_bytes = _FLOAT32_BYTES * size
+    difference = bytes(codec_state[remainder_bytes:])
+    return np.frombuffer(difference, np.uint8)
 
 
 class _PackedMemory(NamedTuple):
-    """A fragment's next packed memory, uint8, and views of its parts, which are filled in place."""
+    """A fragment's next packed memory, and views of its sections, which are filled in place."""
 
-    data: np.ndarray
+    data: np.ndarray  # uint8: all of it
     remainder: np.ndarray  # float32 (size,)
-    difference: np.ndarray
-    payload: np.ndarray  # end of the difference
+    difference: np.ndarray  # uint8: head, batch statistics and payload
+    payload: np.ndarray  # uint8: the codec's output, at the end of the difference
 
 
 class CodingBuffer:
@@ -79,176 +99,286 @@ class CodingBuffer:
         self._bytes = np.empty(0, np.uint8)
 
     def __deepcopy__(self, memo: dict[int, object]) -> CodingBuffer:
+        """Return an empty buffer, since the content does not matter between merges."""
         return CodingBuffer()
 
-    def lay_out(self, rule_memory: bytes | memoryview, size: int, statistics: bytes, nbytes: int) -> _PackedMemory:
-        """Return a memory that lacks the remainder (size,), the difference's head, and its payload of ``nbytes``."""
-        head = _MEMORY_HEAD.pack(_WITH_CODING, len(rule_memory)) + rule_memory
-        difference_at = len(head) + 4 * size
-        payload_at = difference_at + _HEAD.size + len(statistics)
-        padding = -len(head) % 16  # aligns the remainder
-        end = padding + payload_at + nbytes
-        if self._bytes.size < end:
-            self._bytes = np.empty(end, np.uint8)
-        data = self._bytes[padding:end]
-        data.data[: len(head)] = head
-        data.data[payload_at - len(statistics) : payload_at] = statistics
-        remainder = data[len(head) : difference_at].view(np.float32)
-        return _PackedMemory(data, remainder, data[difference_at:], data[payload_at:])
+    def lay_out(
+        self, part_states: bytes | memoryview, size: int, statistics: bytes, payload_bytes: int
+    ) -> _PackedMemory:
+        """Begin a packed memory in this buffer. The caller fills in the remainder, the difference's head and payload.
+
+        Parameters
+        ----------
+        part_states : bytes or memoryview
+            The packed states of the merge's parts, which are copied in.
+        size : int
+            Parameters of the fragment.
+        statistics : bytes
+            Its batch statistics as float32, which are copied in.
+        payload_bytes : int
+            Length of the codec's payload.
+        """
+        prefix = _MEMORY_HEAD.pack(_WITH_CODING, len(part_states)) + part_states
+        remainder_start = len(prefix)
+        difference_start = remainder_start + _FLOAT32_BYTES * size
+        statistics_start = difference_start + _HEAD.size
+        payload_start = statistics_start + len(statistics)
+
+        padding = -remainder_start % _REMAINDER_ALIGNMENT
+        needed_bytes = padding + payload_start + payload_bytes
+        if self._bytes.size < needed_bytes:
+            self._bytes = np.empty(needed_bytes, np.uint8)
+
+        data = self._bytes[padding:needed_bytes]
+        data.data[:remainder_start] = prefix
+        data.data[statistics_start:payload_start] = statistics
+        return _PackedMemory(
+            data=data,
+            remainder=data[remainder_start:difference_start].view(np.float32),
+            difference=data[difference_start:],
+            payload=data[payload_start:],
+        )
 
 
-def _encode(
-    job: MergeJob, codec: str, rule_memory: bytes | memoryview, statistics: bytes, buffer: CodingBuffer
+def compress_update(
+    job: MergeJob, info: MergeInfo, codec: str, codec_state: memoryview, buffer: CodingBuffer
+) -> MergeInfo:
+    """Compress the step that a merge has made, and replace ``job.theta_out`` by what the learners will decode.
+
+    With Q the codec, T the result of the outer step and r the remainder of earlier compressions:
+
+        target = T + r,    Theta' = Theta - Q(Theta - target),    r' = target - Theta'
+
+    Parameters
+    ----------
+    job, info : MergeJob, MergeInfo
+        A finished merge and its results.
+    codec : str
+        The setting ``update_codec``.
+    codec_state : memoryview
+        The codec's state before the merge, from `split_memory`. It begins with r, and is empty at first.
+    buffer : CodingBuffer
+        Room for the new packed memory.
+
+    Returns
+    -------
+    MergeInfo
+        With new digests and metrics. Its ``memory`` has r' and the difference, and is valid until ``buffer`` is reused.
+
+    Raises
+    ------
+    RuleFailed
+        The codec fails, or decodes finite values to NaN or infinity.
+    """
+    # Batch statistics bypass the codec, since a rounded variance could be negative.
+    target = job.theta_out
+    statistic_spans = _find_statistic_spans(job.layout)
+    statistics = b"".join(target[span].tobytes() for span in statistic_spans)
+    with flush_to_zero(), np.errstate(all="ignore"):
+        if codec_state:
+            target += np.frombuffer(codec_state, np.float32, count=target.size)
+    for span in statistic_spans:
+        target[span] = job.theta[span]
+
+    memory = _encode_and_decode(job, codec, info.memory, statistics, buffer)
+    decoded = memory.remainder  # holds Theta' until `_split_off_remainder`
+    if not np.isfinite(decoded).all() and np.isfinite(target).all():
+        raise RuleFailed(f"update_codec = {read_part(codec).name} decodes finite differences to NaN or infinity")
+
+    with flush_to_zero(), np.errstate(all="ignore"):
+        step_norm = norm(job.theta, minus=target)
+        _split_off_remainder(target, decoded)
+        for span in statistic_spans:
+            memory.remainder[span] = 0
+        remainder_norm = norm(memory.remainder)
+    relative_error = remainder_norm / step_norm if step_norm else 0.0
+    return _finish_difference(job, info, memory, relative_error)
+
+
+def _encode_and_decode(
+    job: MergeJob, codec: str, part_states: bytes | memoryview, statistics: bytes, buffer: CodingBuffer
 ) -> _PackedMemory:
-    """Encode ``job.theta_out``; return a memory with the payload, and the decoded version in the remainder's place."""
+    """Encode the step from ``job.theta`` to ``job.theta_out`` into a new packed memory in ``buffer``.
+
+    To save an array, the result's ``remainder`` holds the decoded version for now.
+    """
     layout = job.layout
-    if (nbytes := piecewise_coding.payload_bytes(codec, layout.size)) is not None:
-        memory = buffer.lay_out(rule_memory, layout.size, statistics, nbytes)
-        if piecewise_coding.round_trip(codec, job.theta_out, job.theta, memory.payload, memory.remainder):
-            _put_statistics(layout, np.frombuffer(statistics, np.float32), memory.remainder)
+    payload_bytes = piecewise_coding.payload_bytes(codec, layout.size)
+    if payload_bytes is not None:  # the fast path, for codecs that can work piece by piece
+        memory = buffer.lay_out(part_states, layout.size, statistics, payload_bytes)
+        succeeded = piecewise_coding.round_trip(codec, job.theta_out, job.theta, memory.payload, memory.remainder)
+        if succeeded:
+            _write_statistics(layout, np.frombuffer(statistics, np.float32), out=memory.remainder)
             return memory
-    seed = sub_seed(job.settings.seed, "update_codec", job.fragment, job.version)
+
     ctx = EncodeContext(
-        layout.names,
-        layout.shapes,
-        layout.kinds,
-        job.fragment,
-        seed,
+        names=layout.names,
+        shapes=layout.shapes,
+        kinds=layout.kinds,
+        fragment=job.fragment,
+        seed=sub_seed(job.settings.seed, "update_codec", job.fragment, job.version),
         step=job.version,
         version=job.version,
         time_s=job.settings.time_s,
     )
-    # Without its state, since the codec's own error feedback would add the remainder a second time.
-    payload = codecs.encode_contribution(job.fragment, job.theta_out, job.theta, codec, b"", ctx).payload
-    memory = buffer.lay_out(rule_memory, layout.size, statistics, payload.nbytes)
+    no_state = b""  # the codec's own error feedback would add the remainder a second time
+    payload = codecs.encode_contribution(job.fragment, job.theta_out, job.theta, codec, no_state, ctx).payload
+
+    memory = buffer.lay_out(part_states, layout.size, statistics, payload.nbytes)
     memory.payload[:] = payload
-    memory.remainder[:] = _next_version(job.fragment, layout, job.theta, memory.difference[_HEAD.size :], codec)
+    body = memory.difference[_HEAD.size :]
+    memory.remainder[:] = _decode_next_version(job.fragment, layout, job.theta, body, codec)
     return memory
 
 
 @kernel
 def _split_off_remainder(target, decoded):  # type: ignore[no-untyped-def]
-    """Replace ``target`` by ``decoded``, and that by the remainder."""
-    for j in range(len(target)):
-        theta = decoded[j]
-        decoded[j] = target[j] - theta
-        target[j] = theta
+    """Set ``target, decoded = decoded, target - decoded`` in place, so that ``decoded`` becomes the remainder."""
+    for index in range(len(target)):
+        decoded_value = decoded[index]
+        decoded[index] = target[index] - decoded_value
+        target[index] = decoded_value
 
 
-def compress_update(
-    job: MergeJob, info: MergeInfo, codec: str, coding_memory: memoryview, buffer: CodingBuffer
-) -> MergeInfo:
-    """Replace the result of a merge by the version that its compressed difference gives; return the new ``info``.
-
-    ``coding_memory`` is the second part of `split_memory` before the merge. The new ``memory`` is valid until the
-    ``buffer`` is used again. It raises `RuleFailed` if the codec does, or makes finite values infinite.
-    """
-    target = job.theta_out
-    spans = _statistics(job.layout)
-    statistics = b"".join(target[span].tobytes() for span in spans)
-    with flush_to_zero(), np.errstate(all="ignore"):
-        if coding_memory:
-            target += np.frombuffer(coding_memory, np.float32, target.size)
-    for span in spans:  # sent exactly, since a rounded variance could be negative
-        target[span] = job.theta[span]
-    memory = _encode(job, codec, info.memory, statistics, buffer)
-    decoded = memory.remainder
-    if not np.isfinite(decoded).all() and np.isfinite(target).all():
-        raise RuleFailed(f"update_codec = {read_part(codec).name} decodes finite differences to NaN or infinity")
-    with flush_to_zero(), np.errstate(all="ignore"):
-        wanted_norm = norm(job.theta, minus=target)
-        _split_off_remainder(target, decoded)
-        for span in spans:
-            memory.remainder[span] = 0
-        lost_norm = norm(memory.remainder)
+def _finish_difference(job: MergeJob, info: MergeInfo, memory: _PackedMemory, relative_error: float) -> MergeInfo:
+    """Write the difference's head into ``memory``. Return ``info`` with the digests and metrics after compression."""
     theta_digest = digest(job.theta_out)
-    _HEAD.pack_into(memory.difference.data, 0, job.version, theta_digest, memory.difference.size - _HEAD.size)
+    body_bytes = memory.difference.size - _HEAD.size
+    _HEAD.pack_into(memory.difference.data, 0, job.version, theta_digest, body_bytes)
+
     memory_digest = digest(memory.data)
     metrics = {
         "update_bytes": memory.difference.size,
-        "whole_bytes": target.nbytes,
-        "update_error": lost_norm / wanted_norm if wanted_norm else 0.0,
+        "whole_bytes": job.theta_out.nbytes,
+        "update_error": relative_error,
         "remainder_digest": memory_digest,
     }
-    outer_digest = combine([info.outer_digest, memory_digest])
-    return info._replace(digest=theta_digest, outer_digest=outer_digest, memory=memory.data.data, measures=metrics)
+    return info._replace(
+        digest=theta_digest,
+        outer_digest=combine([info.outer_digest, memory_digest]),
+        memory=memory.data.data,  # as a memoryview
+        measures=metrics,
+    )
 
 
 def apply_differences(
-    p: int, layout: FragmentLayout, base: np.ndarray, base_version: int, payload: np.ndarray, codec: str
+    fragment: int, layout: FragmentLayout, base: np.ndarray, base_version: int, payload: np.ndarray, codec: str
 ) -> tuple[np.ndarray, int]:
-    """Return the result of `follow_differences` for those of an update codec."""
+    """Decode a compressed UPDATE at a learner. Return the params (size,) of its last version, and that version.
 
-    def next_version(theta: np.ndarray, version: int, body: np.ndarray) -> np.ndarray:
-        return _next_version(p, layout, theta, body, codec)
+    Parameters
+    ----------
+    fragment, base, base_version, payload
+        As in `follow_differences`, whose errors it also raises.
+    layout : FragmentLayout
+        The fragment's tensors.
+    codec : str
+        The setting ``update_codec``.
+    """
 
-    return follow_differences(p, base, base_version, payload, next_version)
+    def decode(theta: np.ndarray, version: int, body: np.ndarray) -> np.ndarray:
+        return _decode_next_version(fragment, layout, theta, body, codec)
+
+    return follow_differences(fragment, base, base_version, payload, decode)
 
 
 def follow_differences(
-    p: int, base: np.ndarray, base_version: int, payload: np.ndarray, next_version: NextVersion
+    fragment: int, base: np.ndarray, base_version: int, payload: np.ndarray, next_version: NextVersion
 ) -> tuple[np.ndarray, int]:
-    """Return the last version (size,) of fragment ``p`` that consecutive differences lead to, and its number.
+    """Apply consecutive differences to a base. Return the params (size,) of the last version, and that version.
 
-    ``payload`` is uint8. Differences that ``base`` (size,) already contains are passed over. It raises `ValueError`
-    if the payload is damaged, does not continue the base, or gives other bits than it did at the syncer.
+    Parameters
+    ----------
+    fragment : int
+        The fragment, which error messages name.
+    base : ndarray
+        The params that the learner has, float32 (size,).
+    base_version : int
+        Their version. Differences up to it are skipped.
+    payload : ndarray
+        The differences end to end, uint8.
+    next_version : NextVersion
+        The function that applies one difference.
+
+    Raises
+    ------
+    ValueError
+        The payload is damaged, does not continue the base, or gives other bits than it did at the syncer.
     """
     theta = base
     version = base_version
-    expected_digest = None
-    for leads_to, its_digest, body in split_differences(payload):
-        if leads_to == version + 1:
-            theta = next_version(theta, leads_to, body)
-            version = leads_to
-        expected_digest = its_digest if leads_to == version else None
-    if expected_digest is None:
-        raise ValueError(f"the differences of fragment {p} do not continue version {base_version}")
-    if digest(theta) != expected_digest:
-        raise ValueError(f"version {version} of fragment {p} decodes to other bits here than at the syncer")
+    last_version = None
+    last_digest = None
+    for target_version, target_digest, body in split_differences(payload):
+        if target_version == version + 1:
+            theta = next_version(theta, target_version, body)
+            version = target_version
+        last_version = target_version
+        last_digest = target_digest
+
+    if version != last_version:
+        raise ValueError(f"the differences of fragment {fragment} do not continue version {base_version}")
+    if digest(theta) != last_digest:
+        raise ValueError(f"version {version} of fragment {fragment} decodes to other bits here than at the syncer")
     return theta, version
 
 
 def split_differences(payload: np.ndarray) -> Iterator[tuple[int, int, np.ndarray]]:
-    """Yield version, digest and body of each difference in a payload."""
-    rest = payload
-    while rest.size:
-        if rest.size < _HEAD.size:
+    """Yield, for each difference in a uint8 payload, the version that it leads to, that one's digest, and its body."""
+    unread = payload
+    while unread.size:
+        if unread.size < _HEAD.size:
             raise ValueError(f"a payload of {payload.size} bytes ends within the head of a difference")
-        version, theta_digest, nbytes = _HEAD.unpack_from(rest)
-        end = _HEAD.size + nbytes
-        if end > rest.size:
+        version, theta_digest, body_bytes = _HEAD.unpack_from(unread)
+        end = _HEAD.size + body_bytes
+        if end > unread.size:
             raise ValueError(f"a payload of {payload.size} bytes ends within the difference to version {version}")
-        yield version, theta_digest, rest[_HEAD.size : end]
-        rest = rest[end:]
+        yield version, theta_digest, unread[_HEAD.size : end]
+        unread = unread[end:]
 
 
-def _next_version(p: int, layout: FragmentLayout, theta: np.ndarray, body: np.ndarray, codec: str) -> np.ndarray:
-    """Return a new array (size,) with the version after ``theta``."""
-    spans = _statistics(layout)
-    statistics_bytes = 4 * sum(span.stop - span.start for span in spans)
-    # An aligned copy, and read-only arrays: another kind of array would have a kernel compiled again.
-    payload = read_only(body[statistics_bytes:].copy())
+def _decode_next_version(
+    fragment: int, layout: FragmentLayout, theta: np.ndarray, body: np.ndarray, codec: str
+) -> np.ndarray:
+    """Return the version after ``theta`` as a new array (size,). ``body`` is batch statistics, then the payload."""
+    statistics_size = sum(span.stop - span.start for span in _find_statistic_spans(layout))
+    payload_start = _FLOAT32_BYTES * statistics_size
+
+    # The copy is aligned. For an unaligned or writable array, the codec's kernel would be compiled again.
+    payload = read_only(body[payload_start:].copy())
     ctx = TensorContext(layout.names, layout.shapes, layout.kinds)
-    values = codecs.decode(p, payload, read_only(theta), codec, ctx)
-    _put_statistics(layout, np.frombuffer(body[:statistics_bytes], np.float32), values)
-    return values
+    next_theta = codecs.decode(fragment, payload, read_only(theta), codec, ctx)
+
+    statistics = np.frombuffer(body[:payload_start], np.float32)
+    _write_statistics(layout, statistics, out=next_theta)
+    return next_theta
 
 
-def _put_statistics(layout: FragmentLayout, statistics: np.ndarray, values: np.ndarray) -> None:
-    """Write all batch statistics, given end to end, to their places in ``values`` (size,)."""
-    for span in _statistics(layout):
-        values[span], statistics = np.split(statistics, [span.stop - span.start])
+def _write_statistics(layout: FragmentLayout, statistics: np.ndarray, out: np.ndarray) -> None:
+    """Write the batch statistics, which are given end to end, to their places in the fragment ``out`` (size,)."""
+    start = 0
+    for span in _find_statistic_spans(layout):
+        end = start + span.stop - span.start
+        out[span] = statistics[start:end]
+        start = end
 
 
-def _statistics(layout: FragmentLayout) -> list[slice]:
-    """Return the places of the batch statistics in a fragment."""
-    tensors = zip(layout.offsets, layout.offsets[1:], layout.kinds, strict=False)
-    return [slice(low, high) for low, high, kind in tensors if kind == STATISTIC]
+def _find_statistic_spans(layout: FragmentLayout) -> list[slice]:
+    """Return the slices of a fragment's flat vector that hold batch statistics."""
+    spans = []
+    for index, kind in enumerate(layout.kinds):
+        if kind == STATISTIC:
+            spans.append(slice(layout.offsets[index], layout.offsets[index + 1]))
+    return spans
 
 
 def warm_up(codec: str) -> None:
     """Load the functions or kernels that decode a difference: doing so at the first one would delay heartbeats."""
-    codecs.load_codec(codec, "update_codec")
-    if codec in codecs.CODECS:
-        zeros = read_only(np.zeros(8, np.float32))
-        codecs.decode(0, read_only(codecs.encode(0, zeros.copy(), zeros, codec)), zeros, codec)
+    codecs.load_codec(codec, key="update_codec")
+    is_compiled = codec in codecs.CODECS
+    if not is_compiled:
+        return
+    fragment = 0
+    zeros = read_only(np.zeros(8, np.float32))
+    payload = codecs.encode(fragment, zeros.copy(), zeros, codec)
+    codecs.decode(fragment, read_only(payload), zeros, codec)

@@ -101,7 +101,7 @@ class Wire:
 def write_real(folder, is_local, expects_errors):
     states = StateFolder(folder / STATES, expects_errors=expects_errors)
     states.path.mkdir()
-    arithmetic = SimpleNamespace(kept=lambda versions: SYNCER_STATE)
+    arithmetic = SimpleNamespace(view_versions=lambda versions: SYNCER_STATE)
     collector = checkpoint_writer.CheckpointCollector(arithmetic, Wire(states, is_local), states, bool)
     collector._run = lambda job, *arguments: job(*arguments)  # in this thread, so that the writes have one order
     collector.take(TakeCheckpoint(NUMBER, [3], PREVIOUS))

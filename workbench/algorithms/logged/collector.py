@@ -69,13 +69,16 @@ def log(**values: Any) -> None:
     >>> probe(np.eye(2), np.array([0.5, 0.5]), None)
     array([0.5, 0.5])
     """
-    collector = _collector.get()
     caller = sys._getframe(1)
-    part_line = _part_line(caller)
-    source = part_line or f"{caller.f_code.co_name}, line {caller.f_lineno}"
+    part_line = _find_calling_part(caller)
+    source = part_line
+    if source is None:
+        source = f"{caller.f_code.co_name}, line {caller.f_lineno}"
+
+    collector = _collector.get()
     if collector is not None:
         collector.add(values, source)
-    elif part_line:  # only a run executes the stored copy of a part
+    elif part_line is not None:  # only a run executes the stored copy of a part
         _warn_once(
             f"{source}: wb.log records nothing while a part is set up, or on a thread of its own; "
             "call it in the function that runs at each step or merge"
@@ -85,24 +88,31 @@ def log(**values: Any) -> None:
 
 
 def _is_in_script() -> bool:
+    """Return whether this process is a user's training script that a run has started."""
     from workbench_loop.wire import FOLDER_VARIABLE
 
     return FOLDER_VARIABLE in os.environ
 
 
-def _part_line(frame: FrameType | None) -> str:
-    """Return the part and its line from which a call came, perhaps through functions of other modules; else ""."""
+def _find_calling_part(frame: FrameType | None) -> str | None:
+    """Walk up the stack to the nearest frame in a custom part, and return the part's name and line; else None."""
     while frame is not None:
-        if line := part_line_at(frame.f_code.co_filename, frame.f_lineno):
-            return line
+        part_line = part_line_at(frame.f_code.co_filename, frame.f_lineno)
+        if part_line:
+            return part_line
         frame = frame.f_back
-    return ""
+    return None
 
 
-def locate_function(function: Any) -> str:
-    """Return the part and the first line of a function; empty if it is not in a part's stored code."""
+def locate_function(function: Any) -> str | None:
+    """Return the name of the custom part that defines a function, and its first line; None if no part does."""
     code = getattr(inspect.unwrap(function), "__code__", None)
-    return part_line_at(code.co_filename, code.co_firstlineno) if code else ""
+    if code is None:
+        return None
+    part_line = part_line_at(code.co_filename, code.co_firstlineno)
+    if not part_line:
+        return None
+    return part_line
 
 
 @functools.lru_cache(maxsize=256)
@@ -115,13 +125,13 @@ class _Unloggable(Exception):
 
 
 class LogCollector:
-    """Context that takes what this thread logs, as ``entries``. The innermost one gets a value."""
+    """Context that collects in ``entries`` what this thread logs. Of nested collectors, the innermost gets a value."""
 
     def __init__(self) -> None:
         self.entries: list[LogEntry] = []
         self._names = UsedNames()
         self._refused_sources: set[str] = set()
-        self._count = 0
+        self._number_count = 0
 
     def __enter__(self) -> Self:
         self._token = _collector.set(self)
@@ -131,70 +141,99 @@ class LogCollector:
         _collector.reset(self._token)
 
     def add(self, values: Mapping[Any, Any], source: str) -> None:
-        """Take values by name from a ``source``, which is a part and its line."""
+        """Collect values by name, and `refuse` the bad ones. ``source`` is the part and line that logged them."""
         for name, value in values.items():
             try:
-                self._add(name, value, source)
+                self._add_value(name, value, source)
             except _Unloggable as error:
                 self.refuse(name, source, str(error))
 
     def refuse(self, name: Any, source: str, reason: str) -> None:
-        """Note why a value is not recorded, unless its source has such a note."""
-        if source not in self._refused_sources:
-            self._refused_sources.add(source)
-            shown = str(name) if _is_name(name) else f"{name!a:.40}"
-            self.entries.append({"name": shown, "source": source, "refused": reason})
+        """Add an entry that says why a value is not recorded.
 
-    def _add(self, name: Any, value: Any, source: str) -> None:
-        if not _is_name(name):
+        Parameters
+        ----------
+        name : object
+            The value's name, which may itself be invalid.
+        source : str
+            The part and line that logged it. Only the first refusal of each source is kept.
+        reason : str
+            The explanation for the user.
+        """
+        if source in self._refused_sources:
+            return
+        self._refused_sources.add(source)
+        printable_name = str(name) if _is_valid_name(name) else f"{name!a:.40}"
+        self.entries.append({"name": printable_name, "source": source, "refused": reason})
+
+    def _add_value(self, name: Any, value: Any, source: str) -> None:
+        """Store a number, an array or a dict of these as one entry, or raise `_Unloggable`."""
+        if not _is_valid_name(name):
             raise _Unloggable(f"a name is printable text of 1 to {NAME_LENGTH_MAX} characters")
         if self._is_in_transformation():
             raise _Unloggable(IN_TRANSFORMATION)
-        is_dict = isinstance(value, Mapping)
-        labels = [_label(key) for key in value] if is_dict else []
-        arrays = [self._real_array(leaf) for leaf in (value.values() if is_dict else [value])]
-        if not arrays:
+
+        if isinstance(value, Mapping):
+            labels = [_convert_to_label(key) for key in value]
+            arrays = [self._convert_to_real_array(item) for item in value.values()]
+        else:
+            labels = []
+            arrays = [self._convert_to_real_array(value)]
+        if not arrays:  # an empty dict
             return
+
         shape = arrays[0].shape
         if any(array.shape != shape for array in arrays):
             raise _Unloggable("the values of its dict differ in shape; reduce each to a number, such as its norm")
-        self._reserve(name, labels, len(arrays) * max(1, math.prod(shape)))
+        numbers_per_array = max(1, math.prod(shape))
+        self._count_against_limits(name, labels, len(arrays) * numbers_per_array)
+
         entry: LogEntry = {"name": str(name), "source": source}
         if shape:
             entry["shape"] = list(shape)
         if labels:
             entry["labels"] = labels
-        self._keep(entry, arrays)
+        self._store_entry(entry, arrays)
 
-    def _reserve(self, name: str, labels: list[str | int], count: int) -> None:
-        """Count a value's name and numbers against the limits of one call."""
-        if self._names.repeats(name, labels):
+    def _count_against_limits(self, name: str, labels: list[str | int], number_count: int) -> None:
+        """Register a value. Raise `_Unloggable` if its name is taken, or if this call would log too many numbers."""
+        if not self._names.claim(name, labels):
             raise _Unloggable(REPEATED)
-        if self._count + count > NUMBERS_MAX:
+        total = self._number_count + number_count
+        if total > NUMBERS_MAX:
             raise _Unloggable(
-                f"it makes {self._count + count:,} numbers in one call; allowed: {NUMBERS_MAX:,}; "
+                f"it makes {total:,} numbers in one call; allowed: {NUMBERS_MAX:,}; "
                 "log a summary, such as a norm or a histogram"
             )
-        self._count += count
+        self._number_count = total
 
-    def _real_array(self, value: Any) -> Any:
+    def _convert_to_real_array(self, value: Any) -> Any:
+        """Return a value as an array of floats, integers or booleans, or raise `_Unloggable`."""
         expected = "expected a real number, an array, or a dict of these"
         try:
             array = self._as_array(value)
         except (TypeError, ValueError, OverflowError, RuntimeError) as error:
             raise _Unloggable(f"it holds a {type(value).__name__} that is no array; {expected}") from error
-        if not (isinstance(array.dtype, np.dtype) and np.can_cast(array.dtype, np.float64, "same_kind")):
-            raise _Unloggable(f"it holds the type {getattr(value, 'dtype', type(value).__name__)}; {expected}")
+
+        has_numpy_dtype = isinstance(array.dtype, np.dtype)  # a JAX random key has another
+        if not has_numpy_dtype or not np.can_cast(array.dtype, np.float64, "same_kind"):
+            type_name = getattr(value, "dtype", type(value).__name__)
+            raise _Unloggable(f"it holds the type {type_name}; {expected}")
         return array
+
+    # `TracedCollector` overrides the next three methods.
 
     def _is_in_transformation(self) -> bool:
         """Return whether JAX traces the caller, whose Python code then does not run at every call."""
-        return "jax" in sys.modules and bool(current_trace() != _eager_trace())
+        if "jax" not in sys.modules:
+            return False
+        return bool(current_trace() != _eager_trace())
 
     def _as_array(self, value: Any) -> Any:
         return np.asarray(value)
 
-    def _keep(self, entry: LogEntry, arrays: list[Any]) -> None:
+    def _store_entry(self, entry: LogEntry, arrays: list[Any]) -> None:
+        """Complete an entry with the numbers in ``arrays``, and append it."""
         entry["numbers"] = encode_numbers(arrays)
         self.entries.append(entry)
 
@@ -203,43 +242,55 @@ def current_trace() -> object:
     """Return a token for the innermost JAX transformation that is tracing, to compare with another."""
     import jax.extend.core
 
-    core: Any = jax.extend.core if hasattr(jax.extend.core, "get_opaque_trace_state") else jax.core  # it has moved
+    core: Any = jax.extend.core
+    if not hasattr(core, "get_opaque_trace_state"):  # an older JAX
+        core = jax.core
     return core.get_opaque_trace_state()
 
 
 @functools.cache
 def _eager_trace() -> object:
+    """Return the token that `current_trace` gives outside any JAX transformation."""
     import jax
 
     with jax.core.eval_context():
         return current_trace()
 
 
-def _is_name(name: Any) -> bool:
-    return isinstance(name, str) and 0 < len(name) <= NAME_LENGTH_MAX and name.isprintable()
+def _is_valid_name(name: Any) -> bool:
+    if not isinstance(name, str):
+        return False
+    return 0 < len(name) <= NAME_LENGTH_MAX and name.isprintable()
 
 
-def _label(key: Any) -> str | int:
-    if isinstance(key, int | np.integer) and abs(int(key)) < 2**63:
+def _convert_to_label(key: Any) -> str | int:
+    """Return a logged dict's key as a plain int or str that a record can store, or raise `_Unloggable`."""
+    fits_int64 = isinstance(key, int | np.integer) and abs(int(key)) < 2**63
+    if fits_int64:
         return int(key)
-    if not _is_name(key):
+    if not _is_valid_name(key):
         raise _Unloggable(f"its dict has the key {key!a:.40}; expected integers, or up to {NAME_LENGTH_MAX} characters")
     return str(key)
 
 
 def pass_on(entries: Sequence[LogEntry]) -> None:
-    """Give entries to the collector of this context. There is none for a call that is no event, such as a trial."""
-    if (collector := _collector.get()) is not None:
+    """Append entries to the active collector. Without one, as in a trial call before the run, they are dropped."""
+    collector = _collector.get()
+    if collector is not None:
         collector.entries += entries
         return
+
     for entry in entries:
-        if entry.get("refused") == IN_TRANSFORMATION:  # JAX keeps the trace, so no later call would report it
+        if entry.get("refused") == IN_TRANSFORMATION:  # JAX caches the trace, so no later call would report it
             _warn_once(refusal_line(entry, IN_TRANSFORMATION))
 
 
 @contextmanager
 def separate_call(learner: int | None = None) -> Iterator[None]:
-    """Take what one call of a part logs, and `pass_on` that; ``learner`` marks it as about one contribution."""
+    """Give one call of a part its own collector, and so its own limits. The entries then go to the enclosing one.
+
+    If the call is about one contribution, ``learner`` labels the entries with its sender.
+    """
     collector = LogCollector()
     try:
         with collector:
@@ -253,7 +304,10 @@ def separate_call(learner: int | None = None) -> Iterator[None]:
 
 @contextmanager
 def suspend_logging() -> Iterator[None]:
-    """Suspend the collector for a part's factory, whose result is cached: a replay would call it in another event."""
+    """Collect nothing in the block, which calls a part's factory.
+
+    A factory's result is cached, so a replay might call it during another event than the run did.
+    """
     token = _collector.set(None)
     try:
         yield

@@ -49,85 +49,115 @@ def encode_numbers(values: Any) -> list[float | str]:
 
 
 def read_array(entry: LogEntry) -> np.ndarray:
-    """Return an entry's numbers as float64 (*shape), or for a dict (label, *shape)."""
-    leading = [len(entry["labels"])] if "labels" in entry else []
-    return np.array(entry["numbers"], np.float64).reshape([*leading, *entry.get("shape", ())])
+    """Return an entry's numbers as float64 (*shape), or for a dict as (label, *shape)."""
+    shape = entry.get("shape", [])
+    if "labels" in entry:
+        shape = [len(entry["labels"]), *shape]
+    return np.array(entry["numbers"], np.float64).reshape(shape)
 
 
 def read_value(entry: LogEntry) -> Any:
-    """Return the value as it was logged: a float, an array, or a dict of them."""
-    array = read_array(entry)
-    values = array if "shape" in entry else array.tolist()
-    return dict(zip(entry["labels"], values, strict=True)) if "labels" in entry else values
+    """Return an entry's value as it was logged: a float, an array, or a dict of them."""
+    values: Any = read_array(entry)
+    if "shape" not in entry:  # scalars become Python floats
+        values = values.tolist()
+    if "labels" in entry:
+        return dict(zip(entry["labels"], values, strict=True))
+    return values
 
 
 def get_entries(detail: Mapping[str, Any]) -> Sequence[LogEntry]:
-    """Return the entries in the detail of any record, or in the metrics of a step or merge."""
+    """Return the logged entries in the detail of any record, or in the metrics of a step or merge."""
     metrics = detail.get("measures")
-    return _own_entries(metrics if isinstance(metrics, dict) else detail)
+    if isinstance(metrics, dict):  # a step's record has them among its metrics
+        return _get_top_level_entries(metrics)
+    return _get_top_level_entries(detail)
 
 
-def _own_entries(detail: Mapping[str, Any]) -> Sequence[LogEntry]:
+def _get_top_level_entries(detail: Mapping[str, Any]) -> Sequence[LogEntry]:
+    """Return the entries directly under the key `LOGGED`, if there are any."""
     entries = detail.get(LOGGED)
-    return entries if isinstance(entries, list) else ()  # a script may have a metric of that name
+    if isinstance(entries, list):  # a script may have a plain metric of that name
+        return entries
+    return ()
 
 
 def read_values(detail: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values in a detail by name; of a name that was logged for several learners, the last."""
+    """Return the logged values in a record's detail by name. If a name repeats, the last wins, but dicts are merged."""
     values: dict[str, Any] = {}
     for entry in get_entries(detail):
-        if "refused" not in entry:
-            earlier = values.get(entry["name"])
-            is_continued = "labels" in entry and isinstance(earlier, dict)
-            values[entry["name"]] = earlier | read_value(entry) if is_continued else read_value(entry)
+        if "refused" in entry:
+            continue
+        name = entry["name"]
+        earlier = values.get(name)
+        if "labels" in entry and isinstance(earlier, dict):
+            values[name] = earlier | read_value(entry)
+        else:
+            values[name] = read_value(entry)
     return values
 
 
 def with_entries(detail: Mapping[str, Any], entries: Sequence[LogEntry]) -> Any:
-    """Return a copy of a detail or of metrics with further entries; the same object if there are none."""
-    return {**detail, LOGGED: [*_own_entries(detail), *entries]} if entries else detail
+    """Return a copy of a record's detail or metrics with ``entries`` appended; the same object if there are none."""
+    if not entries:
+        return detail
+    all_entries = [*_get_top_level_entries(detail), *entries]
+    return {**detail, LOGGED: all_entries}
 
 
 def without_entries(detail: Mapping[str, Any]) -> Any:
+    """Return a copy of a record's detail or metrics without the logged entries at its top level."""
     return {key: value for key, value in detail.items() if key != LOGGED}
 
 
 def describe_form(entry: LogEntry) -> str:
-    """Return in words what must stay the same for a name."""
-    form = f"shape {tuple(entry['shape'])}" if "shape" in entry else "a scalar"
-    return f"a dict with {form} for each key" if "labels" in entry else form
+    """Describe a value's shape, and whether it is a dict. A name must keep this form throughout a run."""
+    form = "a scalar"
+    if "shape" in entry:
+        form = f"shape {tuple(entry['shape'])}"
+    if "labels" in entry:
+        return f"a dict with {form} for each key"
+    return form
 
 
 def average_entries(entries: Iterable[LogEntry], weights: Iterable[float] | None = None) -> list[LogEntry]:
-    """Return the mean of each value over the batches that logged it; in a dict, over those that have the key.
+    """Average the entries of several batches into one for each name and form.
 
-    ``weights`` has one for each entry; by default they are equal.
+    ``weights`` has one for each entry, and by default they are equal. A batch that lacks a name, or a key of a dict,
+    does not count for it.
     """
-    groups: dict[tuple[str, ...], list[tuple[LogEntry, float]]] = defaultdict(list)
-    for entry, weight in zip(entries, itertools.repeat(1.0) if weights is None else weights, strict=False):
-        groups[entry["name"], describe_form(entry), entry.get("refused", "")].append((entry, weight))
-    return list(map(_mean, groups.values()))
+    if weights is None:
+        weights = itertools.repeat(1.0)
+    groups: dict[tuple[str, str, str | None], list[tuple[LogEntry, float]]] = defaultdict(list)
+    for entry, weight in zip(entries, weights, strict=False):
+        key = (entry["name"], describe_form(entry), entry.get("refused"))
+        groups[key].append((entry, weight))
+    return [_average_group(group) for group in groups.values()]
 
 
-def _mean(group: list[tuple[LogEntry, float]]) -> LogEntry:
-    first, _ = group[0]
-    if len(group) == 1 or "refused" in first:
-        return first
+def _average_group(group: list[tuple[LogEntry, float]]) -> LogEntry:
+    """Average pairs of entry and weight that share a name and form. Of refusals, return the first."""
+    first_entry, _weight = group[0]
+    if len(group) == 1 or "refused" in first_entry:
+        return first_entry
+
     with np.errstate(all="ignore"):
-        if "labels" not in first:
+        if "labels" not in first_entry:
             mean = _weighted_mean([(read_array(entry), weight) for entry, weight in group])
-            return {**first, "numbers": encode_numbers(mean)}
-        by_label = defaultdict(list)
+            return {**first_entry, "numbers": encode_numbers(mean)}
+
+        pairs_by_label = defaultdict(list)
         for entry, weight in group:
             for label, value in read_value(entry).items():
-                by_label[label].append((value, weight))
-        means = list(map(_weighted_mean, by_label.values()))
-    return {**first, "labels": list(by_label), "numbers": encode_numbers(means)}
+                pairs_by_label[label].append((value, weight))
+        means = [_weighted_mean(pairs) for pairs in pairs_by_label.values()]
+    return {**first_entry, "labels": list(pairs_by_label), "numbers": encode_numbers(means)}
 
 
 def _weighted_mean(pairs: list[tuple[Any, float]]) -> Any:
+    """Return the elementwise mean of pairs of value and weight."""
     values, weights = zip(*pairs, strict=True)
-    if len(set(weights)) == 1:  # with the bits of a plain mean
+    if len(set(weights)) == 1:  # equal weights must give exactly the bits of a plain mean
         return np.mean(values, axis=0)
     return np.average(values, axis=0, weights=weights)
 
@@ -135,65 +165,87 @@ def _weighted_mean(pairs: list[tuple[Any, float]]) -> Any:
 def average_validation_entries(
     entries: Iterable[LogEntry], weights: Iterable[float] | None = None
 ) -> tuple[LogEntry, ...]:
-    """Return what the batches of an evaluation logged as the entries of its record; see `average_entries`."""
-    return tuple({**entry, "name": VALIDATION_PREFIX + entry["name"]} for entry in average_entries(entries, weights))
+    """Average what an evaluation's batches logged, as `average_entries` does, and prefix the names for its record."""
+    means = average_entries(entries, weights)
+    return tuple({**entry, "name": VALIDATION_PREFIX + entry["name"]} for entry in means)
 
 
 def refusal_line(entry: LogEntry, reason: str) -> str:
+    """Return the warning that tells the user where and why a value was refused."""
     return f"{entry['source']}: {entry['name']!r} is not logged: {reason}"
 
 
 class UsedNames:
-    """The names of one event. A name may come again only with further keys of its dict."""
+    """The names logged in one event. A name may come again only with further keys of its dict."""
 
     def __init__(self) -> None:
         self._labels: dict[Hashable, set[str | int]] = {}
 
-    def repeats(self, name: Hashable, labels: Sequence[str | int]) -> bool:
-        """Return whether a value would overwrite an earlier one; if not, remember it."""
-        earlier = self._labels.get(name)
-        if earlier is not None and not (earlier and labels and earlier.isdisjoint(labels)):
+    def claim(self, name: Hashable, labels: Sequence[str | int]) -> bool:
+        """Register a value and return True, or return False if it would overwrite an earlier one.
+
+        ``labels`` are the keys of a dict, and empty for any other value.
+        """
+        used_labels = self._labels.get(name)
+        if used_labels is None:
+            self._labels[name] = set(labels)
             return True
-        self._labels.setdefault(name, set()).update(labels)
+
+        both_are_dicts = bool(used_labels and labels)
+        if both_are_dicts and used_labels.isdisjoint(labels):
+            used_labels.update(labels)
+            return True
         return False
 
 
 class LogChecker(msgspec.Struct):
-    """Follows the entries of a run in their order."""
+    """Checker of the rules that span a run, such as one form for each name. It must get the records in order."""
 
-    forms: dict[str, str] = {}  # `describe_form` the first value, by name
-    refusals: dict[str, str] = {}  # one message for each source that logged badly
+    forms: dict[str, str] = {}  # `describe_form` of the first value, by name
+    refusals: dict[str, str] = {}  # the first warning for each source that logged a bad value
 
     def accept_entries(self, entries: Sequence[LogEntry]) -> list[LogEntry]:
-        """Return those entries of a record that have a value which fits the earlier ones."""
-        names = UsedNames()
-        fitting = []
+        """Return the valid entries of the next record, and note in ``refusals`` why the others are not."""
+        used_names = UsedNames()
+        accepted = []
         for entry in entries:
-            reason = entry.get("refused") or self._misfit(entry)
-            occasion = (entry["name"], entry.get("learner"), *entry.get("fold", ()))
-            if not reason and names.repeats(occasion, entry.get("labels", ())):
-                reason = REPEATED
-            if reason:
-                self.refusals.setdefault(entry["source"], refusal_line(entry, reason))
+            reason = self._check_entry(entry, used_names)
+            if reason is None:
+                accepted.append(entry)
             else:
-                fitting.append(entry)
-        return fitting
+                self.refusals.setdefault(entry["source"], refusal_line(entry, reason))
+        return accepted
 
     def new_refusals(self, details: Iterable[Mapping[str, Any]]) -> list[str]:
-        """Follow the details of the next records, and return the messages that they add."""
-        known = len(self.refusals)
-        for entries in filter(None, map(get_entries, details)):
-            self.accept_entries(entries)
-        return list(self.refusals.values())[known:]
+        """Check the details of the next records, and return the warnings that they add to ``refusals``."""
+        known_count = len(self.refusals)
+        for detail in details:
+            entries = get_entries(detail)
+            if entries:
+                self.accept_entries(entries)
+        return list(self.refusals.values())[known_count:]
 
-    def _misfit(self, entry: LogEntry) -> str:
-        if entry["name"] not in self.forms and len(self.forms) >= NAMES_MAX:
+    def _check_entry(self, entry: LogEntry, used_names: UsedNames) -> str | None:
+        """Return why an entry is refused, or None if it is valid.
+
+        It remembers the form of a new name, and adds a valid entry to the ``used_names`` of its record.
+        """
+        if entry.get("refused"):
+            return entry["refused"]
+        name = entry["name"]
+        if name not in self.forms and len(self.forms) >= NAMES_MAX:
             return f"a run may log {NAMES_MAX:,} names; use the same names at every call"
+
         form = describe_form(entry)
-        first_form = self.forms.setdefault(entry["name"], form)
-        if form == first_form:
-            return ""
-        return (
-            f"it changed from {first_form} to {form}; keep one shape, or log a dict, whose keys may change, "
-            "such as dict(zip(ctx.learners, values))"
-        )
+        first_form = self.forms.setdefault(name, form)
+        if form != first_form:
+            return (
+                f"it changed from {first_form} to {form}; keep one shape, or log a dict, whose keys may change, "
+                "such as dict(zip(ctx.learners, values))"
+            )
+
+        # A record may have a name once for each learner and each fold.
+        qualified_name = (name, entry.get("learner"), *entry.get("fold", ()))
+        if not used_names.claim(qualified_name, entry.get("labels", ())):
+            return REPEATED
+        return None

@@ -14,7 +14,7 @@ ELEMENTS_MAX = 256
 
 
 class ScalarReader:
-    """Follows the entries of a run in their order. An element is named as ``loss[code]`` or ``gram[0,1]``.
+    """Reader of a run's entries, in order, as scalars with names such as ``loss[code]`` or ``gram[0,1]``.
 
     >>> entry = {"name": "loss", "source": "", "numbers": [2.0, "nan"], "labels": ["code", "prose"]}
     >>> list(ScalarReader().read_entry(entry))
@@ -23,22 +23,32 @@ class ScalarReader:
 
     def __init__(self) -> None:
         self._checker = LogChecker()
-        self._elements: dict[str, set[str]] = defaultdict(set)
+        self._elements: dict[str, set[str]] = defaultdict(set)  # names of the scalars so far, by logged name
 
     def read_detail(self, detail: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
-        """Yield the scalars of a record. A name comes several times if it was logged for several learners."""
-        if entries := get_entries(detail):
-            for entry in self._checker.accept_entries(entries):
-                yield from self.read_entry(entry)
+        """Yield name and value of each scalar in a record. A name repeats if it was logged for several learners."""
+        entries = get_entries(detail)
+        if not entries:
+            return
+        for entry in self._checker.accept_entries(entries):
+            yield from self.read_entry(entry)
 
     def read_entry(self, entry: LogEntry) -> Iterator[tuple[str, float]]:
-        """Yield the scalars of an entry that a `LogChecker` has accepted."""
+        """Yield name and value of each element of an entry that a `LogChecker` has accepted.
+
+        Of each logged name, only the first `ELEMENTS_MAX` distinct elements in the run are yielded.
+        """
+        axes: list[Any] = [range(length) for length in entry.get("shape", ())]
+        if "labels" in entry:
+            axes.insert(0, entry["labels"])
+
         name = entry["name"]
-        axes: list[Any] = [entry["labels"]] if "labels" in entry else []
-        axes += map(range, entry.get("shape", ()))
-        elements = self._elements[name]
+        known_elements = self._elements[name]
         for index, number in zip(product(*axes), entry["numbers"], strict=True):
-            element = f"{name}[{','.join(map(str, index))}]" if index else name
-            if element in elements or len(elements) < ELEMENTS_MAX:
-                elements.add(element)
+            element = name
+            if index:
+                subscript = ",".join(map(str, index))
+                element = f"{name}[{subscript}]"
+            if element in known_elements or len(known_elements) < ELEMENTS_MAX:
+                known_elements.add(element)
                 yield element, float(number)

@@ -30,40 +30,58 @@ class TracedCollector(LogCollector):
         self._arrays: dict[str, Any] = {}
 
     def outputs(self) -> dict[str, Any]:
-        """Return the values as float32 arrays by name. A refusal has no array, so it leaves the program unchanged."""
-        for entry in self.entries:
-            if entry["refused"] == IN_TRANSFORMATION and entry not in self._cached_refusals:
-                self._cached_refusals.append(entry)
-        return self._arrays | {_PREFIX + json.dumps(entry): () for entry in (*self.entries, *self._cached_refusals)}
+        """Return the logged values as float32 arrays, under names that encode their entries.
+
+        A refusal has an empty tuple in place of an array, so it leaves the compiled program unchanged.
+        """
+        refusals = self.entries  # valid values go to ``_arrays`` instead
+        for refusal in refusals:
+            if refusal["refused"] == IN_TRANSFORMATION and refusal not in self._cached_refusals:
+                self._cached_refusals.append(refusal)  # a later trace will not run that code again
+
+        outputs = dict(self._arrays)
+        for refusal in (*refusals, *self._cached_refusals):
+            outputs[_encode_output_name(refusal)] = ()
+        return outputs
 
     def _is_in_transformation(self) -> bool:
+        """Return whether the caller is in a further JAX transformation, inside the one that made this collector."""
         return current_trace() != self._trace
 
     def _as_array(self, value: Any) -> Any:
+        """Convert a value, which may be a tracer, to a JAX array. None is refused."""
         if value is None:
             raise TypeError
         return jnp.asarray(value)
 
-    def _keep(self, entry: LogEntry, arrays: list[Any]) -> None:
-        self._arrays[_PREFIX + json.dumps(entry)] = jnp.stack([array.astype(jnp.float32) for array in arrays])
+    def _store_entry(self, entry: LogEntry, arrays: list[Any]) -> None:
+        """Stack an entry's traced arrays into one of the `outputs`, since their numbers are not known yet."""
+        stacked = jnp.stack([array.astype(jnp.float32) for array in arrays])
+        self._arrays[_encode_output_name(entry)] = stacked
 
 
 def split_outputs(metrics: Mapping[str, Any]) -> tuple[dict[str, Any], list[LogEntry]]:
-    """Return the metrics of a compiled function without the `TracedCollector.outputs`, and those as entries."""
-    others = {}
+    """Split a compiled function's metrics into the ordinary ones, and the entries from `TracedCollector.outputs`."""
+    ordinary_metrics = {}
     entries = []
     for name, value in metrics.items():
-        if name.startswith(_PREFIX):
-            entry = _entry_of(name).copy()
-            if "refused" not in entry:
-                entry["numbers"] = encode_numbers(value)
-            entries.append(entry)
-        else:
-            others[name] = value
-    return others, entries
+        if not name.startswith(_PREFIX):
+            ordinary_metrics[name] = value
+            continue
+        entry = _decode_output_name(name).copy()
+        if "refused" not in entry:
+            entry["numbers"] = encode_numbers(value)
+        entries.append(entry)
+    return ordinary_metrics, entries
+
+
+def _encode_output_name(entry: LogEntry) -> str:
+    """Write an entry without numbers into an output's name, since a compiled function returns only arrays."""
+    return _PREFIX + json.dumps(entry)
 
 
 @functools.lru_cache(maxsize=4096)
-def _entry_of(output_name: str) -> LogEntry:
+def _decode_output_name(output_name: str) -> LogEntry:
+    """Return the entry, without numbers, in an output's name. It is cached, so copy it before changing it."""
     entry: LogEntry = json.loads(output_name.removeprefix(_PREFIX))
     return entry

@@ -80,7 +80,7 @@ def holds_version(slots: FragmentSlots, memory: RuleMemory, p: int, merged: Vers
     from workbench.algorithms.merging import INNER
 
     slot = slots.find(merged.version)
-    if slot < 0:
+    if slot is None:
         return merged.version == 0 and not slots.header.any()
     arrays = {f"outer/{p}/vector/{index}": vector for index, vector in enumerate(slots.outer[slot])}
     arrays[f"outer/{p}/steps"] = slots.header[slot, STEPS : STEPS + 1]
