@@ -53,7 +53,7 @@ def test_only_ends_that_no_fault_explains_are_reported_with_the_last_line() -> N
         (9.0, "syncer", "SIGKILL", ""),
     ]
     lines = dict(sentences({**NOTHING, "syncer_restarts": 0, "own_ends": rows[:1], "settings_changed": []}))
-    assert lines == {"ended by itself": "L1 at 7 s, exit 3: RuntimeError: no more text"}
+    assert lines == {"unplanned exit": "L1 at 7 s, exit 3: RuntimeError: no more text"}
 
 
 def test_processes_that_nobody_watched_are_reported_with_what_came_after() -> None:
@@ -128,7 +128,7 @@ def test_refusals_flags_and_quarantines_are_reported_by_learner() -> None:
     quiet = {**NOTHING, "syncer_restarts": 0, "own_ends": [], "settings_changed": []}
     lines = dict(sentences({**quiet, **report}))
     assert lines.keys() == {"refused", "quarantined", "released"}
-    assert_mentions(lines["refused"], "L1", "2 times", "nonfinite", "once", "guard")
+    assert_mentions(lines["refused"], "L1", "nonfinite", "2 times", "guard", "once")
     assert_mentions(lines["quarantined"], "L1", " 6 s", "guard", "3 in a row")
     assert_mentions(lines["released"], "L1", " 8 s", "cli")
 

@@ -100,7 +100,7 @@ def test_participation_is_of_merges_times_learners_on_every_surface(tape, inspec
 def test_the_setting_rounds_is_shown_as_merges(tape, inspect):
     assert tape.wb.summary()["merges"] == FAR.rounds
     assert f"rounds {FAR.rounds} merges" in inspect()
-    assert f"round of step {int(tape['merges']['round'][50])}," in str(tape.wb.why(50))
+    assert f"global step {int(tape['merges']['round'][50])}," in str(tape.wb.why(50))
 
 
 def test_a_fault_lasts_until_its_learner_is_merged_again_on_every_surface(tape):

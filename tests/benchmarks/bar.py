@@ -88,10 +88,10 @@ def main() -> int:
     """Say whether the run meets the bar."""
     result = look(Path(sys.argv[1]))
     bar = min(BELOW, result.alone - BETTER_BY)
-    back = [f"L{m} {'is' if again else 'was NOT'} merged again" for m, again in result.returned.items()]
-    print(f"\nvalidation loss {result.loss:.3f}, bar {bar:.3f}: {'met' if result.met else 'NOT met'}")
-    print(f"best learner alone: {result.alone:.3f} in {result.steps} local steps (recorded)")
-    print(f"killed on the way: {', '.join(back) or 'nobody'}")
+    back = [f"L{m} {'was' if again else 'was NOT'} merged again" for m, again in result.returned.items()]
+    print(f"\nvalidation loss {result.loss:.3f}, target {bar:.3f}: {'met' if result.met else 'NOT met'}")
+    print(f"single-learner baseline: {result.alone:.3f} after {result.steps} local steps (best of recorded runs)")
+    print(f"killed learners: {', '.join(back) or 'none'}")
     return 0 if result.met else 1
 
 

@@ -63,14 +63,14 @@ def test_an_import_says_what_is_unknown(
     stdout = " ".join(capsys.readouterr().out.split())
     assert_mentions(stdout, "B are unknown", "imported")
     assert "differ A B" not in stdout
-    assert_mentions(stdout, "no first divergence", "B from A", "import")
+    assert_mentions(stdout, "first divergence", "B from A is unknown", "import")
     report = run_json("compare", runs[0], theirs)
     assert (report["first_divergence"], report["settings_unknown"]) == (None, [1])
 
 
 def test_compare_refuses_invalid_arguments(runs: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     for words, parts in (
-        ([runs[0]], ["one run"]),
+        ([runs[0]], ["two runs"]),
         (9 * runs, ["27 runs", "2 to 26"]),
         ([runs[0], "no/such"], ["no/such", "no tape"]),
         ([*runs, "--reach", "low"], ["--reach low", "--reach 2.0,1.8"]),

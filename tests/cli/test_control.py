@@ -91,7 +91,7 @@ def test_actions_reach_the_run(
 def test_a_poison_is_answered_with_its_kind(run: RememberingRun, capsys: pytest.CaptureFixture[str]) -> None:
     for words, kind in (([], "nan"), (["--kind", "flip"], "flip")):
         assert main(["control", "run", "poison", "1", *words]) == 0
-        assert capsys.readouterr().out == f"done poison, target 1, kind {kind}\n"
+        assert capsys.readouterr().out == f"poison L1: done, kind {kind}\n"
 
 
 def test_only_live_settings_are_offered(run: RememberingRun, capsys: pytest.CaptureFixture[str]) -> None:
@@ -137,7 +137,7 @@ def test_status_shows_every_learner(run: RememberingRun, capsys: pytest.CaptureF
         "L0       ▸ training",
         "2.346",
         "L1       ✕ down",
-        "1 of 2 there",
+        "1 of 2 available",
         "step 40",
         "SIGKILL",
     ):

@@ -25,6 +25,7 @@ from workbench.protocol.records import Kind
 from workbench.tape import JournalWriter, open_tape, read_header, read_journal
 from workbench.tape.run_folder import OUTCOME_FILE
 from workbench.utils.files import write_private
+from workbench.utils.formatting import seconds
 from workbench.views.incident_text import heading
 from workbench.views.summary_table import availability
 
@@ -95,11 +96,17 @@ def test_the_overview_prints_the_values_of_its_report(small_run: Path, terminal:
     out = terminal(str(small_run))
     report = REPORTS["overview"](open_tape(small_run))
     missed = report["faults"][0]["merges_missed"]
-    assert_mentions(out, "finished: 60 merges", "3 learners", "K 2", "fresh", "grace adaptive", "rounds 60")
+    assert_mentions(out, "finished: 60 merges", "3 learners", "quorum 2", "fresh", "grace adaptive", "rounds 60")
     assert_mentions(out, f"{report['validation']['last']:.3f} nats/byte", "versions behind 0.", ": balanced")
-    assert_mentions(out, "2 kill, 1 stall, 1 nan (1 ", "kill L1 for 1 s", f"missed {missed} ", "merged again")
-    assert_mentions(out, "kill L1 none", "kill syncer for 500 ms", "syncer started again once")
+    assert_mentions(out, "2 kill, 1 stall, 1 nan (1 ", "kill L1 for 1 s", f" {missed} merges missed", "merged again")
+    assert_mentions(out, "kill L1 none", "kill syncer for 500 ms", "syncer restarted once")
     assert_mentions(out, "learners steps", " L0 ", " L1 ", " L2 ", "TABLE", "ledger")
+
+
+def test_goodput_shows_each_phase_of_a_recovery(small_run: Path, terminal: Callable[..., str]) -> None:
+    kill_phases_s = open_tape(small_run).wb.fault_costs()["after_s"].values[0]
+    cells = " ".join(seconds(delay_s) for delay_s in kill_phases_s)
+    assert f"kill L1 {cells}" in terminal(str(small_run), "goodput")
 
 
 def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability() -> None:
@@ -127,7 +134,7 @@ def test_a_wait_in_which_no_merge_was_due_is_explained_beside_the_availability()
         (0, "", ""),
         (1, "L1 failed", "exit code 1: L1 failed"),
         (3, "supervisor gone", "exit code 3: supervisor gone"),
-        (3, "", "exit code 3: no word"),
+        (3, "", "exit code 3: no message"),
     ],
 )
 def test_however_a_run_ended_its_outcome_is_reported(
@@ -167,7 +174,7 @@ def test_incidents_before_training_have_no_negative_time(
     for part in overview.incidents({"faults": faults, "faults_unstruck": [], "incidents": incidents}):
         output.console().print(part)
     out = " ".join(capsys.readouterr().out.split())
-    assert_mentions(out, message, "once, 8 s", "6.2 s before", "1 of the 2")
+    assert_mentions(out, message, "once, for 8 s", "6.2 s before", "1 of 2")
     assert "-6.2" not in out
 
 
@@ -192,11 +199,11 @@ def test_every_table_fits_a_wide_terminal_and_its_rows_a_narrow_one(
     ("table", "texts"),
     [
         ("ledger", ["token accounting: balanced", "in 3 learners x 6 fragments", "lost death", "tokens by learner"]),
-        ("participation", ["expected contributions", "not expected down", "in a merge", "why not in a merge"]),
-        ("staleness", ["merge lag", "by learner: median/p95/max", "H = 6 folds median"]),
-        ("goodput", ["useful of", "dead or stopped", "by learner allocated goodput", "a cell"]),
-        ("rounds", ["first ready → quorum", "learners in a merge", "between two merges:", "bound B"]),
-        ("validation", ["nats/byte", "tokens processed", "┤", "to reach a loss", "untrained model"]),
+        ("participation", ["expected contributions", "not expected down", "in a merge", "why learners missed merges"]),
+        ("staleness", ["merge lag", "by learner: median/p95/max", "H = 6 updates median"]),
+        ("goodput", ["useful of", "dead or stopped", "by learner allocated goodput", "per cell"]),
+        ("rounds", ["first ready → quorum", "learners per merge", "between two merges:", "bound B"]),
+        ("validation", ["nats/byte", "tokens processed", "┤", "reach each loss", "untrained model"]),
     ],
 )
 def test_every_table_has_its_headings(
@@ -319,7 +326,7 @@ def test_a_quorum_that_was_awaited_is_not_lost(capsys: pytest.CaptureFixture[str
     for part in overview.incidents({"faults": [], "faults_unstruck": [], "incidents": incidents}):
         output.console().print(part)
     out = " ".join(capsys.readouterr().out.split())
-    assert_mentions(out, "awaited", "13.2 s")
+    assert_mentions(out, "waited", "13.2 s")
     assert "lost" not in out
 
 

@@ -84,8 +84,8 @@ def test_display_layout_of_a_healthy_run() -> None:
     assert drawn(status()) == [
         "running        12.3 s of training, merges  40 of 900, step 42",
         "loss        2.500 nats (validation)",
-        "last merge   0.2 s ago, step 40, fragment 4, of L0, L2",
-        "quorum      2 needed, 3 of 3 there",
+        "last merge   0.2 s ago, step 40, fragment 4, from L0, L2",
+        "quorum      2 needed, 3 of 3 available",
         "grace       adaptive, last window   42.3 ms",
         "",
         "learner  state            step    loss  behind  tokens/s",
@@ -170,7 +170,7 @@ def test_quorum_line_does_not_wait_for_an_ended_learner() -> None:
     assert_mentions(drawn(run_status)[3], "quorum", "2 needed", "2 of 4", "L0 ended", "without L1")
     assert "waiting" not in drawn(run_status)[3]
     run_status |= {"quorum": 3, "quorum_lost": True, "quorum_lost_since_s": 14.34}
-    assert_mentions(drawn(run_status)[3], "quorum", "LOST", "2 of 3", "L0 ended", "waiting for L1 ", " 0.0 s")
+    assert_mentions(drawn(run_status)[3], "quorum", "LOST", " 0.0 s", "2 of 3", "L0 ended", "waiting for L1")
 
 
 def test_a_standalone_learner_is_shown_with_its_place() -> None:
@@ -186,7 +186,7 @@ def test_a_standalone_learner_is_shown_with_its_place() -> None:
 def test_a_run_that_has_had_no_quorum_yet_waits_for_learners() -> None:
     run_status = status(2, quorum=2, gathers=True)
     run_status["learners"][1] = learner(1, state="never seen", number=0, connected=False, counts=False)
-    assert "waits for learners: 1 of 2 there" in drawn(run_status)[3] and "LOST" not in "".join(drawn(run_status))
+    assert "not yet reached: 1 of 2 available" in drawn(run_status)[3] and "LOST" not in "".join(drawn(run_status))
     assert "LOST" not in line(run_status)
 
 
@@ -195,7 +195,7 @@ def test_a_lost_quorum_says_who_is_missing_and_since_when() -> None:
     for m in (1, 2):
         run_status["learners"][m] = learner(m, state="waiting", connected=False, counts=False)
     for text in (drawn(run_status)[3], line(run_status)):
-        assert_mentions(text, "quorum", "LOST", "2 of 3", "waiting for L1, L2 ", " 3.2 s")
+        assert_mentions(text, "quorum", "LOST", " 3.2 s", "2 of 3", "waiting for L1, L2")
     assert changes(run_status) != changes(status(4))
 
 
@@ -204,8 +204,8 @@ def test_a_quarantine_that_takes_the_quorum_says_what_to_type() -> None:
     assert not remedy(run_status)
     run_status["learners"][2] = learner(2, quarantined=True, counts=False)
     command = "workbench control runs/x release L2"
-    assert "LOST: 2 of 3 there, L2 quarantined since 3.2 s" in drawn(run_status)[3]
-    assert drawn(run_status)[5] == f"to go on    {command}" and f"to go on: {command}" in line(run_status)
+    assert "LOST for 3.2 s: 2 of 3 available, L2 quarantined" in drawn(run_status)[3]
+    assert drawn(run_status)[5] == f"to fix      {command}" and f"to fix: {command}" in line(run_status)
     assert drawn(run_status | {"run": "far/" * 30})[5].endswith(" workbench control RUN release L2")
     assert not remedy(run_status | {"quorum_lost": False}), "with a smaller quorum nobody has to be released"
 

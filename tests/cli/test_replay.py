@@ -105,7 +105,7 @@ def test_upto_skips_the_rerun_of_the_state_machines(outcome: Choose, capsys: pyt
     assert main(["replay", "run", "--upto", "7", "--workers", "2"]) == 0
     out = capsys.readouterr().out
     assert "to merge 7" in out
-    assert "not run again (--upto)" in out
+    assert "not checked (--upto)" in out
     assert main(["replay", "run", "--upto", "-5"]) == 0
     assert_mentions(capsys.readouterr().out, "(-5,", "from the end")
     assert main(["replay", "run", "--workers", "0"]) == 2
@@ -145,7 +145,7 @@ def test_machines_that_differ_are_code_1_unless_left_out(
     assert "event 5: merged of syncer: step is 1" in out
     assert run_json("replay", "run", code=1)["machines_agree"] is False
     assert main(["replay", "run", "--weights-only"]) == 0
-    assert "not run again (--weights-only)" in capsys.readouterr().out
+    assert "not checked (--weights-only)" in capsys.readouterr().out
     assert run_json("replay", "run", "--weights-only")["machine_records"] is None
 
 

@@ -69,12 +69,12 @@ def test_a_page_says_class_branch_and_what_was_drawn(
     lines = out.split("what happened:")[0].splitlines()
     assert max(len(line) for line in lines if str(small_run) not in line) <= 80
     assert_mentions(page, "class schedule:", "without kill of L1", "fault injected of L1")
-    drawn = page.split(" drawn ")[1]
+    drawn = page.split(" sampled ")[1]
     counts = re.findall(r"[\d,]+ of [\d,]+ ([a-z ]+)", drawn.split("times count")[0])
     assert {"steps", "messages"} <= {count.strip() for count in counts} and len(set(counts)) == len(counts)
     assert page.count("times count") == 1 and "training time [s]" in page
     assert_mentions(page, "timing model", f"workbench what-if {small_run} --resimulate")
-    assert "least" in page
+    assert "min max" in page
     assert "seed noise" in page and "tuned" not in page, "its seeds draw only durations, and no setting changed"
     assert f"workbench replay {tmp_path / 'children' / 'seed-0'}" in page
 
@@ -86,7 +86,7 @@ def test_arithmetic_from_a_round_on_says_where_it_leaves_the_parent(
     assert main([*words, str(tmp_path / "child")]) == 0
     page = " ".join(capsys.readouterr().out.split())
     assert_mentions(page, "class arithmetic:", "branch", "exact", "changed merge = mean", "from round 20")
-    assert "drawn" not in page and "timing model" not in page
+    assert "sampled" not in page and "timing model" not in page
     assert main([*words, str(tmp_path / "again"), "--json"]) == 0
     report = json.loads(capsys.readouterr().out)
     assert (report["class"], report["changes"], report["from_round"]) == ("arithmetic", {"merge": "mean"}, 20)
@@ -186,7 +186,7 @@ def test_ctrl_c_says_what_is_left(
     assert not out.exists()
     interrupted_in("seed-1", monkeypatch)
     assert main([*words, "--seeds", "2"]) == 130
-    assert_mentions(capsys.readouterr().err, f"whole are {out / 'seed-0'},", "removed")
+    assert_mentions(capsys.readouterr().err, f"complete: {out / 'seed-0'};", "removed")
     assert [each.name for each in out.iterdir()] == ["seed-0"]
     assert main([*words, "--seeds", "2"]) == 2
     stderr = capsys.readouterr().err

@@ -23,7 +23,7 @@ def test_the_result_has_the_numbers_of_the_report(recording: Recording) -> None:
     assert f">{summary_rows(report)['staleness_versions'].value}<" in sums_html(report)
     spans = timeline_data(recording.tape, explained=0)["faults"]
     for fault, span in zip(report["faults"], spans, strict=True):
-        assert span["name"] in span["outcome"] and f"missed {fault['merges_missed'] or 'no'} " in span["outcome"]
+        assert span["name"] in span["outcome"] and f" {fault['merges_missed'] or 'no'} merge" in span["outcome"]
     assert 'data-key="eligibility" data-to="paced"' in remedies_html(report, asks=True)
 
 

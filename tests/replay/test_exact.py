@@ -138,7 +138,7 @@ def test_a_difference_is_exit_code_1(
     monkeypatch.setattr("workbench.tape.open_tape", lambda run: other)
     assert main(["replay", "run"]) == 1
     out = " ".join(capsys.readouterr().out.split())
-    assert_mentions(out, "not the same", "same environment")
+    assert_mentions(out, "not bit-exact", "environment is the same")
     assert f"event {event}: merged of syncer" in out
 
 

@@ -73,7 +73,7 @@ def test_a_run_that_goes_on_has_a_row_for_each_learner_with_sign_word_and_colour
     page = run_card(FakeRun(tmp_path / "run", STATUS))
     for state in ("training", "down", "slow", "syncing"):
         assert f">{STATES[state]}</span>{state}" in page and COLOURS[state] in page
-    for words in ("84 of 200 merges", "3.210 nats", "step 160, fragment 3, of L0, L2", "1 restart", "1,320"):
+    for words in ("84 of 200 merges", "3.210 nats", "step 160, fragment 3, from L0, L2", "1 restart", "1,320"):
         assert words in page
     assert EVIL not in page and "&lt;script&gt;" in page
     assert "<script" not in page and "<style" not in page

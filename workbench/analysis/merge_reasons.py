@@ -110,7 +110,7 @@ def _dropped(merged: MergeRound, learner: int, event: int) -> Missed:
     captured = merged.time_ns(arrival) if arrival >= 0 else -1
     if 0 <= merged.grace_ns < captured:
         by_s = (captured - merged.grace_ns) * NS
-        explanation = f"its fragment left {_s(by_s)} after {_end_of_wait(merged)}"
+        explanation = f"its fragment was sent {_s(by_s)} after {_end_of_wait(merged)}"
     else:
         by_s = max(0, merged.time_ns(event) - merged.closed_ns) * NS
         explanation = f"its fragment arrived {_s(by_s)} after the round had closed"
@@ -139,11 +139,11 @@ def _unanswered(merged: MergeRound, learner: int, pulled: int) -> Missed:
     lost = merged.lost(learner)
     if lost > pulled:
         by_s = (merged.time_ns(lost) - asked_ns) * NS
-        explanation = f"it was lost {_s(by_s)} after it was asked"
+        explanation = f"it was lost {_s(by_s)} after the syncer's pull"
         return Missed(learner, "gone", explanation, by_s, decided=lost, came=captured)
     by_s = ((merged.closed_ns if merged.closed_ns >= 0 else merged.time_ns(merged.event)) - asked_ns) * NS
     sent = "" if captured < 0 else ", though it had sent its fragment"
-    explanation = f"it had not answered {_s(by_s)} after it was asked{sent}"
+    explanation = f"it had not answered {_s(by_s)} after the syncer's pull{sent}"
     return Missed(learner, "unanswered", explanation, by_s, decided=pulled, came=captured)
 
 
@@ -161,7 +161,7 @@ def _lacked(merged: MergeRound, learner: int, reason: str, decided: int, any_ste
     by_steps = 0
     if reason in UNREADY:
         by_steps = 1 if any_step else _steps_short(merged, learner, known_seq)
-    explanation = _why_lacked(reason, by_steps)
+    explanation = _explain_exclusion(reason, by_steps)
     if late_event < 0:
         return Missed(learner, reason, explanation, by_steps=by_steps, decided=decided)
     what, by_s = _too_late(merged, late_event, decided)
@@ -183,24 +183,27 @@ def _too_late(merged: MergeRound, late_event: int, decided: int) -> tuple[str, f
     syncer = own.of_process(SYNCER)
     place = merged.causal.count_unaware(SYNCER, late_event)
     if place >= len(syncer):
-        return f"{what}, but the syncer never heard of that", NAN
+        return f"{what}, but the syncer never got the report", NAN
     by_s = (merged.time_ns(syncer[place]) - then) * NS
-    return f"{what}, but the syncer heard of that {_s(by_s)} after {after}", by_s
+    return f"{what}, but the report reached the syncer {_s(by_s)} after {after}", by_s
 
 
-def _why_lacked(reason: str, by_steps: int) -> str:
-    short = f"{by_steps} steps short of the round" if by_steps > 1 else "a step short of the round"
-    words = {
-        "not_fresh": f"it was {short}, and had not been heard from since the first learner was ready",
-        "not_ready": f"it was {short}",
-        "no_steps": "it had made no step since its last update",
-        "pull_limit": "its answer to an earlier pull was still on its way",
+def _explain_exclusion(reason: str, steps_behind: int) -> str:
+    """Return a clause on why a learner was not admitted to a round, given the reason on the tape."""
+    if reason in WANTS_FOLD:
+        return "it had not yet applied the fragment's latest version"
+
+    steps = f"{steps_behind} steps" if steps_behind > 1 else "a step"
+    explanations = {
+        "not_fresh": f"it was {steps} behind, and had not reported since the first learner was ready",
+        "not_ready": f"it was {steps} behind",
+        "no_steps": "it had taken no step since its last update",
+        "pull_limit": "its reply to an earlier pull was still in flight",
         "not_its_turn": "the quorum was full before its next contribution arrived",
-        "rejoined": "it had just joined again",
+        "rejoined": "it had just rejoined",
         "quarantined": "it was quarantined",
-        **dict.fromkeys(WANTS_FOLD, "it had not applied the version that the merge began with"),
     }
-    return words.get(reason, f"it was kept out ({reason})")
+    return explanations.get(reason, f"it was excluded ({reason})")
 
 
 def _fold_of(merged: MergeRound, learner: int, known_seq: int) -> int:
@@ -225,11 +228,11 @@ def _absent(merged: MergeRound, learner: int, was: LearnerStanding) -> Missed:
         return _returned(merged, learner, "down", "it had not joined", Kind.LEARNER_JOINED)
     if not was.connected:
         ago = "" if lost < 0 else f" for {_s((merged.time_ns(merged.event) - merged.time_ns(lost)) * NS)}"
-        word, gone = ("disconnected", "it had been disconnected") if was.alive else ("down", "it had been gone")
+        word, gone = ("disconnected", "it had been disconnected") if was.alive else ("down", "it had been down")
         return _returned(merged, learner, word, f"{gone}{ago}", Kind.LEARNER_JOINED)
     if not was.healed:
         return _returned(merged, learner, "healing", "it was still recovering", Kind.LEARNER_HEALED)
-    return Missed(learner, "healing", "it was recovering while the round gathered", decided=merged.event)
+    return Missed(learner, "healing", "it was recovering while the round was open", decided=merged.event)
 
 
 def _returned(merged: MergeRound, learner: int, reason: str, explanation: str, kind: Kind) -> Missed:
@@ -278,12 +281,16 @@ class Why(NamedTuple):
 
     @property
     def sentence(self) -> str:
-        took = _listed([f"L{t.learner} up to {'step ' if not i else ''}{t.step}" for i, t in enumerate(self.taken)])
-        begin = f"Merge {self.merge} (round of step {self.round}, fragment {self.fragment}) took {took or 'nobody'}"
+        """Why each absent learner missed the merge, and then who is in it, with the last local step of each."""
+        contributors = [f"L{contribution.learner} (step {contribution.step})" for contribution in self.taken]
+        names = _listed(contributors) or "no learner"
+        summary = f"Merge {self.merge} (global step {self.round}, fragment {self.fragment}) includes {names}"
         if not self.missed:
-            return f"{begin}; no learner is missing."
-        faulty_first = sorted(self.missed, key=lambda learner: not learner.cause)
-        return " ".join([*(_sentence(learner, self.merge) for learner in faulty_first), f"{begin}."])
+            return f"{summary}; no learner is missing."
+
+        faulty_first = sorted(self.missed, key=lambda absence: not absence.cause)
+        explanations = [_sentence(absence, self.merge) for absence in faulty_first]
+        return " ".join([*explanations, f"{summary}."])
 
     def sentence_of(self, missed: Missed) -> str:
         """Return the part of the sentence about one absent learner."""

@@ -154,7 +154,7 @@ class CriticalPath(NamedTuple):
         return {**self._asdict(), "stages": [stage._asdict() for stage in self.stages], "seconds": self.seconds}
 
     def __str__(self) -> str:
-        head = f"merge {self.merge} (round of step {self.round}, fragment {self.fragment})"
+        head = f"merge {self.merge} (global step {self.round}, fragment {self.fragment})"
         lines = [f"{head}: {1e3 * self.seconds:.2f} ms from the opening of its round, in these stages"]
         for stage in (s for s in self.stages if s.name != "opened"):
             waited = f", waited for {', '.join(stage.waited_for)}" if stage.waited_for else ""

@@ -38,7 +38,7 @@ VALUE_MAX = 28
 HELD = {
     "tokens": "tokens processed",
     "joint_batch": "global batch [tokens]",
-    "steps": "local steps of a learner",
+    "steps": "local steps per learner",
     "time_s": "training time [s]",
     "yardstick": "validation set",
 }
@@ -53,7 +53,7 @@ def add_compare(parser: options.Parser) -> None:
 def run_compare(arguments: argparse.Namespace) -> int:
     """Compare 2 to 26 runs; the first is the reference.
     You see the settings that differ, the first event at which each run differs from
-    the reference, final figures with their differences, and the losses on one axis.
+    the reference, final metrics with their differences, and the losses on one axis.
     Runs that differ only in their seed are grouped, with intervals. Related runs (a
     what-if and its parent) are compared event by event, others merge by merge.
     With --json `first_divergence` is null if nothing differs.
@@ -61,7 +61,7 @@ def run_compare(arguments: argparse.Namespace) -> int:
     reach = options.numbers_in(arguments.reach, "--reach 2.0,1.8")
     if len(arguments.runs) < 2:
         only = typed(arguments.runs[0])
-        raise ConfigError(f"one run has nothing to be compared with; type workbench compare {only} RUN")
+        raise ConfigError(f"compare needs at least two runs; type workbench compare {only} RUN")
 
     from workbench.analysis.compare.comparison import compare
     from workbench.analysis.compare.standings import comparison_finding
@@ -84,7 +84,7 @@ def shown(comparison: Comparison) -> Iterator[Any]:
     yield ""
     verdicts = {True: "equal", False: "differs", None: "unknown"}
     rows = [(HELD[name], verdicts[row["equal"]], *map(_held, row["values"])) for name, row in comparison.held.items()]
-    yield aligned("held equal", ("", *heads), rows)
+    yield aligned("comparability", ("", *heads), rows)
     yield ""
     yield from _divergences(comparison, letters)
     yield ""
@@ -97,7 +97,7 @@ def shown(comparison: Comparison) -> Iterator[Any]:
     for row in comparison.reached:
         yield ""
         yield aligned(
-            f"to reach {row['loss']:g} nats (from the last evaluation above it to the first that is not)",
+            f"to reach {row['loss']:g} nats (range between two evaluations)",
             heads,
             [
                 (AXES[name], *(_bracket(name, bracket) for bracket in brackets))
@@ -158,9 +158,9 @@ def _divergences(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
         letters[1:], comparison.divergences[1:], comparison.incomparable[1:], strict=True
     ):
         if why:
-            yield Text(f"no first divergence of {letter} from A: {why}")
+            yield Text(f"first divergence of {letter} from A is unknown: {why}")
         elif divergence is None:
-            yield f"{letter} is A: nothing that programs read, and no merge, differs"
+            yield f"{letter} is identical to A: no training input or merge differs"
         else:
             basis = "event by event" if divergence.basis == "programs" else "merge by merge"
             yield Text(f"first divergence of {letter} from A ({basis}): {divergence.text(('A', letter))}")
@@ -179,12 +179,12 @@ def _validation_sets(comparison: Comparison, letters: list[str]) -> Iterator[Any
     for letter, label, other in zip(letters[1:], comparison.labels[1:], comparison.yardsticks[1:], strict=True):
         if other is None or first is None or other["digest"] != first["digest"]:
             yield Text(
-                f"losses of {letter} do not compare with those of A: {tape_text.validation_set_text(other)}",
+                f"losses of {letter} are not comparable with those of A: {tape_text.validation_set_text(other)}",
                 style="bold",
             )
             if other is not None and first is not None and other["sequences"] and first["sequences"]:
                 line = f"workbench evaluate {typed(label)} --like {typed(comparison.labels[0])}"
-                yield Text(f"to measure them on one: {line}", style="dim")
+                yield Text(f"to use the same validation set: {line}", style="dim")
 
 
 def _groups(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
@@ -205,8 +205,8 @@ def _groups(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     if methods:
         yield Text(f"differences: {' and '.join(sorted(methods))}", style="dim")
     for runs, why in (
-        (comparison.copies, "bit for bit another run, counted once"),
-        (comparison.repeats, "settings and seed of a run before, so no further seed"),
+        (comparison.copies, "exact copy of another run, counted once"),
+        (comparison.repeats, "same settings and seed as an earlier run, so not an extra seed"),
     ):
         if runs:
             yield Text(f"{why}: {', '.join(letters[i] for i in runs)}", style="dim")
@@ -230,7 +230,7 @@ def _losses(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     points = comparison.curves[comparison.axis].values
     if not len(points):
         yield Text(
-            f"no common part of the axis {AXES[comparison.axis]}: a run has no evaluation, or they do not overlap"
+            f"no losses to compare: a run has no evaluation, or the runs do not overlap in {AXES[comparison.axis]}"
         )
         return
     loss = comparison.curves["loss"].values
@@ -257,6 +257,6 @@ def _losses(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     heads = (f">{AXES[comparison.axis]}", *(f">{letter}" for letter in letters))
     yield aligned("validation loss [nats] (difference to A)", heads, rows)
     if any("~" in cell for row in rows for cell in row):
-        yield Text("~: between two evaluations; (~): they are too far apart to tell a difference", style="dim")
+        yield Text("~: interpolated; (~): evaluations are too sparse to resolve a difference", style="dim")
     if len(points) > len(rows):
         yield f"not shown: {len(points) - len(rows):,} points between these (--json has all)"

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from workbench.cli import options, output
 from workbench.errors import ConfigError
+from workbench.utils.formatting import plural
 
 if TYPE_CHECKING:
     from workbench.engine.run import Run
@@ -60,7 +61,7 @@ def add_control(parser: options.Parser) -> None:
     for name, (flag, about, kind) in FLAGS.items():
         parser.flag(flag, about, kind, dest=name)
     parser.add_argument("--persistent", action="store_true", default=None, help="poison the learner's own weights too")
-    parser.flag("--who NAME", "your name, which the tape records with the change (cli)", default="cli")
+    parser.flag("--who NAME", "your name, which the tape records with the change (default: cli)", default="cli")
 
 
 def run_control(arguments: argparse.Namespace) -> int:
@@ -68,15 +69,15 @@ def run_control(arguments: argparse.Namespace) -> int:
 
       status                   phase, merges, one line for each learner
       kill TARGET              SIGKILL; it restarts after --down S (0: never)
-      exit LEARNER             it ends itself with code 1; --down S as for kill
+      exit LEARNER             it exits with code 1; --down S as for kill
       stall TARGET             it is frozen (SIGSTOP) --for S (3)
       slow LEARNER             steps take --factor X (3) times as long; --for S
-      cut LEARNER              its link loses everything; --direction up or down
-                               for one way; --for S
+      cut LEARNER              partition it from the syncer; --direction up
+                               or down for one way; --for S
       lose LEARNER             the next --count N (1) messages are lost;
                                --direction up (default) or down
-      delay LEARNER            messages take --delay S (0.2), give or take
-                               --jitter S (0), longer each way; --for S
+      delay LEARNER            add --delay S (0.2) of latency each way, with
+                               --jitter S (0); --for S
       packet_loss LEARNER      messages are lost with probability --share X (0.3);
                                --for S; also called loss
       bandwidth LEARNER        fragments travel at --bytes-per-s X (1e6); --for S
@@ -87,16 +88,17 @@ def run_control(arguments: argparse.Namespace) -> int:
                                bits can corrupt --part weights, moments or gradient
                                instead, before each of its next N steps
       heal LEARNER             end its slow, cut, delay, loss and bandwidth
-      add                      one more learner (--count N) takes part; where
-                               learners are standalone its command is printed
+      add                      add --count N (1) learners; for standalone
+                               learners, print the command that starts them
       remove LEARNER           it leaves permanently
       release LEARNER          end its quarantine
-      revive TARGET            restart at once a process that is down
+      revive TARGET            restart a dead process now
       set KEY=VALUE ...        change live settings
       stop                     end the run cleanly
 
-    TARGET is a learner (2 or L2), or syncer. Without --for a lasting fault acts
-    until heal. Every fault and its end is on the tape.
+    TARGET is a learner (2 or L2), or syncer. Defaults are in brackets. A fault with
+    no default duration lasts until heal, unless you give --for. The tape records
+    the start and the end of every fault.
     """
     from workbench.cli import live
     from workbench.engine.launch import attach
@@ -106,11 +108,29 @@ def run_control(arguments: argparse.Namespace) -> int:
         status = cast("RunStatus", answer)
         parts: list[Any] = [live.render_status(status, output.console().width, len(status["learners"]) + 16)]
     else:
-        parts = [", ".join(f"{key} {value}" for key, value in answer.items() if key != "start")]
+        parts = [_confirm_action(answer)]
         parts += _describe_default_duration(arguments)
         parts += [f"start it, on any machine, with its key: {line}" for line in answer.get("start", [])]
     output.print_result(arguments.json, answer, parts)
     return 0
+
+
+def _confirm_action(answer: Mapping[str, Any]) -> str:
+    """Return the line that confirms an action, such as "kill L2: done", given the result of `act`."""
+    action = answer["done"]
+    target = answer.get("target")
+    if isinstance(target, int):
+        action += f" L{target}"
+    elif target is not None:
+        action += f" {target}"
+
+    clauses = [f"{action}: done"]
+    for key, value in answer.items():
+        if key == "ended":
+            clauses.append(f"{plural(value, 'fault')} ended")
+        elif key not in ("done", "target", "start"):
+            clauses.append(f"{key} {value}")
+    return ", ".join(clauses)
 
 
 def _describe_default_duration(arguments: argparse.Namespace) -> list[str]:
@@ -118,9 +138,9 @@ def _describe_default_duration(arguments: argparse.Namespace) -> list[str]:
     from workbench.engine.fault_actions import DOWN_S, STALL_S
 
     if arguments.action == "stall" and arguments.for_s is None:
-        return [f"without --for it ends after {STALL_S:g} s"]
+        return [f"it ends after {STALL_S:g} s (change that with --for)"]
     if arguments.action in ("kill", "exit") and arguments.down_s is None:
-        return [f"without --down it restarts after {DOWN_S:g} s"]
+        return [f"it restarts after {DOWN_S:g} s (change that with --down)"]
     return []
 
 
@@ -140,7 +160,7 @@ def act(run: Run, arguments: argparse.Namespace) -> Mapping[str, Any]:
     given |= {"who": arguments.who} if action in ("add", "remove", "release") else {}
     if action == "add":
         if words:
-            raise ConfigError(f"add takes no {words[0]!r}: the next numbers are given out (--count N)")
+            raise ConfigError(f"add takes no {words[0]!r}: new learners get the next free ids (--count N)")
         return added(run, run.add(**given))
     target = target_of(words, action)
     reply = getattr(run, action)(target, **given)
@@ -224,7 +244,7 @@ def run_checkpoint(arguments: argparse.Namespace) -> int:
     number = run.snapshot(who="cli")
     path = run.folder.snapshots / str(number)
     data = {"run": str(run.path), "snapshot": number, "path": str(path)}
-    output.print_result(arguments.json, data, [f"checkpoint {number} of {run.path} lies in {path}"])
+    output.print_result(arguments.json, data, [f"checkpoint {number} of {run.path} saved to {path}"])
     return 0
 
 

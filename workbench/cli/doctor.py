@@ -151,7 +151,7 @@ def tmpfs(folder: Path) -> Iterator[Diagnostic]:
     """Yield the memory file system, which holds blocks that processes share."""
     place = Path("/dev/shm")
     if not place.is_dir():
-        yield Diagnostic("tmpfs", "none", "no /dev/shm here; files shared by processes would lie on disk")
+        yield Diagnostic("tmpfs", "none", "no /dev/shm here; files shared by processes will be on disk")
         return
     usage = shutil.disk_usage(place)
     note = "little space is left on it" if usage.free < GIB else ""
@@ -178,7 +178,7 @@ def fingerprint(folder: Path) -> Iterator[Diagnostic]:
 
     for name, value in entries(device=False).items():
         if name not in (*PACKAGES, "device_kind", "plugin", "matmul_precision"):
-            yield Diagnostic(name, value or "not set", group="bits depend on")
+            yield Diagnostic(name, value or "not set", group="fingerprint")
 
 
 CHECKS: dict[str, Callable[[Path], Iterator[Diagnostic]]] = {
@@ -203,8 +203,8 @@ def add_doctor(parser: options.Parser) -> None:
     parser.flag("--preset NAME", "report the devices, memory and disk that this preset needs; --selftest trains it")
     parser.flag("--selftest", "train, kill a learner, replay, and measure step overhead and MFU; about two minutes")
     about = (
-        f"only check whether --preset (default: {TARGET_PRESET}) fits a device that this machine need not "
-        "have: compile it for the GPU t4, a100 or h100, or estimate memory and MFU on the TPU v4, v5e, v5p or "
+        f"only check whether --preset (default: {TARGET_PRESET}) fits a device, without needing that "
+        "device: compile it for the GPU t4, a100 or h100, or estimate memory and MFU on the TPU v4, v5e, v5p or "
         "v6e"
     )
     parser.flag("--target CHIP", about)
@@ -328,7 +328,7 @@ def _drawn(findings: list[Diagnostic]) -> Iterator[Any]:
         if finding.type_this and last_with_command[finding.type_this] is finding:
             yield f"  type: {finding.type_this}"
     if not notes:
-        yield Text("nothing amiss", style="green")
+        yield Text("no problems found", style="green")
 
 
 WARM_S = 0.5
@@ -339,7 +339,7 @@ LOAD_MAX = 0.5
 
 def add_bench(parser: options.Parser) -> None:
     options.add_config(parser)
-    parser.flag("--seconds S", "duration of each measurement of steps (8)", float, 8.0)
+    parser.flag("--seconds S", "duration of each measurement of steps (default: 8)", float, 8.0)
     parser.flag("--out FILE", "write the figures as JSON, too", Path)
 
 
@@ -382,7 +382,7 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
     for learners in sorted({1, config.learners}):
         _print_stage(f"the step alone, {learners} at once, {seconds:g} s")
         reference.append(_rates(config, learners, seconds)._asdict())
-    _print_stage("a merge; a fragment on its way")
+    _print_stage("a merge and a fragment transfer")
     merge = microbenchmarks.merging(config)
     wire = microbenchmarks.wire()
     inner = config.inner
@@ -426,8 +426,8 @@ def _speeds(benchmark: dict[str, Any]) -> Iterator[Any]:
     name = benchmark["preset"] or "this configuration"
     threads = "JAX's own number of" if benchmark["threads"] is None else benchmark["threads"]
     yield (
-        f"{name}: {benchmark['parameters']:,} parameters, {benchmark['tokens_a_step']:,} tokens a step; "
-        f"{plural(benchmark['cores'], 'core')}, {threads} threads a learner"
+        f"{name}: {benchmark['parameters']:,} parameters, {benchmark['tokens_a_step']:,} tokens per step; "
+        f"{plural(benchmark['cores'], 'core')}, {threads} threads per learner"
     )
     rows = [
         ("tokens/s, each", *(f"{row['tokens_per_s']:,.0f}" for row in reference)),

@@ -32,7 +32,7 @@ def add_examples(parser: options.Parser) -> None:
 
 def run_examples(arguments: argparse.Namespace) -> int:
     """Write the notebooks, the app for panel serve and an example tape into a folder.
-    Its loops/ gets a script for each framework, and a copy of workbench_loop.
+    In it, loops/ has a script for each framework, and a copy of workbench_loop.
     Existing files are never overwritten.
     """
     from workbench.cli import output

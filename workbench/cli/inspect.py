@@ -31,6 +31,7 @@ def add_inspect(parser: options.Parser) -> None:
 def run_inspect(arguments: argparse.Namespace) -> int:
     """Print what happened in a run, even while it is still running.
     The command prints an overview, or one table in detail if you name a TABLE.
+    The table goodput also shows each phase of the recovery from a fault.
     `--json` prints the same numbers and the rows from which they were computed.
     The exit code is 1 if the token accounting does not balance.
     """
@@ -39,7 +40,7 @@ def run_inspect(arguments: argparse.Namespace) -> int:
     if arguments.rows is not None and table is None:
         raise ConfigError(f"--rows needs a table; type one of {', '.join(TABLES)} after the run")
     if arguments.reach is not None and table != "validation":
-        raise ConfigError(f"--reach goes with validation; type workbench inspect RUN validation {REACH}")
+        raise ConfigError(f"--reach needs the table validation; type workbench inspect RUN validation {REACH}")
     losses = numbers_in(arguments.reach, REACH)
 
     from workbench.analysis import ACCESSORS
@@ -67,22 +68,30 @@ def run_inspect(arguments: argparse.Namespace) -> int:
     data = {"path": str(path), "table": table or "overview", **report}
     if arguments.json and rows is not None:
         data["rows"] = rows.to_dict()
-    output.print_result(arguments.json, data, _shown(path, table, report, rows))
+    output.print_result(arguments.json, data, _render_report(path, tape, table, report, rows))
     books = report if table == "ledger" else report.get("ledger", {})
     return 0 if books.get("balanced", True) else 1
 
 
-def _shown(path: Path | str, table: str | None, report: dict[str, Any], rows: Any) -> Iterator[Any]:
-    """Yield a report, or raw ``rows``, as wide as the terminal."""
+def _render_report(path: Path | str, tape: Any, table: str | None, report: dict[str, Any], rows: Any) -> Iterator[Any]:
+    """Yield what ``inspect`` prints: the run's header, and then raw ``rows``, the named ``table`` or the overview."""
+    from workbench.analysis.metrics.faults import fault_effects
+    from workbench.analysis.tables import tables_of
     from workbench.cli import overview, tables
 
     width = output.console().width
+    is_imported = report["run"]["imported"]
     yield from overview.header(str(path), report["run"])
+
     if rows is not None:
         yield from output.raw(str(table), rows, width)
     elif table is not None:
-        yield from getattr(tables, table)(report, width)
-    elif report["run"]["imported"]:
+        render_table = getattr(tables, table)
+        yield from render_table(report, width)
+        if table == "goodput" and not is_imported:
+            faults = fault_effects(tables_of(tape))
+            yield from tables.tabulate_recoveries(faults)
+    elif is_imported:
         yield from overview.imported(report, width)
     else:
         yield from overview.overview(report, width)

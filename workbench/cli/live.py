@@ -54,7 +54,7 @@ LINE_MAX = 66
 STATE_WIDTH = max(len(word) for word in STATES)
 COLUMNS = (("step", 8), ("loss", 8), ("behind", 8), ("tokens/s", 10))
 AWAITS_EVALUATION = "waiting for the last validation loss"
-LEGEND = ("loss: nats, of its last batch", "behind: versions behind, mean over fragments")
+LEGEND = ("loss: last batch, in nats", "behind: versions behind, mean over fragments")
 """Meaning of the columns, on one line if it fits."""
 STEPPING = ("training", "slow", "stalled", "syncing", "quarantined")
 BAD = "red"
@@ -104,7 +104,7 @@ def heading(status: Status) -> list[HeadingLine]:
             "no evaluation yet" if loss is None else f"{loss:.3f} {status.get('loss_unit', 'nats')} (validation)",
         ),
         HeadingLine("last merge", last_merge(status)),
-        _quorum(status),
+        _describe_quorum(status),
         HeadingLine("grace", _grace(status)),
     ]
     if status.get("evaluating"):
@@ -112,23 +112,27 @@ def heading(status: Status) -> list[HeadingLine]:
     if ages := checkpoint_ages(status):
         lines.append(HeadingLine("checkpoint", ages, BAD if status["checkpoint"]["failed"] else ""))
     if what := remedy(status, LINE_MAX):
-        lines.append(HeadingLine("to go on", what, BAD))
+        lines.append(HeadingLine("to fix", what, BAD))
     return lines + [HeadingLine(name, text, BAD) for name, text in troubles(status)]
 
 
-def _quorum(status: Status) -> HeadingLine:
+def _describe_quorum(status: Status) -> HeadingLine:
+    """Return the heading's line on how many learners a merge needs, and how many count towards that."""
     if "quorum" not in status:
         return HeadingLine("quorum", "the syncer is starting")
-    available, missing = quorum_of(status)
+
+    needed = status["quorum"]
+    available, absences = quorum_of(status)
     if status.get("quorum_lost"):
-        since_s = status["elapsed_s"] - (status["quorum_lost_since_s"] or 0.0)
-        lost = f"LOST: {available} of {status['quorum']} there{missing} since {since_s:.1f} s"
-        return HeadingLine("quorum", lost, f"bold {BAD}")
+        lost_at_s = status["quorum_lost_since_s"] or 0.0
+        lost_for_s = status["elapsed_s"] - lost_at_s
+        text = f"LOST for {lost_for_s:.1f} s: {available} of {needed} available{absences}"
+        return HeadingLine("quorum", text, style=f"bold {BAD}")
     if status.get("gathers"):
-        return HeadingLine("quorum", f"waits for learners: {available} of {status['quorum']} there{missing}")
-    return HeadingLine(
-        "quorum", f"{status['quorum']} needed, {available} of {remaining(status['learners'])} there{missing}"
-    )
+        return HeadingLine("quorum", f"not yet reached: {available} of {needed} available{absences}")
+
+    learner_count = remaining(status["learners"])
+    return HeadingLine("quorum", f"{needed} needed, {available} of {learner_count} available{absences}")
 
 
 def remedy(status: Status, most: int = 10**6) -> str:
@@ -248,14 +252,14 @@ def line(status: Status) -> str:
     states = " ".join(
         f"{learner['label']} {state}" for learner in status["learners"] if (state := state_of(learner)) != "training"
     )
-    quorum = _quorum(status)
+    quorum = _describe_quorum(status)
     parts = [
         f"{status['phase']}: merges {status['merges']}/{status['rounds'] if has_total(status['rounds']) else '?'}",
         since(status, 0),
         "" if loss is None else f"validation loss {loss:.3f}",
         AWAITS_EVALUATION if status.get("evaluating") else "",
         f"quorum {quorum.text}" if quorum.style else "",
-        f"to go on: {to_type}" if (to_type := remedy(status)) else "",
+        f"to fix: {to_type}" if (to_type := remedy(status)) else "",
         f"mirror {lag}" if (lag := mirror_lag(status)) else "",
         states,
         f"checkpoint {ages}" if status.get("began") and (ages := checkpoint_ages(status)) else "",
@@ -376,7 +380,7 @@ def see_through(run: Run, first: Callable[[], None] = lambda: None) -> tuple[int
         interrupted = True
         if isinstance(interrupt, Terminated):
             run.give_up()  # passes the signal on: the checkpoint must fit the notice, and a standby may take over
-        print("stopping in order …", file=sys.stderr, flush=True)
+        print("stopping gracefully …", file=sys.stderr, flush=True)
     loading = threading.Thread(target=_load, daemon=True)  # imports take a second, the end of a run too
     loading.start()
     _end(run)

@@ -49,12 +49,12 @@ VERBS_BY_TASK = {
     },
     "analyse a recorded run": {
         "inspect": "print what happened in a run, as tables",
-        "compare": "compare several runs: settings, first difference, figures",
+        "compare": "compare several runs: settings, first difference, metrics",
         "share": "write a run or a sweep as one interactive HTML file that needs only a browser",
         "evaluate": "measure the validation loss of a recorded run at more merges",
         "what-if": "ask how a recorded run would have gone with a change",
         "replay": "recompute a run from its tape and compare every hash",
-        "audit": "recompute a run's steps, to find hardware that computed wrongly",
+        "audit": "recompute a run's steps, to detect silent data corruption",
     },
     "import, export and sample": {
         "import": "make a tape from the logs of another trainer",
@@ -64,10 +64,10 @@ VERBS_BY_TASK = {
     "train on several machines": {
         "syncer": "start the syncer of a run with standalone learners, on any machines",
         "learner": "start one standalone learner of such a run",
-        "keys": "make the keys of a run across machines",
+        "keys": "create the authentication keys for such a run",
     },
     "simulate without training": {
-        "simulate": "goodput of a cluster of any size under failures, and how many learners it should have",
+        "simulate": "estimate a cluster's goodput under failures, and how many learners it should have",
         "fuzz": "run random fault schedules and check the protocol's invariants after every event",
         "explore": "another name for fuzz; to explore a run in the browser, use serve",
     },
@@ -121,7 +121,7 @@ WRONG_PATHS = (FileNotFoundError, FileExistsError, NotADirectoryError, IsADirect
 """Errors of the operating system that the request caused; others, such as a full disk, lose the run."""
 
 WRONG_NAMES = (errno.ENAMETOOLONG, errno.ELOOP)
-SEE_DOCTOR = "`workbench doctor` prints the command that mends it"
+SEE_DOCTOR = "`workbench doctor` prints the command that fixes it"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -215,7 +215,7 @@ def overview() -> str:
         f"Start with these, where RUN is a folder such as runs/first:\n{first}\n"
         f"{groups}"
         "workbench COMMAND --help lists a command's options; --version prints the version.\n"
-        "exit codes: 0 done, 1 finished but a check failed, 2 wrong request, 3 run lost, 130 interrupted"
+        "exit codes: 0 done, 1 finished but a check failed, 2 invalid request, 3 run lost, 130 interrupted"
     )
 
 

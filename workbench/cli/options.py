@@ -30,7 +30,11 @@ SHARED: dict[str, tuple[Any, ...]] = {
     "run": ("run RUN", "folder of a run (the --out of workbench train)", Path),
     "run or URL": ("run RUN", "folder of a run, or the URL of its mirror"),
     "--mirror": ("--mirror URL", "copy journal, checkpoints and tape to s3://, gs://, az:// or a folder"),
-    "--lease": ("--lease S", "seconds of silence after which another host may take over a mirrored run (30)", float),
+    "--lease": (
+        "--lease S",
+        "seconds of silence after which another host may take over a mirrored run (default: 30)",
+        float,
+    ),
     "--out": ("--out FOLDER", "folder of the run (default: a new one in runs/)", Path),
     "--data": ("--data PATH", "new path of the run's corpus, if it has moved"),
     "--strict": ("--strict", "exit with code 1 if a learner dropped out of the run, and name it"),
@@ -141,10 +145,10 @@ def add_config(parser: Parser) -> None:
     parser.flag("--config FILE", "TOML file of settings", Path)
     parser.several("--set KEY=VALUE", "change one setting", dest="sets")
     parser.several("--until WHAT=N", "end the run at tokens=1e6, epochs=1, seconds=60 or loss=2.0, not by merges")
-    parser.flag("--seed N", "seed of all randomness")
+    parser.flag("--seed N", "random seed")
     parser.flag("--devices LIST", "GPUs or TPU chips: auto, or a list for each learner, as in '0,1 2-3'")
     parser.flag("--mesh AXES", "devices of each learner, as in data=4 or data=2,model=2")
-    parser.flag("--syncers N", "processes that share the merging of the fragments (1); more can be slower")
+    parser.flag("--syncers N", "processes that share the merging of the fragments (default: 1); more can be slower")
     parser.flag("--data PATH", data, action="append")
     parser.flag("--tokenizer NAME", "hf:OWNER/NAME, a tokenizer.json, or a folder with one (default: bytes)")
     parser.set_defaults(command=[])
@@ -203,7 +207,7 @@ def faults_of(arguments: argparse.Namespace, config: RunConfig) -> FaultPlan:
     if arguments.faults is not None:
         plan += faults_in(arguments.faults, config, arguments.faults_in)
     elif arguments.faults_in is not None:
-        raise ConfigError("--faults-in goes with a failure log; give one with --faults FILE")
+        raise ConfigError("--faults-in needs a failure log; give one with --faults FILE")
     if arguments.chaos is not None:
         is_virtual = arguments.clock == "virtual"
         plan += virtual_chaos(arguments.chaos, config) if is_virtual else parse_chaos(arguments.chaos, config, None)
@@ -221,9 +225,7 @@ def faults_in(path: Path, config: RunConfig, length: str | None = None) -> Fault
         raise ConfigError(f"--faults {path} cannot be read: no such file; allowed: a file, or {names}")
     if is_scenario(path):
         if length is not None:
-            raise ConfigError(
-                f"--faults-in goes with a failure log; {path} is a scenario, whose times count as written"
-            )
+            raise ConfigError(f"--faults-in needs a failure log; {path} is a scenario, whose times count as written")
         return load_faults(path, config)
     from workbench.cluster_sim.failure_logs import read_failures
 
@@ -237,7 +239,7 @@ def faults_in(path: Path, config: RunConfig, length: str | None = None) -> Fault
 def mirror_of(arguments: argparse.Namespace) -> dict[str, Any]:
     """Return the arguments of `workbench.launch` that --mirror and --lease stand for."""
     if arguments.mirror is None and arguments.lease is not None:
-        raise ConfigError("--lease goes with --mirror URL")
+        raise ConfigError("--lease needs --mirror URL")
     given = {"mirror": arguments.mirror, "lease_s": arguments.lease}
     return {name: value for name, value in given.items() if value is not None}
 
@@ -263,7 +265,7 @@ def numbers_in(text: str | None, example: str) -> list[float]:
     try:
         return [float(part) for part in (text or "").split(",") if part.strip()]
     except ValueError as error:
-        raise ConfigError(f"{example.split()[0]} {text} holds no numbers; type {example}") from error
+        raise ConfigError(f"{example.split()[0]} {text} is not a list of numbers; type {example}") from error
 
 
 def opened(run: Path) -> xr.DataTree:

@@ -30,7 +30,7 @@ LEARNERS_MAX = 40
 SPARK_MAX = 40
 SHOWN_ELSEWHERE = ("merges", "sync_latency")
 """Rows of the summary that the header and the table of rounds have."""
-ENDS = {"tokens": ", its tokens are spent", "seconds": ", its time is spent", "loss": ", its loss is reached"}
+ENDS = {"tokens": " (token budget reached)", "seconds": " (time budget reached)", "loss": " (target loss reached)"}
 """Ends of a run with a budget."""
 
 
@@ -43,11 +43,11 @@ def header(path: str, run: Report) -> Iterator[Text]:
     yield Text(text, style=style)
     if rolled_back := run["merges_rolled_back"]:
         yield Text(
-            f"merges rolled back to a checkpoint: {rolled_back:,}; the weights hold {run['merges'] - rolled_back:,}"
+            f"merges rolled back to a checkpoint: {rolled_back:,}; the weights include {run['merges'] - rolled_back:,}"
         )
     ended = run.get("outcome")
     if ended and (ended["code"] or ended["line"]):
-        yield Text(f"ended with exit code {ended['code']}: {ended['line'] or 'no word'}", style="red")
+        yield Text(f"ended with exit code {ended['code']}: {ended['line'] or 'no message'}", style="red")
     if run["torn_bytes"]:
         torn = count(run["torn_bytes"])
         yield Text(f"{torn} bytes dropped: records cut off in mid-write by a crash", style="red")
@@ -115,22 +115,54 @@ def overview(report: Report, width: int) -> Iterator[Any]:
 
 
 def settings(config: Report) -> str:
-    grace = {
+    """Return the main settings of the protocol and of the merge as one line, given their values by stored key."""
+    grace_texts = {
         "none": "no grace",
         "fixed": f"grace fixed {seconds(config['grace_s'])}",
         "adaptive": f"grace adaptive (gamma {config['grace_gamma']:g}, cap {config['grace_cap_steps']:g} steps)",
-        "all": "grace until all are in",
-    }[config["grace"]]
-    lead = "" if config["lead"] is None else f", lead {config['lead']}"
-    acting = [config[key] for key in ("outer_rate", "outer_momentum") if not idle_beside(key, config, "")]
-    texts = [value if isinstance(value, str) else f"{value:g}" for value in acting]
-    outer = " ".join([config["outer"], "/".join(texts)]).rstrip()
-    outer = "gradients to one optimiser" if config.get("inner.payload") == "gradient" else f"outer {outer}"
-    return (
-        f"{plural(config['learners'], 'learner')}, K {config['quorum']}, {config['eligibility']}, {grace}{lead}; "
-        f"P {config['fragments']}, H {config['period']}, tau {config['overlap']}; merge {config['merge']}, "
-        f"weights {config['weights']}, {outer}, fold {config['fold']}, codec {config['codec']}"
-    )
+        "all": "grace waits for all",
+    }
+    admission = [
+        plural(config["learners"], "learner"),
+        f"quorum {config['quorum']}",
+        f"eligibility {config['eligibility']}",
+        grace_texts[config["grace"]],
+    ]
+    if config["lead"] is not None:
+        admission.append(f"lead {config['lead']}")
+
+    schedule = [
+        plural(config["fragments"], "fragment"),
+        f"sync interval {config['period']}",
+        f"overlap {config['overlap']}",
+    ]
+    arithmetic = [
+        f"merge {config['merge']}",
+        f"weights {config['weights']}",
+        _describe_outer_optimizer(config),
+        f"fold {config['fold']}",
+        f"codec {config['codec']}",
+    ]
+    return "; ".join(", ".join(group) for group in (admission, schedule, arithmetic))
+
+
+def _describe_outer_optimizer(config: Report) -> str:
+    """Return the outer optimiser with the hyperparameters that it uses, as "outer nesterov (lr 0.5, momentum 0.5)"."""
+    if config.get("inner.payload") == "gradient":
+        return "gradients to one optimiser"
+
+    hyperparameters = []
+    for key, name in (("outer_rate", "lr"), ("outer_momentum", "momentum")):
+        is_unused = idle_beside(key, config, "")
+        if is_unused:
+            continue
+        value = config[key]
+        value_text = value if isinstance(value, str) else f"{value:g}"
+        hyperparameters.append(f"{name} {value_text}")
+
+    if not hyperparameters:
+        return f"outer {config['outer']}"
+    return f"outer {config['outer']} ({', '.join(hyperparameters)})"
 
 
 def summary_lines(report: Report) -> Iterator[tuple[str, str]]:
@@ -160,7 +192,7 @@ def incidents(report: Report) -> Iterator[Any]:
     lines = list(sentences(report["incidents"], REST))
     if lines:
         yield ""
-        yield pairs("what else happened", lines)
+        yield pairs("other events", lines)
 
 
 def imported(report: Report, width: int) -> Iterator[Any]:

@@ -194,7 +194,7 @@ def _rows(result: ReplayReport, upto: int | None, since: int | None) -> list[tup
 
 def _machine_rows(machines: MachinesReport | None, why_not: str) -> list[tuple[str, Any]]:
     if machines is None:
-        return [("protocol matches", f"not run again ({why_not})")]
+        return [("protocol matches", f"not checked ({why_not})")]
     if not machines.records:
         return [("protocol matches", "nothing to compare: the tape holds no record")]
     again = f"{machines.compared:,} of {machines.records:,}"

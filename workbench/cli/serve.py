@@ -22,9 +22,9 @@ def add_serve(parser: options.Parser) -> None:
         "send an alert when a run stalls, fails or lacks a checkpoint; TARGET is a command, which gets the "
         "text as its last argument, or a webhook (http…), which gets JSON"
     )
-    parser.flag("runs RUNS", "folders of runs, runs, or saved studies (default: runs)", Path, nargs="*")
+    parser.flag("runs RUNS", "runs, folders that contain runs, or saved studies (default: runs)", Path, nargs="*")
     parser.flag("--address ADDRESS", "address to listen on (default: 127.0.0.1)", default="127.0.0.1")
-    parser.flag("--port N", "port (default: any that is free)", int, 0)
+    parser.flag("--port N", "port (default: any free port)", int, 0)
     parser.several("--host NAME", "additional host name under which browsers may reach this machine")
     parser.flag("--alert TARGET", alert, default="")
     parser.flag("--trust", "let the dashboard execute code stored in a run, for a resume, a repeat or a what-if")
@@ -58,7 +58,7 @@ def _pages(arguments: argparse.Namespace) -> Pages:
     from workbench.tape.run_folder import RUNS
 
     if not 0 <= arguments.port <= PORT_MAX:
-        raise ConfigError(f"--port {arguments.port}; allowed: 1 to {PORT_MAX}, or 0 for any that is free")
+        raise ConfigError(f"--port {arguments.port}; allowed: 1 to {PORT_MAX}, or 0 for any free port")
     for path in arguments.runs:
         if not path.is_dir() and not (path.is_file() and is_saved(path)):
             raise ConfigError(f"{path} is not a folder; give folders of runs, or none for {RUNS}")

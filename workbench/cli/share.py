@@ -50,6 +50,6 @@ def run_share(arguments: argparse.Namespace) -> int:
 def _merge_range(text: str) -> tuple[int | None, int | None]:
     match = re.fullmatch(r"(\d{0,18}):(\d{0,18})", text.strip())
     if match is None:
-        raise ConfigError(f"--merges {text[:40]} is no range; type FIRST:LAST, as in 200:400, 200: or :400")
+        raise ConfigError(f"--merges {text[:40]} is not a range; type FIRST:LAST, as in 200:400, 200: or :400")
     first, last = (int(end) if end else None for end in match.groups())
     return first, last

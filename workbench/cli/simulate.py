@@ -39,21 +39,21 @@ def add_simulate(parser: options.Parser) -> None:
     parser.flag("--mtbi-years Y,…", "mean time between interruptions of a chip [years]")
     parser.flag("--method NAME,…", method_help, default="decoupled")
     parser.several("--set KEY=VALUE", "set a parameter of the cluster, or several with commas", dest="sets")
-    parser.flag("--days D", "simulated days of each run (30)", float, 30.0)
-    parser.flag("--seeds N", "number of simulations of each combination (5)", int, 5)
+    parser.flag("--days D", "simulated days of each run (default: 30)", float, 30.0)
+    parser.flag("--seeds N", "number of simulations of each combination (default: 5)", int, 5)
     parser.flag("--rounds N", "also simulate this many rounds of the protocol, for attendance and local steps", int, 0)
     parser.flag("--quorum K", "learners that a round waits for (0: all)", int)
     parser.flag("--tokens N", "also report the days and the cost of training on N tokens, as in 1T")
     parser.flag("--log FILE", "failure log (CSV, JSON, Parquet) to take the failures and repair times from", Path)
     parser.flag("--nodes N", "number of nodes of the logged cluster (default: those that the log names)", int)
-    parser.flag("--node-chips N", "number of chips in each node of the logged cluster (8)", int, 8)
+    parser.flag("--node-chips N", "number of chips in each node of the logged cluster (default: 8)", int, 8)
     parser.flag("--log-unit UNIT", "unit of the log's times, if they are numbers: s, min, h, d, …")
     what = parser.add_mutually_exclusive_group()
     what.add_argument("--plan", action="store_true", help="recommend a number of learners")
     what.add_argument("--paper", action="store_true", help="compare the paper's tables with simulated ones")
     what.add_argument("--numbers", action="store_true", help="list the parameters with unit, range and source")
     what.add_argument("--out", metavar="FOLDER", type=Path, help="write the tape of one run of --rounds merges (200)")
-    parser.flag("--seed N", "with --out: seed of the failures (0)", int, 0)
+    parser.flag("--seed N", "with --out: seed of the failures (default: 0)", int, 0)
 
 
 def run_simulate(arguments: argparse.Namespace) -> int:
@@ -147,8 +147,8 @@ def _show_log(log: FailureLog, description: dict[str, Any], node_chips: int) -> 
     odd = [f"{number:,} {word(what)}" for what, number in log.counts.items() if number and what != "rows"]
     lines = [
         ("failures", f"{len(log.start_s):,} of {log.nodes:,} nodes in {log.days:.4g} days"),
-        ("rate", f"{description['per_1000_node_days']:.3g} per 1,000 days of a node"),
-        ("node", f"taken to have {node_chips:,} chips (--node-chips)"),
+        ("rate", f"{description['per_1000_node_days']:.3g} per 1,000 node-days"),
+        ("node", f"assumed to have {node_chips:,} chips (--node-chips)"),
         ("away", percent(log.away)),
     ]
     for distribution, fit in description["repair"].items():
@@ -189,7 +189,7 @@ def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.N
         *overview.header(str(path), overview_report["run"]),
         output.pairs("", [*overview.summary_lines(overview_report)]),
         f"\nwhat happened:    workbench inspect {typed(path)}",
-        f"train under this: workbench train --under {typed(path)}",
+        f"to train with it: workbench train --under {typed(path)}",
     ]
     output.print_result(arguments.json, {**summary(tape), "tape": str(path)}, parts)
     return 0
@@ -333,7 +333,7 @@ def _list_numbers(cluster: Cluster, as_json: bool) -> int:
             amount = f"{value:.4g}"
         limits = f"{low:g} to {high:g}" if high < math.inf else "a distribution of repair times"
         rows.append([number.name, amount, number.unit, f"{number.about} ({limits}). Source: {number.source}"])
-    heads = ["number", ">value", "unit", "what it is (range) and where it comes from"]
+    heads = ["parameter", ">value", "unit", "meaning (range) and source"]
     drawn = output.aligned(f"cluster {cluster.preset}", heads, rows)
     output.print_result(as_json, [number._asdict() for number in numbers], [drawn])
     return 0

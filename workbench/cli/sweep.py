@@ -154,7 +154,7 @@ def _check_variable(arguments: argparse.Namespace, plan: SweepPlan) -> None:
     if arguments.by not in allowed and (arguments.by in VARIABLES or not may_log):
         raise ConfigError(f"--by {arguments.by} cannot decide a verdict; allowed: {', '.join(allowed)}")
     if arguments.between and arguments.by == "val_loss" and not any(cell.config.eval_every for cell in plan.cells):
-        raise ConfigError("eval_every = 0 measures no validation loss; change it, or decide by another number (--by)")
+        raise ConfigError("eval_every = 0 measures no validation loss; change it, or compare by another metric (--by)")
 
 
 def _pair(text: str, axes: list[SweepAxis]) -> tuple[str, tuple[Any, Any]]:
@@ -170,7 +170,7 @@ def _pair(text: str, axes: list[SweepAxis]) -> tuple[str, tuple[Any, Any]]:
         raise ConfigError(f"--between {text} fits several settings; name one, as in --between {matches[0][0]}={text}")
     if not matches:
         axes_text = "; ".join(f"{documented_key(axis.key)}: {', '.join(map(str, axis.labels))}" for axis in axes)
-        raise ConfigError(f"--between {text} names no two values of one setting; the sweep has {axes_text}")
+        raise ConfigError(f"--between {text} does not name two values of one setting; the sweep has {axes_text}")
     return matches[0]
 
 
@@ -218,9 +218,9 @@ def _table(results: xr.Dataset, by: str = "", stated: Collection[str] = ()) -> l
     heads, rows = summary_rows(results, by)
     rows = [[cell for head, cell in zip(heads, row, strict=True) if head not in stated] for row in rows]
     heads = [head for head in heads if head not in stated]
-    title = "further means of finished runs"
+    title = "other metrics, mean over finished runs"
     if LOSS_HEAD in heads:
-        title = f"seeds: {results.sizes['seed']}; means of finished runs ± half of the 95 % interval"
+        title = f"seeds: {results.sizes['seed']}; mean over finished runs ± 95 % confidence interval"
     failures = []
     if heads[-1] == "failed":
         heads.pop()
@@ -255,5 +255,8 @@ def _beside_the_paper(results: xr.Dataset) -> list[Any]:
         shown = [*results.dims, LOSS_HEAD, "goodput", "time [s]", PAPER_HEAD]
         columns = [index for index, head in enumerate(heads) if head in shown]
         cells = [[row[index] for index in columns] for row in rows]
-        parts += ["", output.aligned("beside the paper", [_head(heads[index], results) for index in columns], cells)]
+        parts += [
+            "",
+            output.aligned("compared with the paper", [_head(heads[index], results) for index in columns], cells),
+        ]
     return [*parts, *filter(None, [paper_note(results)])]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from rich.text import Text
@@ -22,6 +22,7 @@ from workbench.utils.formatting import (
     tenths,
 )
 from workbench.views import tape_text
+from workbench.views.incident_text import PHASES, format_recovery_times, injected_at, named
 from workbench.views.staleness_text import STALENESS_HEADS, STALENESS_NOTE, format_staleness_cells
 from workbench.views.summary_table import dropped_staleness_row, not_due, of_expected, participation_row, staleness_row
 from workbench.views.tape_text import REASONS, label, word
@@ -53,12 +54,12 @@ def _bars(width: int, least: int = 18) -> int:
 
 FATES = {
     "merged": "entered a merge",
-    "overwritten": "made after the capture",
-    "not_merged": "discarded, none merged",
+    "overwritten": "trained during the sync",
+    "not_merged": "discarded without a merge",
     "blended": "blended with an update",
     "lost": "died, resynced or removed",
     "rolled_back": "rolled back by a resume",
-    "local": "open at the end of the tape",
+    "local": "not yet merged at the end",
 }
 """Fates of tokens, with their meanings."""
 
@@ -73,7 +74,7 @@ def ledger(report: Report, width: int) -> Iterator[Any]:
             ("reason", "reason", word),
             (">tokens", "tokens", count),
             (">share", "share", percent),
-            ("the learner, or its contribution", "reason", meaning),
+            ("explanation", "reason", meaning),
         ]
         yield from table("reasons", report["reasons"], columns)
     yield ""
@@ -151,7 +152,7 @@ def _participation_over_time(report: Report) -> Any:
     mean = sparkline(series["contributors"], 0.0, float(learners))
     lines.append(("in a merge", mean, f"mean of {learners} learners"))
     span = f"{seconds(edges[0])} to {seconds(edges[-1])}"
-    title = f"attendance over time, {span}, {len(edges) - 1} parts (blank: 0; dot: not expected, or no merge)"
+    title = f"attendance over time, {span}, {len(edges) - 1} bins (blank: 0; dot: not expected, or no merge)"
     return aligned(title, ("", "", ""), lines)
 
 
@@ -162,7 +163,7 @@ def _why_not_in(report: Report) -> Any:
             who = [row["learner"] for row in report["by_learner"] if reason in row[kind]]
             named = ", ".join(map(label, who)) if len(who) <= 4 else f"{len(who)} learners"
             rows.append((word(kind), word(reason), count(number), named, meaning(reason)))
-    return aligned("why not in a merge", ("", "reason", ">times", "learners", "the learner"), rows)
+    return aligned("why learners missed merges", ("", "reason", ">times", "learners", "explanation"), rows)
 
 
 METRICS = {"versions": plain, "steps": plain, "seconds": plain, "lag": milliseconds}
@@ -206,27 +207,27 @@ def staleness(report: Report, width: int) -> Iterator[Any]:
 
 
 def _periods(report: Report) -> Iterator[Any]:
-    """Yield the effective period of each learner, with a warning if it is far from H."""
+    """Yield the effective sync interval of each learner, with a warning if it is far from H."""
     period = report["period"]
     columns: ColumnSpecs = (
         ("", "learner", label),
-        (">folds", "count", count),
+        (">updates", "count", count),
         *((f">{which}", which, plain) for which in SPREAD),
         (f">below {0.5 * period:g}", "below", count),
         (f">above {1.5 * period:g}", "above", count),
     )
-    title = f"effective period: local steps between two folds of a fragment, H = {period}"
+    title = f"effective sync interval: local steps between two updates of a fragment, H = {period}"
     yield from table(title, report["effective_period"], columns, LEARNERS_MAX)
     for row in report["effective_period"]:
         if row["unusual"]:
             far = f"above 1.5 x H = {1.5 * period:g}"
-            why = "UPDATEs reach it late, and it trains on old parameters"
+            why = "updates reach it late, so it trains on stale parameters"
             if row["median"] < period:
                 far = f"below 0.5 x H = {0.5 * period:g}"
                 why = "it is slower than the others, and much of its work is discarded before it is merged"
             who = label(row["learner"])
             steps = plain(row["median"])
-            yield Text(f"warning: {who} folds a fragment every {steps} steps, {far}: {why}", style="yellow")
+            yield Text(f"warning: {who} updates a fragment every {steps} steps, {far}: {why}", style="yellow")
 
 
 CAUSES = {
@@ -234,7 +235,7 @@ CAUSES = {
     "down": "dead or stopped",
     "starting": "start, compile, connect",
     "recovering": "state transfer",
-    "waiting": "lead, full queues",
+    "waiting": "lead limit, full queues",
     "overhead": "between steps",
     "injected": "injected slow-downs",
     "lost": "cut off or rolled back",
@@ -246,7 +247,7 @@ CAUSES = {
 def goodput(report: Report, width: int) -> Iterator[Any]:
     allocated = f"{seconds(report['useful_s'])} useful of {seconds(report['allocated_s'])} allocated"
     yield Text(f"goodput {percent(report['goodput'])}: {allocated}", style="bold")
-    yield Text(f"uptime {percent(report['uptime'])}: some learner made progress", style="dim")
+    yield Text(f"uptime {percent(report['uptime'])}: at least one learner made progress", style="dim")
     yield ""
     cells = _bars(width)
     times_s = {"useful": report["useful_s"], **report["badput_s"]}
@@ -271,18 +272,33 @@ def goodput(report: Report, width: int) -> Iterator[Any]:
     edges = [seconds(edge) for edge in report["edges_s"]]
     part = seconds(report["edges_s"][1] - report["edges_s"][0])
     lines = [(label(row["learner"]), sparkline(row["over_time"])) for row in learners]
-    yield aligned(f"useful time, {edges[0]} to {edges[-1]}, {part} a cell", ("", ""), lines)
+    yield aligned(f"useful time, {edges[0]} to {edges[-1]}, {part} per cell", ("", ""), lines)
+
+
+def tabulate_recoveries(faults: Sequence[Report]) -> Iterator[Any]:
+    """Yield a table of the time from each fault to each phase of its recovery; nothing if no fault had an effect."""
+    effective_faults = [fault for fault in faults if fault["effect"]]
+    if not effective_faults:
+        return
+
+    shown, hidden_note = formatting.some(effective_faults, FAULTS_SHOWN, rest=" (inspect RUN --json has all)")
+    phase_heads = [">" + name.replace(" ", "\n") for name in PHASES.values()]
+    rows = [(injected_at(fault), named(fault), *format_recovery_times(fault)) for fault in shown]
+    yield ""
+    yield aligned("recovery: time since the fault", (">at", "fault", *phase_heads), rows)
+    if hidden_note:
+        yield hidden_note
 
 
 STATES = {
     "open": "opened → first ready",
     "ready": "first ready → quorum",
     "grace": "quorum → end of grace",
-    "pull": "pulled → all here",
-    "merge": "arithmetic",
+    "pull": "pulled → all received",
+    "merge": "merge computation",
     "commit": "commit",
-    "send": "committed → UPDATE sent",
-    "total": "first ready → UPDATE sent",
+    "send": "committed → update sent",
+    "total": "first ready → update sent",
 }
 """States of a round."""
 FAULTS_SHOWN = 20
@@ -298,13 +314,13 @@ def rounds(report: Report, width: int) -> Iterator[Any]:
     if report["restarted"]:
         yield Text(f"restarted: {plural(report['restarted'], 'round')} found open after a restart of the syncer")
     if report["quorums_again"]:
-        yield Text(f"went back: {plural(report['quorums_again'], 'time')} fewer than K were left after the quorum")
+        yield Text(f"quorum lost during a round: {plural(report['quorums_again'], 'time')}")
     yield ""
     rows = [
         (about, *(seconds(report["durations_s"][state][statistic]) for statistic in SPREAD))
         for state, about in STATES.items()
     ]
-    yield aligned("time of a merged round", ("", ">median", ">p95", ">max"), rows)
+    yield aligned("phases of a merged round", ("", ">median", ">p95", ">max"), rows)
     yield ""
     columns: ColumnSpecs = (
         (">learners", "learners", str),
@@ -312,7 +328,7 @@ def rounds(report: Report, width: int) -> Iterator[Any]:
         (">share", "share", percent),
         ("", "share", lambda share: bar(share, _bars(width, 40))),
     )
-    yield from table("learners in a merge", report["contributors"], columns)
+    yield from table("learners per merge", report["contributors"], columns)
     yield ""
     yield from waits(report)
     if report["at_faults"]:
@@ -320,12 +336,12 @@ def rounds(report: Report, width: int) -> Iterator[Any]:
         columns = (
             (">at", "start_s", moment),
             ("fault", "kind", str),
-            ("of", "learner", lambda learner: "syncer" if learner < 0 else label(learner)),
+            ("target", "learner", lambda learner: "syncer" if learner < 0 else label(learner)),
             (">for", "for_s", seconds),
             (">longest", "longest_s", lambda value: "" if value is None else seconds(value)),
             (">bound B", "bound_s", _bound),
         )
-        title = "longest time between merges around each fault; B from the step times before it"
+        title = "longest wait for a merge around each fault, and the liveness bound B before it"
         yield from table(title, report["at_faults"][:FAULTS_SHOWN], columns)
         hidden = len(report["at_faults"]) - FAULTS_SHOWN
         if hidden > 0:
@@ -342,10 +358,10 @@ def waits(report: Report) -> Iterator[Any]:
     if why := not_due(report):
         yield Text(f"the longest, {seconds(report['between_merges_s']['max'])}: {why}")
     if report["self_stopped_s"]:
-        yield Text(f"the syncer itself stood still {seconds(report['self_stopped_s'])} in all: counts in no wait")
+        yield Text(f"the syncer was paused for {seconds(report['self_stopped_s'])} in total (not counted as waiting)")
     available = percent(report["merge_availability"])
     if not report["gaps"]:
-        yield Text(f"merge availability {available}: never longer due than the shortest bound B possible")
+        yield Text(f"merge availability {available}: no wait with a quorum exceeded the liveness bound B")
         return
     columns: ColumnSpecs = (
         (">from", "start_s", moment),
@@ -353,7 +369,7 @@ def waits(report: Report) -> Iterator[Any]:
         (">bound B", "bound_s", _bound),
         (">beyond B", "excess_s", lambda value: seconds(value) if value else ""),
     )
-    title = f"merge availability {available}: longest times in which a merge was due"
+    title = f"merge availability {available}: longest waits with a quorum"
     yield from table(title, report["gaps"], columns)
     hidden = report["gaps_found"] - len(report["gaps"])
     if hidden > 0:
@@ -418,5 +434,5 @@ def _reached(reaches: list[Report]) -> Any:
         else (f"{row['loss']:g}", "not reached", "", "", "")
         for row in reaches
     ]
-    title = "to reach a loss for the first time (from the last evaluation above it to the first that is not)"
+    title = "cost to first reach each loss (range between two evaluations)"
     return aligned(title, (">loss", ">merges", ">tokens processed", ">tokens merged", ">time"), rows)

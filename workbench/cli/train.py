@@ -129,9 +129,9 @@ def run_train(arguments: argparse.Namespace) -> int:
     for note in filter(None, notes):
         print(f"workbench: {note}", file=sys.stderr)
     if (arguments.clock == "virtual" and arguments.on) or (arguments.elastic and not arguments.on):
-        raise ConfigError("--elastic goes with --on ray, and both with --clock real")
+        raise ConfigError("--elastic needs --on ray, and both need --clock real")
     if (mirror := options.mirror_of(arguments)) and arguments.clock == "virtual":
-        raise ConfigError("--mirror goes with --clock real: a run in virtual time has no host to lose")
+        raise ConfigError("--mirror needs --clock real: a run in virtual time has no host to lose")
     if config.data.source == "path":
         check_exists(config.data.path)
     with reserved_folder(arguments.out, stem_of(config)) as out:
@@ -187,9 +187,7 @@ def _cluster_of(arguments: argparse.Namespace) -> SimulatedCluster | None:
     if arguments.under is not None:
         return read_simulated(arguments.under)
     if arguments.keep_batch:
-        raise ConfigError(
-            "--keep-batch goes with --under SIM, because learners lose slices only in a simulated cluster"
-        )
+        raise ConfigError("--keep-batch needs --under SIM, because learners lose slices only in a simulated cluster")
     return None
 
 
@@ -252,7 +250,7 @@ def _alone(config: RunConfig) -> list[str]:
     if config.learners > 1 or config.data.streams > 1 or config.script.command:
         return []
     return [
-        "learners = 1 is one learner alone, not data parallel: it needs M times as many steps as M learners "
+        "learners = 1 is not data parallel: it needs M times as many steps as M learners "
         "to process the same tokens; for a data-parallel baseline, use workbench train --baseline RUN"
     ]
 
@@ -429,7 +427,7 @@ def run_resume(arguments: argparse.Namespace) -> int:
     for key in settings:
         require_live(key)
     if arguments.keys is not None and arguments.listen is None:
-        raise ConfigError("--keys goes with --listen ADDRESS")
+        raise ConfigError("--keys needs --listen ADDRESS")
     if is_mirror(path) or arguments.out or arguments.listen:
         refuse_mirror(arguments.mirror)
         listening = listening_of(arguments) if arguments.listen else None

@@ -37,8 +37,8 @@ ROWS = (
     "time_s",
 )
 """Numbers that are compared."""
-ARITHMETIC = "arithmetic: the schedule of the tape, everything recomputed{}"
-SCHEDULE = "schedule: virtual time from the branch on, with the durations of the tape"
+ARITHMETIC = "arithmetic: training is recomputed with the recorded schedule{}"
+SCHEDULE = "schedule: simulated from the branch on, with the recorded durations"
 NO_INPUTS_NOTE = (
     "at the start of the run, which is simulated again, because the tape does not record which messages "
     "the learners had received when the change first mattered"
@@ -47,7 +47,7 @@ DURATIONS = {
     "steps": ("step",),
     "messages": ("meta", "up", "down", "update", "handed", "welcome", "notice"),
     "merges and commits": ("merge", "commit"),
-    "starts of processes": ("start",),
+    "process starts": ("start",),
     "state transfers": ("adopt", "copy", "state", "passed", "taken"),
     "checkpoints written": ("write",),
 }
@@ -136,7 +136,7 @@ def run_what_if(arguments: argparse.Namespace) -> int:
 
 def _check_flags(arguments: argparse.Namespace) -> None:
     if arguments.pairs is None and (arguments.horizon is not None or arguments.on or "each" in arguments.without):
-        raise ConfigError("--horizon, --on and --without each measure an effect; add --pairs 5", code="conflict")
+        raise ConfigError("--horizon, --on and '--without each' need --pairs; add --pairs 5", code="conflict")
     if arguments.pairs is not None and (arguments.seeds != 1 or arguments.resimulate or arguments.out):
         raise ConfigError("--pairs writes no run; leave out --out, --seeds and --resimulate", code="conflict")
 
@@ -196,15 +196,14 @@ def shown(answer: WhatIf, run: str, has_script: bool = False) -> Iterator[Any]:
         "",
         ">parent" if answer.recomputed_parent is None else ">parent, recomputed",
         ">what if",
-        *([">least", ">most"] if answer.seeds > 1 else []),
+        *([">min", ">max"] if answer.seeds > 1 else []),
     ]
     yield output.aligned("", heads, [[quantity(name).title(), *_cells(answer, name)] for name in ROWS])
     if answer.finding is None:
         yield from (Text(f"caveat: {caveat.text}", style="yellow") for caveat in answer.caveats)
     if answer.kind == "schedule" and answer.calibration is None:
         yield Text(
-            "the parent was recorded, but the what-if is simulated from the branch on, so the timing model may "
-            "cause part of the differences; to measure its error, simulate the run without a change:",
+            "the what-if is simulated, so the timing model may cause part of the difference; to measure its error:",
             style="dim",
         )
         yield f"  workbench what-if {typed(run)} --resimulate"
@@ -237,7 +236,7 @@ def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
         yield "timing model", answer.calibration.text()
         parent, *children = answer.calibration.merges
         if any(merges != parent for merges in children):
-            yield "merges", f"{', '.join(map(str, children))} against {parent}"
+            yield "merges", f"{', '.join(map(str, children))} vs {parent}"
     yield from _branch(answer)
     if answer.start.checkpoint or answer.start.passed_over:
         yield "began at", answer.start.text()
@@ -246,7 +245,7 @@ def _facts(answer: WhatIf) -> Iterator[tuple[str, Any]]:
     elif answer.seeds_asked > 1:
         yield "seeds", f"1; this what-if draws no random numbers, so {answer.seeds_asked} seeds give the same result"
     if answer.drawn:
-        yield "drawn", f"durations that the tape lacks were sampled from similar recorded ones: {drawn(answer)}"
+        yield "sampled", f"durations of {drawn(answer)}, from similar ones on the tape"
 
 
 def _changed_again(answer: WhatIf) -> Iterator[str]:
@@ -271,7 +270,7 @@ def _branch(answer: WhatIf) -> Iterator[tuple[str, str]]:
     elif not answer.branch_event and not answer.shared_events:
         yield "branch", "at the start of the run: nothing is shared"
     else:
-        before = "" if answer.from_round is None else f"where round {answer.from_round} is about to be opened: "
+        before = "" if answer.from_round is None else f"just before round {answer.from_round} opens: "
         yield "branch", before + (answer.branch or f"event {answer.branch_event}")
         yield "shared", f"the first {plural(answer.shared_events, 'event')} of the parent; what follows is recomputed"
 

@@ -41,7 +41,7 @@ def caveats_of(plan: WhatIfPlan, design: Design, measured: MeasuredRun, pairs: M
         yield from _later_interventions(plan, design)
     covers_faults = design.ends_at == AT_END_OF_SUBJECT and not (plan.changes.values or plan.faults.undone)
     if plan.is_changed and pairs and not (design.to_the_end or is_mean_to_the_end or covers_faults):
-        yield Caveat("short_horizon", "the pairs end early, and an effect can fade or change its sign later in a run")
+        yield Caveat("short_horizon", "the effect may fade or reverse later: the pairs stop before the run's end")
     if plan.is_changed:
         yield from assumptions(measured, parent.config, plan.changes, plan.faults, time_s)
         yield from plan.policy_caveats()
@@ -51,7 +51,7 @@ def caveats_of(plan: WhatIfPlan, design: Design, measured: MeasuredRun, pairs: M
         yield Caveat(
             "unequal_fork",
             f"in {unequal} of the {len(pairs)} pairs the two arms did not start from equal weights, so their "
-            "difference is not that of the change alone",
+            "difference is not due to the change alone",
         )
     if plan.fork_ns and (reasons := [arm.reason for arm in arms if arm.route == SIMULATE]):
         yield Caveat("simulated_past", f"the pairs start from a simulated state, not the recorded one: {reasons[0]}")
@@ -81,12 +81,12 @@ def caveats_of(plan: WhatIfPlan, design: Design, measured: MeasuredRun, pairs: M
     if len(controls) > 1 and len({arm.points[-1].loss for arm in controls}) == 1:
         yield Caveat(
             "same_data",
-            "all pairs came out the same, so they are one sample: the batches ignore the seed, or the horizon ends "
-            "before new ones are merged",
+            "all pairs are identical, so they count as one sample: the batches ignore the seed, or the horizon ends "
+            "before new batches are merged",
         )
     # The built-in loader follows the seed, although it has few batches to choose from at the end of an epoch.
     elif (parent.config.data.own or parent.config.script.command) and _repeats_batches(controls):
-        yield Caveat("same_data", "the batches ignore the seed, so the interval leaves out their noise")
+        yield Caveat("same_data", "the batches ignore the seed, so the interval omits data-order noise")
     if arms:
         yield from _other_devices(arms)
         downtime_ns = sum(r.again_ns - r.at_ns for r in parent.losses if r.again_ns > plan.fork_ns)
@@ -99,7 +99,7 @@ def _later_interventions(plan: WhatIfPlan, design: Design) -> Iterator[Caveat]:
     end_s = max(time_s for merge, time_s in design.times_s.items() if merge <= design.last_merge)
     end_ns = plan.parent.began_ns + end_s * 1e9
     if count := sum(plan.fork_ns < time_ns < end_ns for time_ns in other_interventions_ns(plan)):
-        yield Caveat("later_intervention", f"the mean reaches past {plural(count, 'later intervention')} in both arms")
+        yield Caveat("later_intervention", f"the mean also covers {plural(count, 'later intervention')} in both arms")
 
 
 def _repeats_batches(controls: list[ArmCurve]) -> bool:
@@ -122,7 +122,7 @@ def _unequal_tokens(pairs: Mapping[int, Pair]) -> Iterator[Caveat]:
         yield Caveat(
             "unequal_tokens",
             f"with the change, training takes {changed / unchanged:.2f} times the tokens after the fork; "
-            "loss_difference_at_equal_tokens leaves that out",
+            "loss_difference_at_equal_tokens corrects for that",
         )
 
 
@@ -137,7 +137,7 @@ def _course_of_the_run(plan: WhatIfPlan, ended_ns: int) -> Iterator[Caveat]:
     values = {} if plan.changes.is_twin else plan.changes.values
     kept = (change for change in live_changes_of(plan.parent) if change not in faults.undone)
     if later := [c for c in kept if plan.fork_ns <= c.time_ns < ended_ns and c.values.keys() & values.keys()]:
-        yield Caveat("changed_again", f"the setting holds only until the run's own {later[0].name.stored}")
+        yield Caveat("changed_again", f"the setting is later overridden by the run's own {later[0].name.stored}")
     times_ns = [*faults.added_ns, *(f.time_ns for f in faults.removed), *(c.time_ns for c in faults.undone)]
     if count := sum(time_ns > ended_ns for time_ns in times_ns):
         yield Caveat(

@@ -54,9 +54,9 @@ def metric_effect(effect: xr.Dataset, name: str, level: float) -> MetricEffect:
     mean, low, high, _ = gap.difference
     verdict = UNDECIDED if mean or high > 0 else NO_DIFFERENCE
     verdict = next(filter(gap.is_won, (HIGHER, LOWER)), verdict)
-    until = "by the end" if effect["to_the_end"] else "so far"
-    figure = f"{name} {until}" if effect["is_validation"] else f"the mean of {name} since then"
-    predicate = _predicate(figure, verdict, mean, high - mean, bool(effect["happened"]))
+    until = "at the end" if effect["to_the_end"] else "so far"
+    figure = f"{name} {until}" if effect["is_validation"] else f"the subsequent mean of {name}"
+    predicate = _describe_effect(figure, verdict, mean, high - mean, bool(effect["happened"]))
     return MetricEffect(f"In this run, {subject} {predicate}.", verdict, (mean, low, high))
 
 
@@ -66,14 +66,25 @@ def _side(arm: str, values: np.ndarray) -> Side:
     return Side(arm, arm, table, [SideRun(pair, value) for pair, value in enumerate(values.tolist())])
 
 
-def _predicate(figure: str, verdict: str, difference: float, half_width: float, happened: bool) -> str:
-    """Return what the subject does. If it ``happened``, it is the unchanged arm that has it."""
-    made = "made" if happened else "would make"
+def _describe_effect(figure: str, verdict: str, difference: float, half_width: float, happened: bool) -> str:
+    """Return the predicate of a sentence about a fault or change, such as "raised accuracy so far by 2.0 ± 0.5".
+
+    ``difference`` is the changed arm minus the unchanged one. If the fault or change ``happened`` in the run, it is
+    the unchanged arm that has it, so the sign flips.
+    """
     if verdict == NO_DIFFERENCE:
-        return f"{made} no difference to {figure}"
-    direction = HIGHER if (difference > 0) != happened else LOWER
+        verb = "made" if happened else "would make"
+        return f"{verb} no difference to {figure}"
+
+    is_raised = (difference > 0) != happened
     size = plus_minus(abs(difference), half_width)
-    if verdict != UNDECIDED:
-        return f"{made} {figure} {size} {direction}"
-    sample = ", in one sample without an interval" if math.isnan(half_width) else ""
-    return f"has an {INCONCLUSIVE} effect on {figure} ({size} {direction}{sample})"
+    if verdict == UNDECIDED:
+        direction = HIGHER if is_raised else LOWER
+        remark = "; one sample, no confidence interval" if math.isnan(half_width) else ""
+        return f"has an {INCONCLUSIVE} effect on {figure} ({size} {direction}{remark})"
+
+    if happened:
+        verb = "raised" if is_raised else "lowered"
+        return f"{verb} {figure} by {size}"
+    verb = "raise" if is_raised else "lower"
+    return f"would {verb} {figure} by {size}"

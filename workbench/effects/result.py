@@ -87,7 +87,7 @@ class Effect(OwnName, xr.Dataset):
 
     @property
     def level(self) -> float:
-        """Coverage of each interval: 0.95, or more with ``without="each"``, so that all rows hold together at 0.95."""
+        """Coverage of each interval: 0.95, or more with ``without="each"``, which is Bonferroni-corrected."""
         return float(self.attrs.get("level", LEVEL))
 
     @property

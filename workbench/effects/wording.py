@@ -192,14 +192,21 @@ def _describe_basis(rows: Sequence[Effect]) -> str:
 
 
 def _describe_interval(rows: Sequence[Effect]) -> str:
-    counts = [row.sizes["pair"] for row in rows]
-    pairs = plural(max(counts), "pair")
-    if len(set(counts)) > 1:
+    """Return a clause on the number of pairs, and on what the ± of these effects means."""
+    pair_counts = [row.sizes["pair"] for row in rows]
+    pairs = plural(max(pair_counts), "pair")
+    if len(set(pair_counts)) > 1:
         pairs = f"up to {pairs}"
-    if not any(low < high for _, low, high in (row.interval for row in rows)):
-        return f"{pairs}, without an interval"
-    text = f"± gives the {100 * rows[0].level:.4g} % interval over {pairs}"
-    return text if rows[0].level == LEVEL else f"{text}, so that all hold together at 95 %"
+
+    intervals = [row.interval for row in rows]
+    if not any(low < high for _mean, low, high in intervals):
+        return f"{pairs}, no confidence interval"
+
+    clause = f"± is the {100 * LEVEL:g} % confidence interval over {pairs}"
+    level = rows[0].level
+    if level == LEVEL:
+        return clause
+    return f"{clause}, Bonferroni-corrected ({100 * level:.4g} % each)"
 
 
 def _has_worth(row: Effect) -> bool:
@@ -213,22 +220,30 @@ def _format_equivalent(row: Effect, unit: str) -> str:
 
 
 def _describe_worth(row: Effect) -> str:
-    """Return a sentence with the calibrated equivalent, or else with what the better arm's curve shows."""
+    """Return a sentence that converts a significant difference in loss into tokens; "" if there is none.
+
+    It gives the calibrated equivalent, or else the last tokens over which the better arm's loss fell by as much.
+    """
     if not _has_worth(row):
         return ""
-    if equivalent := _format_equivalent(row, "tokens"):
-        return f"That is the equivalent of {equivalent} tokens, or {_format_equivalent(row, 'seconds')} s of training."
+
+    equivalent_tokens = _format_equivalent(row, "tokens")
+    if equivalent_tokens:
+        equivalent_seconds = _format_equivalent(row, "seconds")
+        return f"That is the equivalent of {equivalent_tokens} tokens, or {equivalent_seconds} s of training."
+
     tokens = float(row["difference_in_tokens"].values.mean())
-    amount = "as much as"
+    qualifier = "about"
     if not math.isfinite(tokens):
         tokens = _tokens_at_least(row)
-        amount = "more than"
+        qualifier = "more than"
     if not math.isfinite(tokens):
-        return "In some pairs that is more than the loss has fallen since then."
-    if tokens * row.interval[0] <= 0:  # the curves are too rough to convert the difference
+        return "In some pairs that is more than all progress since the fork."
+
+    loss_difference, _low, _high = row.interval
+    if tokens * loss_difference <= 0:  # the signs disagree, so the curves are too noisy to convert the difference
         return ""
-    fell = f"{amount} the loss fell in the last {_two_digits(abs(tokens))} tokens"
-    return f"That is {fell}, which depends on the learning rate schedule."
+    return f"That is {qualifier} the last {_two_digits(abs(tokens))} tokens of progress."
 
 
 def _tokens_at_least(row: Effect) -> float:

@@ -406,7 +406,7 @@ class Run(FaultActions):
         """Wait until a new supervisor listens."""
         child.wait_for(lambda: (self.path / CONTROL_FILE).exists() or not self.running, START_LIMIT_S)
         if not self.running:
-            raise ConfigError(f"{self.path} is over: {self.outcome()[1] or 'it ended as it should'}")
+            raise ConfigError(f"{self.path} is over: {self.outcome()[1] or 'it ended normally'}")
 
     def __fspath__(self) -> str:
         return str(self.path)
@@ -455,5 +455,5 @@ class Run(FaultActions):
         self._warn_of_script()
 
     def __repr__(self) -> str:
-        state = "running" if self.running else f"over: {self.outcome()[1] or 'it ended as it should'}"
+        state = "running" if self.running else f"over: {self.outcome()[1] or 'it ended normally'}"
         return f"<Run {self.path}, {state}>"

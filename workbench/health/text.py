@@ -14,12 +14,12 @@ NAMED_MAX = 8
 """Most learners that a sentence names."""
 CAUSE_TEXTS = {
     diagnosis.FAR_LINK: "a round trip over the link takes {round_trip_steps:.1f} steps",
-    diagnosis.SLOW_STEPS: "a step takes {slowdown:.1f} times as long as those that set the pace",
+    diagnosis.SLOW_STEPS: "a step takes {slowdown:.1f} times as long as on the learners that set the pace",
     diagnosis.MISSED_WINDOW: "steps end too late for the grace window",
-    diagnosis.OVERWRITTEN: "each update overwrites the steps that were made while it was on its way",
+    diagnosis.OVERWRITTEN: "each update overwrites the steps taken while it was in flight",
     diagnosis.REFUSED: "contributions are refused by a guard or a quarantine",
     diagnosis.FIRST_WEIGHTS: "the first weights are still arriving, and no codec compresses these",
-    diagnosis.UNREACHABLE: "the connection is renewed again and again, because no answer of the syncer arrives in time",
+    diagnosis.UNREACHABLE: "the connection keeps restarting, because the syncer's replies time out",
     diagnosis.INTERRUPTED: "the connection or the steps keep being interrupted",
     diagnosis.UNKNOWN: "contributions miss their merges; workbench inspect RUN participation has the reasons",
 }
@@ -62,7 +62,7 @@ def bandwidth_text(
     needs = speed_text(needed_bytes_per_s)
     if needed_bytes_per_s > bytes_per_s:
         return f"{link} carries {has}, but the run needs {needs}"
-    return f"{link} carries {has} and the run needs {needs}, so a fragment is on its way for too long"
+    return f"{link} carries {has} and the run needs {needs}, so a fragment is in flight for too long"
 
 
 def _cause_text(row: LostWork) -> str:
@@ -70,7 +70,7 @@ def _cause_text(row: LostWork) -> str:
         link = SYNCERS_LINK if row["cause"] == diagnosis.SYNCER_LINK else "the link"
         shortage = bandwidth_text(row["bytes_per_s"] or 0.0, row["needed_bytes_per_s"], row["is_upper_bound"], link)
         if row.get("is_inferred"):
-            shortage += " (unless every learner's own link is narrow)"
+            shortage += " (unless every learner's own link is the bottleneck)"
         return shortage if row["settings"] else shortage + NOTHING_FITS
     return CAUSE_TEXTS[row["cause"]].format_map(row)
 

@@ -288,7 +288,7 @@ class ReplayReport(NamedTuple):
             "or use a file or an environment variable that has changed"
         )
         hint = f"; {function_names} may {causes}" if function_names else ""
-        return f"not the same, in the same environment{hint}"
+        return f"not bit-exact, although the environment is the same{hint}"
 
     def verify(self) -> ReplayReport:
         """Return this report if the replay was bit-exact.

@@ -81,6 +81,6 @@ def workload_text(runs: Sequence[RunConfig], trials: Sequence[RunConfig] = (), o
     cores = 1 if on else usable_cores()
     seconds = duration_s([*runs, *trials], 1, cores, is_sweep=True)
     if seconds is None:
-        return f"{count}; the settings do not tell how long that takes, but the progress will"
+        return f"{count}; no time estimate until they start"
     roughly = f"roughly {about(float(f'{seconds:.2g}'))}{' or more' if trials else ''}"
     return f"{count}: {roughly} on {plural(cores, 'idle core')} of this machine's CPU"

@@ -11,10 +11,10 @@ from workbench.utils.result_table import ResultTable
 from workbench.utils.result_text import format_table
 
 PROVISOS = {
-    "part_failed": "a part failed at times",
+    "part_failed": "a part failed intermittently",
     "confounded": "other settings differ too",
     "schedule_stages": "at different stages of the learning rate schedule",
-    "uncut": "at unequal tokens",
+    "uncut": "at unequal token counts",
     "too_short": "in runs too short to decide",
 }
 """Caveats that qualify the claim itself, by code."""

@@ -41,14 +41,14 @@ class SideEffects(NamedTuple):
         if self.reset:
             yield Caveat(
                 "state_reset",
-                f"only the side with the change loses the state of {self._parts}; to compare the parts alone, change "
+                f"only the changed run loses the state of {self._parts}; to compare the parts alone, change "
                 "them from the start of the run",
             )
         if self.step_length:
             yield Caveat(
                 "untuned",
-                "the outer learning rate was not tuned for each side, and a step of another length can lead at first "
-                "and trail later; a sweep with tune=True (--tune) tunes it",
+                "this may also change the effective outer learning rate, so an early lead may reverse; to tune it "
+                "for each configuration, sweep with tune=True (--tune)",
             )
 
     @property

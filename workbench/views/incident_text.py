@@ -34,7 +34,7 @@ def uninjected_text(rows: list[Mapping[str, Any]]) -> str:
     places = {"at_s": "at {:g} s", "at_round": "at round {:,}", "at_merge": "at merge {:,}"}
     planned = [f"{named(row)} {places[row['trigger']].format(row['at'])}" for row in shown]
     more = f" and {len(rows) - len(shown):,} more" if len(rows) > len(shown) else ""
-    return f"{', '.join(planned)}{more}: the run was over before"
+    return f"{', '.join(planned)}{more}: the run ended first"
 
 
 def injected_at(row: Mapping[str, Any]) -> str:
@@ -54,24 +54,36 @@ def injected(row: Mapping[str, Any]) -> str:
 
 
 def effect(row: Mapping[str, Any]) -> str:
+    """Return in a few words what a fault did, such as "merged again after 11.9 s, 26 merges missed".
+
+    ``row`` is one of `workbench.analysis.metrics.faults.fault_effects`. ``workbench inspect RUN goodput`` shows the
+    other phases of the recovery.
+    """
     if row["skipped"]:
-        return "skipped: due while nothing ran"
+        return "skipped: the run was down at that time"
     if not row["effect"]:
         return "none: its target was gone"
     if row["learner"] is None:
-        gap = row["without_merge_s"]
-        between = "no merge before or after it" if gap is None else f"{formatting.seconds(gap)} between two merges"
-        return f"{between}{phases(row)}"
-    missed = row["merges_missed"]
-    if row["merged_again_s"] is None and row["for_s"] is None and row["kind"] in LASTING_KINDS:
-        return f"missed {formatting.plural(missed, 'merge')}, never healed{phases(row)}"
+        return _describe_syncer_outage(row["without_merge_s"])
+
+    missed = f"{formatting.plural(row['merges_missed'], 'merge')} missed"
     if row["merged_again_s"] is None:
-        return (
-            f"missed {formatting.plural(missed, 'merge')}, and was not merged again before the tape ends{phases(row)}"
-        )
-    if not missed:
-        return "missed no merge"
-    return f"missed {formatting.plural(missed, 'merge')}{phases(row)}"
+        is_permanent = row["for_s"] is None and row["kind"] in LASTING_KINDS
+        if is_permanent:
+            return f"never healed, {missed}"
+        return f"not merged again by the end of the tape, {missed}"
+
+    if not row["merges_missed"]:
+        return "no merge missed"
+    recovery_time = formatting.seconds(row["after_s"]["merge"])
+    return f"merged again after {recovery_time}, {missed}"
+
+
+def _describe_syncer_outage(merge_gap_s: float | None) -> str:
+    """Word the time between the merges around a fault of the syncer, which is None if either merge is missing."""
+    if merge_gap_s is None:
+        return "before the first merge or after the last"
+    return f"no merge for {formatting.seconds(merge_gap_s)}"
 
 
 PHASES = {
@@ -83,13 +95,13 @@ PHASES = {
 }
 
 
-def phases(row: Mapping[str, Any]) -> str:
-    """Return how long after the fault each phase of the recovery was reached."""
-    after = row["after_s"]
-    reached = [
-        f"{name} after {formatting.seconds(after[key])}" for key, name in PHASES.items() if after[key] is not None
-    ]
-    return f"; {', '.join(reached)}" if reached else ""
+def format_recovery_times(row: Mapping[str, Any]) -> list[str]:
+    """Return a table cell for each of `PHASES`: the time since the fault, or a dash if the phase did not occur."""
+    cells = []
+    for phase in PHASES:
+        delay_s = row["after_s"][phase]
+        cells.append("–" if delay_s is None else formatting.seconds(delay_s))
+    return cells
 
 
 def _some(lines: list[tuple[str, str]], rest: str) -> Iterator[tuple[str, str]]:
@@ -108,7 +120,7 @@ def lost_work_of(incidents: Mapping[str, Any]) -> list[tuple[str, HealthNote]]:
         if row["learner"] not in named:
             rounds = formatting.plural(row["rounds_missed"], "round")
             why = tape_text.REASONS.get(row["cause"], tape_text.word(row["cause"]))
-            problem = f"{tape_text.label(row['learner'])} was in no merge for {rounds}: {why}"
+            problem = f"{tape_text.label(row['learner'])} missed {rounds}: {why}"
             notes.append(("starved", HealthNote(problem, [row["learner"]], row["settings"])))
     return notes
 
@@ -118,10 +130,10 @@ def sentences(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[st
     yield from _some([(label, note.line) for label, note in lost_work_of(incidents)], rest)
     if incidents["stalled"]:
         who = ", ".join(f"{tape_text.label(row['learner'])} {times(row['reports'])}" for row in incidents["stalled"])
-        yield "stalled", f"made no step for so long that rounds stopped waiting for it: {who}"
+        yield "stalled", f"{who}: no step reported in time, so rounds stopped waiting"
     if incidents.get("quorum_awaited_s"):
         awaited = formatting.seconds(incidents["quorum_awaited_s"])
-        yield "learners", f"awaited at the start: for {awaited} fewer than K had joined"
+        yield "learners", f"waited {awaited} at the start for a quorum to join"
     if incidents["quorums_lost"]:
         yield "quorum lost", lost_quorums(incidents["quorums_lost"], incidents["quorum_lost_s"])
     if waits := incidents.get("storage_waits"):
@@ -130,12 +142,12 @@ def sentences(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[st
     if incidents["own_stops"]:
         row = max(incidents["own_stops"], key=lambda row: row["for_s"])
         longest = f"{formatting.seconds(row['for_s'])} {formatting.at(row['time_s'])}"
-        yield "syncer late", f"woken more than 0.5 s late {times(len(incidents['own_stops']))}, at most {longest}"
+        yield "syncer late", f"paused for over 0.5 s {times(len(incidents['own_stops']))}, at most {longest}"
     if incidents["syncer_restarts"]:
-        yield "syncer", f"started again {times(incidents['syncer_restarts'])}"
+        yield "syncer", f"restarted {times(incidents['syncer_restarts'])}"
     yield from came_back(incidents, rest)
     yield from guarded(incidents, rest)
-    yield from _some([("ended by itself", _own_end(row)) for row in incidents["own_ends"]], rest)
+    yield from _some([("unplanned exit", _own_end(row)) for row in incidents["own_ends"]], rest)
     failed = [("function failed", _failed(row)) for row in incidents.get("functions_failed", ())]
     yield from _some(failed, rest)
     yield from _some([("left", _left(row)) for row in incidents.get("left_by_hand", ())], rest)
@@ -149,7 +161,7 @@ def beside_interventions(report: Mapping[str, Any], rest: str = "") -> Iterator[
     unasked = [row for row in report["incidents"]["settings_changed"] if not row["values"]]
     yield from sentences({**report["incidents"], "settings_changed": unasked}, rest)
     idle = (row for row in report["faults"] if not row["effect"])
-    yield from _some([("without effect", f"{named(row)}, {injected_at(row)} ({effect(row)})") for row in idle], rest)
+    yield from _some([("no effect", f"{named(row)}, {injected_at(row)} ({effect(row)})") for row in idle], rest)
     if report["faults_unstruck"]:
         yield "never injected", uninjected_text(report["faults_unstruck"])
 
@@ -184,7 +196,7 @@ def _changed(row: Mapping[str, Any]) -> str:
     who = f", by {row['who']}" if row["who"] else ""
     text = f"{tape_text.change(row)}, changed {formatting.at(row['time_s'])} (revision {row['revision']}{who})"
     if row.get("rolled_back"):
-        return f"{text}; undone by a return to a checkpoint"
+        return f"{text}; undone by a rollback to a checkpoint"
     moved = pace_change(row.get("before"), row.get("after"), row.get("confounders", ()))
     return f"{text}; {moved}" if moved else text
 
@@ -196,15 +208,15 @@ def pace_change(
 
     >>> before = {"merges_per_s": 5.3, "learners": 3.1, "grace_s": 0.285}
     >>> pace_change(before, {"merges_per_s": 3.6, "learners": 4.0, "grace_s": 0.525})
-    'merges a second 5.3 → 3.6, learners in a merge 3.1 → 4.0, grace window 285 ms → 525 ms'
+    'merges/s 5.3 → 3.6, learners per merge 3.1 → 4.0, grace window 285 ms → 525 ms'
     """
     if before is None or after is None:
         return ""
     others = ", ".join(confounders[:5]) + (f" and {len(confounders) - 5} more" if len(confounders) > 5 else "")
-    together = f"together with {others}, so not its effect alone: " if others else ""
+    together = f"confounded by {others}: " if others else ""
     return (
-        f"{together}merges a second {before['merges_per_s']:.1f} → {after['merges_per_s']:.1f}, "
-        f"learners in a merge {before['learners']:.1f} → {after['learners']:.1f}, "
+        f"{together}merges/s {before['merges_per_s']:.1f} → {after['merges_per_s']:.1f}, "
+        f"learners per merge {before['learners']:.1f} → {after['learners']:.1f}, "
         f"grace window {formatting.seconds(before['grace_s'])} → {formatting.seconds(after['grace_s'])}"
     )
 
@@ -229,7 +241,7 @@ def came_back(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[st
     unusable = [("checkpoint", f"{formatting.at(row['time_s'])}, {row['reason']}") for row in taken.get("unusable", ())]
     yield from _some(unusable, rest)
     for row in incidents.get("resumes", []):
-        back = "from where it was: nothing that was merged is lost"
+        back = "where it had stopped; no merge was lost"
         if row["snapshot"] is not None:
             back = f"back to checkpoint {row['snapshot']} (epoch {row['epoch']})"
         yield "resumed", f"{formatting.at(row['time_s'])}, {back}"
@@ -239,31 +251,31 @@ def recovered(row: Mapping[str, Any]) -> str:
     """Return the state that a learner started with."""
     who = f"{tape_text.label(row['learner'])} {formatting.at(row['time_s'])}"
     if row["source"] == "own":
-        return f"{who}: as it was in checkpoint {row['snapshot']}"
+        return f"{who}: restored from checkpoint {row['snapshot']}"
     if row["source"] == RENEWED:
         return f"{who}: its state was corrupt; reset to the last merged versions, with a new optimiser state"
     if row["source"] == "snapshot":
-        return f"{who}: its optimiser state from {checkpoint_name(row['snapshot'])}"
+        return f"{who}: loaded its optimiser state from {checkpoint_name(row['snapshot'])}"
     unit = "GB" if (row["bytes"] or 0) >= 999e6 else "MB"
     size = "" if row["bytes"] is None else f", {formatting.byte_size(row['bytes'], unit, '.3g')}"
     took = "" if row["took_s"] is None else f" in {formatting.seconds(row['took_s'])}"
-    return f"{who}: the state of {row['donor']}{size}{took}"
+    return f"{who}: copied the state of {row['donor']}{size}{took}"
 
 
 def guarded(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
     directions = incidents.get("directions")
     if directions and directions["cancelled"]:
         yield (
-            "noise magnified",
+            "noise amplified",
             f"learners' directions cancelled in {directions['cancelled']:,} of {directions['merges']:,} merges, where "
-            f"rda lengthens what is left; resultant length {directions['least']:.2g} at round "
+            f"rda scales up the residual; resultant length {directions['least']:.2g} at round "
             f"{directions['least_round']:,}",
         )
     for row in incidents.get("refused", ()):
-        parts = [f"{times(count)} {tape_text.word(reason)}" for reason, count in row["reasons"].items()]
-        parts += (
-            [f"flagged in {formatting.plural(row['flagged'], 'merge')}: against the others"] if row["flagged"] else []
-        )
+        parts = [f"{tape_text.word(reason)} {times(count)}" for reason, count in row["reasons"].items()]
+        if row["flagged"]:
+            merges = formatting.plural(row["flagged"], "merge")
+            parts.append(f"flagged in {merges}: its outer gradient opposed the others")
         yield "refused" if row["reasons"] else "flagged", f"{tape_text.label(row['learner'])}: {', '.join(parts)}"
     yield from _some([_quarantine(row) for row in incidents.get("quarantines", ())], rest)
 
@@ -280,14 +292,21 @@ def times(number: int) -> str:
 
 
 def lost_quorums(rows: list[Mapping[str, Any]], total_s: float) -> str:
+    """Return how often and how long the quorum was lost, and who was missing during the longest loss."""
     longest = max(rows, key=lambda row: row["for_s"])
-    often = "once," if len(rows) == 1 else f"{times(len(rows))}, {formatting.seconds(total_s)} in all, longest"
-    missing = f", {' and '.join(longest['missing'])} missing" if longest["missing"] else ""
-    open_ = "" if longest["regained"] else ", not regained"
-    if longest["quarantined"]:
-        who = " and ".join(longest["quarantined"])
-        open_ += f"; {who} quarantined, which workbench control RUN release {longest['quarantined'][0]} ends"
-    return (
-        f"{often} {formatting.seconds(longest['for_s'])} {formatting.at(longest['start_s'])}: "
-        f"{longest['possible']} of the {longest['quorum']} that K asks for{missing}{open_}"
-    )
+    span = f"{formatting.seconds(longest['for_s'])}, starting {formatting.at(longest['start_s'])}"
+    if len(rows) == 1:
+        text = f"once, for {span}"
+    else:
+        text = f"{times(len(rows))}, {formatting.seconds(total_s)} in total, longest {span}"
+
+    text += f": {longest['possible']} of {longest['quorum']} required learners"
+    if longest["missing"]:
+        text += f", {' and '.join(longest['missing'])} missing"
+    if not longest["regained"]:
+        text += ", not regained"
+
+    quarantined = longest["quarantined"]
+    if quarantined:
+        text += f"; {' and '.join(quarantined)} quarantined (try workbench control RUN release {quarantined[0]})"
+    return text

@@ -108,7 +108,7 @@ def last_merge(status: RunStatus) -> str:
         return "none yet"
     ago_s = max(0.0, status["elapsed_s"] - last["time_s"])
     who = tape_text.labels(last["learners"]) or "nobody"
-    return f"{ago_s:4.1f} s ago, step {last['round']:,}, fragment {last['fragment']}, of {who}"
+    return f"{ago_s:4.1f} s ago, step {last['round']:,}, fragment {last['fragment']}, from {who}"
 
 
 def quorum_of(status: RunStatus) -> tuple[int, str]:
@@ -224,7 +224,7 @@ def syncer_silence(status: RunStatus) -> str:
     """Return a note about a syncer that has not reported for a while, "" if it has.
 
     >>> syncer_silence({"syncer": {"state": "stopped", "silent_s": 7.4}})
-    'stopped, silent for 7 s: merges and learners are shown as of then'
+    'stopped, silent for 7 s: showing its last known status'
     >>> syncer_silence({"syncer": {"state": "running", "silent_s": 0.3}})
     ''
     """
@@ -232,7 +232,7 @@ def syncer_silence(status: RunStatus) -> str:
     silent_s = float(syncer.get("silent_s") or 0.0) if syncer else 0.0
     if silent_s < SILENT_S:
         return ""
-    return f"{syncer['state']}, silent for {silent_s:.0f} s: merges and learners are shown as of then"
+    return f"{syncer['state']}, silent for {silent_s:.0f} s: showing its last known status"
 
 
 def silence(learner: LearnerProcessStatus) -> str:
@@ -459,7 +459,7 @@ class AlertTracker:
         self._lowest = min(self._lowest, loss if math.isfinite(loss) else math.inf)
         if math.isfinite(loss) and loss <= WORSE * abs(self._lowest):
             return []
-        return [Alert("diverging", -1, f"the validation loss is {loss:.3f}, and was {self._lowest:.3f}")]
+        return [Alert("diverging", -1, f"the validation loss is {loss:.3f}, up from {self._lowest:.3f}")]
 
 
 def _health_alerts(status: RunStatus) -> list[Alert]:

@@ -197,7 +197,7 @@ def summary_rows(report: Report) -> dict[str, SummaryRow]:
         _merges(report["run"]),
         _merged_share(report["ledger"], report["learners"]),
         _goodput(report["goodput"]),
-        SummaryRow("uptime", percent(report["goodput"]["uptime"]), "of the time some learner made progress"),
+        SummaryRow("uptime", percent(report["goodput"]["uptime"]), "of the time, at least one learner made progress"),
         _merge_availability(report),
         participation_row(report["participation"]),
         _sync_latency(report["rounds"]),
@@ -266,7 +266,7 @@ def availability(rounds: Report) -> str:
     if reason := not_due(rounds):
         text += f" ({reason})"
     if rounds["late_s"]:
-        text += f"; {seconds(rounds['late_s'])} beyond the bound"
+        text += f"; {seconds(rounds['late_s'])} beyond the liveness bound"
     return text
 
 
@@ -277,7 +277,7 @@ def not_due(report: Report) -> str:
     if not waited["count"] or waited["max"] <= UNLIKE * due_s:
         return ""
     due = seconds(due_s)
-    return f"fewer learners than a quorum could contribute then; a merge was due for at most {due} at a stretch"
+    return f"no quorum was available; with a quorum, no wait exceeded {due}"
 
 
 def participation_row(participation: Report) -> SummaryRow:
@@ -317,7 +317,7 @@ def dropped_staleness_row(staleness: Report) -> SummaryRow:
     dropped = staleness["dropped"]
     if not dropped["count"]:
         return SummaryRow("staleness_dropped", "–", "(nothing was dropped)", caption="nothing was dropped")
-    count = f"{plural(dropped['count'], 'contribution')}, stale by at most {dropped['max']:g}"
+    count = f"{plural(dropped['count'], 'contribution')}, max {dropped['max']:g}"
     mean = quantity("staleness_dropped").text(dropped["mean"])
     return SummaryRow("staleness_dropped", mean, "versions on average", (count,), caption=count)
 
@@ -327,7 +327,7 @@ def _beside_staleness(staleness: Report) -> Iterator[SummaryRow]:
         yield SummaryRow("stalest_learners", format_ranking(staleness["learners"]))
     spreads = staleness["all"]
     steps = median_p95_max(spreads["steps"], between="/")
-    yield SummaryRow("local_steps", steps, "in a contribution (median/p95/max)")
+    yield SummaryRow("local_steps", steps, "per contribution (median/p95/max)")
     yield SummaryRow("merge_lag", median_p95_max(spreads["lag"], formatting.milliseconds, "/"), "ms (median/p95/max)")
     behind = median_p95_max(staleness["behind_all"], formatting.tenths, "/")
     yield SummaryRow("versions_behind", behind, "(median/p95/max)")
@@ -343,7 +343,7 @@ def _exchanges(exchanges: Report) -> Iterator[SummaryRow]:
     if exchanges["emulated"] or exchanges["declined_rounds"] is not None:
         yield SummaryRow("sent_by_learners", formatting.byte_size(exchanges["bytes_sent"], "MB", ",.2f"))
     if (distance := exchanges["consensus_distance"]) is not None:
-        yield SummaryRow("consensus_distance", f"{distance:.3g}", "at the end", ("the loss is the mean model's",))
+        yield SummaryRow("consensus_distance", f"{distance:.3g}", "at the end", ("loss of the averaged model",))
     if exchanges["declined_rounds"] is not None:
         yield SummaryRow("trigger", f"declined {plural(exchanges['declined_rounds'], 'round')}")
     if steered := exchanges.get("steered"):
@@ -355,7 +355,7 @@ def _exchanges(exchanges: Report) -> Iterator[SummaryRow]:
         ]
         yield SummaryRow("policy", changes, "of settings", (f"the last to {tape_text.values(rounded)}", *idle))
     if exchanges["sequences"] and len(set(exchanges["sequences"])) > 1:
-        yield SummaryRow("batch", "{} to {}".format(*exchanges["sequences"]), "sequences a step")
+        yield SummaryRow("batch", "{} to {}".format(*exchanges["sequences"]), "sequences per step")
     if exchanges["steps_cut_off"]:
-        done = f"{percent(exchanges['mean_progress'])} of all steps' work was done by them"
+        done = f"{percent(exchanges['mean_progress'])} of all steps' work was done by the deadline"
         yield SummaryRow("deadlines", f"cut off {plural(exchanges['steps_cut_off'], 'step')}", details=(done,))

@@ -11,25 +11,25 @@ from workbench.config.script_trust import value_as_text
 REASONS = {
     # why a contribution is not merged, or a learner is left out
     "not_ready": "it had not reached the round's step",
-    "not_fresh": "no progress report came from it in time",
+    "not_fresh": "its progress report did not arrive in time",
     "base_behind": "the newest version had not reached it yet",
-    "base_differs": "it had another version when it was asked",
-    "update_unfolded": "it had not yet taken in an update of the fragment",
-    "no_steps": "it had made no step since it folded the fragment",
-    "pull_limit": "its contribution did not come in time",
+    "base_differs": "it had a different version when it was pulled",
+    "update_unfolded": "it had not yet applied an update of the fragment",
+    "no_steps": "it had taken no step since the fragment's last update",
+    "pull_limit": "its contribution did not arrive in time",
     "not_its_turn": "other contributions filled the merge",
     "pulled_again": "the quorum needed its learner, which was pulled again",
     "unanswered": "it did not answer",
-    "late": "it came after the round was closed",
+    "late": "it arrived after the round had closed",
     "gone": "its learner was lost meanwhile",
     "stale": "it was based on a version that is too old",
-    "nonfinite": "it held NaN or an infinity",
-    "guard": "a guard refused its numbers",
-    "shape": "it had another size or type",
+    "nonfinite": "it contained NaN or infinity",
+    "guard": "a guard refused its values",
+    "shape": "it had the wrong shape or dtype",
     "codec": "the codec failed",
     "incarnation": "it came from an earlier incarnation of its learner",
-    "duplicate": "it had come already",
-    "records": "records that belong before it were missing",
+    "duplicate": "it was a duplicate",
+    "records": "earlier records were missing",
     "quarantined": "its learner is quarantined",
     "rejoined": "it was lost and came back meanwhile",
     "round_skipped": "the round was skipped",
@@ -45,7 +45,7 @@ REASONS = {
     # why a learner no longer counts
     "exit": "its process ended",
     "socket": "its connection broke",
-    "heartbeat": "nothing was heard of it",
+    "heartbeat": "its heartbeat timed out",
     "superseded": "a newer process took its place",
     "left": "it left",
     "ended": "it had nothing left to do",
@@ -65,7 +65,7 @@ def because(reason: str) -> str:
     """Return a reason in words.
 
     >>> because("pull_limit"), because("SIGKILL")
-    ('its contribution did not come in time (pull_limit)', 'SIGKILL')
+    ('its contribution did not arrive in time (pull_limit)', 'SIGKILL')
     """
     return f"{REASONS[reason]} ({reason})" if reason in REASONS else reason
 
@@ -115,7 +115,7 @@ def evaluation_notes(report: Mapping[str, Any]) -> Iterator[str]:
     """Yield what a run's validation curve lacks, and what is approximate; ``report`` is of `validation.report`."""
     if skipped := report.get("skipped"):
         merges = ", ".join(map(str, skipped[:SKIPPED_NAMED_MAX])) + (", …" if skipped[SKIPPED_NAMED_MAX:] else "")
-        yield f"{len(skipped):,} skipped, at merge {merges}; workbench evaluate RUN makes up for that"
+        yield f"{len(skipped):,} skipped, at merge {merges}; workbench evaluate RUN computes them"
     if approximation := report.get("approximation"):
         yield f"those made after the run are {approximation}"
 
@@ -131,7 +131,7 @@ def change(detail: Mapping[str, Any]) -> str:
     >>> change({"values": {}, "shares": [[0, 2], [1, 1]]})
     'micro-batches L0 2, L1 1'
     >>> change({"values": {}, "shares": [[0, 2], [1, 1]], "in_turn": True})
-    '3 micro-batches, dealt in turn to L0, L1'
+    '3 micro-batches, assigned round-robin to L0, L1'
     >>> change({"values": {}, "assignments": [[0, 16, 0, 0.0, 1.0, -1], [2, 16, 0, 0.0, 1.0, -1]]})
     'the work of L0, L2'
     """
@@ -143,7 +143,7 @@ def change(detail: Mapping[str, Any]) -> str:
         return f"the work of {labels([row[0] for row in detail.get('assignments', ())]) or 'the learners'}"
     shares = dict(detail.get("shares", ()))
     if detail.get("in_turn"):
-        return f"{sum(shares.values())} micro-batches, dealt in turn to {labels(sorted(shares))}"
+        return f"{sum(shares.values())} micro-batches, assigned round-robin to {labels(sorted(shares))}"
     if shares:
         return "micro-batches " + ", ".join(f"{label(learner)} {count}" for learner, count in shares.items())
     return values(detail.get("values") or {}) or "no shares of the global batch"

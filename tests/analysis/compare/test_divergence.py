@@ -56,7 +56,7 @@ def test_the_first_event_that_programs_read_otherwise_is_named(tape: xr.DataTree
         7.5,
     )
     assert divergence.merge == sum(r.kind == Kind.MERGED for r in RECORDS[:early])
-    assert f"(event {early})" in divergence.text() and "0.0 against 7.5" in divergence.text()
+    assert f"(event {early})" in divergence.text() and "0.0 vs 7.5" in divergence.text()
 
 
 @pytest.mark.parametrize("run_id", ["r", "other"])

@@ -115,7 +115,7 @@ def seed_noise(variable: str, difference: ConfidenceInterval, seeds: int) -> Ite
     if not math.isfinite(difference.middle) or difference.middle == 0:
         return
     if seeds < 2:
-        text = "the difference may be within seed noise, which one seed cannot show; a sweep over seeds measures it"
+        text = "with one seed, the difference may be seed noise; sweep over several seeds to find out"
         yield Caveat("within_seed_noise", text)
     elif difference.low <= 0 <= difference.high:
         half = (difference.high - difference.low) / 2
@@ -158,9 +158,7 @@ def _left_out(side: xr.Dataset, variable: str) -> Iterator[Caveat]:
         yield Caveat("missing_seeds", f"gave no {variable}{count_seeds(missing)}")
     if unfinished := sorted(_texts(side, "outcome") - {FINISHED, MISSING, *FAILURES}):
         how = ", ".join(unfinished).replace("_", " ")
-        yield Caveat(
-            "unfinished", f"did not reach a planned end{count_seeds(side['outcome'].isin(unfinished))} ({how})"
-        )
+        yield Caveat("unfinished", f"did not finish{count_seeds(side['outcome'].isin(unfinished))} ({how})")
 
 
 def _find_affected(sides: Sides, name: str) -> dict[str, set[str]]:
@@ -276,12 +274,12 @@ def _unequal_tokens(sides: Sides) -> Iterator[Caveat]:
     tokens = {value: counts.mean() for value, counts in known if len(counts)}
     if tokens and min(tokens.values()) < (1 - WITHIN) * max(tokens.values()):
         counts = listed([f"{count:,.0f} for {value}" for value, count in tokens.items()])
-        advice = "until.tokens in place of rounds makes them equal"
+        advice = "to match them, set until.tokens instead of rounds"
         if all(side.attrs.get("budget") == "time" for side in sides.values()):
             advice = "the runs are compared at equal time"
         elif all("ended_by" in side["tokens"].attrs for side in sides.values()):
             advice = "each run ends within about a step of its until.tokens"
-        yield Caveat("unequal_tokens", f"tokens differ, {counts}; {advice}")
+        yield Caveat("unequal_tokens", f"token counts differ: {counts}; {advice}")
 
 
 def _other_inputs(sides: Sides, variable: str) -> Iterator[Caveat]:
@@ -307,7 +305,7 @@ def tuning_caveats(sides: Sides, chosen: Collection[str] = ()) -> Iterator[Cavea
     rates = {rate for side in sides.values() for text in _texts(side, "untuned") for rate in text.split()}
     texts = []
     if untuned := documented_keys(sorted(rates - {*chosen, UNKNOWN_OUTER})):
-        texts.append(f"not tuned for each configuration: {untuned}; a sweep with tune=True (--tune) does that")
+        texts.append(f"not tuned for each configuration: {untuned}; sweep with tune=True (--tune)")
     if UNKNOWN_OUTER in rates:
         texts.append(
             "an outer optimiser was not tuned, because it has no float option named learning_rate, lr or rate, "

@@ -29,16 +29,16 @@ def state_ranking(judge: Judge, standings: Sequence[Standing], wording: Wording,
         best = best.replace(wording.setting, wording.setting.lower(), 1)
         if all(standing.gap.seeds == 1 for standing in unresolved):
             return f"Inconclusive with one seed: {best} {_state_difference(unresolved[0].gap, figure, wording.unit)}."
-        return f"Inconclusive: {best} is not clearly ahead of {_name_sides(unresolved)} in {figure}."
+        return f"Inconclusive: {best} is not significantly ahead of {_name_sides(unresolved)} in {figure}."
     if len(behind) == 1 and not (unresolved or equal or identical):
         size = _format_size(behind[0].gap, wording.unit)
-        parity = f", but equal {within}" if behind[0].parity else ""
+        parity = f", but {within} of it" if behind[0].parity else ""
         return sentence_case(f"{best} is ahead of {_name_sides(behind)} in {figure}, by {size}{parity}.")
-    relations = {"ahead of": behind, f"equal {within} to": equal, "identical to": identical}
+    relations = {"ahead of": behind, f"{within} of": equal, "identical to": identical}
     clauses = [f"{relation} {_name_sides(group)}" for relation, group in relations.items() if group]
     if not clauses:
         return ""
-    rest = f"; against {_name_sides(unresolved)} it is inconclusive" if unresolved else ""
+    rest = f"; inconclusive vs {_name_sides(unresolved)}" if unresolved else ""
     return sentence_case(f"{best} is {', and '.join(clauses)} in {figure}{rest}.")
 
 

@@ -54,11 +54,36 @@ def fault_conditions(faults: Sequence[Sequence[str]], are_removed: bool) -> list
     return [f"{changed if own else unchanged} {faults_text(own or varying, every)}" for own in owns]
 
 
-def what_if_conditions(settings: Sequence[str], removed: Sequence[str], added: Sequence[str]) -> tuple[str, str]:
-    """Return the names of a what-if and of its parent; ``settings`` are texts such as ``merge = mean``."""
-    gained = [*settings, *([faults_text(added, removed)] if added else [])]
-    parts = [f"without {faults_text(removed, added)}"] if removed else []
-    parts += [f"with {listed(gained)}"] if gained else []
-    if settings or bool(removed) == bool(added):
-        return " and ".join(parts), "in the original run"
-    return parts[0], f"{'with' if removed else 'without'} {'it' if len(removed or added) == 1 else 'them'}"
+def label_what_if_and_parent(settings: Sequence[str], removed: Sequence[str], added: Sequence[str]) -> tuple[str, str]:
+    """Return the labels with which a sentence contrasts a what-if and its parent.
+
+    Parameters
+    ----------
+    settings : sequence of str
+        The settings that the what-if changes, such as ``merge = mean``.
+    removed, added : sequence of str
+        Stored names of the faults that it removes and adds.
+
+    Returns
+    -------
+    what_if_label, parent_label : str
+        Such as "without the kill of L3" and "with it". The first is empty if nothing changes.
+    """
+    additions = list(settings)
+    if added:
+        additions.append(faults_text(added, others=removed))
+
+    clauses = []
+    if removed:
+        clauses.append(f"without {faults_text(removed, others=added)}")
+    if additions:
+        clauses.append(f"with {listed(additions)}")
+    what_if_label = " and ".join(clauses)
+
+    fault_count = len(removed) + len(added)
+    pronoun = "it" if fault_count == 1 else "them"
+    if removed and not additions:
+        return what_if_label, f"with {pronoun}"
+    if added and not removed and not settings:
+        return what_if_label, f"without {pronoun}"
+    return what_if_label, "in the original run"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import xarray as xr
 
 from workbench.analysis.compare.caveats import no_effect, tuning_caveats
-from workbench.analysis.compare.conditions import what_if_conditions
+from workbench.analysis.compare.conditions import label_what_if_and_parent
 from workbench.analysis.compare.findings import change_finding, unstated
 from workbench.analysis.compare.injected_faults import with_injected_faults
 from workbench.analysis.compare.judge import LAST_LOSS, Criterion, Judge
@@ -83,7 +83,7 @@ def what_if_finding(parent: xr.DataTree, children: Sequence[xr.DataTree], answer
     """Return what the change of a what-if did to the last validation loss; over several answers, their mean."""
     since = "" if answer.from_round is None else f" from round {answer.from_round}"
     settings = [f"{documented_key(key)} = {value}{since}" for key, value in answer.changes.items()]
-    changed, unchanged = what_if_conditions(settings, answer.without, answer.added)
+    changed, unchanged = label_what_if_and_parent(settings, answer.without, answer.added)
     judge = what_if_judge(parent, children)
     finding = change_finding(judge, (changed or "with the change", unchanged), unit_of(parent))
     assumed = [caveat for caveat in answer.caveats if caveat not in judge.rule(1, 0).caveats]

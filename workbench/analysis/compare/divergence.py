@@ -16,13 +16,13 @@ from workbench.replay.program import COLUMNS_READ
 ENDED = "program ended"
 """Column of a divergence at which one run has no more events of the process."""
 DID = {
-    "state_adopted": "took up a state",
-    "step_ended": "ended an inner step",
+    "state_adopted": "loaded a state",
+    "step_ended": "finished an inner step",
     "update_folded": "folded an update",
     "fragment_captured": "captured a contribution",
     "contribution_acknowledged": "had its contribution acknowledged",
     "setting_applied": "applied a setting",
-    "fault_applied": "had a fault act on its numbers",
+    "fault_applied": "had its values corrupted by a fault",
     "state_copied": "copied its state",
     "snapshot_recorded": "recorded a checkpoint",
     "restored": "went back to a checkpoint",
@@ -34,7 +34,7 @@ OF = {
     "detail.eval_digest": "evaluation params of the outer optimiser (hash)",
     "detail.norm": "norm of the outer gradient",
     "detail.weights": "weights of the learners",
-    "detail.weights_rule": "rule of weights",
+    "detail.weights_rule": "weighting rule",
     "detail.outer": "outer optimiser",
     "detail.fresh_outer": "fresh outer optimiser",
     "detail.steps_captured": "last steps of the contributions",
@@ -120,7 +120,7 @@ class Divergence(NamedTuple):
         Examples
         --------
         >>> divergence.text()   # doctest: +SKIP
-        'at 1.005 s, after 9 merges: the syncer merged (round 10); learners L0, L2 against L0, L1 (event 302)'
+        'at 1.005 s, after 9 merges: the syncer merged (round 10); learners L0, L2 vs L0, L1 (event 302)'
         >>> other.text(("A", "B"))   # doctest: +SKIP
         'at 2 s, after 3 merges: in A, L1 next folded an update; in B it applied a setting instead (event 75)'
         """
@@ -146,7 +146,7 @@ class Divergence(NamedTuple):
             ", ".join(f"L{m}" for m in value) if learners and value else _value_text(value)
             for value in (self.value, self.other_value)
         ]
-        return f"{what} {' against '.join(texts)}"
+        return f"{what} {' vs '.join(texts)}"
 
     def to_json(self) -> dict[str, Any]:
         """Return everything as plain data; digests in hexadecimal."""

@@ -38,7 +38,7 @@ def collect_caveats(judge: Judge, rulings: Sequence[Ruling]) -> tuple[Caveat, ..
                 concerned.setdefault(_find_equivalent(caveat, list(concerned)), []).append(name)
     for (code, text), names in concerned.items():
         needs_names = len(names) < len(rulings) and code not in NAMING_THEIR_SIDE
-        collected.append(Caveat(code, f"{listed(names)} against {reference.name}: {text}" if needs_names else text))
+        collected.append(Caveat(code, f"{listed(names)} vs {reference.name}: {text}" if needs_names else text))
     return in_order(*collected)
 
 

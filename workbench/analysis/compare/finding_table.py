@@ -101,7 +101,7 @@ def tabulate(standings: Sequence[Standing], wording: Wording, margin: float = 0.
         name_head=wording.setting.lower(),
         value_head=f"{wording.figure} [{wording.unit}]" if wording.unit else wording.figure,
         difference_head=f"difference to {reference.name}",
-        heads=("tokens to reach a loss", parity_head, MERGED_HEAD, TIME_HEAD, TOKENS_HEAD, "seeds to decide"),
+        heads=("tokens to target", parity_head, MERGED_HEAD, TIME_HEAD, TOKENS_HEAD, "seeds needed"),
     )
 
 
@@ -125,7 +125,7 @@ def describe_rows(table: ResultTable, unit: str) -> list[str]:
     for row in filter(lambda row: row.difference_text, rows):
         cells = [f"{head}: {cell}" for head, cell in zip(table.heads, row.cells, strict=True) if cell]
         numbers = "; ".join([f"{row.difference_text} {unit}".rstrip(), *cells])
-        lines.append(f"{row.name} against {reference.name}: {row.outcome}, {numbers}.")
+        lines.append(f"{row.name} vs {reference.name}: {row.outcome}, {numbers}.")
     return lines
 
 
@@ -163,7 +163,7 @@ def _format_token_ratio(gap: Gap) -> str:
     if gap.tokens_saved is None or gap.seeds < 2:
         return ""
     curve = gap.tokens_saved.swapped()
-    return f"{curve.ratio:.2f} times ({curve.ratio_low:.2f} to {curve.ratio_high:.2f})"
+    return f"{curve.ratio:.2f}× ({curve.ratio_low:.2f} to {curve.ratio_high:.2f})"
 
 
 def _format_costs(side: Contender) -> tuple[str, str, str]:

@@ -29,11 +29,11 @@ from workbench.utils.finding import PROVISOS, Finding
 from workbench.utils.formatting import plus_minus, two_digits
 from workbench.utils.result_table import INCONCLUSIVE
 
-ONE_SEED = "One seed gives no interval, so a small difference may be seed noise."
-CUT_SHORT = "All runs are read where the shortest ends."
-OTHER_STAGES = "The learning rate of the others may have decayed less by then."
-LOST_TOKENS = "The tokens that a fault costs are part of its effect."
-NO_DIRECTION = "No side is called better, since it is not known whether lower or higher is."
+ONE_SEED = "One seed gives no confidence interval, so a small difference may be seed noise."
+CUT_SHORT = "All runs are compared at the end of the shortest."
+OTHER_STAGES = "The learning rate of the longer runs may have decayed less by then."
+LOST_TOKENS = "The difference includes the effect of tokens lost to faults."
+NO_DIRECTION = "No winner is named, since it is unknown whether lower or higher is better."
 
 
 def ranking(judge: Judge, wording: Wording, labels: Sequence[Any] = (), margin: float = 0.0) -> Finding:
@@ -160,14 +160,24 @@ def _state_basis(judge: Judge, gaps: Sequence[Gap], wording: Wording) -> str:
 
 
 def _state_seeds(judge: Judge, gaps: Sequence[Gap]) -> str:
+    """Return a sentence on the number of seeds, and on what the ± of these comparisons means; "" without any."""
     if not gaps:
         return ""
-    fewest = min(gap.seeds for gap in gaps)
-    most = max(gap.seeds for gap in gaps)
-    if most == 1:
+    fewest_seeds = min(gap.seeds for gap in gaps)
+    most_seeds = max(gap.seeds for gap in gaps)
+    if most_seeds == 1:
         return ONE_SEED
-    count = f"{most}" if fewest == most else f"{fewest} to {most}"
+
     are_paired = all(gap.difference.method == PAIRED for gap in gaps if gap.seeds > 1)
-    seeds = f"{count} paired seeds" if are_paired else f"at least {fewest} seeds of each configuration"
-    together = f", for all {judge.criterion.pairs} comparisons at once" if judge.criterion.pairs > 1 else ""
-    return f"± gives the {100 * judge.criterion.level:.4g} % interval over {seeds}{together}."
+    if not are_paired:
+        seeds = f"at least {fewest_seeds} seeds of each configuration"
+    elif fewest_seeds == most_seeds:
+        seeds = f"{most_seeds} paired seeds"
+    else:
+        seeds = f"{fewest_seeds} to {most_seeds} paired seeds"
+
+    sentence = f"± is the {100 * judge.criterion.level:.4g} % confidence interval over {seeds}"
+    comparisons = judge.criterion.pairs
+    if comparisons > 1:
+        return f"{sentence}, Bonferroni-corrected for {comparisons} comparisons."
+    return f"{sentence}."

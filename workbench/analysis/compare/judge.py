@@ -121,7 +121,7 @@ class Judge:
                 gap = gap._replace(saving=None, tokens_saved=None, is_coarse=False, faults_cost_tokens=True)
         if variable == "merged_share":
             caveats += [
-                Caveat("custom_fold", f"the merged share of {side.name} lacks whatever its custom fold has kept")
+                Caveat("custom_fold", f"the merged share of {side.name} omits work that its custom fold has kept")
                 for side in filter(_has_custom_fold, (first, second))
             ]
         if self.judged_as in OF_LOSS:
@@ -131,7 +131,7 @@ class Judge:
             and "unequal_tokens" in dict(caveats)
             and any(map(_lacks_folders, (first, second)))
         ):
-            text = "the runs' folders are not found from here, so they are compared at their ends, with unequal tokens"
+            text = "final losses are compared at unequal token counts, because the runs' folders were not found"
             caveats.append(Caveat("uncut", text))
         if self.point and gap.seeds:
             caveats += schedule_caveats(first, second)
@@ -142,7 +142,7 @@ class Judge:
         if refusal := next((caveat for caveat in in_order(*caveats) if caveat.code in NOT_COMPARABLE), None):
             return Ruling(Gap(gap.first, gap.second, level=gap.level), in_order(*caveats), refusal)
         if gap.is_coarse:
-            text = "no token ratio where the evaluations lie too far apart"
+            text = "evaluations are too sparse to estimate tokens to target"
             caveats.append(Caveat("coarse_curves", f"{text}; {advise_evaluations([first, second])}"))
         if not (gap.first.failed or gap.second.failed):
             caveats += seed_noise(variable, gap.difference, gap.seeds)
@@ -165,10 +165,10 @@ class Judge:
         middle, _, high, _ = gap.difference
         is_unreadable = error.size > np.fmax(abs(middle), high - middle) and (error.is_bound or gap.seeds < 2)
         if self.point and (is_unreadable or not self.point.place):
-            text = "the runs differ in length, and no evaluation lies close enough to the end of the shortest"
+            text = "the runs differ in length, and no evaluation is close enough to the end of the shortest"
             yield Caveat("distant_evaluations", f"{text}; set until.tokens, or run workbench evaluate")
         elif is_unreadable:
-            text = f"the evaluations lie too far apart to tell a difference in {self.criterion.variable}"
+            text = f"evaluations are too sparse to resolve a difference in {self.criterion.variable}"
             yield Caveat("distant_evaluations", f"{text}; {advise_evaluations([first, second])}")
 
     def _contender(self, side: Side) -> Contender:
@@ -228,8 +228,8 @@ class Judge:
             if variable in CURVES.values():
                 place = float(first.table.coords.get(axis, math.nan))
             if place <= (fork := past.places[axis]):
-                advice = "the shorter one ends there" if self.point else "choose a later place, or a lower target_loss"
-                yield Caveat(BEFORE_FORK, f"up to {axis} = {fork:,.10g} the two are one run; {advice}")
+                advice = "the shorter one ends there" if self.point else "choose a later point, or a lower target_loss"
+                yield Caveat(BEFORE_FORK, f"the runs are identical up to {axis} = {fork:,.10g}; {advice}")
 
 
 def _has_custom_fold(side: Side) -> bool:

@@ -125,7 +125,7 @@ def schedule_caveats(first: Side, second: Side) -> Iterator[Caveat]:
     if varied and varied <= {*LENGTHS, "inner.horizon"}:
         yield Caveat("other_lengths", "the runs differ only in their length, and so in their learning rate schedules")
     else:
-        text = "the runs are cut at different stages of their learning rate schedules, which can decide the order"
+        text = "the runs are compared at different stages of their learning rate schedules, which can bias the ranking"
         yield Caveat("schedule_stages", f"{text}; give them the same until.tokens")
 
 

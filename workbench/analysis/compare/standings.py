@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from workbench.analysis.compare.comparison import Comparison
-from workbench.analysis.compare.conditions import what_if_conditions
+from workbench.analysis.compare.conditions import label_what_if_and_parent
 from workbench.analysis.compare.contest import judge_of
 from workbench.analysis.compare.finding_table import Wording
 from workbench.analysis.compare.findings import as_subject, change_finding, ranking, unstated
@@ -39,13 +39,13 @@ def comparison_finding(comparison: Comparison, names: Sequence[str]) -> Finding:
     else:
         finding = ranking(judge, Wording(unit=comparison.unit))
     if is_sound and not any(comparison.divergences) and not any(comparison.incomparable):
-        finding = Finding("No difference: bit for bit the same run.", caveats=finding.caveats)
+        finding = Finding("No difference: the runs are identical, bit for bit.", caveats=finding.caveats)
     elif is_sound and len(groups) == 1 and losses:
         spread = f"{two_digits(max(losses) - min(losses))} {comparison.unit}"
         claim = f"The runs differ only in their seeds, which move the validation loss by up to {spread}."
         finding = Finding(claim, caveats=finding.caveats)
     elif not any(comparison.yardsticks):
-        unsure = "Whether their validation set is the same was not recorded."
+        unsure = "Their validation sets were not recorded, and may differ."
         finding = finding._replace(basis=f"{finding.basis} {unsure}".lstrip())
     of_runs = [caveat for caveat in comparison.caveats if caveat.code in ("not_data_parallel", "approximate")]
     return finding._replace(
@@ -75,7 +75,7 @@ def _conditions(comparison: Comparison) -> tuple[str, str] | None:
         if (value := new_value_text(before, after)) is None:
             return None
         changes.append(f"{documented_key(key)} = {value}")
-    return what_if_conditions(changes, removed, added) if changes or new else None
+    return label_what_if_and_parent(changes, removed, added) if changes or new else None
 
 
 def _name(names: Sequence[str], *numbers: int) -> str:

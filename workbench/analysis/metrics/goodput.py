@@ -103,7 +103,7 @@ def shares_within(tables: Tables, windows: Sequence[tuple[int, int]]) -> list[Ti
     adopted = tables.events_of(Kind.STATE_ADOPTED)
     spent = np.zeros((len(windows), tables.learners, 1 + len(CAUSES)))
     for learner, presence in enumerate(presences(tables)):
-        low, high = _allocated(presence, tables.span_ns[0])
+        low, high = _find_allocated_span_ns(presence, tables.span_ns[0])
         steps = _steps_of(tables, learner)
         stopped = faults(tables).spans(process_of(learner), STOPS)
         learner_adoptions = adopted[tables.events["process"][adopted] == process_of(learner)]
@@ -114,10 +114,20 @@ def shares_within(tables: Tables, windows: Sequence[tuple[int, int]]) -> list[Ti
     return [TimeShares(part[:, 0], part[:, 1:]) for part in spent]
 
 
-def _allocated(presence: Presence, began: int) -> tuple[int, int]:
-    first = presence.first_joined_ns
-    end = presence.removed_ns if presence.removed_ns >= 0 else presence.close_ns
-    return min(max(first, began), end) if first >= 0 else end, end
+def _find_allocated_span_ns(presence: Presence, training_start_ns: int) -> tuple[int, int]:
+    """Return the start and the end of the time that counts as allocated to a learner [ns].
+
+    It starts once the learner has joined and training has begun, and ends with its removal or the close of the run.
+    """
+    was_removed = presence.removed_ns >= 0
+    end_ns = presence.removed_ns if was_removed else presence.close_ns
+
+    has_joined = presence.first_joined_ns >= 0
+    if not has_joined:
+        return end_ns, end_ns
+
+    start_ns = max(presence.first_joined_ns, training_start_ns)
+    return min(start_ns, end_ns), end_ns
 
 
 @once

@@ -27,7 +27,7 @@ def too_few_steps(config: RunConfig, steps: float, merges: float) -> str:
     if WARMUP_SHARE_MAX * steps < warmup:
         return f"{steps:,.0f} steps, with a warmup of {warmup:,}"
     if merges < FRAGMENT_MERGES_MIN * config.fragments:
-        return f"{merges / config.fragments:.2g} merges of each fragment"
+        return f"{merges / config.fragments:.2g} merges per fragment"
     return ""
 
 

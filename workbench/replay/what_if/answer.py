@@ -209,6 +209,6 @@ class _Children:
 def _other_device(differences: list[str], recomputed_parent: Path) -> Caveat:
     return Caveat(
         "other_device",
-        f"this machine computes other values than the run did ({'; '.join(differences)}), so the answer is not exact; "
-        f"it is set against the parent as recomputed here, in {recomputed_parent}",
+        f"this machine does not reproduce the run's values ({'; '.join(differences)}), so the answer is not exact; "
+        f"it is compared with the parent as recomputed here, in {recomputed_parent}",
     )

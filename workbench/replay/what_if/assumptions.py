@@ -74,7 +74,7 @@ def _learning_rates(parent: RunConfig, changes: Changes) -> Iterator[Caveat]:
     yield Caveat(
         "kept_lr_schedule",
         f"the learning rate keeps the parent's schedule of {kept_steps:,} steps, so {effect}; a run with a schedule "
-        f"of {steps:,} steps reaches another loss",
+        f"of {steps:,} steps would reach a different loss",
     )
 
 
@@ -112,7 +112,7 @@ def _bandwidth(measured: MeasuredRun, parent: RunConfig, changes: Changes, fault
     if _is_noticeable(doubt_ns, measured):
         yield Caveat(
             "assumed_bandwidth",
-            "what a fragment took beyond a small message is assumed to follow its bytes; at the new size a transfer "
+            "transfer time beyond the latency is assumed to scale with bytes; at the new size a transfer "
             f"may be off by {doubt_ns / SECOND:.2g} s",
         )
 
@@ -148,11 +148,11 @@ def _changed_bytes(measured: MeasuredRun, parent: RunConfig, changes: Changes) -
 
 def _chance(measured: MeasuredRun, parent: RunConfig, time_s: float) -> Iterator[Caveat]:
     if parent.virtual.loss:
-        yield Caveat("assumed_packet_loss", "messages are lost at the parent's rate, but which ones is drawn anew")
+        yield Caveat("assumed_packet_loss", "messages are lost at the parent's rate, but not the same ones")
     if measured.has_pending_faults and time_s > (1 + NOTICEABLE) * measured.time_s:
         yield Caveat(
             "assumed_no_later_faults",
-            f"the parent's plan had faults left when its tape ended at {measured.time_s:.1f} s; the answer goes on to "
+            f"the parent's plan had faults left when its tape ended at {measured.time_s:.1f} s; the what-if runs to "
             f"{time_s:.1f} s without them",
         )
 
@@ -164,7 +164,7 @@ def _real_processes(measured: MeasuredRun, changes: Changes, faults: ChildFaults
     changed_faults = [*faults.added, *(removed.fault for removed in faults.removed)]
     shifts_work = bool(config.global_batch) and (faults.is_changed or "learners" in keys)
     if keys & WORK_KEYS or shifts_work or config.work != FIXED:
-        yield Caveat("assumed_step_time", "a step is assumed to take time in proportion to its sequences")
+        yield Caveat("assumed_step_time", "step time is assumed to be proportional to batch size")
     elif any(fault.kind == "shrink" for fault in changed_faults):
         yield Caveat("assumed_step_time", "a step is assumed to take as long with a shrink as without it")
     if computing := [documented_key(key) for key in COMPUTING_KEYS if key in keys]:
@@ -186,6 +186,6 @@ def _real_processes(measured: MeasuredRun, changes: Changes, faults: ChildFaults
     if measured.shares_cores:
         yield Caveat(
             "assumed_own_cores",
-            "learners are assumed to keep their recorded speeds; they shared cores, so one that waits or dies makes "
-            "the others faster",
+            "learners are assumed to keep their recorded speeds, although they shared cores and would speed up "
+            "while one of them waits or is down",
         )

@@ -324,13 +324,11 @@ def answering(out: Path) -> Iterator[list[Path]]:
         if not full and not isinstance(error, KeyboardInterrupt):
             raise
         remove_begun(out, complete_runs, existed)
-        left = (
-            f"whole are {', '.join(map(str, complete_runs))}, what else was begun is removed" if complete_runs else GONE
-        )
+        left = f"complete: {', '.join(map(str, complete_runs))}; partial output was removed" if complete_runs else GONE
         raise (no_room(f"the answer in {out}", left) if full else KeyboardInterrupt(f"interrupted; {left}")) from error
 
 
-GONE = "what was begun of the answer is removed"
+GONE = "partial output was removed"
 
 
 def remove_begun(out: Path, complete_runs: Sequence[Path], existed: bool) -> None:
