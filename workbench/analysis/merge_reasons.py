@@ -281,7 +281,7 @@ class Why(NamedTuple):
 
     @property
     def sentence(self) -> str:
-        """Why each absent learner missed the merge, and then who is in it, with the last local step of each."""
+        """The reason for each absence, and then the contributors, each with its last local step."""
         contributors = [f"L{contribution.learner} (step {contribution.step})" for contribution in self.taken]
         names = _listed(contributors) or "no learner"
         summary = f"Merge {self.merge} (global step {self.round}, fragment {self.fragment}) includes {names}"
