@@ -10,7 +10,7 @@ import workbench as wb
 from tests.analysis.runs import rec
 from tests.analysis.tapes import taped
 from tests.replay.runs import FAULTS, Live, config_of, live, tape_of
-from workbench.algorithms.merging import cosines
+from workbench.algorithms.merge_geometry import cosines
 from workbench.analysis import geometry
 from workbench.analysis.evaluation import gram
 from workbench.analysis.metrics.geometry import RECOMPUTED, RECORDED, cancelled

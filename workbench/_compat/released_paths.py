@@ -300,7 +300,8 @@ MOVED_MODULES: dict[str, str] = {
 """Today's module by released module."""
 
 RENAMED_NAMES: dict[str, dict[str, str]] = {
-    "algorithms.aggregators.layerwise": {"depths_of": "backward_depths"},
+    "algorithms.aggregators.geometric_median": {"CLOSE": "TOLERANCE", "TURNS": "ITERATIONS_MAX"},
+    "algorithms.aggregators.layerwise": {"depths_of": "backward_depths", "layers_reached": "count_layers_reached"},
     "algorithms.codecs": {"Coded": "EncodedContribution", "code": "encode_contribution"},
     "algorithms.corruption": {"Poison": "Corruption", "poisoned": "corrupt_values", "spoiled": "corrupt_payload"},
     "algorithms.custom_codecs": {

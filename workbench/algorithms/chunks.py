@@ -21,31 +21,47 @@ BinEdges = Callable[[np.ndarray], np.ndarray]
 
 
 class Chunking(NamedTuple):
-    """A tensor as a matrix whose columns are its last axis, cut into ``grid`` chunks of ``chunk`` (rows, columns)."""
+    """Division of a tensor into equal chunks. The tensor counts as a matrix whose columns are its last axis."""
 
-    grid: tuple[int, int]
-    chunk: tuple[int, int]
+    grid: tuple[int, int]  # the number of chunks down and across
+    chunk: tuple[int, int]  # height and width of a chunk [elements]
 
     @classmethod
     def of(cls, shape: Shape, side: int) -> Chunking:
-        """Cut each axis by its largest divisor up to ``side``.
+        """Return the largest chunks of at most side x side elements that tile a tensor exactly.
 
         >>> Chunking.of((256, 96), 64), Chunking.of((128,), 64).chunk
         (Chunking(grid=(4, 2), chunk=(64, 48)), (1, 64))
         """
         rows = math.prod(shape[:-1])
-        columns = math.prod(shape[-1:])
-        height, width = (max(n for n in range(1, side + 1) if length % n == 0) for length in (rows, columns))
-        return cls((rows // height, columns // width), (height, width))
+        columns = math.prod(shape[-1:])  # 1 for a scalar
+        height = _largest_divisor(rows, at_most=side)
+        width = _largest_divisor(columns, at_most=side)
+        return cls(grid=(rows // height, columns // width), chunk=(height, width))
+
+    @property
+    def num_chunks(self) -> int:
+        return math.prod(self.grid)
+
+    @property
+    def chunk_size(self) -> int:
+        return math.prod(self.chunk)
 
     def cut(self, tensor: np.ndarray) -> np.ndarray:
         """Return the chunks (chunk, row, column) of a tensor."""
-        blocks = tensor.reshape(self.grid[0], self.chunk[0], self.grid[1], self.chunk[1])
-        return blocks.swapaxes(1, 2).reshape(-1, *self.chunk)
+        num_down, num_across = self.grid
+        height, width = self.chunk
+        tiles = tensor.reshape(num_down, height, num_across, width)
+        return tiles.swapaxes(1, 2).reshape(-1, height, width)
 
     def join(self, chunks: np.ndarray) -> np.ndarray:
-        """Return the flat tensor of chunks; the inverse of `cut`."""
-        return chunks.reshape(*self.grid, *self.chunk).swapaxes(1, 2).reshape(-1)
+        """Return the flattened tensor that consists of these chunks (chunk, row, column); the inverse of `cut`."""
+        tiles = chunks.reshape(*self.grid, *self.chunk)
+        return tiles.swapaxes(1, 2).reshape(-1)
+
+
+def _largest_divisor(number: int, at_most: int) -> int:
+    return max(divisor for divisor in range(1, at_most + 1) if number % divisor == 0)
 
 
 class Basis(NamedTuple):
@@ -55,12 +71,13 @@ class Basis(NamedTuple):
     inverse: Callable[[np.ndarray], np.ndarray]
 
 
-IDENTITY = Basis(np.asarray, np.asarray)
+IDENTITY = Basis(forward=np.asarray, inverse=np.asarray)
 
 
 def symmetric_edges(values: np.ndarray) -> np.ndarray:
-    """Return the `BinEdges` with two bins on each side of the mean."""
-    return values.mean() + BIN_WIDTH * values.std() * np.array([-1, 0, 1])
+    """Return the edges (3,) between four bins for ``values`` (n,), with two bins on each side of their mean."""
+    bin_width = BIN_WIDTH * values.std()
+    return values.mean() + bin_width * np.array([-1, 0, 1])
 
 
 def chunked_topk(
@@ -73,81 +90,136 @@ def chunked_topk(
     scales_k: bool = False,
     bin_edges: BinEdges = symmetric_edges,
 ) -> Any:
-    """Return the functions of a codec: e = decay e + v; send q, the k largest coefficients of each chunk; e = e - q.
+    """Return ``encode``, ``decode`` and ``max_bytes`` of a codec that sends the largest coefficients of each chunk.
 
-    With ``scales_k`` a chunk with fewer than side x side elements sends its share of k, rounded, and at least one.
+    For the differences v (n,) and the residual e (n,), which is the codec's state::
+
+        e = decay e + v
+        payload = top_k(basis.forward(e))
+        e = e - decode(payload)
+
+    For each tensor in turn, a payload has the bit-packed indices within the chunks, and then their values.
+
+    Parameters
+    ----------
+    k : int
+        Coefficients to send from each chunk.
+    side : int
+        The longest side of a chunk [elements].
+    decay : float
+        Factor on the residual, from 0 to 1.
+    bits : int
+        Bits of a sent value: 32 for float32, or 2 for one of four bins, which decodes to the bin's mean.
+    basis : Basis
+        The transform from a chunk to its coefficients.
+    scales_k : bool
+        Whether a chunk with fewer than side x side elements sends only its share of k, rounded, and at least one.
+    bin_edges : callable
+        Places the four bins, given all values that a tensor sends.
     """
     if k < 1 or not 1 <= side <= 256 or not 0 <= decay <= 1 or bits not in (2, 32):
         raise ValueError("allowed: k from 1, chunk from 1 to 256, decay from 0 to 1, bits 2 or 32")
 
-    def num_sent(length: int) -> int:
-        return min(max(1, round(k * length / side**2)) if scales_k else k, length)
+    def count_sent(chunk_size: int) -> int:
+        if not scales_k:
+            return min(k, chunk_size)
+        scaled_k = max(1, round(k * chunk_size / side**2))
+        return min(scaled_k, chunk_size)
+
+    def encode_tensor(tensor: np.ndarray) -> bytes:
+        chunking = Chunking.of(tensor.shape, side)
+        coefficients = basis.forward(chunking.cut(tensor))
+        coefficients = coefficients.reshape(chunking.num_chunks, chunking.chunk_size)
+
+        # A stable sort, since argpartition breaks ties by the processor's vector instructions.
+        largest_first = np.argsort(-np.abs(coefficients), axis=1, kind="stable")
+        indices = largest_first[:, : count_sent(chunking.chunk_size)]
+        values = np.take_along_axis(coefficients, indices, axis=1)
+        values = values.astype(np.float32).reshape(-1)
+
+        packed_indices = _pack_integers(indices, _index_bits(chunking.chunk_size))
+        if bits == 2:
+            return packed_indices + _quantize_values(values, bin_edges)
+        return packed_indices + values.tobytes()
+
+    def decode_tensor(reader: _PayloadReader, shape: Shape) -> np.ndarray:
+        chunking = Chunking.of(shape, side)
+        sent_shape = (chunking.num_chunks, count_sent(chunking.chunk_size))
+        num_sent = math.prod(sent_shape)
+
+        indices = reader.read_integers(num_sent, _index_bits(chunking.chunk_size))
+        if bits == 2:
+            bin_means = reader.read_floats(BINS)
+            values = bin_means[reader.read_integers(num_sent, bits=2)]
+        else:
+            values = reader.read_floats(num_sent)
+
+        coefficients = np.zeros((chunking.num_chunks, chunking.chunk_size), np.float32)
+        np.put_along_axis(coefficients, indices.reshape(sent_shape), values.reshape(sent_shape), axis=1)
+        chunks = basis.inverse(coefficients.reshape(chunking.num_chunks, *chunking.chunk))
+        return chunking.join(chunks)
 
     def encode(v: np.ndarray, residual: np.ndarray | None, ctx: TensorContext) -> tuple[bytes, np.ndarray]:
-        wanted = v if residual is None else np.float32(decay) * residual + v
-        pieces = []
-        for tensor in ctx.unflatten(wanted).values():
-            chunks = basis.forward(Chunking.of(tensor.shape, side).cut(tensor))
-            coefficients = chunks.reshape(len(chunks), math.prod(chunks.shape[1:]))
-            length = coefficients.shape[1]
-            # a stable sort, since argpartition breaks ties by the processor's vector instructions
-            indices = np.argsort(-np.abs(coefficients), axis=1, kind="stable")[:, : num_sent(length)]
-            values = np.take_along_axis(coefficients, indices, axis=1).astype(np.float32).reshape(-1)
-            pieces.append(_pack(indices, _index_bits(length)))
-            pieces.append(_quantize(values, bin_edges) if bits == 2 else values.tobytes())
-        data = b"".join(pieces)
-        return data, wanted - decode(np.frombuffer(data, np.uint8), v.size, ctx)
+        if residual is not None:
+            v = np.float32(decay) * residual + v
+        data = b"".join(encode_tensor(tensor) for tensor in ctx.unflatten(v).values())
+        new_residual = v - decode(np.frombuffer(data, np.uint8), v.size, ctx)
+        return data, new_residual
 
     def decode(data: np.ndarray, size: int, ctx: TensorContext) -> np.ndarray:
         reader = _PayloadReader(data)
-        tensors = []
-        for shape in ctx.shapes:
-            chunking = Chunking.of(shape, side)
-            coefficients = np.zeros((math.prod(chunking.grid), math.prod(chunking.chunk)), np.float32)
-            chunks, length = coefficients.shape
-            sent = (chunks, num_sent(length))
-            indices = reader.integers(math.prod(sent), _index_bits(length))
-            values = reader.floats(BINS)[reader.integers(indices.size, 2)] if bits == 2 else reader.floats(indices.size)
-            np.put_along_axis(coefficients, indices.reshape(sent), values.reshape(sent), axis=1)
-            tensors.append(chunking.join(basis.inverse(coefficients.reshape(chunks, *chunking.chunk))))
+        tensors = [decode_tensor(reader, shape) for shape in ctx.shapes]
         return np.concatenate(tensors).astype(np.float32)
 
     return encode, decode, bytes_max
 
 
-def _index_bits(length: int) -> int:
-    return (length - 1).bit_length()
+def _index_bits(chunk_size: int) -> int:
+    """Return the number of bits that an index into a chunk needs."""
+    return (chunk_size - 1).bit_length()
 
 
-def _pack(integers: np.ndarray, bits: int) -> bytes:
-    return np.packbits((integers.reshape(-1, 1).astype(np.uint16) >> np.arange(bits, dtype=np.uint16)) & 1).tobytes()
+def _pack_integers(integers: np.ndarray, bits: int) -> bytes:
+    """Return the lowest ``bits`` (at most 16) of each integer end to end, lowest first, padded to whole bytes."""
+    column = integers.reshape(-1, 1).astype(np.uint16)
+    shifts = np.arange(bits, dtype=np.uint16)
+    binary_digits = (column >> shifts) & 1
+    return np.packbits(binary_digits).tobytes()
 
 
-def _quantize(values: np.ndarray, bin_edges: BinEdges) -> bytes:
-    """Return the means of the four bins of ``values`` (n,), then each value's bin."""
-    exact = values.astype(np.float64)
-    edges = bin_edges(exact) if values.size else np.zeros(BINS - 1)
-    bins = np.searchsorted(edges, exact, side="right")
-    means = np.bincount(bins, exact, BINS) / np.maximum(np.bincount(bins, minlength=BINS), 1)
-    return means.astype(np.float32).tobytes() + _pack(bins, 2)
+def _quantize_values(values: np.ndarray, bin_edges: BinEdges) -> bytes:
+    """Sort ``values`` (n,) into four bins; return the bins' means as float32, and then each value's bin in 2 bits."""
+    values = values.astype(np.float64)
+    edges = bin_edges(values) if values.size else np.zeros(BINS - 1)
+    bins = np.searchsorted(edges, values, side="right")
+
+    bin_sums = np.bincount(bins, weights=values, minlength=BINS)
+    bin_counts = np.bincount(bins, minlength=BINS)
+    bin_means = bin_sums / np.maximum(bin_counts, 1)
+    return bin_means.astype(np.float32).tobytes() + _pack_integers(bins, bits=2)
 
 
 class _PayloadReader:
-    """Takes consecutive fields from a payload (bytes,)."""
+    """Reader of consecutive fields from a payload, uint8 (bytes,)."""
 
     def __init__(self, data: np.ndarray) -> None:
-        self._rest = data
+        self._unread = data
 
-    def _take(self, nbytes: int) -> np.ndarray:
-        if nbytes > self._rest.size:
+    def _read_bytes(self, nbytes: int) -> np.ndarray:
+        if nbytes > self._unread.size:
             raise ValueError("the payload is too short for the fragment's tensors")
-        field = self._rest[:nbytes]
-        self._rest = self._rest[nbytes:]
+        field = self._unread[:nbytes]
+        self._unread = self._unread[nbytes:]
         return field
 
-    def floats(self, count: int) -> np.ndarray:
-        return np.frombuffer(self._take(4 * count).tobytes(), np.float32)
+    def read_floats(self, count: int) -> np.ndarray:
+        field = self._read_bytes(4 * count)
+        return np.frombuffer(field.tobytes(), np.float32)
 
-    def integers(self, count: int, bits: int) -> np.ndarray:
-        digits = np.unpackbits(self._take(-(-count * bits // 8)), count=count * bits).reshape(count, bits)
-        return digits @ (1 << np.arange(bits))
+    def read_integers(self, count: int, bits: int) -> np.ndarray:
+        """Read ``count`` integers of ``bits`` bits each, as `_pack_integers` wrote them."""
+        total_bits = count * bits
+        field = self._read_bytes((total_bits + 7) // 8)
+        binary_digits = np.unpackbits(field, count=total_bits).reshape(count, bits)
+        place_values = 1 << np.arange(bits)
+        return binary_digits @ place_values

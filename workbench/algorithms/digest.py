@@ -9,34 +9,38 @@ import numpy as np
 import xxhash
 
 UNLOCKED_BYTES = 1 << 20
-"""Length from which an array is hashed without the interpreter lock, which xxhash 3 releases only in ``update``."""
+"""Length from which an array is hashed without the GIL."""
 
 
 def digest(buffer: Any) -> int:
-    """Return the xxh3-64 of the bytes of an array or buffer; arrays are read in C order, whatever their shape and
-    dtype.
+    """Return the xxh3-64 of the bytes of a buffer, or of an array in C order; shape and dtype do not enter it.
 
     Examples
     --------
     >>> digest(b"")
     3244421341483603138
     """
-    if isinstance(buffer, np.ndarray):
-        buffer = np.ascontiguousarray(buffer).reshape(-1).view(np.uint8)
-        if buffer.nbytes >= UNLOCKED_BYTES:
-            hasher = xxhash.xxh3_64()
-            hasher.update(buffer)
-            return hasher.intdigest()
-    return xxhash.xxh3_64_intdigest(buffer)
+    if not isinstance(buffer, np.ndarray):
+        return xxhash.xxh3_64_intdigest(buffer)
+
+    flat = np.ascontiguousarray(buffer).reshape(-1)
+    buffer = flat.view(np.uint8)
+    if buffer.nbytes < UNLOCKED_BYTES:
+        return xxhash.xxh3_64_intdigest(buffer)
+
+    hasher = xxhash.xxh3_64()
+    hasher.update(buffer)  # the only call in which xxhash 3 releases the GIL
+    return hasher.intdigest()
 
 
-def combine(parts: Iterable[int]) -> int:
-    """Return one digest of several, in order (each as 8 little-endian bytes)."""
-    return digest(b"".join(part.to_bytes(8, "little") for part in parts))
+def combine(digests: Iterable[int]) -> int:
+    """Return the digest of a sequence of 64-bit digests; their order matters."""
+    encoded_digests = [value.to_bytes(8, "little") for value in digests]
+    return digest(b"".join(encoded_digests))
 
 
 def digest_of_weights(flats: Iterable[np.ndarray]) -> str:
-    """Return the xxh3-64 of all fragments end to end, as ``train`` prints it."""
+    """Return the xxh3-64 of a model's flat fragments end to end, in hexadecimal, as ``workbench train`` prints it."""
     hasher = xxhash.xxh3_64()
     for flat in flats:
         hasher.update(flat.data)

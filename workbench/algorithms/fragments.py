@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from typing import Any, NamedTuple
 
 from workbench.algorithms.row_blocks import block_name
@@ -18,20 +18,20 @@ STATISTIC = "statistic"
 """Kind of a tensor that has no gradient, such as a running mean of BatchNorm."""
 SPLIT_SIZE_MIN = 1 << 20
 """Elements below which an embedding or head is never split."""
+NO_LAYER = -1
+"""Layer of a tensor outside the model's layers, in manifests and in ``ctx.layers``."""
+NO_FRAGMENT = -1
+"""Result of `due_fragment` for a step at which no fragment is due."""
 
 
 class TensorSpec(NamedTuple):
-    """One parameter tensor of the model, with a name of its own.
+    """Description of one parameter tensor of the model."""
 
-    The dtype is numpy's name of the type, ``kind`` is embedding, head, matrix, vector or statistic, and ``layer`` the
-    number of its block, from 0; -1 for none.
-    """
-
-    name: str
+    name: str  # unique in the model
     shape: tuple[int, ...]
-    dtype: str
-    kind: str
-    layer: int = -1
+    dtype: str  # numpy's name of the type
+    kind: str  # embedding, head, matrix, vector or statistic
+    layer: int = NO_LAYER  # from 0
 
     @property
     def size(self) -> int:
@@ -39,128 +39,173 @@ class TensorSpec(NamedTuple):
 
 
 class FragmentLayout(NamedTuple):
-    """Places of a fragment's tensors in its flat vector, by name: tensor i is ``flat[offsets[i]:offsets[i + 1]]``."""
+    """Places of a fragment's tensors in its flat vector. The tuples are by tensor, in the order of their names."""
 
     names: tuple[str, ...]
     shapes: tuple[tuple[int, ...], ...]
     kinds: tuple[str, ...]
-    offsets: tuple[int, ...]
-    size: int
+    offsets: tuple[int, ...]  # with one more entry: tensor i is ``flat[offsets[i]:offsets[i + 1]]``
+    size: int  # elements of the flat vector
     layers: tuple[int, ...] = ()
 
 
 class Fragmentation(NamedTuple):
-    """A model's tensors, sorted by name, and the fragment of each, 0 to P - 1; none is empty."""
+    """Division of a model's tensors into fragments, none of which is empty."""
 
-    tensors: tuple[TensorSpec, ...]
-    assignment: tuple[int, ...]
-    fragments: int
+    tensors: tuple[TensorSpec, ...]  # sorted by name
+    assignment: tuple[int, ...]  # the fragment of each tensor, from 0 to P - 1
+    fragments: int  # their number, P
 
-    def members(self, p: int) -> tuple[TensorSpec, ...]:
-        return tuple(t for t, q in zip(self.tensors, self.assignment, strict=True) if q == p)
+    def members(self, fragment: int) -> tuple[TensorSpec, ...]:
+        """Return the tensors of a fragment, sorted by name."""
+        members = []
+        for spec, assigned_fragment in zip(self.tensors, self.assignment, strict=True):
+            if assigned_fragment == fragment:
+                members.append(spec)
+        return tuple(members)
 
-    def layout(self, p: int) -> FragmentLayout:
-        """Return the place of each tensor in the flat vector of fragment ``p``."""
-        members = self.members(p)
-        offsets = [0]
-        for member in members:
-            offsets.append(offsets[-1] + member.size)
+    def layout(self, fragment: int) -> FragmentLayout:
+        """Return the place of each tensor in the flat vector of a fragment."""
+        members = self.members(fragment)
+        sizes = [spec.size for spec in members]
         return FragmentLayout(
-            names=tuple(t.name for t in members),
-            shapes=tuple(t.shape for t in members),
-            kinds=tuple(t.kind for t in members),
-            offsets=tuple(offsets),
-            size=offsets[-1],
-            layers=tuple(t.layer for t in members),
+            names=tuple(spec.name for spec in members),
+            shapes=tuple(spec.shape for spec in members),
+            kinds=tuple(spec.kind for spec in members),
+            offsets=tuple(accumulate(sizes, initial=0)),
+            size=sum(sizes),
+            layers=tuple(spec.layer for spec in members),
         )
 
     def layouts(self) -> list[FragmentLayout]:
-        return [self.layout(p) for p in range(self.fragments)]
+        return [self.layout(fragment) for fragment in range(self.fragments)]
 
     @property
     def sizes(self) -> tuple[int, ...]:
-        """Elements of each fragment, shape (fragment,)."""
-        totals = [0] * self.fragments
-        for spec, p in zip(self.tensors, self.assignment, strict=True):
-            totals[p] += spec.size
-        return tuple(totals)
+        """The number of elements in each fragment."""
+        sizes = [0] * self.fragments
+        for spec, fragment in zip(self.tensors, self.assignment, strict=True):
+            sizes[fragment] += spec.size
+        return tuple(sizes)
 
 
 def from_manifest(manifest: Mapping[str, Any], fragments: int) -> Fragmentation:
-    """Return the fragmentation that the manifest in a run's header describes."""
-    entries = sorted(manifest.items())
-    specs = tuple(
-        TensorSpec(name, tuple(entry["shape"]), entry["dtype"], entry["kind"], entry.get("layer", -1))
-        for name, entry in entries
-    )
-    return Fragmentation(specs, tuple(entry["fragment"] for _, entry in entries), fragments)
+    """Return the fragmentation of a run, given the manifest of tensors in its header and the number of fragments."""
+    specs = []
+    assignment = []
+    for name, entry in sorted(manifest.items()):
+        spec = TensorSpec(
+            name=name,
+            shape=tuple(entry["shape"]),
+            dtype=entry["dtype"],
+            kind=entry["kind"],
+            layer=entry.get("layer", NO_LAYER),
+        )
+        specs.append(spec)
+        assignment.append(entry["fragment"])
+    return Fragmentation(tensors=tuple(specs), assignment=tuple(assignment), fragments=fragments)
 
 
 def split_tables(tensors: Sequence[TensorSpec], fragments: int) -> list[TensorSpec]:
-    """Replace each embedding or head that is larger than an equal fragment by blocks of rows that are not."""
-    share = math.ceil(sum(spec.size for spec in tensors) / fragments)
-    specs = []
+    """Return the tensors, with each large embedding or head replaced by blocks of rows that fit an average fragment.
+
+    This is our addition: Decoupled DiLoCo (arXiv 2604.21428) keeps the embedding whole, as its largest fragment.
+    """
+    model_size = sum(spec.size for spec in tensors)
+    mean_fragment_size = math.ceil(model_size / fragments)
+    unsplit_size_max = max(mean_fragment_size, SPLIT_SIZE_MIN)
+
+    specs: list[TensorSpec] = []
     for spec in tensors:
-        if spec.kind not in ("embedding", "head") or spec.size <= max(share, SPLIT_SIZE_MIN):
+        if spec.kind in ("embedding", "head") and spec.size > unsplit_size_max:
+            specs.extend(_split_rows(spec, block_size_max=mean_fragment_size))
+        else:
             specs.append(spec)
-            continue
-        rows, *columns = spec.shape
-        block_rows = max(1, share // math.prod(columns))
-        for start, stop in pairwise([*range(0, rows, block_rows), rows]):
-            specs.append(spec._replace(name=block_name(spec.name, start, stop, rows), shape=(stop - start, *columns)))
     return specs
 
 
-def balanced(tensors: tuple[TensorSpec, ...], fragments: int) -> tuple[int, ...]:
-    """Assign tensors by descending size, each to the smallest fragment, for the lowest peak on the link.
+def _split_rows(spec: TensorSpec, block_size_max: int) -> list[TensorSpec]:
+    """Split a tensor along its first axis into blocks of at most ``block_size_max`` elements, but at least one row."""
+    num_rows, *row_shape = spec.shape
+    rows_per_block = max(1, block_size_max // math.prod(row_shape))
 
-    Equal tensors are taken by name, and of equal fragments the lowest. The largest fragment is at most 4/3 - 1/(3 P)
-    times the optimum (Graham 1969, longest processing time first). This is the rule of arXiv 2604.21428.
+    blocks = []
+    for start in range(0, num_rows, rows_per_block):
+        stop = min(start + rows_per_block, num_rows)
+        name = block_name(spec.name, start, stop, num_rows)
+        blocks.append(spec._replace(name=name, shape=(stop - start, *row_shape)))
+    return blocks
+
+
+def balanced(tensors: tuple[TensorSpec, ...], fragments: int) -> tuple[int, ...]:
+    """Return the fragment of each tensor: by descending size, each goes to the fragment that is smallest so far.
+
+    This is the rule of Decoupled DiLoCo (arXiv 2604.21428), for the lowest peak on the link. Ties go to the first name
+    and the lowest fragment. The largest of P fragments is at most 4/3 - 1/(3 P) times the optimum (Graham 1969, longest
+    processing time first).
     """
-    order = sorted(range(len(tensors)), key=lambda i: (-tensors[i].size, tensors[i].name))
-    loads = [0] * fragments
+
+    def largest_first(index: int) -> tuple[int, str]:
+        return -tensors[index].size, tensors[index].name
+
+    fragment_sizes = [0] * fragments
     assignment = [0] * len(tensors)
-    for i in order:
-        p = loads.index(min(loads))
-        assignment[i] = p
-        loads[p] += tensors[i].size
+    for index in sorted(range(len(tensors)), key=largest_first):
+        smallest_fragment = fragment_sizes.index(min(fragment_sizes))
+        assignment[index] = smallest_fragment
+        fragment_sizes[smallest_fragment] += tensors[index].size
     return tuple(assignment)
 
 
 def layer(tensors: tuple[TensorSpec, ...], fragments: int) -> tuple[int, ...]:
-    """Assign whole layers, neighbours together; sizes may differ much.
+    """Return the fragment of each tensor, keeping layers whole and neighbours together; sizes may differ much.
 
     The units are the embeddings, then the layers, then every other tensor outside the layers by name. Unit i of U goes
-    to fragment floor(i P / U). P above U is refused, since a layer is never split.
+    to fragment floor(i P / U) of P. P above U is refused, since a layer is never split.
     """
-    units = [layer_sort_key(spec) for spec in tensors]
-    order = sorted(set(units))
-    if fragments > len(order):
+    tensor_units = [layer_sort_key(spec) for spec in tensors]
+    ordered_units = sorted(set(tensor_units))
+    num_units = len(ordered_units)
+    if fragments > num_units:
         raise ConfigError(
-            f"fragments = {fragments} is more than the {len(order)} layers and outside tensors that fragmentation = "
-            f"'layer' keeps whole; allowed: 1 to {len(order)}, or fragmentation = 'balanced'"
+            f"fragments = {fragments} is more than the {num_units} layers and outside tensors that fragmentation = "
+            f"'layer' keeps whole; allowed: 1 to {num_units}, or fragmentation = 'balanced'"
         )
-    rank = {unit: i for i, unit in enumerate(order)}
-    return tuple(rank[unit] * fragments // len(order) for unit in units)
+
+    fragment_by_unit = {unit: i * fragments // num_units for i, unit in enumerate(ordered_units)}
+    return tuple(fragment_by_unit[unit] for unit in tensor_units)
 
 
 def layer_sort_key(spec: TensorSpec) -> tuple[int, int, str]:
-    """Return the sort key of a tensor's unit: (before, in or after the layers; layer; name)."""
+    """Return a key that sorts embeddings first, then the layers, then the rest. Only a layer's tensors share a key."""
     if spec.layer >= 0:
-        return (1, spec.layer, "")
-    return (0 if spec.kind == "embedding" else 2, -1, spec.name)
+        return 1, spec.layer, ""
+    if spec.kind == "embedding":
+        return 0, NO_LAYER, spec.name
+    return 2, NO_LAYER, spec.name
 
 
 def tensor(tensors: tuple[TensorSpec, ...], fragments: int) -> tuple[int, ...]:
-    """Assign tensor i, in order of name, to fragment i mod P; sizes may differ much."""
+    """Return the fragment of each tensor: tensor i, by name, goes to fragment i mod P; sizes may differ much."""
     return tuple(i % fragments for i in range(len(tensors)))
 
 
 def strided(tensors: tuple[TensorSpec, ...], fragments: int) -> tuple[int, ...]:
-    """Assign layer i to fragment i mod P (arXiv 2501.18512); tensors outside the layers continue the count by name."""
-    count = max((spec.layer for spec in tensors), default=-1) + 1
-    outside = {spec.name: count + i for i, spec in enumerate(spec for spec in tensors if spec.layer < 0)}
-    return tuple((spec.layer if spec.layer >= 0 else outside[spec.name]) % fragments for spec in tensors)
+    """Return the fragment of each tensor: layer i goes to fragment i mod P (Streaming DiLoCo, arXiv 2501.18512).
+
+    Each tensor outside the layers counts as one more layer, in the order of their names.
+    """
+    last_layer = max((spec.layer for spec in tensors), default=NO_LAYER)
+    extra_layer = last_layer + 1
+
+    assignment = []
+    for spec in tensors:
+        if spec.layer >= 0:
+            assignment.append(spec.layer % fragments)
+        else:
+            assignment.append(extra_layer % fragments)
+            extra_layer += 1
+    return tuple(assignment)
 
 
 FragmentationRule = Callable[[tuple[TensorSpec, ...], int], tuple[int, ...]]
@@ -176,37 +221,56 @@ FRAGMENTATIONS: dict[str, FragmentationRule] = {
 
 
 def fragment_model(tensors: Iterable[TensorSpec], fragments: int, rule: str) -> Fragmentation:
-    """Cut a model into P fragments by a rule of `FRAGMENTATIONS`; the tensors may come in any order.
+    """Divide a model's tensors into fragments.
 
-    Each fragment needs a tensor. (``layer`` and ``strided`` never split layers, so they need as many layers and outside
-    tensors as fragments.)
+    Parameters
+    ----------
+    tensors : iterable of TensorSpec
+        The tensors, in any order.
+    fragments : int
+        The number of fragments, P.
+    rule : str
+        A name in `FRAGMENTATIONS`.
+
+    Raises
+    ------
+    ConfigError
+        If the rule is unknown, two tensors have one name, or a fragment would be empty. ``layer`` and ``strided`` never
+        split layers, so they need as many layers and outside tensors as fragments.
     """
-    ordered = tuple(sorted(tensors, key=lambda spec: spec.name))
+    specs = tuple(sorted(tensors, key=lambda spec: spec.name))
     if rule not in FRAGMENTATIONS:
         raise ConfigError(f"fragmentation = {rule!r} is unknown; allowed: {', '.join(FRAGMENTATIONS)}")
-    for before, after in pairwise(ordered):
-        if before.name == after.name:
-            raise ConfigError(f"two tensors are named {after.name!r}; expected a name of its own for each")
-    if not 1 <= fragments <= len(ordered):
+    for previous, spec in pairwise(specs):
+        if previous.name == spec.name:
+            raise ConfigError(f"two tensors are named {spec.name!r}; expected a name of its own for each")
+    if not 1 <= fragments <= len(specs):
         raise ConfigError(
-            f"fragments = {fragments} cannot be cut from {len(ordered)} tensors; allowed: 1 to {len(ordered)} "
-            f"(try --set fragments={max(len(ordered), 1)})"
+            f"fragments = {fragments} cannot be cut from {len(specs)} tensors; allowed: 1 to {len(specs)} "
+            f"(try --set fragments={max(len(specs), 1)})"
         )
-    result = Fragmentation(ordered, FRAGMENTATIONS[rule](ordered, fragments), fragments)
-    empty = sorted(set(range(fragments)) - set(result.assignment))
+
+    assignment = FRAGMENTATIONS[rule](specs, fragments)
+    empty = set(range(fragments)) - set(assignment)
     if empty:
         raise ConfigError(
-            f"fragmentation = {rule!r} leaves {len(empty)} of {fragments} fragments empty (first: {empty[0]}); "
+            f"fragmentation = {rule!r} leaves {len(empty)} of {fragments} fragments empty (first: {min(empty)}); "
             "expected a tensor in each; try fragmentation = 'balanced', or fewer fragments"
         )
-    return result
+    return Fragmentation(tensors=specs, assignment=assignment, fragments=fragments)
 
 
 def offsets(fragments: int, period: int, shift: int = 0) -> tuple[int, ...]:
-    """Return distinct offsets t_p = floor(p H / P) of P fragments within the period of H steps, ascending from 0 to H -
-    1.
+    """Return the step within the sync interval at which each fragment p is due: t_p = floor(p H / P) + shift.
 
-    P is at most H: one fragment at most is due at a step. ``shift``, below H / P, is added to each.
+    Parameters
+    ----------
+    fragments : int
+        Their number, P. It is at most H, since only one fragment is due at a step.
+    period : int
+        The sync interval H [steps].
+    shift : int
+        Delay of all fragments, below H / P [steps].
 
     Examples
     --------
@@ -222,7 +286,18 @@ def offsets(fragments: int, period: int, shift: int = 0) -> tuple[int, ...]:
 
 
 def due_fragment(step: int, offsets: Sequence[int], period: int) -> int:
-    """Return the fragment due at global step ``step``: the p with step mod H = t_p, or -1 for none.
+    """Return the fragment p that is due at a global step t, for which t mod H = t_p; `NO_FRAGMENT` if there is none.
+
+    This is the schedule of Decoupled DiLoCo (arXiv 2604.21428, Algorithm 2).
+
+    Parameters
+    ----------
+    step : int
+        The global step t.
+    offsets : sequence of int
+        The step t_p within the sync interval at which each fragment is due.
+    period : int
+        The sync interval H [steps].
 
     Examples
     --------
@@ -230,19 +305,29 @@ def due_fragment(step: int, offsets: Sequence[int], period: int) -> int:
     [0, -1, 1, -1, 0]
     """
     phase = step % period
-    for p, offset in enumerate(offsets):
+    for fragment, offset in enumerate(offsets):
         if offset == phase:
-            return p
-    return -1
+            return fragment
+    return NO_FRAGMENT
 
 
 def next_due(step: int, offsets: Sequence[int], period: int) -> int:
     """Return the first global step after ``step`` at which a fragment is due.
+
+    Parameters
+    ----------
+    step : int
+        A global step.
+    offsets : sequence of int
+        The step within the sync interval at which each fragment is due.
+    period : int
+        The sync interval [steps].
 
     Examples
     --------
     >>> next_due(0, (0, 2), 4), next_due(2, (0, 2), 4)
     (2, 4)
     """
-    phase = step % period
-    return step + min((offset - phase - 1) % period + 1 for offset in offsets)
+    next_step = step + 1
+    steps_to_wait = min((offset - next_step) % period for offset in offsets)
+    return next_step + steps_to_wait

@@ -1,7 +1,18 @@
 """Types of the compiled merge rules, outer optimisers and codecs.
 
 A new one is a file in its slot's folder and a line in the table there. Outputs are written into given arrays, because
-fresh memory costs more than the arithmetic.
+fresh memory costs more than the arithmetic. Fields and methods keep their names: if a custom part calls a built-in
+rule, its run may store a copy of that rule's source, which uses them.
+
+The formulas of all rules use these symbols:
+
+=======  ==========================================================================================
+Theta    the syncer's params of a fragment
+theta_m  the params that learner m contributes, its *values*
+v_m      its outer gradient: its *anchor*, a version of Theta, minus its values
+w_m      its weight; its *share* is w_m / sum w
+Delta    the merged outer gradient, with which the outer optimiser steps Theta
+=======  ==========================================================================================
 """
 
 from __future__ import annotations
@@ -17,19 +28,19 @@ from workbench.algorithms.jit import addresses, flush_to_zero
 
 
 class AggregatorInputs(NamedTuple):
-    """Differences v = anchor - value of one tensor by learner, ascending, and memory for their outer gradient."""
+    """The learners' outer gradients v = anchor - value for one tensor, and a buffer for merging them."""
 
-    anchors: np.ndarray  # int64 (learner,): addresses of float32 vectors, like values
+    anchors: np.ndarray  # int64 (learner,): addresses of float32 vectors, by ascending learner, like the next
     values: np.ndarray
-    shares: np.ndarray  # float64 (learner,): weights over their sum; above 0
-    low: int  # range of the tensor in those vectors
+    shares: np.ndarray  # float64 (learner,): weights above 0, with sum 1
+    low: int  # the tensor is the elements [low, high) of those vectors
     high: int
-    out: np.ndarray  # float32 (high - low,): memory for the direction
-    row: int = 0  # elements of a row of the tensor, its last axis; 0 for a vector
+    out: np.ndarray  # float32 (high - low,): receives `OuterGradient.direction`
+    row: int = 0  # length of the tensor's last axis; 0 for a vector
 
 
 class OuterGradient(NamedTuple):
-    """Delta = ``factor`` x ``direction`` (n,).
+    """The merged outer gradient Delta = ``factor`` x ``direction``, float32 (n,).
 
     The outer step applies the factor, so a rule that knows the length only after the direction saves a pass over it.
     """
@@ -39,7 +50,7 @@ class OuterGradient(NamedTuple):
 
 
 class GeometrySums(NamedTuple):
-    """Sums over the elements of one tensor, for norms and cosines; s is the direct average of all v_m."""
+    """Sums over the elements of one tensor, for norms and cosines; s is the weighted mean of all v_m."""
 
     squares: np.ndarray  # float64 (learner,): ||v_m||^2
     dots: np.ndarray  # float64 (learner,): <v_m, s>
@@ -50,35 +61,42 @@ class GeometrySums(NamedTuple):
 
 
 class Aggregator(NamedTuple):
-    """Merge rule: ``apply`` returns the outer gradient of a tensor, and the sums over its elements."""
+    """Compiled merge rule: ``apply`` returns the merged outer gradient of a tensor, and the sums over its elements."""
 
     apply: Callable[[AggregatorInputs], tuple[OuterGradient, GeometrySums]]
     elementwise: bool  # Delta of an element depends on that element alone, so a tensor may be merged piece by piece
-    others: Mapping[str, str] = MappingProxyType({})  # kinds of tensor that another rule merges, with its name
+    others: Mapping[str, str] = MappingProxyType({})  # by kind of tensor: the name of a rule that merges it instead
 
     def on_arrays(self, v: np.ndarray, w: np.ndarray) -> np.ndarray:
-        """Return Delta (n,) for differences v (learner, n) float32 of one tensor and weights w (learner,)."""
+        """Return Delta, float32 (n,), for the outer gradients v (learner, n) of one tensor and weights w (learner,)."""
         v = np.ascontiguousarray(v, np.float32)
-        none = np.zeros(v.shape[1], np.float32)
-        shares = np.asarray(w, np.float64)
-        out = np.empty(v.shape[1], np.float32)
-        values = addresses([none] * len(v))
-        inputs = AggregatorInputs(addresses(list(v)), values, shares / shares.sum(), 0, v.shape[1], out)
+        size = v.shape[1]
+        weights = np.asarray(w, np.float64)
+
+        zeros = np.zeros(size, np.float32)  # the kernels merge anchor - value, so they get v - 0
+        inputs = AggregatorInputs(
+            anchors=addresses(list(v)),
+            values=addresses([zeros] * len(v)),
+            shares=weights / weights.sum(),
+            low=0,
+            high=size,
+            out=np.empty(size, np.float32),
+        )
         with flush_to_zero(), np.errstate(all="ignore"):
-            gradient = self.apply(inputs)[0]
+            gradient, _geometry = self.apply(inputs)
             return np.float32(gradient.factor) * gradient.direction
 
 
 class OuterStep(NamedTuple):
-    """One outer step on a piece of a fragment; arrays are float32, and ``_out`` is memory for what follows the step."""
+    """Inputs and output buffers of one outer step on n elements of a fragment; arrays are float32."""
 
-    rate: float  # eta
-    momentum: float  # mu
+    rate: float  # the outer learning rate, eta
+    momentum: float  # the decay of the momentum, mu
     gradient: OuterGradient
-    theta: np.ndarray  # (n,)
-    theta_out: np.ndarray
-    state: np.ndarray  # (vector, n); must not overlap state_out
-    state_out: np.ndarray
+    theta: np.ndarray  # (n,): the params before the step
+    theta_out: np.ndarray  # (n,): receives those after it
+    state: np.ndarray  # (vector, n): the optimiser's state before the step
+    state_out: np.ndarray  # (vector, n): receives that after it; must not overlap ``state``
 
 
 class OuterOptimizer(NamedTuple):

@@ -20,7 +20,7 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import cache
 from types import TracebackType
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from numba import carray, njit, types
@@ -28,7 +28,7 @@ from numba.extending import intrinsic
 
 
 def kernel(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Compile a function on first use, without the interpreter lock."""
+    """Return a function that Numba compiles at its first call, and that runs without the GIL."""
     try:
         return njit(cache=True, nogil=True, error_model="numpy")(function)  # type: ignore[no-any-return]
     except RuntimeError:  # no writable place for the cache
@@ -36,46 +36,64 @@ def kernel(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @intrinsic  # type: ignore[arg-type]
-def _pointer(typing_context: Any, address: Any) -> Any:
-    """Convert an address [bytes] to a pointer to float32."""
+def _cast_to_pointer(typing_context: Any, address: Any) -> Any:
+    """Convert an int64 address [bytes] to a pointer to float32, inside a kernel."""
     signature = types.CPointer(types.float32)(types.int64)
 
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        return builder.inttoptr(arguments[0], context.get_value_type(signature.return_type))
+    def emit_cast(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        (address,) = arguments
+        pointer_type = context.get_value_type(signature.return_type)
+        return builder.inttoptr(address, pointer_type)
 
-    return signature, generate
+    return signature, emit_cast
 
 
 @njit(inline="always")
 def vector(address: int, start: int, count: int) -> Any:
-    """Return elements ``start`` .. ``start + count`` of the float32 vector at ``address``; for use in kernels.
+    """Return a view (count,) of a float32 vector that is given by its address; for use in kernels.
 
     With addresses, the same compiled kernel works for any number of learners, and for writable and read-only arrays.
+
+    Parameters
+    ----------
+    address : int
+        Address of the vector's first element [bytes].
+    start, count : int
+        Beginning and length of the view [elements]. Bounds are not checked.
     """
-    return carray(_pointer(address + 4 * start), (count,))  # type: ignore[call-arg]
+    return carray(_cast_to_pointer(address + 4 * start), (count,))  # type: ignore[call-arg]
 
 
-_PAGE = 4096
-_LINE = 64
-_SHIFT = 5 * _LINE
-_rows_made = itertools.count()
+_PAGE_BYTES = 4096
+_CACHE_LINE_BYTES = 64
+_STAGGER_BYTES = 5 * _CACHE_LINE_BYTES
+"""Difference between the page offsets of consecutive arrays, and of consecutive long rows."""
+_allocation_counter = itertools.count()
 
 
 def aligned(shape: tuple[int, ...], dtype: Any = np.float32) -> np.ndarray:
-    """Return zeros whose rows (last axis) start at multiples of 64 bytes, each at a different offset in its page.
+    """Allocate zeros whose rows (last axis) start at cache lines, and at staggered offsets in their memory pages.
 
     Vectors that cross cache lines load slower. A cache with 8 ways holds only 8 vectors with equal offsets in their
-    pages, so merging 8 learners would be a sixth slower.
+    pages, so merging 8 learners would be a sixth slower without the stagger.
     """
-    size = np.dtype(dtype).itemsize
-    row = -(-shape[-1] * size // _LINE) * _LINE
-    if row >= _PAGE:
-        row += (_SHIFT - row) % _PAGE
-    nbytes = math.prod(shape[:-1]) * row
-    raw = np.zeros(nbytes + _PAGE, np.uint8)
-    start = (_SHIFT * next(_rows_made) - raw.ctypes.data) % _PAGE
-    rows = raw[start : start + nbytes].view(dtype).reshape(*shape[:-1], row // size)
-    return rows[..., : shape[-1]]
+    element_bytes = np.dtype(dtype).itemsize
+    leading_shape = shape[:-1]
+    row_size = shape[-1]
+
+    stride_bytes = row_size * element_bytes
+    stride_bytes += -stride_bytes % _CACHE_LINE_BYTES  # round up to whole lines
+    if stride_bytes >= _PAGE_BYTES:
+        stride_bytes += (_STAGGER_BYTES - stride_bytes) % _PAGE_BYTES
+    nbytes = math.prod(leading_shape) * stride_bytes
+
+    buffer = np.zeros(nbytes + _PAGE_BYTES, np.uint8)
+    wanted_page_offset = _STAGGER_BYTES * next(_allocation_counter)
+    start = (wanted_page_offset - buffer.ctypes.data) % _PAGE_BYTES
+
+    elements = buffer[start : start + nbytes].view(dtype)
+    padded_rows = elements.reshape(*leading_shape, stride_bytes // element_bytes)
+    return padded_rows[..., :row_size]
 
 
 def addresses(arrays: Sequence[np.ndarray]) -> np.ndarray:
@@ -89,15 +107,25 @@ def addresses(arrays: Sequence[np.ndarray]) -> np.ndarray:
     return np.array([array.ctypes.data for array in arrays], np.int64)
 
 
-_CONTROL: dict[tuple[str, str], tuple[int, int]] = {
-    ("linux", "x86_64"): (28, 0x8040),  # MXCSR: flush-to-zero, denormals-are-zero
-    ("linux", "aarch64"): (0, 1 << 24),  # FPCR: FZ
-    ("darwin", "x86_64"): (4, 0x8040),
-    ("darwin", "arm64"): (8, 1 << 24),
+class _FlushControl(NamedTuple):
+    """The bits in C's floating-point environment, ``fenv_t``, that make a processor flush denormals to zero."""
+
+    offset_bytes: int  # of the 32-bit control word
+    mask: int
+
+
+_MXCSR_FLUSH = 0x8040  # flush-to-zero and denormals-are-zero
+_FPCR_FLUSH = 1 << 24  # FZ
+_FLUSH_CONTROLS = {
+    ("linux", "x86_64"): _FlushControl(offset_bytes=28, mask=_MXCSR_FLUSH),
+    ("linux", "aarch64"): _FlushControl(offset_bytes=0, mask=_FPCR_FLUSH),
+    ("darwin", "x86_64"): _FlushControl(offset_bytes=4, mask=_MXCSR_FLUSH),
+    ("darwin", "arm64"): _FlushControl(offset_bytes=8, mask=_FPCR_FLUSH),
 }
-"""Byte offset of the control word in ``fenv_t`` and its bits, by system and machine."""
+_FLUSH_CONTROL = _FLUSH_CONTROLS.get((sys.platform, platform.machine()))
+"""The entry for this machine; None on an unknown platform."""
 _Environment = ctypes.c_char * 64
-"""Room for a ``fenv_t``."""
+"""Buffer for a ``fenv_t``."""
 
 
 class flush_to_zero:
@@ -115,32 +143,33 @@ class flush_to_zero:
     """
 
     def __enter__(self) -> None:
-        library = _library()
-        offset, bits = _control()
-        self._before = _Environment()
-        if library is None:
+        libm = _load_libm()
+        if libm is None:
             return
-        library.fegetenv(self._before)
-        changed = _Environment.from_buffer_copy(self._before)
-        word = ctypes.c_uint32.from_buffer(changed, offset)
-        word.value |= bits
-        library.fesetenv(changed)
+        assert _FLUSH_CONTROL is not None
+
+        self._saved_environment = _Environment()
+        libm.fegetenv(self._saved_environment)
+
+        flushing_environment = _Environment.from_buffer_copy(self._saved_environment)
+        control_word = ctypes.c_uint32.from_buffer(flushing_environment, _FLUSH_CONTROL.offset_bytes)
+        control_word.value |= _FLUSH_CONTROL.mask
+        libm.fesetenv(flushing_environment)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        library = _library()
-        if library is not None:
-            library.fesetenv(self._before)
-
-
-def _control() -> tuple[int, int]:
-    return _CONTROL.get((sys.platform, platform.machine()), (0, 0))
+        libm = _load_libm()
+        if libm is not None:
+            libm.fesetenv(self._saved_environment)
 
 
 @cache
-def _library() -> ctypes.CDLL | None:
-    if _control() == (0, 0):
+def _load_libm() -> ctypes.CDLL | None:
+    """Return C's maths library; None if it cannot be used to flush denormals on this platform."""
+    if _FLUSH_CONTROL is None:
         return None
-    library = ctypes.CDLL(ctypes.util.find_library("m"))
-    return library if hasattr(library, "fesetenv") else None
+    libm = ctypes.CDLL(ctypes.util.find_library("m"))
+    if not hasattr(libm, "fesetenv"):
+        return None
+    return libm

@@ -27,67 +27,91 @@ KEPT_SHARE_MIN = 0.5
 
 
 class KeptSteps(NamedTuple):
-    """The steps that a fold keeps."""
+    """The local steps whose change to the params survives a fold."""
 
     since_sent: bool  # those after the learner's contribution, if the update holds one
     since_base: bool  # those after its last fold, if the update holds none
-    trial_error: str | None = None
+    trial_error: str | None = None  # the first error, if the fold failed in both trials
 
 
-_tried: dict[str, tuple[Callable[..., Any], KeptSteps]] = {}
-"""By the value of ``fold``, with the function's instance. Each run has another, which may read other inputs."""
+class _FoldTrial(NamedTuple):
+    fold: Callable[..., Any]  # each run has another instance of the function, which may read other inputs
+    kept_steps: KeptSteps
+
+
+_trials: dict[str, _FoldTrial] = {}
+"""The latest trial for each value of the setting ``fold``."""
 
 
 def find_kept_steps(value: str) -> KeptSteps:
-    """Return what the custom fold in a setting declares to keep, or else keeps in a trial.
+    """Return which local steps a custom fold keeps: as it declares, or else as a trial shows.
 
-    It raises `ConfigError` if the fold cannot be loaded, and `RuleFailed` if it takes too long.
+    ``value`` is that of the setting ``fold``. It raises `ConfigError` if the fold cannot be loaded, and `RuleFailed` if
+    it takes too long.
     """
     part = read_part(value)
     if KEEPS_STEPS in part.options:
-        is_kept = bool(part.options[KEEPS_STEPS])
-        return KeptSteps(since_sent=is_kept, since_base=is_kept)
-    instance = function_of(FOLDER, part)
-    if value not in _tried or _tried[value][0] is not instance:
-        _tried[value] = (instance, _try_fold(part))
-    return _tried[value][1]
+        keeps_steps = bool(part.options[KEEPS_STEPS])
+        return KeptSteps(since_sent=keeps_steps, since_base=keeps_steps)
+
+    fold = function_of(FOLDER, part)
+    trial = _trials.get(value)
+    if trial is None or trial.fold is not fold:
+        trial = _FoldTrial(fold=fold, kept_steps=_try_fold(part))
+        _trials[value] = trial
+    return trial.kept_steps
 
 
 def _try_fold(part: PartSpec) -> KeptSteps:
-    is_kept = {True: False, False: False}  # by whether the update holds a contribution
-    errors = []
+    """Call a custom fold on made-up params, with and without a merged contribution, and return the steps it keeps."""
+    errors: list[str] = []
+
+    def keeps_steps(fold: Callable[..., Any], *, has_sent: bool) -> bool:
+        try:
+            return _measure_kept_share(fold, part, has_sent) > KEPT_SHARE_MIN
+        except (Exception, SystemExit) as error:
+            errors.append(line_about(error))
+            return False
+
     with LogCollector(), run_part(FOLDER, part), np.errstate(all="ignore"):
         fold = new_instance(part.name, part.digest)  # a trial must change no variable of the run's instance
-        for has_sent in is_kept:
-            try:
-                is_kept[has_sent] = _measure_kept_share(fold, part, has_sent) > KEPT_SHARE_MIN
-            except (Exception, SystemExit) as error:
-                errors.append(line_about(error))
+        since_sent = keeps_steps(fold, has_sent=True)
+        since_base = keeps_steps(fold, has_sent=False)
+
+    if len(errors) == 2:
+        return KeptSteps(since_sent=False, since_base=False, trial_error=errors[0])
     # A fold that fails in one case alone does so in the run too, where the learner then overwrites its steps.
-    trial_error = errors[0] if len(errors) == len(is_kept) else None
-    return KeptSteps(since_sent=is_kept[True], since_base=is_kept[False], trial_error=trial_error)
+    return KeptSteps(since_sent=since_sent, since_base=since_base)
 
 
 def _measure_kept_share(fold: Callable[..., Any], part: PartSpec, has_sent: bool) -> float:
     """Return the share of a learner's progress that a fold adds: 1 for ``delay_corrected``, and 0 for any blend.
 
-    The same params are folded as the end of a shorter and of a longer way.
+    The same params and update are folded twice, as if the learner had come a longer and a shorter way. The difference
+    between the results is projected onto the extra progress. The way starts at the learner's contribution if
+    ``has_sent``, and otherwise at its base.
     """
-    waves = np.sin(np.outer([1, 2, 3, 5], np.arange(TRIAL_SIZE))).astype(np.float32)
+    frequencies = [1, 2, 3, 5]
+    phases = np.outer(frequencies, np.arange(TRIAL_SIZE))
+    waves = np.sin(phases).astype(np.float32)  # four nearly orthogonal vectors
     local = 0.1 * waves[0]
     progress, merged_progress, disagreement = 1e-3 * waves[1:]
-    common = replace(trial_context(TRIAL_SIZE), step=1000, version=100, elapsed=0.5, time_s=100.0)
+    mid_run_context = replace(trial_context(TRIAL_SIZE), step=1000, version=100, elapsed=0.5, time_s=100.0)
 
     def fold_from(start: np.ndarray) -> np.ndarray:
         if has_sent:
-            ctx = FoldContext(**vars(common), base=start - merged_progress, sent=start, delay=1)
+            ctx = FoldContext(**vars(mid_run_context), base=start - merged_progress, sent=start, delay=1)
         else:
-            ctx = FoldContext(**vars(common), base=start, sent=None)
+            ctx = FoldContext(**vars(mid_run_context), base=start, sent=None)
+
         state = None
         for _ in range(2):  # the first call may only set up a state
-            inputs = (local.copy(), local + disagreement)
-            folded, state = call(fold, ARGUMENTS[FOLDER], inputs, ctx, state, part.options)
+            update = local + disagreement
+            folded, state = call(fold, ARGUMENTS[FOLDER], (local.copy(), update), ctx, state, part.options)
         return convert_to_vector(FOLDER, part, folded, TRIAL_SIZE).astype(np.float64)
 
-    added = fold_from(local - 2 * progress) - fold_from(local - progress)
-    return round(float(added @ progress / (progress @ progress)), 3)  # so that no machine's last bits decide
+    after_longer_way = fold_from(local - 2 * progress)
+    after_shorter_way = fold_from(local - progress)
+    kept_progress = after_longer_way - after_shorter_way
+    kept_share = float(kept_progress @ progress / (progress @ progress))
+    return round(kept_share, 3)  # so that no machine's last bits decide

@@ -1,18 +1,19 @@
-"""Kernels over the differences v_m = anchor_m - value_m of a tensor, for the merge rules.
+"""Kernels that sum the outer gradients v_m = anchor_m - value_m of a tensor over the learners m, for the merge rules.
 
-A tensor is processed in blocks of 512 elements, and a block in groups of 64 = 4 vectors of 16 lanes, for all learners
-together. So all data is read from memory once, and a second pass finds it in the nearest cache. Differences and their
-weighted sum are float32, by learner in ascending order, with fused multiply-add. A sum over elements adds, in each
-lane, the 32 terms of a block in float32, then the blocks in float64, and finally the lanes in order.
+The entries are `weighted_sum` and `average_geometry`. They process a tensor in blocks of 512 elements, and a block in
+groups of 64 = 4 vectors of 16 lanes, for all learners together. So all data is read from memory once, and a second pass
+finds it in the nearest cache. Outer gradients and their weighted sum are float32, by learner in ascending order, with
+fused multiply-add. A sum over elements adds, in each lane, the 32 terms of a block in float32, then the blocks in
+float64, and finally the lanes in order.
 
-The vector instructions are written in LLVM's language (`_block`). Loops that the compiler vectorises take about twice
-as long, and their lanes would depend on the compiler. Every operation is IEEE arithmetic in a fixed order, so the bits
-are equal on all processors.
+The vector instructions are emitted as LLVM IR (`_emit_group`). Loops that the compiler vectorises take about twice as
+long, and their lanes would depend on the compiler. Every operation is IEEE arithmetic in a fixed order, so the bits are
+equal on all processors. The emitters are in this file because Numba's cache notices changes of no other.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from llvmlite import ir  # type: ignore[import-untyped]
@@ -23,324 +24,461 @@ from numba.extending import intrinsic
 from workbench.algorithms.jit import kernel, vector
 
 LANES = 16
+"""Float32 elements in a vector."""
 VECTORS = 4
 """Vectors in a group, which a kernel holds in registers."""
+_GROUP = LANES * VECTORS
+"""Elements in a group."""
+BLOCK = 512
+"""Elements in a block, whose sums are taken in float32."""
+AHEAD = 1024
+"""Distance of prefetching [bytes]; a hint, without influence on results."""
+
+_MEAN_SQUARE_MIN = 1e-24
+"""Mean square of a tensor's elements below which float32 squares may have underflowed."""
+_CANCELLATION_RATIO_MIN = 1e-4
+"""Size of a difference of float32 sums, relative to its terms, below which it is too imprecise."""
+
+_FLOAT_BYTES = 4
+_ADDRESS_BYTES = 8
 
 FLOAT32 = ir.FloatType()
+_INT32 = ir.IntType(32)
 INT64 = ir.IntType(64)
 VECTOR = ir.VectorType(FLOAT32, LANES)
 
 
 class VectorWriter:
-    """Writer of vector instructions; addresses are 64-bit integers [bytes] and need no alignment."""
+    """Emitter of LLVM vector instructions; addresses are 64-bit integers [bytes] and need no vector alignment."""
 
     def __init__(self, builder: Any) -> None:
         self.builder = builder
 
-    def load(self, address: Any, kind: Any = VECTOR) -> Any:
-        return self.builder.load(self.builder.inttoptr(address, kind.as_pointer()), align=4)
+    def load(self, address: Any, llvm_type: Any = VECTOR) -> Any:
+        pointer = self.builder.inttoptr(address, llvm_type.as_pointer())
+        return self.builder.load(pointer, align=_FLOAT_BYTES)
 
     def store(self, value: Any, address: Any) -> None:
-        self.builder.store(value, self.builder.inttoptr(address, value.type.as_pointer()), align=4)
+        pointer = self.builder.inttoptr(address, value.type.as_pointer())
+        self.builder.store(value, pointer, align=_FLOAT_BYTES)
 
-    def offset(self, address: Any, index: Any, size: int) -> Any:
-        """Return ``address`` of element ``index`` of ``size`` bytes."""
-        return self.builder.add(address, self.builder.mul(index, INT64(size)))
+    def locate_element(self, array_address: Any, index: Any, element_bytes: int) -> Any:
+        """Emit the address of element ``index`` of an array."""
+        offset_bytes = self.builder.mul(index, INT64(element_bytes))
+        return self.builder.add(array_address, offset_bytes)
 
-    def part(self, address: Any, k: int) -> Any:
-        """Return ``address`` of vector ``k`` of a group."""
-        return self.builder.add(address, INT64(4 * LANES * k))
+    def locate_vector(self, group_address: Any, index: int) -> Any:
+        """Emit the address of vector ``index`` of a group."""
+        return self.builder.add(group_address, INT64(_FLOAT_BYTES * LANES * index))
 
-    def ask_for(self, address: Any) -> None:
-        """Prefetch the group at ``address`` into the second-level cache."""
-        word = ir.IntType(32)
-        kind = ir.FunctionType(ir.VoidType(), [cgutils.voidptr_t, word, word, word])
-        function = cgutils.get_or_insert_function(self.builder.module, kind, "llvm.prefetch.p0")
-        for k in range(VECTORS):
-            pointer = self.builder.inttoptr(self.part(address, k), cgutils.voidptr_t)
-            self.builder.call(function, [pointer, word(0), word(1), word(1)])
+    def locate_group(self, address_table: Any, learner: Any, start: Any) -> Any:
+        """Emit the address of element ``start`` of the float32 array whose address is ``address_table[learner]``."""
+        table_entry = self.locate_element(address_table, learner, _ADDRESS_BYTES)
+        array_address = self.load(table_entry, INT64)
+        return self.locate_element(array_address, start, _FLOAT_BYTES)
+
+    def load_group(self, address_table: Any, learner: Any, start: Any) -> list[Any]:
+        """Emit loads of `VECTORS` vectors, from element ``start`` of the array at ``address_table[learner]``."""
+        group_address = self.locate_group(address_table, learner, start)
+        return [self.load(self.locate_vector(group_address, index)) for index in range(VECTORS)]
+
+    def prefetch_group(self, group_address: Any) -> None:
+        """Emit a prefetch of a group into an outer cache."""
+        function_type = ir.FunctionType(ir.VoidType(), [cgutils.voidptr_t, _INT32, _INT32, _INT32])
+        prefetch = cgutils.get_or_insert_function(self.builder.module, function_type, "llvm.prefetch.p0")
+        for_reading = _INT32(0)
+        low_locality = _INT32(1)
+        data_cache = _INT32(1)
+
+        for index in range(VECTORS):
+            address = self.locate_vector(group_address, index)
+            pointer = self.builder.inttoptr(address, cgutils.voidptr_t)
+            self.builder.call(prefetch, [pointer, for_reading, low_locality, data_cache])
 
     def fma(self, a: Any, b: Any, c: Any) -> Any:
-        """Return A b + c, rounded once."""
-        name = f"llvm.fma.v{LANES}f32"
-        function = cgutils.get_or_insert_function(self.builder.module, ir.FunctionType(VECTOR, [VECTOR] * 3), name)
-        return self.builder.call(function, [a, b, c])
+        """Emit the fused multiply-add a b + c of three vectors, which rounds once."""
+        function_type = ir.FunctionType(VECTOR, [VECTOR] * 3)
+        fma = cgutils.get_or_insert_function(self.builder.module, function_type, f"llvm.fma.v{LANES}f32")
+        return self.builder.call(fma, [a, b, c])
 
     def splat(self, scalar: Any) -> Any:
-        """Return a vector with ``scalar`` in every lane."""
-        first_lane = self.builder.insert_element(ir.Constant(VECTOR, ir.Undefined), scalar, ir.IntType(32)(0))
-        mask = ir.Constant(ir.VectorType(ir.IntType(32), LANES), [0] * LANES)
-        return self.builder.shuffle_vector(first_lane, ir.Constant(VECTOR, ir.Undefined), mask)
+        """Emit a vector with ``scalar`` in every lane."""
+        undefined = ir.Constant(VECTOR, ir.Undefined)
+        scalar_in_first_lane = self.builder.insert_element(undefined, scalar, _INT32(0))
+        source_lanes = ir.Constant(ir.VectorType(_INT32, LANES), [0] * LANES)
+        return self.builder.shuffle_vector(scalar_in_first_lane, undefined, source_lanes)
+
+    def accumulate_products(self, sums: Any, row: Any, left: list[Any], right: list[Any]) -> None:
+        """Emit ``sums[row] += left[k] * right[k]`` for each vector k of two groups; a row has `LANES` float32."""
+        row_address = self.locate_element(sums, row, _FLOAT_BYTES * LANES)
+        lane_sums = self.load(row_address)
+        for left_vector, right_vector in zip(left, right, strict=True):
+            lane_sums = self.fma(left_vector, right_vector, lane_sums)
+        self.store(lane_sums, row_address)
 
 
-BLOCK = 512
-AHEAD = 1024
-"""Distance of prefetching [bytes]; a hint, without influence on results."""
-_SMALLEST_SQUARE = 1e-24
-_SMALLEST_REST = 1e-4
+class _BlockOperands(NamedTuple):
+    """Operands of the kernel for one block, as LLVM values of type int64. An array is given by its address."""
+
+    anchors: Any  # int64 (learner,): addresses of float32 arrays, like the next
+    values: Any
+    coefficients: Any  # float32 (learner,)
+    num_learners: Any
+    start: Any  # index of the block's first element in each anchor and value
+    out: Any  # float32 (BLOCK,): receives the weighted sum
+    sums: Any  # float32 (row, LANES): running sums over elements, with the rows of `_sum_blocks`
 
 
-def _block(geometry: bool, common: bool) -> Any:
-    """Return the kernel for one block: out = sum of c_m v_m, and sums over its elements.
+def _make_block_kernel(*, with_geometry: bool, has_common_anchor: bool) -> Any:
+    """Return a Numba intrinsic that computes out = sum_m c_m v_m for one block, and adds the squares of out to sums.
 
-    Its arguments are anchors and values (int64 addresses by learner), coefficients (float32 by learner), start (first
-    element of the block), out (float32) and the position in it, and sums (float32, rows of LANES, to which it adds):
-    the squares of out, and with ``geometry`` v_m^2 and v_m out by learner. ``owner`` is the array with the addressed
-    data, so that it is not freed. With ``common`` all anchors equal the first, which is then read only once; the
-    results are the same.
+    The intrinsic's arguments are described in `_BlockOperands`. In addition, ``out_start`` is the block's position in
+    ``out``, and ``keep_alive`` is an array that is reached only by address, which Numba would otherwise free too early.
+
+    Parameters
+    ----------
+    with_geometry : bool
+        Whether it also sums v_m^2 and v_m out for each learner m.
+    has_common_anchor : bool
+        Whether all anchors are the same array, which is then read only once. The results are the same.
     """
 
     @intrinsic  # type: ignore[arg-type]
-    def block(
+    def block_kernel(
         typing_context: Any,
         anchors: Any,
         values: Any,
         coefficients: Any,
         start: Any,
         out: Any,
-        position: Any,
+        out_start: Any,
         sums: Any,
-        owner: Any,
+        keep_alive: Any,
     ) -> Any:
-        signature = types.void(anchors, values, coefficients, types.int64, out, types.int64, sums, owner)
+        signature = types.void(anchors, values, coefficients, types.int64, out, types.int64, sums, keep_alive)
+        return signature, emit_block
 
-        def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-            def array(i: int) -> Any:
-                return context.make_array(signature.args[i])(context, builder, arguments[i])
+    def emit_block(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        operands = _unpack_operands(context, builder, signature, arguments)
+        with cgutils.for_range(builder, INT64(BLOCK // _GROUP)) as group:
+            _emit_group(builder, operands, group.index, with_geometry, has_common_anchor)
+        return context.get_dummy_value()
 
-            def address(i: int) -> Any:
-                return builder.ptrtoint(array(i).data, INT64)
-
-            learners = cgutils.unpack_tuple(builder, array(1).shape, 1)[0]
-            out = builder.add(address(4), builder.mul(arguments[5], INT64(4)))
-            start = arguments[3]
-            with cgutils.for_range(builder, INT64(BLOCK // (LANES * VECTORS))) as group:
-                places = *map(address, (0, 1, 2)), learners, start, out, address(6)
-                _write_group(builder, geometry, common, group.index, *places)
-            return context.get_dummy_value()
-
-        return signature, generate
-
-    return block
+    return block_kernel
 
 
-def _write_group(
-    builder: Any,
-    geometry: bool,
-    common: bool,
-    group: Any,
-    anchors: Any,
-    values: Any,
-    coefficients: Any,
-    learners: Any,
-    start: Any,
-    out: Any,
-    sums: Any,
-) -> None:
-    w = VectorWriter(builder)
-    first = builder.add(start, builder.mul(group, INT64(LANES * VECTORS)))
-    totals = [cgutils.alloca_once(builder, VECTOR) for _ in range(VECTORS)]
-    for total in totals:
-        builder.store(ir.Constant(VECTOR, None), total)
+def _unpack_operands(context: Any, builder: Any, signature: Any, arguments: Any) -> _BlockOperands:
+    """Emit the conversion of a block kernel's arguments from Numba's arrays to plain addresses and counts."""
+    unpacked = []
+    for numba_type, argument in zip(signature.args, arguments, strict=True):
+        if isinstance(numba_type, types.Array):
+            argument = context.make_array(numba_type)(context, builder, argument)
+        unpacked.append(argument)
+    anchors, values, coefficients, start, out, out_start, sums, _keep_alive = unpacked
 
-    def vectors(addresses: Any, m: Any) -> list[Any]:
-        address = w.offset(w.load(w.offset(addresses, m, 8), INT64), first, 4)
-        return [w.load(w.part(address, k)) for k in range(VECTORS)]
-
-    shared = vectors(anchors, INT64(0)) if common else None
-
-    def differences(m: Any) -> list[Any]:
-        pairs = zip(shared or vectors(anchors, m), vectors(values, m), strict=True)
-        return [builder.fsub(a, x) for a, x in pairs]
-
-    def accumulate(row: Any, pairs: Any) -> None:
-        address = w.offset(sums, row, 4 * LANES)
-        lanes = w.load(address)
-        for factor, other in pairs:
-            lanes = w.fma(factor, other, lanes)
-        w.store(lanes, address)
-
-    with cgutils.for_range(builder, learners) as loop:
-        coefficient = w.splat(w.load(w.offset(coefficients, loop.index, 4), FLOAT32))
-        w.ask_for(builder.add(w.offset(w.load(w.offset(values, loop.index, 8), INT64), first, 4), INT64(AHEAD)))
-        v = differences(loop.index)
-        for total, vk in zip(totals, v, strict=True):
-            builder.store(w.fma(coefficient, vk, builder.load(total)), total)
-        if geometry:
-            accumulate(builder.add(loop.index, INT64(1)), zip(v, v, strict=True))
-    merged = [builder.load(total) for total in totals]
-    target = w.offset(out, builder.mul(group, INT64(LANES * VECTORS)), 4)
-    for k, total in enumerate(merged):
-        w.store(total, w.part(target, k))
-    accumulate(INT64(0), zip(merged, merged, strict=True))
-    if geometry:
-        with cgutils.for_range(builder, learners) as loop:
-            row = builder.add(builder.add(learners, INT64(1)), loop.index)
-            accumulate(row, zip(differences(loop.index), merged, strict=True))
+    (num_learners,) = cgutils.unpack_tuple(builder, values.shape, count=1)
+    out_address = builder.ptrtoint(out.data, INT64)
+    block_out_address = VectorWriter(builder).locate_element(out_address, out_start, _FLOAT_BYTES)
+    return _BlockOperands(
+        anchors=builder.ptrtoint(anchors.data, INT64),
+        values=builder.ptrtoint(values.data, INT64),
+        coefficients=builder.ptrtoint(coefficients.data, INT64),
+        num_learners=num_learners,
+        start=start,
+        out=block_out_address,
+        sums=builder.ptrtoint(sums.data, INT64),
+    )
 
 
-_block_sum = _block(geometry=False, common=False)
-_block_sum_common = _block(geometry=False, common=True)
-_block_geometry = _block(geometry=True, common=False)
-_block_geometry_common = _block(geometry=True, common=True)
+def _emit_group(builder: Any, block: _BlockOperands, group: Any, with_geometry: bool, has_common_anchor: bool) -> None:
+    """Emit the LLVM instructions for one group of 64 elements of a block.
+
+    With v[m] = anchors[m] - values[m] for each of M learners, they compute::
+
+        out = sum(coefficients[m] * v[m])
+        sums[0] += out * out
+        sums[1 + m] += v[m] * v[m]  # only with_geometry
+        sums[1 + M + m] += v[m] * out  # only with_geometry
+    """
+    writer = VectorWriter(builder)
+    offset_in_block = builder.mul(group, INT64(_GROUP))
+    start = builder.add(block.start, offset_in_block)
+
+    zeros = ir.Constant(VECTOR, None)
+    accumulators = [cgutils.alloca_once(builder, VECTOR) for _ in range(VECTORS)]
+    for accumulator in accumulators:
+        builder.store(zeros, accumulator)
+
+    common_anchor = None
+    if has_common_anchor:
+        common_anchor = writer.load_group(block.anchors, INT64(0), start)
+
+    def emit_outer_grad(learner: Any) -> list[Any]:
+        anchors = common_anchor
+        if anchors is None:
+            anchors = writer.load_group(block.anchors, learner, start)
+        values = writer.load_group(block.values, learner, start)
+        return [builder.fsub(anchor, value) for anchor, value in zip(anchors, values, strict=True)]
+
+    with cgutils.for_range(builder, block.num_learners) as learner:
+        coefficient_address = writer.locate_element(block.coefficients, learner.index, _FLOAT_BYTES)
+        coefficient = writer.splat(writer.load(coefficient_address, FLOAT32))
+        values_address = writer.locate_group(block.values, learner.index, start)
+        writer.prefetch_group(builder.add(values_address, INT64(AHEAD)))
+
+        outer_grad = emit_outer_grad(learner.index)
+        for accumulator, grad_vector in zip(accumulators, outer_grad, strict=True):
+            partial_sum = writer.fma(coefficient, grad_vector, builder.load(accumulator))
+            builder.store(partial_sum, accumulator)
+        if with_geometry:
+            norm_row = builder.add(learner.index, INT64(1))
+            writer.accumulate_products(block.sums, norm_row, outer_grad, outer_grad)
+
+    merged = [builder.load(accumulator) for accumulator in accumulators]
+    out_address = writer.locate_element(block.out, offset_in_block, _FLOAT_BYTES)
+    for index, merged_vector in enumerate(merged):
+        writer.store(merged_vector, writer.locate_vector(out_address, index))
+    writer.accumulate_products(block.sums, INT64(0), merged, merged)
+
+    if with_geometry:  # the dot products need the finished sum, and so a second pass
+        with cgutils.for_range(builder, block.num_learners) as learner:
+            first_dot_row = builder.add(block.num_learners, INT64(1))
+            dot_row = builder.add(first_dot_row, learner.index)
+            writer.accumulate_products(block.sums, dot_row, emit_outer_grad(learner.index), merged)
+
+
+_block_sum = _make_block_kernel(with_geometry=False, has_common_anchor=False)
+_block_sum_common = _make_block_kernel(with_geometry=False, has_common_anchor=True)
+_block_geometry = _make_block_kernel(with_geometry=True, has_common_anchor=False)
+_block_geometry_common = _make_block_kernel(with_geometry=True, has_common_anchor=True)
 
 
 @kernel
-def _pad(addresses, start, count, padded, rows):  # type: ignore[no-untyped-def]
-    """Copy the last, short block of each vector to ``padded``, with zeros after it; write addresses to ``rows``."""
-    for m in range(len(addresses)):
-        x = vector(addresses[m], start, count)
+def _pad_tails(addresses, start, count, padded, padded_addresses):  # type: ignore[no-untyped-def]
+    """Copy ``count`` elements from ``start`` of each addressed vector into a whole block, and fill it up with zeros.
+
+    It writes the blocks to ``padded`` (learner, BLOCK), and their addresses to ``padded_addresses`` (learner,).
+    """
+    for learner in range(len(addresses)):
+        tail = vector(addresses[learner], start, count)
         for j in range(BLOCK):
-            padded[m, j] = x[j] if j < count else np.float32(0)
-        rows[m] = padded.ctypes.data + 4 * BLOCK * m
+            padded[learner, j] = tail[j] if j < count else np.float32(0)
+        padded_addresses[learner] = padded.ctypes.data + _FLOAT_BYTES * BLOCK * learner
 
 
 @kernel
-def _total(sums, start, count):  # type: ignore[no-untyped-def]
+def _sum_in_order(terms, start, count):  # type: ignore[no-untyped-def]
+    """Return the float64 sum of ``terms[start : start + count]``, added from left to right."""
     total = 0.0
     for i in range(start, start + count):
-        total += sums[i]
+        total += terms[i]
     return total
 
 
 @kernel
-def _sum_range(anchors, values, coefficients, low, high, out, geometry):  # type: ignore[no-untyped-def]
-    """Sum all blocks of [low, high); return the float64 sums, as rows of LANES in one vector.
+def _sum_blocks(anchors, values, coefficients, low, high, out, with_geometry):  # type: ignore[no-untyped-def]
+    """Write sum_m c_m v_m for the elements [low, high) to ``out``, block by block, with v_m = anchor_m - value_m.
 
-    If ``out`` has only BLOCK elements for a longer range, each block overwrites the previous one.
+    If ``out`` is shorter than the range, each block overwrites the previous one.
+
+    Returns
+    -------
+    ndarray, float64 (row * LANES,)
+        Sums over the elements, for each lane. Row 0 sums out^2. If ``with_geometry``, row 1 + m sums v_m^2, and row
+        1 + M + m sums v_m out, for each of M learners.
     """
-    learners = len(values)
-    rows = 1 + 2 * learners if geometry else 1
-    sums = np.zeros(rows * LANES, np.float32)
-    wide = np.zeros(rows * LANES)
-    padded = np.empty((2, learners, BLOCK), np.float32)
-    starts = np.empty((2, learners), np.int64)
-    last = np.empty(BLOCK, np.float32)
-    common = True
-    for m in range(learners):
-        common = common and anchors[m] == anchors[0]
-    step = 1 if len(out) >= high - low else 0
+    num_learners = len(values)
+    num_rows = 1 + 2 * num_learners if with_geometry else 1
+    sums = np.zeros(num_rows * LANES, np.float32)  # of the current block
+    totals = np.zeros(num_rows * LANES)
+
+    # The block kernels take whole blocks only, so a shorter tail goes through padded copies of anchors and values.
+    padded = np.empty((2, num_learners, BLOCK), np.float32)
+    padded_addresses = np.empty((2, num_learners), np.int64)
+    padded_out = np.empty(BLOCK, np.float32)
+
+    has_common_anchor = True
+    for learner in range(num_learners):
+        has_common_anchor = has_common_anchor and anchors[learner] == anchors[0]
+
+    out_stride = 1 if len(out) >= high - low else 0
     for start in range(low, high, BLOCK):
-        a = anchors
-        x = values
-        first = start
+        block_anchors = anchors
+        block_values = values
+        read_at = start
         target = out
-        position = step * (start - low)
+        write_at = out_stride * (start - low)
         if high - start < BLOCK:
-            _pad(anchors, start, high - start, padded[0], starts[0])
-            _pad(values, start, high - start, padded[1], starts[1])
-            a = starts[0]
-            x = starts[1]
-            first = 0
-            target = last
-            position = 0
-            common = False
-        if geometry and common:
-            _block_geometry_common(a, x, coefficients, first, target, position, sums, padded)
-        elif geometry:
-            _block_geometry(a, x, coefficients, first, target, position, sums, padded)
-        elif common:
-            _block_sum_common(a, x, coefficients, first, target, position, sums, padded)
+            _pad_tails(anchors, start, high - start, padded[0], padded_addresses[0])
+            _pad_tails(values, start, high - start, padded[1], padded_addresses[1])
+            block_anchors = padded_addresses[0]
+            block_values = padded_addresses[1]
+            read_at = 0
+            target = padded_out
+            write_at = 0
+            has_common_anchor = False
+
+        if with_geometry and has_common_anchor:
+            _block_geometry_common(block_anchors, block_values, coefficients, read_at, target, write_at, sums, padded)
+        elif with_geometry:
+            _block_geometry(block_anchors, block_values, coefficients, read_at, target, write_at, sums, padded)
+        elif has_common_anchor:
+            _block_sum_common(block_anchors, block_values, coefficients, read_at, target, write_at, sums, padded)
         else:
-            _block_sum(a, x, coefficients, first, target, position, sums, padded)
-        for i in range(rows * LANES):
-            wide[i] += np.float64(sums[i])
+            _block_sum(block_anchors, block_values, coefficients, read_at, target, write_at, sums, padded)
+
+        for i in range(num_rows * LANES):
+            totals[i] += np.float64(sums[i])
             sums[i] = np.float32(0)
-    if (high - low) % BLOCK:
-        whole = step * (high - low - (high - low) % BLOCK)
-        for j in range((high - low) % BLOCK):
-            out[whole + j] = last[j]
-    return wide
+
+    tail_size = (high - low) % BLOCK
+    if tail_size:
+        tail_start = out_stride * (high - low - tail_size)
+        for j in range(tail_size):
+            out[tail_start + j] = padded_out[j]
+    return totals
 
 
 @kernel
-def _geometry_wide(anchors, values, shares, low, high, squares, dots):  # type: ignore[no-untyped-def]
-    """Return the sums of `_sum_range`, in float64 throughout."""
-    learners = len(values)
-    total = np.zeros(BLOCK)
-    own = np.zeros(BLOCK)
-    lanes = np.zeros((2, learners, BLOCK))
+def _sum_geometry_float64(anchors, values, shares, low, high, squared_norms, dots):  # type: ignore[no-untyped-def]
+    """Write ||v_m||^2 to ``squared_norms`` and <v_m, s> to ``dots``, and return ||s||^2, in float64 throughout.
+
+    Here v_m = anchor_m - value_m over the elements [low, high), and s = sum_m share_m v_m is their mean. This is the
+    slow path, for tensors whose float32 sums are not accurate.
+    """
+    num_learners = len(values)
+    mean = np.zeros(BLOCK)
+    # Each position in a block has its own running sums.
+    sums_of_mean = np.zeros(BLOCK)
+    sums_of_learners = np.zeros((2, num_learners, BLOCK))  # for the squared norms, then for the dots
+
     for start in range(low, high, BLOCK):
         count = min(BLOCK, high - start)
         for j in range(count):
-            total[j] = 0.0
-        for m in range(learners):
-            a = vector(anchors[m], start, count)
-            x = vector(values[m], start, count)
+            mean[j] = 0.0
+        for m in range(num_learners):
+            anchor = vector(anchors[m], start, count)
+            value = vector(values[m], start, count)
             for j in range(count):
-                total[j] += shares[m] * (np.float64(a[j]) - np.float64(x[j]))
-        for m in range(learners):
-            a = vector(anchors[m], start, count)
-            x = vector(values[m], start, count)
+                mean[j] += shares[m] * (np.float64(anchor[j]) - np.float64(value[j]))
+
+        for m in range(num_learners):
+            anchor = vector(anchors[m], start, count)
+            value = vector(values[m], start, count)
             for j in range(count):
-                v = np.float64(a[j]) - np.float64(x[j])
-                lanes[0, m, j] += v * v
-                lanes[1, m, j] += v * total[j]
+                v = np.float64(anchor[j]) - np.float64(value[j])
+                sums_of_learners[0, m, j] += v * v
+                sums_of_learners[1, m, j] += v * mean[j]
         for j in range(count):
-            own[j] += total[j] * total[j]
-    for m in range(learners):
-        squares[m] = _total(lanes[0, m], 0, BLOCK)
-        dots[m] = _total(lanes[1, m], 0, BLOCK)
-    return _total(own, 0, BLOCK)
+            sums_of_mean[j] += mean[j] * mean[j]
+
+    for m in range(num_learners):
+        squared_norms[m] = _sum_in_order(sums_of_learners[0, m], 0, BLOCK)
+        dots[m] = _sum_in_order(sums_of_learners[1, m], 0, BLOCK)
+    return _sum_in_order(sums_of_mean, 0, BLOCK)
 
 
 @kernel
-def _sound(squares, dots, average, shares, size):  # type: ignore[no-untyped-def]
-    """Return whether the float32 squares are in range, and the sum of the other learners is not lost in rounding."""
+def _is_float32_accurate(squared_norms, dots, squared_norm_of_mean, shares, size):  # type: ignore[no-untyped-def]
+    """Return whether ||v_m||^2, <v_m, s> and ||s||^2, summed over ``size`` elements in float32, can be trusted.
+
+    No square may have underflowed or overflowed. The cosine of learner m also needs ||s - share_m v_m||^2, the other
+    learners' part of the mean s, which must not be lost in cancellation. NaN fails both tests.
+    """
     for m in range(len(shares)):
-        if not (squares[m] >= size * _SMALLEST_SQUARE and squares[m] < np.inf):
+        if not (squared_norms[m] >= size * _MEAN_SQUARE_MIN and squared_norms[m] < np.inf):
             return False
-        own = shares[m] * shares[m] * squares[m]
-        rest = average - 2 * shares[m] * dots[m] + own
-        if len(shares) > 1 and not rest >= _SMALLEST_REST * max(own, average):
+
+        learner_square = shares[m] * shares[m] * squared_norms[m]
+        others_square = squared_norm_of_mean - 2 * shares[m] * dots[m] + learner_square
+        others_square_min = _CANCELLATION_RATIO_MIN * max(learner_square, squared_norm_of_mean)
+        if len(shares) > 1 and not others_square >= others_square_min:
             return False
     return True
 
 
 @kernel
-def _merge_range(anchors, values, shares, low, high, out, geometry, squares, dots):  # type: ignore[no-untyped-def]
-    """Compute a weighted sum, and with ``geometry`` also squares and dots, with the kernels above."""
-    learners = len(values)
-    coefficients = np.empty(learners, np.float32)
-    for m in range(learners):
+def _merge_range(anchors, values, shares, low, high, out, with_geometry, squared_norms, dots):  # type: ignore[no-untyped-def]
+    """Write s = sum_m share_m v_m for the elements [low, high) to ``out``, and return ||s||^2.
+
+    Here v_m = anchor_m - value_m. If ``with_geometry``, it also writes ||v_m||^2 to ``squared_norms`` and <v_m, s> to
+    ``dots``, both float64 (learner,).
+    """
+    num_learners = len(values)
+    coefficients = np.empty(num_learners, np.float32)
+    for m in range(num_learners):
         coefficients[m] = np.float32(shares[m])
-    sums = _sum_range(anchors, values, coefficients, low, high, out, geometry)
-    merged = _total(sums, 0, LANES)
-    if not geometry:
-        return merged
-    for m in range(learners):
-        squares[m] = _total(sums, LANES * (1 + m), LANES)
-        dots[m] = _total(sums, LANES * (1 + learners + m), LANES)
-    if _sound(squares, dots, merged, shares, high - low):
-        return merged
-    return _geometry_wide(anchors, values, shares, low, high, squares, dots)
+
+    lane_sums = _sum_blocks(anchors, values, coefficients, low, high, out, with_geometry)
+    squared_norm_of_sum = _sum_in_order(lane_sums, 0, LANES)
+    if not with_geometry:
+        return squared_norm_of_sum
+
+    for m in range(num_learners):
+        norm_row = 1 + m
+        squared_norms[m] = _sum_in_order(lane_sums, LANES * norm_row, LANES)
+        dot_row = 1 + num_learners + m
+        dots[m] = _sum_in_order(lane_sums, LANES * dot_row, LANES)
+
+    if _is_float32_accurate(squared_norms, dots, squared_norm_of_sum, shares, high - low):
+        return squared_norm_of_sum
+    return _sum_geometry_float64(anchors, values, shares, low, high, squared_norms, dots)
 
 
-_NONE = np.empty(0)
+_UNUSED = np.empty(0)
+"""Placeholder for an output that is not wanted. None has another type, for which Numba would compile again."""
 
 
 def weighted_sum(
     anchors: np.ndarray, values: np.ndarray, coefficients: np.ndarray, low: int, high: int, out: np.ndarray
 ) -> float:
-    """Set ``out`` to the sum over m of coefficient_m v_m over [low, high); return the sum of its squares."""
+    """Write sum_m c_m (anchor_m - value_m) to ``out``, and return its squared norm.
+
+    Parameters
+    ----------
+    anchors, values : ndarray, int64 (learner,)
+        Addresses of float32 vectors, from `workbench.algorithms.jit.addresses`.
+    coefficients : ndarray, float64 (learner,)
+        The c_m, which are rounded to float32.
+    low, high : int
+        The range [low, high) of elements to read from each vector.
+    out : ndarray, float32 (high - low,)
+        Receives the sum.
+    """
     assert len(out) >= high - low
-    return _merge_range(anchors, values, coefficients, low, high, out, False, _NONE, _NONE)
+    with_geometry = False
+    return _merge_range(anchors, values, coefficients, low, high, out, with_geometry, _UNUSED, _UNUSED)
 
 
 def average_geometry(
     anchors: np.ndarray, values: np.ndarray, shares: np.ndarray, low: int, high: int, out: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, float]:
-    """Write the direct average of [low, high) to ``out``, for shares with sum 1; return the sums for norms and cosines.
+    """Write the weighted mean s of v_m = anchor_m - value_m to ``out``, and return the sums for norms and cosines.
 
-    These are ||v_m||^2 and <v_m, average>, float64 (learner,), and ||average||^2. If ``out`` has only BLOCK elements,
-    each block overwrites the previous one.
+    Float32 squares are out of range if an element is below 1e-19 or above 1e19. Tensors that small or large are summed
+    again in float64. So are contributions whose norms differ so much that a cosine would be lost in cancellation.
 
-    Float32 squares are out of range if a difference is below 1e-19 or above 1e19. Tensors that small or large are
-    summed again in float64. So are contributions whose lengths differ so much that a cosine would be lost in
-    cancellation.
+    Parameters
+    ----------
+    anchors, values : ndarray, int64 (learner,)
+        Addresses of float32 vectors, from `workbench.algorithms.jit.addresses`.
+    shares : ndarray, float64 (learner,)
+        Weights with sum 1.
+    low, high : int
+        The range [low, high) of elements to read from each vector.
+    out : ndarray, float32 (high - low,)
+        Receives the mean. If only the sums are wanted, `BLOCK` elements are enough.
+
+    Returns
+    -------
+    squared_norms, dots_with_mean : ndarray, float64 (learner,)
+        ||v_m||^2 and <v_m, s>.
+    squared_norm_of_mean : float
+        ||s||^2.
     """
     assert len(out) >= min(BLOCK, high - low)
-    squares = np.empty(len(shares))
+    with_geometry = True
+    squared_norms = np.empty(len(shares))
     dots = np.empty(len(shares))
-    average = _merge_range(anchors, values, shares, low, high, out, True, squares, dots)
-    return squares, dots, average
+    squared_norm_of_mean = _merge_range(anchors, values, shares, low, high, out, with_geometry, squared_norms, dots)
+    return squared_norms, dots, squared_norm_of_mean

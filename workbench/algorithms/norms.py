@@ -11,18 +11,24 @@ PIECE = 1 << 15 if np.lib.NumpyVersion(np.__version__) >= "2.3.0" else math.inf
 
 
 def norm(values: np.ndarray, minus: np.ndarray | None = None) -> float:
-    """Return the length of ``values`` (size,), or of its difference to ``minus`` (size,), summed in float64.
+    """Return the Euclidean norm of ``values`` (size,), or of ``values - minus``, summed in float64.
 
     >>> norm(np.array([4, 5], np.float32), minus=np.ones(2, np.float32))
     5.0
     """
-    return math.sqrt(_square_sum(values, minus, 0, values.size))
+    return math.sqrt(_sum_squares(values, minus, low=0, high=values.size))
 
 
-def _square_sum(values: np.ndarray, minus: np.ndarray | None, low: int, high: int) -> float:
+def _sum_squares(values: np.ndarray, minus: np.ndarray | None, low: int, high: int) -> float:
+    """Return the float64 sum of (values - minus)^2 over [low, high), in the order of numpy's pairwise sum."""
     if high - low > PIECE:
-        middle = low + (high - low) // 16 * 8  # where numpy halves a vector
-        return _square_sum(values, minus, low, middle) + _square_sum(values, minus, middle, high)
-    piece = values[low:high] if minus is None else values[low:high] - minus[low:high]
-    wide = piece.astype(np.float64)
-    return float(np.add.reduce(np.multiply(wide, wide, out=wide)))
+        half = (high - low) // 2
+        middle = low + half - half % 8  # numpy splits a vector at a multiple of 8
+        return _sum_squares(values, minus, low, middle) + _sum_squares(values, minus, middle, high)
+
+    piece = values[low:high]
+    if minus is not None:
+        piece = piece - minus[low:high]
+    piece = piece.astype(np.float64)  # a copy, which may be squared in place
+    squares = np.multiply(piece, piece, out=piece)
+    return float(np.add.reduce(squares))

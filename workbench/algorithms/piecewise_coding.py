@@ -15,45 +15,71 @@ PIECE = 1 << 16
 
 
 def payload_bytes(codec: str, size: int) -> int | None:
-    """Return the length of the payload of ``size`` finite values; None if the codec needs all of them at once."""
+    """Return the length of the payload of ``size`` finite values; None if the codec cannot work in pieces."""
     if codec == "bf16":
         return size * bf16.DTYPE.itemsize
+
     block_codec = find_block_codec(codec)
-    return None if block_codec is None else block_codec.max_bytes(size) + 1
+    if block_codec is None:
+        return None
+    return block_codec.max_bytes(size) + 1  # the last byte is the mark `FINITE`
 
 
 def round_trip(codec: str, values: np.ndarray, base: np.ndarray, payload: np.ndarray, decoded: np.ndarray) -> bool:
-    """Write the payload of ``values`` on ``base``, and what it decodes to; return False if the codec cannot.
+    """Encode base - values without error feedback, and decode it again, both into given arrays.
 
-    ``payload`` is uint8 (`payload_bytes`,), and the others are float32 (size,). A codec with blocks cannot encode
-    differences that are not finite.
+    Parameters
+    ----------
+    codec : str
+        A codec for which `payload_bytes` gives a length.
+    values, base : ndarray, float32 (size,)
+        The params, and the version against which they are encoded.
+    payload : ndarray, uint8 (`payload_bytes`,)
+        Receives the payload.
+    decoded : ndarray, float32 (size,)
+        Receives the params that the payload decodes to.
+
+    Returns
+    -------
+    bool
+        False if a codec with blocks met a difference that is not finite. The outputs are then incomplete.
     """
     if codec == "bf16":
-        bf16.encode_into(values, base, payload.view(bf16.DTYPE))
-        bf16.decode_into(payload.view(bf16.DTYPE), base, decoded)
+        rounded_differences = payload.view(bf16.DTYPE)
+        bf16.encode_into(values, base, out=rounded_differences)
+        bf16.decode_into(rounded_differences, base, out=decoded)
         return True
+
     block_codec = find_block_codec(codec)
     assert block_codec is not None
-    piece_size = block_codec.blocks(PIECE) * block_codec.block
-    sections = list(_sections(block_codec, payload, base.size))
+    piece_size = block_codec.blocks(PIECE) * block_codec.block  # rounded up to whole blocks
+    sections = list(_split_sections(block_codec, payload, base.size))
+
     with flush_to_zero(), np.errstate(all="ignore"):
-        for low in range(0, base.size, piece_size):
-            piece = slice(low, low + piece_size)
+        for start in range(0, base.size, piece_size):
+            piece = slice(start, start + piece_size)
             differences = base[piece] - values[piece]
             if not np.isfinite(differences).all():
                 return False
-            data = np.frombuffer(block_codec.encode_without_feedback(differences), np.uint8)
-            np.subtract(base[piece], block_codec.decode(data, differences.size), out=decoded[piece])
-            first = low // block_codec.block
-            for section, rows in zip(sections, _sections(block_codec, data, differences.size), strict=True):
-                section[first : first + len(rows)] = rows
+
+            piece_data = np.frombuffer(block_codec.encode_without_feedback(differences), np.uint8)
+            np.subtract(base[piece], block_codec.decode(piece_data, differences.size), out=decoded[piece])
+
+            # A payload is ordered by section, so the bytes of a piece go to several places.
+            first_block = start // block_codec.block
+            piece_sections = _split_sections(block_codec, piece_data, differences.size)
+            for section, piece_section in zip(sections, piece_sections, strict=True):
+                section[first_block : first_block + len(piece_section)] = piece_section
+
     payload[-1] = FINITE
     return True
 
 
-def _sections(codec: BlockCodec, data: np.ndarray, size: int) -> Iterator[np.ndarray]:
-    """Yield views (block, bytes) of the sections in the encoding of ``size`` values."""
-    blocks = codec.blocks(size)
-    for nbytes in codec.section_bytes:
-        yield data[: blocks * nbytes].reshape(blocks, nbytes)
-        data = data[blocks * nbytes :]
+def _split_sections(codec: BlockCodec, data: np.ndarray, size: int) -> Iterator[np.ndarray]:
+    """Yield a view (block, bytes) of each section of ``size`` encoded values, such as the scales and the levels."""
+    num_blocks = codec.blocks(size)
+    start = 0
+    for bytes_per_block in codec.section_bytes:
+        end = start + num_blocks * bytes_per_block
+        yield data[start:end].reshape(num_blocks, bytes_per_block)
+        start = end

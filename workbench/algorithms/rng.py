@@ -2,31 +2,36 @@
 
 from __future__ import annotations
 
-import hashlib
 import math
 from hashlib import blake2b
 from struct import pack, unpack
 
 
 def uniform(seed: int, *names: int) -> float:
-    """Return a number in (0, 1): a pure function of the seed and the names."""
-    return uniform_pair(seed, *names)[0]
+    """Return a uniform number in (0, 1) that depends only on the seed and on the integers that name the draw."""
+    first, _second = uniform_pair(seed, *names)
+    return first
 
 
 def uniform_pair(seed: int, *names: int) -> tuple[float, float]:
-    """Return two independent numbers in (0, 1)."""
-    packed = pack(f"<{len(names) + 1}q", seed & 0x7FFFFFFFFFFFFFFF, *names)
-    a, b = unpack("<QQ", blake2b(packed, digest_size=16).digest())
-    return (a + 0.5) / 2.0**64, (b + 0.5) / 2.0**64
+    """Return two independent uniform numbers in (0, 1), from a hash of the seed and the integers that name the draw."""
+    int64_seed = seed & 0x7FFFFFFFFFFFFFFF
+    key = pack(f"<{len(names) + 1}q", int64_seed, *names)
+    random_bytes = blake2b(key, digest_size=16).digest()
+    first, second = unpack("<QQ", random_bytes)
+    return (first + 0.5) / 2.0**64, (second + 0.5) / 2.0**64
 
 
 def gaussian(seed: int, *names: int) -> float:
-    """Return a standard normal number (Box and Muller)."""
-    a, b = uniform_pair(seed, *names)
-    return math.sqrt(-2.0 * math.log(a)) * math.cos(2.0 * math.pi * b)
+    """Return a standard normal number that depends only on the seed and the names, by the Box-Muller transform."""
+    first, second = uniform_pair(seed, *names)
+    radius = math.sqrt(-2.0 * math.log(first))
+    angle = 2.0 * math.pi * second
+    return radius * math.cos(angle)
 
 
 def exponential(mean: float, seed: int, *names: int) -> float:
+    """Return a draw from the exponential distribution with this mean, decided by the seed and the names."""
     return -mean * math.log(uniform(seed, *names))
 
 
@@ -41,14 +46,20 @@ def sub_seed(seed: int, *names: str | int) -> int:
     >>> sub_seed(0, "data", 3) == sub_seed(0, "data", 3), sub_seed(0, "data", 3) == sub_seed(0, "data", 4)
     (True, False)
     """
-    state = hashlib.blake2b(digest_size=8)
-    for part in (seed, *names):
-        state.update(_encoded(part))
-    return int.from_bytes(state.digest(), "little")
+    hasher = blake2b(digest_size=8)
+    for name in (seed, *names):
+        hasher.update(_encode_name(name))
+    return int.from_bytes(hasher.digest(), "little")
 
 
-def _encoded(part: str | int) -> bytes:
-    if isinstance(part, bool) or not isinstance(part, str | int):
-        raise TypeError(f"{part!r} cannot name a seed; expected text or a whole number, not {type(part).__name__}")
-    text = part.encode() if isinstance(part, str) else str(part).encode()
-    return (b"s" if isinstance(part, str) else b"i") + len(text).to_bytes(8, "little") + text
+def _encode_name(name: str | int) -> bytes:
+    """Return the bytes to hash for one name of a seed: a tag for its type, its length, and its text."""
+    if isinstance(name, str):
+        type_tag = b"s"
+        text = name.encode()
+    elif isinstance(name, int) and not isinstance(name, bool):
+        type_tag = b"i"
+        text = str(name).encode()
+    else:
+        raise TypeError(f"{name!r} cannot name a seed; expected text or a whole number, not {type(name).__name__}")
+    return type_tag + len(text).to_bytes(8, "little") + text

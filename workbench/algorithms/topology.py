@@ -35,8 +35,9 @@ class TopologyContext(PartContext):
 
     @classmethod
     def of(cls, rows: Sequence[tuple[int, float, int, int]], common: PartContext) -> TopologyContext:
-        """Return the context for contributions given as (learner, weight, instance, bytes)."""
-        learners, weights, instances, nbytes = map(np.array, zip(*rows, strict=True))
+        """Extend the round's ``common`` context by its contributions, each as (learner, weight, instance, bytes)."""
+        columns = zip(*rows, strict=True)
+        learners, weights, instances, nbytes = map(np.array, columns)
         shares = weights / sum(weights.tolist())
         return cls(**vars(common), learners=learners, shares=shares, instances=instances, nbytes=nbytes)
 
@@ -57,18 +58,18 @@ class Mixing(NamedTuple):
 
 
 class Traffic(NamedTuple):
-    """Bytes that each learner sends in one merge: while it waits, and behind its next local steps."""
+    """Bytes that each learner sends in one merge."""
 
-    blocking: Sequence[int]
-    background: Sequence[int]
+    blocking: Sequence[int]  # while it waits
+    background: Sequence[int]  # while it makes its next local steps
 
 
 class Exchange(NamedTuple):
-    """Result of a topology, with its packed state; without a mixing all learners keep one model."""
+    """Result of a topology for one merge."""
 
-    mixing: Mixing | None
+    mixing: Mixing | None  # None if all learners keep one model
     traffic: Traffic
-    memory: bytes
+    memory: bytes  # the topology's packed state
 
 
 def layer_names(kinds: Sequence[str], layers: Sequence[int]) -> list[str]:
@@ -77,74 +78,138 @@ def layer_names(kinds: Sequence[str], layers: Sequence[int]) -> list[str]:
     >>> layer_names(("embedding", "matrix", "vector", "head"), (-1, 0, 1, -1))
     ['embedding', '0', '1', 'head']
     """
-    return [str(layer) if layer >= 0 else kind for kind, layer in zip(kinds, layers, strict=True)]
+    names = []
+    for kind, layer in zip(kinds, layers, strict=True):
+        if layer >= 0:
+            names.append(str(layer))
+        else:
+            names.append(kind)
+    return names
 
 
 def group_average(groups: Sequence[Any], shares: np.ndarray | None = None) -> np.ndarray:
-    """Return the matrix (learner, learner) that averages among the learners with equal ``groups`` (learner,).
+    """Return the matrix (learner, learner) that averages among the learners with the same label in ``groups``.
+
+    The average is weighted by ``shares`` (learner,), if they are given.
 
     >>> group_average([0, 1, 0]).tolist()
     [[0.5, 0.0, 0.5], [0.0, 1.0, 0.0], [0.5, 0.0, 0.5]]
     """
-    weights = np.equal.outer(groups, groups) * (1.0 if shares is None else shares)
+    is_same_group = np.equal.outer(groups, groups)
+    learner_weights = 1.0 if shares is None else shares
+    weights = is_same_group * learner_weights
     return np.asarray(weights / weights.sum(axis=1, keepdims=True))
 
 
 def random_groups(ctx: TopologyContext, size: int, draw: int = 0) -> np.ndarray:
-    """Return the average within random groups of ``size`` learners; the last group takes the remainder."""
+    """Return the matrix (learner, learner) that averages within random groups of learners.
+
+    Parameters
+    ----------
+    ctx : TopologyContext
+        Gives the learners and the seed.
+    size : int
+        Learners in a group. The last group also takes the remainder.
+    draw : int
+        Another number gives independent groups in the same merge.
+    """
     if size < 1:
         raise ValueError(f"a group of {size} learners; allowed: from 1")
-    count = len(ctx.learners)
-    ranks = np.argsort(np.argsort([rng.uniform(ctx.seed, draw, learner) for learner in ctx.learners.tolist()]))
-    return group_average(np.minimum(ranks // size, max(count // size - 1, 0)).tolist())
+
+    random_keys = [rng.uniform(ctx.seed, draw, learner) for learner in ctx.learners.tolist()]
+    ranks = np.argsort(np.argsort(random_keys))
+    last_group = max(len(ctx.learners) // size - 1, 0)
+    groups = np.minimum(ranks // size, last_group)
+    return group_average(groups.tolist())
 
 
 def plan_exchange(value: str, ctx: TopologyContext, memory: bytes = b"") -> Exchange:
-    """Call a topology with its packed state; `RuleFailed` for an error or a wrong matrix."""
+    """Call a topology, and return who averages with whom in this merge and the bytes that each learner sends.
+
+    Parameters
+    ----------
+    value : str
+        The topology with its options, as in the setting.
+    ctx : TopologyContext
+        The merge's contributors.
+    memory : bytes
+        The topology's packed state; empty at first.
+
+    Raises
+    ------
+    RuleFailed
+        If the topology fails, or returns a wrong mixing or a state that cannot be recorded.
+    """
     part = read_part(value)
     result, memory = call_part(FOLDER, part, (), ctx, memory)
-    if isinstance(result, Traffic) and not part.digest:
-        return Exchange(None, result, memory)
+    is_built_in = not part.digest
+    if is_built_in and isinstance(result, Traffic):  # such as the ring, which changes no arithmetic
+        return Exchange(mixing=None, traffic=result, memory=memory)
+
     try:
-        mixing = _checked(result, ctx)
+        mixing = _convert_to_mixing(result, ctx)
     except (TypeError, ValueError) as error:
         raise RuleFailed(f"{where(FOLDER, part)}: {error}") from error
-    return Exchange(mixing, _traffic(mixing, ctx.nbytes), check_recordable(FOLDER, part, memory))
+    traffic = _count_traffic(mixing, ctx.nbytes)
+    return Exchange(mixing=mixing, traffic=traffic, memory=check_recordable(FOLDER, part, memory))
 
 
-def _checked(result: Any, ctx: TopologyContext) -> Mixing:
-    mixing = Mixing(*result) if isinstance(result, tuple) else Mixing(result, result, with_momentum=True)
-    params, gradients = (_checked_matrix(name, getattr(mixing, name), ctx) for name in ("params", "gradients"))
+def _convert_to_mixing(result: Any, ctx: TopologyContext) -> Mixing:
+    """Check what a topology returned, a tuple of `Mixing`'s fields or one matrix for all, and return the `Mixing`."""
+    if isinstance(result, tuple):
+        mixing = Mixing(*result)
+    else:
+        mixing = Mixing(params=result, gradients=result, with_momentum=True)
+
+    params = _convert_to_matrix("params", mixing.params, ctx)
+    gradients = _convert_to_matrix("gradients", mixing.gradients, ctx)
     if not np.isfinite(mixing.pull):
         raise ValueError(f"its pull is {mixing.pull}; expected a finite number")
     if mixing.layers and (mixing.pull or mixing.with_momentum):
         raise ValueError("it mixes only some layers, which allows neither a pull nor with_momentum")
-    return Mixing(params, gradients, float(mixing.pull), bool(mixing.with_momentum), str(mixing.layers))
+
+    return Mixing(
+        params=params,
+        gradients=gradients,
+        pull=float(mixing.pull),
+        with_momentum=bool(mixing.with_momentum),
+        layers=str(mixing.layers),
+    )
 
 
-def _checked_matrix(name: str, values: Any, ctx: TopologyContext) -> np.ndarray:
-    """Return a matrix that keeps the mean of the learners: the plain one, or that by ``ctx.shares``."""
+def _convert_to_matrix(name: str, values: Any, ctx: TopologyContext) -> np.ndarray:
+    """Return ``values`` as a mixing matrix, float64 (learner, learner), or raise a `ValueError` with its ``name``.
+
+    Each row must be an average. Mixing must also keep the learners' mean: the plain one, or that by ``ctx.shares``.
+    """
     matrix = np.asarray(values, np.float64)
-    count = len(ctx.learners)
-    if matrix.shape != (count, count):
-        raise ValueError(f"its matrix for {name} has shape {matrix.shape}; expected {(count, count)}")
-    rows = matrix.sum(axis=1)
-    columns = matrix.sum(axis=0)
-    keeps_mean = _close(columns, 1.0) or _close(ctx.shares @ matrix, ctx.shares)
-    if not (matrix.min() >= 0 and _close(rows, 1.0) and keeps_mean):
+    num_learners = len(ctx.learners)
+    expected_shape = (num_learners, num_learners)
+    if matrix.shape != expected_shape:
+        raise ValueError(f"its matrix for {name} has shape {matrix.shape}; expected {expected_shape}")
+
+    row_sums = matrix.sum(axis=1)
+    column_sums = matrix.sum(axis=0)
+    keeps_mean = _is_close(column_sums, 1.0) or _is_close(ctx.shares @ matrix, ctx.shares)
+    rows_are_averages = matrix.min() >= 0 and _is_close(row_sums, 1.0)
+    if not (rows_are_averages and keeps_mean):
         raise ValueError(
-            f"its matrix for {name} is not doubly stochastic with {count} learners: rows sum to {_span(rows)}, columns "
-            f"to {_span(columns)}, the least entry is {matrix.min():g}; expected sums of 1 and no negative entry"
+            f"its matrix for {name} is not doubly stochastic with {num_learners} learners: "
+            f"rows sum to {_describe_range(row_sums)}, columns to {_describe_range(column_sums)}, "
+            f"the least entry is {matrix.min():g}; expected sums of 1 and no negative entry"
         )
     return matrix
 
 
-def _close(values: np.ndarray, expected: Any) -> bool:
-    return bool(np.abs(values - expected).max() <= TOLERANCE)
+def _is_close(values: np.ndarray, expected: Any) -> bool:
+    largest_error = np.abs(values - expected).max()
+    return bool(largest_error <= TOLERANCE)
 
 
-def _span(sums: np.ndarray) -> str:
-    return f"{sums.min():g}" if _close(sums, sums[0]) else f"between {sums.min():g} and {sums.max():g}"
+def _describe_range(sums: np.ndarray) -> str:
+    if _is_close(sums, sums[0]):
+        return f"{sums.min():g}"
+    return f"between {sums.min():g} and {sums.max():g}"
 
 
 def all_reduce_copies(count: int) -> float:
@@ -152,21 +217,39 @@ def all_reduce_copies(count: int) -> float:
     return 2 * (count - 1) / count
 
 
-def _copies(matrix: np.ndarray) -> np.ndarray:
-    """Return the copies (learner,) that each learner sends: by ring in a group with one result, else one a reader."""
+def _count_sent_copies(matrix: np.ndarray) -> np.ndarray:
+    """Return how many copies (learner,) of its vector each learner sends, for a mixing matrix (learner, learner).
+
+    A closed group whose members all get the same average uses a ring all-reduce. Otherwise a learner sends one copy to
+    each other learner that reads its vector.
+    """
     copies = np.zeros(len(matrix))
     for learner, row in enumerate(matrix):
-        group = np.flatnonzero(row)
+        sources = np.flatnonzero(row)
         readers = np.flatnonzero(matrix[:, learner])
-        is_average = np.array_equal(group, readers) and bool((matrix[group] == row).all())
-        copies[learner] = all_reduce_copies(len(group)) if is_average else np.count_nonzero(readers != learner)
+        is_closed_group = np.array_equal(sources, readers)
+        if is_closed_group and (matrix[sources] == row).all():
+            copies[learner] = all_reduce_copies(len(sources))
+        else:
+            copies[learner] = np.count_nonzero(readers != learner)
     return copies
 
 
-def _traffic(mixing: Mixing, nbytes: np.ndarray) -> Traffic:
-    """Return the bytes of a mixing. Params and momentum are known before the local steps, so they block nobody."""
-    blocking = _copies(mixing.gradients)
-    background = _copies(mixing.params) * (1 + mixing.with_momentum) + (blocking if mixing.pull else 0)
-    if mixing.with_momentum and not mixing.pull and np.array_equal(mixing.params, mixing.gradients):
-        background = np.zeros_like(blocking)  # the same as one average after each learner's own outer step
-    return Traffic(*(np.rint(copies * nbytes).astype(int).tolist() for copies in (blocking, background)))
+def _count_traffic(mixing: Mixing, nbytes: np.ndarray) -> Traffic:
+    """Return the bytes that each learner sends for a mixing, if one copy of its vector has ``nbytes`` (learner,).
+
+    Outer gradients block. Params and momentum are known before the local steps, so they travel in the background.
+    """
+    blocking_copies = _count_sent_copies(mixing.gradients)
+
+    background_copies = _count_sent_copies(mixing.params)
+    if mixing.with_momentum:
+        background_copies *= 2
+    if mixing.pull:  # it needs the params of those whose outer gradients are mixed
+        background_copies += blocking_copies
+    elif mixing.with_momentum and np.array_equal(mixing.params, mixing.gradients):
+        background_copies[:] = 0  # the same as one average after each learner's own outer step
+
+    blocking_bytes = np.rint(blocking_copies * nbytes).astype(int)
+    background_bytes = np.rint(background_copies * nbytes).astype(int)
+    return Traffic(blocking=blocking_bytes.tolist(), background=background_bytes.tolist())

@@ -9,40 +9,64 @@ import numpy as np
 QUORUM = 3
 PIECE = 65536
 """Number of parameters at a time, so that float64 copies are small."""
-TURNS = 200
-CLOSE = 1e-9
+ITERATIONS_MAX = 200
+TOLERANCE = 1e-9
 """Distance that counts as zero, relative to the largest one between contributions; also the change that ends the
 search."""
 
 
 def geometric_median(v: np.ndarray, w: np.ndarray, state: Any) -> np.ndarray:
-    """Return the point with the least sum of distances to the contributions (RFA, arXiv 1912.13445).
+    """Return the point y (n,) that minimises sum_m ||y - v_m|| (RFA, arXiv 1912.13445).
 
-    Each learner counts once, whatever its weight. Fewer than half of the learners cannot move the point far. A rotation
-    of the coordinates rotates it too.
+    Fewer than half of the learners cannot move the point far. A rotation of the coordinates rotates it too.
 
-    The point is an average of the contributions. Weiszfeld's iteration finds the shares. It needs only the distances
-    between contributions, so the parameters are read only before and after the search.
+    The point is a weighted mean of the contributions. Its shares follow from the distances between them alone, so the
+    parameters are read only before and after the search.
+
+    Parameters
+    ----------
+    v : ndarray, float32 (learner, n)
+        The learners' outer gradients.
+    w, state
+        Unused: each learner counts once, whatever its weight.
     """
-    squares = _squares(v)
-    largest = float(squares.max())
-    shares = np.full(len(v), 1 / len(v))
-    for _ in range(TURNS if largest > 0 else 0):
-        away = squares / largest @ shares
-        distances = np.sqrt(np.maximum(away - shares @ away / 2, CLOSE**2))
-        after = 1 / distances / np.sum(1 / distances)
-        change = np.abs(after - shares).max()
-        shares = after
-        if change <= CLOSE:
+    shares = _find_median_shares(_squared_distances(v))
+    terms = [np.float32(share) * outer_grad for share, outer_grad in zip(shares, v, strict=True)]
+    return np.add.reduce(terms)
+
+
+def _find_median_shares(squared_distances: np.ndarray) -> np.ndarray:
+    """Return the shares a (learner,) for which y = sum_m a_m v_m is the geometric median of the points v.
+
+    Weiszfeld's iteration starts at the mean, and sets a_m in proportion to 1 / ||y - v_m||. With the squared distances
+    D (learner, learner) between the points, ||y - v_m||^2 = (D a)_m - a D a / 2.
+    """
+    num_learners = len(squared_distances)
+    shares = np.full(num_learners, 1 / num_learners)
+    largest_square = float(squared_distances.max())
+    if not largest_square > 0:  # the points are equal, or one has a NaN
+        return shares
+
+    relative_squares = squared_distances / largest_square
+    for _ in range(ITERATIONS_MAX):
+        mean_squares = relative_squares @ shares
+        squares_to_median = mean_squares - shares @ mean_squares / 2
+        distances = np.sqrt(np.maximum(squares_to_median, TOLERANCE**2))
+
+        new_shares = 1 / distances / np.sum(1 / distances)
+        change = np.abs(new_shares - shares).max()
+        shares = new_shares
+        if change <= TOLERANCE:
             break
-    return np.add.reduce([np.float32(share) * row for share, row in zip(shares, v, strict=True)])
+    return shares
 
 
-def _squares(v: np.ndarray) -> np.ndarray:
-    """Return the squared distances between contributions, (learner, learner) float64."""
-    distances = np.zeros((len(v), len(v)))
-    for start in range(0, v.shape[1], PIECE):
+def _squared_distances(v: np.ndarray) -> np.ndarray:
+    """Return ||v_i - v_j||^2, float64 (learner, learner), for the outer gradients v (learner, n)."""
+    num_learners, size = v.shape
+    lower_triangle = np.zeros((num_learners, num_learners))
+    for start in range(0, size, PIECE):
         piece = v[:, start : start + PIECE].astype(np.float64)
-        for m in range(1, len(v)):
-            distances[m, :m] += np.add.reduce(np.square(piece[:m] - piece[m]), axis=1)
-    return distances + distances.T
+        for i in range(1, num_learners):
+            lower_triangle[i, :i] += np.add.reduce(np.square(piece[:i] - piece[i]), axis=1)
+    return lower_triangle + lower_triangle.T

@@ -18,60 +18,111 @@ CORRECTIONS = ("salf", "inverse", "none", "all_learners")
 def layerwise(
     v: np.ndarray, w: np.ndarray, state: Any, ctx: MergeContext, *, correction: str = "salf"
 ) -> tuple[np.ndarray, Any]:
-    """Average each layer over the learners whose backward pass reached it by their deadline, without bias.
+    """Average each layer over the learners whose backward pass reached it by their deadline (SALF, arXiv 2403.18375).
 
-    SALF, arXiv 2403.18375: ``salf`` divides by the probability that anybody reaches the layer. That is unbiased for
-    equal learners; ``inverse`` divides each contribution by its own probability. Both use each learner's history.
-    ``all_learners`` divides the sum by all learners, as the authors' code does, which shrinks a layer that few reach.
+    Parameters
+    ----------
+    v : ndarray, float32 (learner, n)
+        The learners' outer gradients.
+    w : ndarray (learner,)
+        Their weights, with sum 1.
+    state : dict or None
+        Counts (1 + layer,) by learner: its merges, then those in which it reached each layer. They estimate the
+        probability that it reaches the layer.
+    ctx : MergeContext
+        Gives the tensors, and the share of its step that each learner had done.
+    correction : str
+        The correction of the bias against layers that few learners reach; `layer_weights` has the formulas.
+
+    Returns
+    -------
+    delta : ndarray, float64 (n,)
+        The merged outer gradient.
+    state : dict
+        The counts, including this merge.
     """
     if correction not in CORRECTIONS:
         raise ValueError(f"correction = {correction!r}; allowed: {', '.join(CORRECTIONS)}")
+
     depths = backward_depths(ctx.kinds, ctx.layers)
-    count = max(depths)
-    reached = layers_reached(ctx.progress, count)[:, None] >= np.arange(1, count + 1)
-    # Column 0 counts merges. All start with one full pass, so that a run without stragglers is not corrected.
+    num_layers = max(depths)
+    reached_depths = count_layers_reached(ctx.progress, num_layers)
+    has_reached = reached_depths[:, None] >= np.arange(1, num_layers + 1)  # (learner, layer)
+
+    learners = ctx.learners.tolist()
     history = dict(state or {})
-    counts = np.array([history.get(learner, np.ones(count + 1)) for learner in ctx.learners.tolist()])
-    factors = layer_weights(reached, np.maximum(counts[:, 1:] / counts[:, :1], REACH_MIN), w, correction)
-    history.update(zip(ctx.learners.tolist(), counts + np.insert(reached, 0, True, axis=1), strict=True))
-    tensors = ctx.unflatten(v).values()
-    merged = [
-        (factors[:, depth - 1, None] * rows.reshape(len(v), -1)).sum(axis=0)
-        for depth, rows in zip(depths, tensors, strict=True)
-    ]
-    return np.concatenate(merged), history
+    initial_counts = np.ones(1 + num_layers)  # one full pass, so that a run without stragglers is not corrected
+    counts = np.array([history.get(learner, initial_counts) for learner in learners])
+    merge_counts = counts[:, :1]
+    reach_counts = counts[:, 1:]
+    probabilities = np.maximum(reach_counts / merge_counts, REACH_MIN)
+    weights = layer_weights(has_reached, probabilities, w, correction)
+
+    increments = np.insert(has_reached, 0, values=True, axis=1)
+    history.update(zip(learners, counts + increments, strict=True))
+
+    merged_tensors = []
+    for depth, outer_grads in zip(depths, ctx.unflatten(v).values(), strict=True):
+        learner_weights = weights[:, depth - 1, None]
+        flat_grads = outer_grads.reshape(len(v), -1)
+        merged_tensors.append((learner_weights * flat_grads).sum(axis=0))
+    return np.concatenate(merged_tensors), history
 
 
 def backward_depths(kinds: tuple[str, ...], layers: tuple[int, ...]) -> list[int]:
-    """Return each tensor's place in the backward pass, from 1: head and final norm, the layers, the embeddings.
+    """Return each tensor's place in the backward pass, from 1, given its kind and its layer (-1 outside the layers).
 
     >>> backward_depths(("embedding", "matrix", "matrix", "head"), (-1, 0, 1, -1))
     [4, 3, 2, 1]
     """
-    places = []
+    sort_keys = []
     for kind, layer in zip(kinds, layers, strict=True):
         if layer >= 0:
-            places.append((1, -layer))
+            sort_keys.append((1, -layer))  # from the last layer to the first
         elif kind == "embedding":
-            places.append((2, 0))
+            sort_keys.append((2, 0))  # after the layers
         else:
-            places.append((0, 0))
-    order = sorted(set(places))
-    return [order.index(place) + 1 for place in places]
+            sort_keys.append((0, 0))  # the head and the final norm come before them
+
+    backward_order = sorted(set(sort_keys))
+    return [backward_order.index(key) + 1 for key in sort_keys]
 
 
-def layers_reached(progress: np.ndarray, count: int) -> np.ndarray:
-    """Return how many of ``count`` equal layers are done after these shares (learner,) of a step."""
-    return np.asarray(np.floor(np.maximum(progress - FORWARD, 0) / (1 - FORWARD) * count))
+def count_layers_reached(progress: np.ndarray, num_layers: int) -> np.ndarray:
+    """Return how many equal layers the backward pass has done, after the share ``progress`` (learner,) of a step."""
+    progress_after_forward = np.maximum(progress - FORWARD, 0)
+    backward_share = progress_after_forward / (1 - FORWARD)
+    return np.asarray(np.floor(backward_share * num_layers))
 
 
-def layer_weights(reached: np.ndarray, reach: np.ndarray, shares: np.ndarray, correction: str) -> np.ndarray:
-    """Return the weights (learner, layer), given who ``reached`` each layer and the probabilities of that."""
-    weights = reached * shares[:, None].astype(np.float64)
+def layer_weights(
+    has_reached: np.ndarray, probabilities: np.ndarray, shares: np.ndarray, correction: str
+) -> np.ndarray:
+    """Return the weight (learner, layer) of each learner's outer gradient in each layer.
+
+    Parameters
+    ----------
+    has_reached : ndarray, bool (learner, layer)
+        r: whether the learner's backward pass reached the layer.
+    probabilities : ndarray (learner, layer)
+        p: the probability of that.
+    shares : ndarray (learner,)
+        w: the learners' weights, with sum 1.
+    correction : str
+        - ``none``: r w / sum r w, the mean over those that reached the layer.
+        - ``salf``: that, divided by 1 - prod (1 - p), the probability that anybody does. Unbiased for equal learners.
+        - ``inverse``: r w / p.
+        - ``all_learners``: r w, as in the code of SALF's authors. It shrinks a layer that few reach.
+    """
+    weights = has_reached * shares[:, None].astype(np.float64)
     if correction == "inverse":
-        return np.asarray(weights / reach)
+        return np.asarray(weights / probabilities)
     if correction == "all_learners":
         return np.asarray(weights)
+
     totals = weights.sum(axis=0)
-    nobody = np.prod(1 - reach, axis=0) if correction == "salf" else 0.0
-    return np.asarray(weights / np.where(totals > 0, totals, 1) / (1 - nobody))
+    normalized_weights = weights / np.where(totals > 0, totals, 1)
+    if correction == "salf":
+        probability_of_nobody = np.prod(1 - probabilities, axis=0)
+        return np.asarray(normalized_weights / (1 - probability_of_nobody))
+    return np.asarray(normalized_weights)

@@ -10,8 +10,18 @@ QUORUM = 3
 
 
 def median(v: np.ndarray, w: np.ndarray, state: Any) -> np.ndarray:
-    """Return the median of each parameter; each learner counts once, whatever its weight (arXiv 1803.01498).
+    """Return the median (n,) of each parameter over the learners (arXiv 1803.01498).
 
     It stays within the range of the honest learners while they are more than half.
+
+    Parameters
+    ----------
+    v : ndarray, float32 (learner, n)
+        The learners' outer gradients.
+    w, state
+        Unused: each learner counts once, whatever its weight.
     """
-    return np.sort(v, axis=0)[(len(v) - 1) // 2 : len(v) // 2 + 1].mean(axis=0)
+    lower_middle = (len(v) - 1) // 2
+    upper_middle = len(v) // 2  # the same for an odd number of learners
+    ranked = np.sort(v, axis=0)
+    return ranked[lower_middle : upper_middle + 1].mean(axis=0)

@@ -12,5 +12,18 @@ RDA_ALL = RDA._replace(others={})
 
 
 def rda_all(v: np.ndarray, w: np.ndarray, state: Any) -> np.ndarray:
-    """Return the radial-directional average of v (learner, n) with weights w (learner,), as one tensor."""
+    """Return the radial-directional average (n,) of one tensor: the mean norm, in the mean direction.
+
+    This function equals `rda`. In a run, the rule also merges embeddings this way, as an ablation of Decoupled DiLoCo
+    does (arXiv 2604.21428).
+
+    Parameters
+    ----------
+    v : ndarray, float32 (learner, n)
+        The learners' outer gradients.
+    w : ndarray (learner,)
+        Their weights.
+    state
+        Unused.
+    """
     return RDA_ALL.on_arrays(v, w)

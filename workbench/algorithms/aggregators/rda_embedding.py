@@ -12,5 +12,18 @@ RDA_EMBEDDING = MEAN._replace(others={"embedding": "rda"})
 
 
 def rda_embedding(v: np.ndarray, w: np.ndarray, state: Any) -> np.ndarray:
-    """Return the direct average of v (learner, n) with weights w (learner,), as for any tensor except embeddings."""
+    """Return the weighted mean (n,), which this rule takes for every tensor except embeddings.
+
+    Only a run knows which tensors are embeddings, and merges those by `rda`. The rule is an ablation of Decoupled
+    DiLoCo (arXiv 2604.21428).
+
+    Parameters
+    ----------
+    v : ndarray, float32 (learner, n)
+        The learners' outer gradients.
+    w : ndarray (learner,)
+        Their weights.
+    state
+        Unused.
+    """
     return RDA_EMBEDDING.on_arrays(v, w)

@@ -10,12 +10,24 @@ QUORUM = 3
 
 
 def trimmed_mean(v: np.ndarray, w: np.ndarray, state: Any, *, trim: float = 0.25) -> np.ndarray:
-    """Return the mean of each parameter without its smallest and largest values (arXiv 1803.01498).
+    """Return the mean (n,) of each parameter without its smallest and largest values (arXiv 1803.01498).
 
-    At each end a share ``trim`` of the learners is left out, rounded down, but at least one. Each learner counts once,
-    whatever its weight. The rule tolerates as many false contributions as it leaves out at one end.
+    The rule tolerates as many false contributions as it leaves out at one end.
+
+    Parameters
+    ----------
+    v : ndarray, float32 (learner, n)
+        The learners' outer gradients.
+    w, state
+        Unused: each learner counts once, whatever its weight.
+    trim : float
+        The share of the learners to leave out at each end. Their number is rounded down, but is at least one.
     """
     if not 0 < trim < 0.5:
         raise ValueError(f"trim = {trim}; allowed: above 0 and below 0.5, since as much is left out at the other end")
-    cut = min(max(1, int(trim * len(v))), (len(v) - 1) // 2)
-    return np.sort(v, axis=0)[cut : len(v) - cut].mean(axis=0)
+
+    num_learners = len(v)
+    num_trimmed = max(1, int(trim * num_learners))
+    num_trimmed = min(num_trimmed, (num_learners - 1) // 2)  # a value must remain
+    ranked = np.sort(v, axis=0)
+    return ranked[num_trimmed : num_learners - num_trimmed].mean(axis=0)

@@ -30,9 +30,10 @@ __all__ = ["CODECS", "EncodedContribution", "bytes_per_param", "decode", "encode
 
 
 def load_codec(value: Any, key: str = "codec") -> None:
-    """Load the codec of a setting if it is a plain function, as `custom_codecs.load_custom` does; accept the others."""
-    if (name := complete("codecs", key, value)) not in CODECS:
-        load_custom(name, key)
+    """Load the codec that is the ``value`` of the setting ``key``, so that a wrong one raises `ConfigError` early."""
+    codec = complete("codecs", key, value)
+    if codec not in CODECS:  # those need no loading
+        load_custom(codec, key)
 
 
 def bytes_per_param(codec: str) -> float | None:
@@ -43,46 +44,101 @@ def bytes_per_param(codec: str) -> float | None:
     """
     if codec in CODECS:
         return float(CODECS[codec].dtype.itemsize)
-    if read_part(codec).digest:
+    is_custom = bool(read_part(codec).digest)
+    if is_custom:
         return None
-    size = 1 << 20
-    bound = payload_bound(codec, size) / size
-    return bound if bound < F32.dtype.itemsize else None  # chunked codecs depend on shapes, and have a loose bound
+
+    num_params = 1 << 20
+    bound_per_param = payload_bound(codec, num_params) / num_params
+    if bound_per_param >= F32.dtype.itemsize:  # chunked codecs depend on shapes, and declare only a loose bound
+        return None
+    return bound_per_param
 
 
 def encode_contribution(
-    p: int,
+    fragment: int,
     values: np.ndarray,
     base: np.ndarray | None,
     codec: str,
     memory: bytes = b"",
     ctx: EncodeContext | None = None,
 ) -> EncodedContribution:
-    """Encode the parameters (size,) of fragment ``p``; ``memory`` is the codec's state after the last merged payload.
+    """Encode a fragment's params; return the payload with the codec's next state and its relative error.
 
-    It raises `ValueError` if the codec is unknown, lacks its base (size,), the last version folded from the syncer, or
-    failed.
+    Parameters
+    ----------
+    fragment : int
+        The fragment's number, for error messages.
+    values : ndarray, float32 (size,)
+        The params.
+    base : ndarray, float32 (size,), or None
+        The version last folded from the syncer. Every codec but ``f32`` needs it, and encodes base - values.
+    codec : str
+        The codec with its options, as in the setting.
+    memory : bytes
+        The codec's packed state after the last merged payload; empty if it has none.
+    ctx : EncodeContext, optional
+        The codec's context. By default the fragment counts as one matrix.
+
+    Raises
+    ------
+    ValueError
+        If the codec is unknown, lacks its base, or fails.
     """
-    if codec in CODECS or not is_codec_name(codec):
-        return EncodedContribution(_coder(p, codec).encode(values, base))
-    return encode_custom(codec, values, require_base(base, codec), memory, ctx or trial_context(values.size))
+    if codec in CODECS:
+        return EncodedContribution(CODECS[codec].encode(values, base))
+    if not is_codec_name(codec):
+        raise _unknown_codec_error(fragment, codec)
 
-
-def encode(p: int, host_copy: np.ndarray, base: np.ndarray | None, codec: str) -> np.ndarray:
-    """Return the payload of fragment ``p``, never a view of the host copy (size,); see `encode_contribution`."""
-    return encode_contribution(p, host_copy, base, codec).payload
-
-
-def decode(p: int, payload: Any, base: np.ndarray | None, codec: str, ctx: TensorContext | None = None) -> np.ndarray:
-    """Return the parameters (size,), float32, of a payload of fragment ``p``; the inverse of `encode`."""
-    if codec in CODECS or not is_codec_name(codec):
-        return _coder(p, codec).decode(payload, base)
     base = require_base(base, codec)
-    return decode_custom(codec, payload, base, ctx or trial_context(base.size))
+    if ctx is None:
+        ctx = trial_context(values.size)
+    return encode_custom(codec, values, base, memory, ctx)
 
 
-def _coder(p: int, codec: str) -> Codec:
-    if codec not in CODECS:
-        others = [name for name in members("codecs") if name not in CODECS]
-        raise ValueError(f"codec {codec!r} of fragment {p} is unknown; allowed: {', '.join([*CODECS, *others])}")
-    return CODECS[codec]
+def encode(fragment: int, host_copy: np.ndarray, base: np.ndarray | None, codec: str) -> np.ndarray:
+    """Return the payload of a fragment's params, from a codec without earlier state.
+
+    Parameters
+    ----------
+    host_copy : ndarray, float32 (size,)
+        The params. The payload is never a view of them.
+    fragment, base, codec
+        As in `encode_contribution`.
+    """
+    return encode_contribution(fragment, host_copy, base, codec).payload
+
+
+def decode(
+    fragment: int, payload: Any, base: np.ndarray | None, codec: str, ctx: TensorContext | None = None
+) -> np.ndarray:
+    """Return the params, float32 (size,), that a payload encodes; with ``f32`` they are a view of it.
+
+    Parameters
+    ----------
+    fragment : int
+        The fragment's number, for error messages.
+    payload : ndarray or buffer
+        The result of `encode`.
+    base : ndarray, float32 (size,), or None
+        The version against which it was encoded. Only ``f32`` needs none.
+    codec : str
+        The codec with its options, as in the setting.
+    ctx : TensorContext, optional
+        The fragment's tensors. By default it counts as one matrix.
+    """
+    if codec in CODECS:
+        return CODECS[codec].decode(payload, base)
+    if not is_codec_name(codec):
+        raise _unknown_codec_error(fragment, codec)
+
+    base = require_base(base, codec)
+    if ctx is None:
+        ctx = trial_context(base.size)
+    return decode_custom(codec, payload, base, ctx)
+
+
+def _unknown_codec_error(fragment: int, codec: str) -> ValueError:
+    other_built_ins = [name for name in members("codecs") if name not in CODECS]
+    allowed = ", ".join([*CODECS, *other_built_ins])
+    return ValueError(f"codec {codec!r} of fragment {fragment} is unknown; allowed: {allowed}")

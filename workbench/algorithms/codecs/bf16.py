@@ -14,51 +14,85 @@ from workbench.algorithms.interfaces import Codec
 from workbench.algorithms.jit import aligned, flush_to_zero, kernel
 
 DTYPE = np.dtype("<u2")
+"""Type of a payload's elements. Each holds the bits of a bfloat16, which are the upper half of a float32's."""
+
+_HALF_BITS = np.uint32(16)
+_JUST_BELOW_TIE = np.uint32(0x7FFF)
+_MAGNITUDE_MASK = np.uint32(0x7FFFFFFF)
+_INFINITY_BITS = np.uint32(0x7F800000)
+_QUIET_NAN_BIT = np.uint32(0x40)
 
 
 @kernel
 def _round_differences(base, values, out):  # type: ignore[no-untyped-def]
-    """Write the upper halves of the bits of base - values, rounded to nearest, ties to even; NaN remains NaN."""
+    """Write base - values to ``out`` as the bits of bfloat16, rounded to nearest, ties to even; NaN remains NaN."""
     for j in range(len(base)):
-        b = np.float32(base[j] - values[j]).view(np.uint32)
-        rounded = (b + np.uint32(0x7FFF) + ((b >> np.uint32(16)) & np.uint32(1))) >> np.uint32(16)
-        quiet = (b >> np.uint32(16)) | np.uint32(0x40)
-        out[j] = np.uint16(quiet if (b & np.uint32(0x7FFFFFFF)) > np.uint32(0x7F800000) else rounded)
+        bits = np.float32(base[j] - values[j]).view(np.uint32)
+        upper_half = bits >> _HALF_BITS
+        is_odd = upper_half & np.uint32(1)
+        rounded = (bits + _JUST_BELOW_TIE + is_odd) >> _HALF_BITS
+
+        quiet_nan = upper_half | _QUIET_NAN_BIT  # rounding could turn a NaN into infinity or zero
+        is_nan = (bits & _MAGNITUDE_MASK) > _INFINITY_BITS
+        out[j] = np.uint16(quiet_nan if is_nan else rounded)
 
 
 @kernel
-def _subtract_halves(base, halves, out):  # type: ignore[no-untyped-def]
-    for j in range(len(halves)):
-        out[j] = base[j] - np.uint32(np.uint32(halves[j]) << np.uint32(16)).view(np.float32)
+def _subtract_differences(base, differences, out):  # type: ignore[no-untyped-def]
+    """Write base - differences to ``out`` in float32, for differences that are given as the bits of bfloat16."""
+    for j in range(len(differences)):
+        float32_bits = np.uint32(differences[j]) << _HALF_BITS
+        out[j] = base[j] - np.uint32(float32_bits).view(np.float32)
 
 
 def encode(values: np.ndarray, base: np.ndarray | None) -> np.ndarray:
-    """Round base - theta to bfloat16 (nearest, ties to even: relative error at most 2**-8)."""
+    """Return base - values (size,) as the bits of bfloat16, with a relative error of at most 2**-8.
+
+    This is the precision of outer gradients in Decoupled DiLoCo (arXiv 2604.21428).
+    """
     base = require_base(base, "bf16")
-    out = aligned((base.size,), DTYPE)
-    encode_into(values, base, out)
-    return out
+    payload = aligned((base.size,), DTYPE)
+    encode_into(values, base, payload)
+    return payload
 
 
 def encode_into(values: np.ndarray, base: np.ndarray, out: np.ndarray) -> None:
-    """Write the result of `encode` to ``out``; all are (size,)."""
+    """Round base - values to bfloat16, into a given array.
+
+    Parameters
+    ----------
+    values, base : ndarray, float32 (size,)
+        The params, and the version against which they are encoded.
+    out : ndarray, uint16 (size,)
+        Receives the payload.
+    """
     with flush_to_zero():
         _round_differences(base, values, out)
 
 
 def decode(payload: Any, base: np.ndarray | None) -> np.ndarray:
-    """Compute theta' = base - difference, in float32."""
+    """Return the params base - differences, float32 (size,), for a payload of bfloat16 differences."""
     base = require_base(base, "bf16")
-    halves = view_payload(payload, DTYPE, base)
-    out = aligned((base.size,))
-    decode_into(halves, base, out)
-    return out
+    differences = view_payload(payload, DTYPE, base)
+    values = aligned((base.size,))
+    decode_into(differences, base, values)
+    return values
 
 
-def decode_into(halves: np.ndarray, base: np.ndarray, out: np.ndarray) -> None:
-    """Write the result of `decode` to ``out``; all are (size,)."""
+def decode_into(differences: np.ndarray, base: np.ndarray, out: np.ndarray) -> None:
+    """Compute the params base - differences, into a given array.
+
+    Parameters
+    ----------
+    differences : ndarray, uint16 (size,)
+        The payload, as the bits of bfloat16.
+    base : ndarray, float32 (size,)
+        The version against which it was encoded.
+    out : ndarray, float32 (size,)
+        Receives the params.
+    """
     with flush_to_zero():
-        _subtract_halves(base, halves, out)
+        _subtract_differences(base, differences, out)
 
 
 BF16 = Codec(encode, decode, DTYPE)

@@ -14,14 +14,14 @@ DTYPE = np.dtype("<f4")
 
 
 def encode(values: np.ndarray, base: np.ndarray | None) -> np.ndarray:
-    """Copy the values, denormals included."""
-    out = aligned((values.size,), DTYPE)
-    np.copyto(out, values)
-    return out
+    """Return an exact copy of the params (size,), denormals included; ``base`` is unused."""
+    payload = aligned((values.size,), DTYPE)
+    np.copyto(payload, values)
+    return payload
 
 
 def decode(payload: Any, base: np.ndarray | None) -> np.ndarray:
-    """Return the payload itself."""
+    """Return a view of the payload as float32 (size,); a ``base`` only serves to check the size."""
     return view_payload(payload, DTYPE, base)
 
 

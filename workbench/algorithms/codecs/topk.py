@@ -8,24 +8,39 @@ import numpy as np
 
 
 def topk(*, share: float = 0.05) -> Any:
-    """Send a share of the differences, the largest ones, in 8 bytes each; the others are added to the next ones."""
+    """Return a codec that sends the ``share`` of a fragment's differences v (n,) that is largest in magnitude.
 
-    def count(size: int) -> int:
-        return min(size, max(1, int(share * size)))
+    The others stay in a residual e, and are added to the next ones (error feedback, arXiv 1901.09847)::
 
-    def encode(v: np.ndarray, left: np.ndarray | None) -> tuple[bytes, np.ndarray]:
-        if left is not None:
-            v += left
-        first = v.size - count(v.size)
-        at = np.sort(np.argpartition(np.abs(v), first)[first:]).astype(np.uint32)
-        sent = v[at]
-        v[at] = 0
-        return at.tobytes() + sent.tobytes(), v
+        sent = top_k(v + e)
+        e = v + e - sent
+
+    A payload has the ascending indices as uint32, and then their values as float32.
+    """
+
+    def count_sent(size: int) -> int:
+        num_sent = max(1, int(share * size))
+        return min(size, num_sent)
+
+    def encode(v: np.ndarray, residual: np.ndarray | None) -> tuple[bytes, np.ndarray]:
+        """Return the payload and the next residual, which is ``v`` itself, changed in place."""
+        if residual is not None:
+            v += residual
+
+        num_unsent = v.size - count_sent(v.size)
+        indices: np.ndarray = np.argpartition(np.abs(v), num_unsent)[num_unsent:]
+        indices = np.sort(indices).astype(np.uint32)
+        sent_values = v[indices]
+        v[indices] = 0
+        return indices.tobytes() + sent_values.tobytes(), v
 
     def decode(data: np.ndarray, size: int) -> np.ndarray:
-        at, sent = data.reshape(2, -1).view(np.uint32)
+        indices, value_bits = data.reshape(2, -1).view(np.uint32)
         v = np.zeros(size, np.float32)
-        v[at] = sent.view(np.float32)
+        v[indices] = value_bits.view(np.float32)
         return v
 
-    return encode, decode, lambda size: 8 * count(size)
+    def max_bytes(size: int) -> int:
+        return 8 * count_sent(size)  # an index and a value of 4 bytes each
+
+    return encode, decode, max_bytes

@@ -10,8 +10,19 @@ from workbench.algorithms.context import MergeContext
 
 
 def mixing(v: np.ndarray, state: Any, ctx: MergeContext) -> np.ndarray:
-    """Return Theta - theta_m instead of base - theta_m (FedAsync, arXiv 1903.03934).
+    """Return the outer gradient (n,) from the syncer's current params: Theta - theta_m (FedAsync, arXiv 1903.03934).
 
-    An SGD step of rate a then gives (1 - a) Theta + a theta_m, which undoes a share of the outer steps since the base.
+    An SGD step with the learning rate a then gives (1 - a) Theta + a theta_m, which undoes a share of the outer steps
+    since the learner's base.
+
+    Parameters
+    ----------
+    v : ndarray, float32 (n,)
+        The outer gradient base - theta_m, where theta_m are the learner's params.
+    state
+        Unused.
+    ctx : MergeContext
+        Gives Theta and the base.
     """
-    return v + (ctx.params - ctx.bases[ctx.index])
+    base = ctx.bases[ctx.index]
+    return v + (ctx.params - base)

@@ -8,5 +8,5 @@ import numpy as np
 
 
 def none(v: np.ndarray, state: Any) -> np.ndarray:
-    """Leave the contribution as it is."""
+    """Return a learner's outer gradient v (n,) as it is."""
     return v

@@ -18,5 +18,10 @@ __all__ = ["OUTER_OPTIMIZERS", "count_state_vectors"]
 
 
 def count_state_vectors(name: str) -> int:
-    """Return the rows of an outer optimiser's state; a plain function has none, but packed memory."""
-    return OUTER_OPTIMIZERS[name].vectors if name in OUTER_OPTIMIZERS else 0
+    """Return how many vectors of a fragment's size the outer optimiser ``name`` keeps as its state.
+
+    It is 0 for one that is not compiled, whose state is stored as packed bytes instead.
+    """
+    if name not in OUTER_OPTIMIZERS:
+        return 0
+    return OUTER_OPTIMIZERS[name].vectors

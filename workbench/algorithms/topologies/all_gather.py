@@ -7,5 +7,6 @@ from workbench.algorithms.topology import TopologyContext, Traffic
 
 def all_gather(ctx: TopologyContext) -> Traffic:
     """Send each contribution to all others, who each make the same merge; no whole fragment travels back."""
-    count = len(ctx.learners)
-    return Traffic(((count - 1) * ctx.nbytes).tolist(), [0] * count)
+    num_learners = len(ctx.learners)
+    sent_bytes = (num_learners - 1) * ctx.nbytes
+    return Traffic(blocking=sent_bytes.tolist(), background=[0] * num_learners)

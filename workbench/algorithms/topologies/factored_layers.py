@@ -11,8 +11,19 @@ def factored_layers(
 ) -> Mixing:
     """Mix as ``factored``, but only the outer gradients of ``layers``; each learner keeps its own for the others.
 
-    Factored Gossip DiLoCo, arXiv 2606.22768. ``layers`` has numbers from 0, and the words embedding and head.
+    This is a variant of Factored Gossip DiLoCo (arXiv 2606.22768).
+
+    Parameters
+    ----------
+    ctx : TopologyContext
+        Gives the learners and the seed.
+    layers : str
+        Numbers of layers from 0, and the words embedding and head, separated by spaces.
+    params_group, gradients_group : int
+        Learners in each random group that averages params, or outer gradients; 0 for all.
     """
     if not layers.split():
         raise ValueError("layers is empty; to mix no outer gradients use factored(gradients_group=1)")
-    return factored(ctx, params_group=params_group, gradients_group=gradients_group)._replace(layers=layers)
+
+    mixing = factored(ctx, params_group=params_group, gradients_group=gradients_group)
+    return mixing._replace(layers=layers)

@@ -10,5 +10,7 @@ def ring(ctx: TopologyContext) -> Traffic:
 
     Ravnest, arXiv 2401.01728.
     """
-    copies = all_reduce_copies(len(ctx.learners))
-    return Traffic([round(copies * nbytes) for nbytes in ctx.nbytes.tolist()], [0] * len(ctx.learners))
+    num_learners = len(ctx.learners)
+    copies = all_reduce_copies(num_learners)
+    sent_bytes = [round(copies * nbytes) for nbytes in ctx.nbytes.tolist()]
+    return Traffic(blocking=sent_bytes, background=[0] * num_learners)

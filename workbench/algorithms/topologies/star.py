@@ -7,4 +7,4 @@ from workbench.algorithms.topology import TopologyContext, Traffic
 
 def star(ctx: TopologyContext) -> Traffic:
     """Send each contribution to the syncer, which sends the new version back. Nothing is emulated."""
-    return Traffic(ctx.nbytes.tolist(), [0] * len(ctx.learners))
+    return Traffic(blocking=ctx.nbytes.tolist(), background=[0] * len(ctx.learners))
