@@ -65,7 +65,7 @@ def test_columns_say_the_same_as_records(tmp_path: Path) -> None:
     listed = list(bulk)
     words = StringTable()
     assert [str(bulk[at]) for at in range(len(bulk))] == list(map(str, listed))
-    actual = bulk.columns(3, words)
+    actual = bulk.convert_to_columns(3, words)
     wanted = convert_to_columns(listed, 3, words)
     for name, column in wanted.columns.items():
         np.testing.assert_array_equal(actual.columns[name], column, name)
@@ -74,5 +74,5 @@ def test_columns_say_the_same_as_records(tmp_path: Path) -> None:
     np.testing.assert_array_equal(actual.causes, wanted.causes)
     encode = msgspec.msgpack.Encoder().encode
     decode = msgspec.msgpack.Decoder(list[Record]).decode
-    read = [record for payload in bulk.payloads(encode) for record in decode(payload)]
+    read = [record for payload in bulk.encode_payloads(encode) for record in decode(payload)]
     assert str(read) == str(decode(encode(listed)))

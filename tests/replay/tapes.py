@@ -9,8 +9,8 @@ import msgspec
 import numpy as np
 import xarray as xr
 
+from workbench.tape.store.round_rows import LIST_COLUMNS, MERGE_COLUMNS
 from workbench.tape.store.row_builders import FOLD_COLUMNS, STEP_COLUMNS
-from workbench.tape.store.tables import LIST_COLUMNS, MERGE_COLUMNS
 
 Change = Callable[[Any], Any]
 """From the value on the tape to the one put in its place."""

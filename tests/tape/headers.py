@@ -8,7 +8,8 @@ from typing import Any
 
 import msgspec
 
-from workbench.tape.journal.file import HEADER, pack_frame, read_header
+from workbench.tape.journal.file import read_header
+from workbench.tape.journal.frames import HEADER, pack_frame
 from workbench.tape.run_folder import RunFolder
 
 

@@ -214,7 +214,7 @@ def test_a_failed_commit_changes_nothing_and_draining_again_goes_on(
             async def full(store: object, items: object) -> None:
                 raise OSError(28, "No space left on device")
 
-            patch.setattr(repository, "_put", full)
+            patch.setattr(repository, "_write_items", full)
             with pytest.raises(StorageFull, match="free space"):
                 recorder.drain()
         assert recorder.events == 9

@@ -1128,6 +1128,8 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "look": "choose_checkpoint",
     },
     "tape.journal.file": {
+        "HASHED_BYTES": "tape.journal.frames.HASHED_BYTES",
+        "SCAN_BYTES": "tape.journal.frames.SCAN_BYTES",
         "batches": "group_by_frame_kind",
         "check_torn": "check_tail_is_torn",
         "frame": "pack_frame",
@@ -1202,8 +1204,9 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "writing": "translate_write_errors",
     },
     "tape.store.row_builders": {
-        "KINDS": "LIFECYCLE_KINDS",
-        "LifeRows": "IncarnationRows",
+        "IncarnationRows": "tape.store.incarnation_rows.IncarnationRows",
+        "KINDS": "tape.store.incarnation_rows.LIFECYCLE_KINDS",
+        "LifeRows": "tape.store.incarnation_rows.IncarnationRows",
         "Rest": "ExtraDetails",
         "SNAPSHOT_KINDS": "CHECKPOINT_KINDS",
         "STEP_MEASURES": "STEP_METRICS",
@@ -1212,8 +1215,15 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "fits": "can_hold",
         "split": "split_detail",
     },
-    "tape.store.tables": {"Left": "ExtraDetailsByEvent", "Tables": "TapeTables"},
+    "tape.store.tables": {
+        "ARRIVAL_COLUMNS": "tape.store.round_rows.ARRIVAL_COLUMNS",
+        "LIST_COLUMNS": "tape.store.round_rows.LIST_COLUMNS",
+        "Left": "ExtraDetailsByEvent",
+        "MERGE_COLUMNS": "tape.store.round_rows.MERGE_COLUMNS",
+        "Tables": "TapeTables",
+    },
     "tape.store.to_records": {
+        "ARRAY_32": "tape.store.batches.ARRAY_32",
         "ByEvent": "DetailsByEvent",
         "Details": "LazyDetails",
         "Slices": "ByteSlices",

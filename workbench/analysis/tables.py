@@ -25,7 +25,6 @@ from workbench.protocol.details import Detail
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 from workbench.tape import open_tape
 from workbench.tape.causality.rollbacks import Rollback, rollbacks_of
-from workbench.tape.journal.file import JournalContents
 from workbench.tape.ledger.vectorized import fragment_sizes
 from workbench.tape.saved_tables import decode_export
 from workbench.tape.schema import GROUPS as SCHEMA
@@ -153,12 +152,14 @@ class Tables(dict[str, Columns]):
 
     def details_of(self, *kinds: Kind) -> dict[int, Detail]:
         """Return the remaining details of the events of the given kinds, by event."""
-        return dict(self.details.of(self.events_of(*kinds)))
+        return dict(self.details.read(self.events_of(*kinds)))
 
     def details_with(self, kind: Kind, key: str) -> Iterator[tuple[int, Any]]:
         """Yield the events of a frequent kind whose details have a key, with its value, a slice at a time."""
         for events in self.events.parts_of(kind):
-            yield from ((event, detail.get(key)) for event, detail in self.details.of(events).items() if key in detail)
+            yield from (
+                (event, detail.get(key)) for event, detail in self.details.read(events).items() if key in detail
+            )
 
     @cached_property
     def left_out(self) -> dict[int, dict[int, str]]:
@@ -411,15 +412,15 @@ def _also(tape: xr.DataTree) -> set[str]:
 def tables_of_records(records: Sequence[Record], config: RunConfig | None = None) -> Tables:
     """Return the tables that a recorder makes of records in journal order."""
     laid = Laid()
-    laid.enter(JournalContents({}, list(records), [], [], 0, 0))
+    laid.add_records(list(records))
     words = np.array([*laid.words.words, ""], object)
     groups: dict[str, Columns] = {}
     for name in GROUPS:
         table = laid.tables[name]
-        columns = {variable: table.values(variable) for variable in table.columns}
+        columns = {variable: table.view_unsettled(variable) for variable in table.columns}
         groups[name] = columns | ({"reason": words[columns["reason"]]} if "reason" in columns else {})
     details = groups["details"]
-    data = laid.tables["detail_bytes"].values("data").tobytes()
+    data = laid.tables["detail_bytes"].view_unsettled("data").tobytes()
     groups["details"] = {"event": details["event"], "detail": LazyDetails(details, data)}  # type: ignore[dict-item]
     return Tables(groups, config=config)
 

@@ -22,7 +22,7 @@ def logged_evaluations(tape: xr.DataTree) -> EvaluationsByVersions:
     """Return the evaluations that logged values, by the versions of their fragments."""
     evals = tape["evals"].variables
     events = evals["event"].values
-    details = sliced(tape).details.of(np.sort(events))
+    details = sliced(tape).details.read(np.sort(events))
     evaluations = defaultdict(list)
     for row, event in enumerate(events.tolist()):
         if read_values(details.get(event, {})):

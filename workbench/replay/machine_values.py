@@ -13,7 +13,7 @@ from workbench.tape.slices.tape import sliced
 
 def compare_machine_values(findings: DifferenceLog, tape: xr.DataTree) -> None:
     """Run the machines again if their parts logged anything: a replay of the arithmetic never calls those parts."""
-    details = sliced(tape).details.mentioning(LOGGED)
+    details = sliced(tape).details.search(LOGGED)
     if not any(entry.get("machine") for detail in details.values() for entry in get_entries(detail)):
         return
     report = rerun_machines(tape)

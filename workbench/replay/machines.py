@@ -276,11 +276,11 @@ class Rerun(SyncerRerun):
                 self._message,
                 lambda snapshot: self._facts[snapshot, learner],
             )
-        self.learners[item.process].take(item)
+        self.learners[item.process].handle_input(item)
         self._compare_learner(self.learners[item.process])
 
     def _compare_learner(self, learner: LearnerRerun) -> None:
-        mismatch = learner.compare()
+        mismatch = learner.compare_records()
         if mismatch is not None:
             event = next(i for i, record in enumerate(self.recorded) if record is mismatch[0])
             raise MachineDiffers(_difference(event, *mismatch))

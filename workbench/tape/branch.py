@@ -16,7 +16,7 @@ import xarray as xr
 from workbench.datasets.stdlib import link_or_copy
 from workbench.tape.checkpoints.machine_states import MachineStates
 from workbench.tape.errors import TapeError, reading
-from workbench.tape.journal.file import JournalContents, JournalWriter, find_header_end, read_header
+from workbench.tape.journal.file import JournalWriter, find_header_end, read_header
 from workbench.tape.recorder import PLACE
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.schema import GROUPS, OPEN
@@ -27,7 +27,7 @@ from workbench.tape.store.columns import (
     build_root_attributes,
     encode_header_attributes,
     open_columns,
-    read_group_attributes,
+    read_root_group,
 )
 from workbench.tape.store.ranges import count_rows_below
 from workbench.tape.store.tables import RecorderPlace, TapeTables
@@ -91,7 +91,7 @@ def _cut_tape(tape: xr.DataTree, branch: RunFolder, states: MachineStates) -> No
     store = repository.open_repository(branch.tape, as_writer=True)
     with reading(branch.tape):
         commit = repository.read_store(store)
-        attrs = read_group_attributes(commit, [""])[0]
+        attrs = read_root_group(commit)
         columns = open_columns(commit, attrs["rows"], branch.tape)
         tables = _milestone_tables(states)
         if attrs["journal_offset"] < states.place.offset or attrs["rows"]["processes"] != tables["processes"].rows:
@@ -103,7 +103,7 @@ def _cut_tape(tape: xr.DataTree, branch: RunFolder, states: MachineStates) -> No
             tables[name] = TableBuffer(group)
             arrays = {variable.name: columns[f"{group.where}/{variable.name}"] for variable in group.variables}
             tables[name].load(arrays, settled.get(name, 0), count)
-            tables[name].touch()
+            tables[name].mark_metadata_dirty()
     _undo_later_records(tables["contributions"], tables["merges"], states)
     root = build_root_attributes(
         encode_header_attributes(read_header(branch.journal)),
@@ -113,19 +113,19 @@ def _cut_tape(tape: xr.DataTree, branch: RunFolder, states: MachineStates) -> No
         closed=False,
     )
     root[PLACE] = RecorderPlace(settled, states.last_seqs)
-    metadata = [item for table in tables.values() for item in table.metadata(attrs["words"])]
-    chunks = [item for table in tables.values() for item in table.chunks()]
+    metadata = [item for table in tables.values() for item in table.encode_metadata(attrs["words"])]
+    chunks = [item for table in tables.values() for item in table.encode_chunks()]
     repository.commit(store, [("zarr.json", encode_group_metadata(root)), *metadata], chunks, "branch")
 
 
 def _milestone_tables(states: MachineStates) -> dict[str, TableBuffer]:
     """Return the small tables, built anew: later records change their rows in many ways."""
     rebuilt = TapeTables()
-    rebuilt.enter(JournalContents({}, list(states.milestones.values()), [], [], 0, 0))
+    rebuilt.add_records(list(states.milestones.values()))
     events = np.array([*states.milestones, -1])
     for name, event_columns in OF_MILESTONES.items():
         for column in event_columns:
-            values = rebuilt.tables[name].values(column)
+            values = rebuilt.tables[name].view_unsettled(column)
             values[:] = events[values]
     return {name: rebuilt.tables[name] for name in OF_MILESTONES}
 
@@ -154,11 +154,11 @@ def _settled_rows(columns: Mapping[str, StoredColumn], rows: Mapping[str, int], 
 def _undo_later_records(contributions: TableBuffer, merges: TableBuffer, states: MachineStates) -> None:
     """Empty the cells of earlier rows that records after ``states`` have filled."""
     for row in (
-        contributions.settled + np.flatnonzero(contributions.values("fate_event") >= states.place.events)
+        contributions.settled + np.flatnonzero(contributions.view_unsettled("fate_event") >= states.place.events)
     ).tolist():
         contributions.put(row, "fate", OPEN)
         for name in DECIDED_LATER:
             contributions.put(row, name, contributions.group.variable(name).fill)
     for name in ("commit_ns", "send_ns"):
-        for row in (merges.settled + np.flatnonzero(merges.values(name) > states.place.time_ns)).tolist():
+        for row in (merges.settled + np.flatnonzero(merges.view_unsettled(name) > states.place.time_ns)).tolist():
             merges.put(row, name, merges.group.variable(name).fill)

@@ -24,5 +24,5 @@ def merges_judged_alike(run: xr.DataTree, other: xr.DataTree, shared: int) -> in
 def _eval_digests(tape: xr.DataTree, rows: np.ndarray) -> list[int | None]:
     """Return the digests of the evaluation params after some rows of /merges; None where there are none."""
     events = tape["merges"].variables["event"].values[rows]
-    details = sliced(tape).details.of(events)
+    details = sliced(tape).details.read(events)
     return [details.get(event, {}).get("eval_digest") for event in events.tolist()]

@@ -25,7 +25,7 @@ from workbench.tape.store.columns import (
     check_root,
     open_columns,
     read_columns,
-    read_group_attributes,
+    read_root_group,
 )
 
 Array = np.ndarray[Any, Any]
@@ -117,7 +117,7 @@ class OpenedCommit:
         path = self._absolute_path
         with reading(path):
             store = repository.read_store(repository.open_repository(path))
-            attrs = check_root(read_group_attributes(store, [""])[0], path)
+            attrs = check_root(read_root_group(store), path)
             head = _chain_head(attrs)
             if self._head is None or head is None or attrs["words"][: len(self._words)] != self._words:
                 return

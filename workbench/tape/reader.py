@@ -27,7 +27,14 @@ from workbench.tape.run_folder import RunFolder, has_begun, held, is_written, no
 from workbench.tape.schema import GROUPS
 from workbench.tape.slices.stored_extents import ATTRIBUTE as EXTENTS
 from workbench.tape.store import repository as store
-from workbench.tape.store.columns import StoredColumn, check_root, open_columns, read_columns, read_group_attributes
+from workbench.tape.store.columns import (
+    StoredColumn,
+    check_root,
+    open_columns,
+    read_columns,
+    read_group_attributes,
+    read_root_group,
+)
 
 EAGER_BYTES = 64 << 20
 """Largest growing tape that is read at once, so that it needs no file afterwards [bytes]."""
@@ -285,7 +292,7 @@ def read_summary(path: Path) -> TapeSummary:
     repository = store.open_repository(inner)
     with reading(inner):
         zarr_store = store.read_store(repository)
-        attrs = check_root(read_group_attributes(zarr_store, [""])[0], inner)
+        attrs = check_root(read_root_group(zarr_store), inner)
         evals = open_columns(zarr_store, attrs["rows"], inner, ["evals"])
         losses, tokens = (column.tolist() for column in read_columns([evals["evals/loss"], evals["evals/tokens"]]))
         return TapeSummary(

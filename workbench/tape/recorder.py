@@ -14,7 +14,7 @@ from collections.abc import Callable
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -35,7 +35,7 @@ from workbench.tape.store.columns import (
     encode_header_attributes,
     open_columns,
     read_columns,
-    read_group_attributes,
+    read_root_group,
 )
 from workbench.tape.store.tables import RecorderPlace, TapeTables
 from workbench.utils.ownership import vacate
@@ -46,9 +46,13 @@ SLICE_BYTES = 8 << 20
 PLACE = "recorder_place"
 """Root attribute with the `RecorderPlace`."""
 COMPACT_COMMITS = 500
+"""Commits between two compactions."""
 KEEP_S = 600.0
+"""Age up to which a compaction keeps commits, for readers that have them open."""
 SHARE_MAX = 0.01
-"""Commits between two compactions; age up to which commits stay for open readers; share of the cores for recording."""
+"""Largest share of the machine's cores that recording may take."""
+COST_EMA_FACTOR = 0.125
+"""Weight of the latest drain in the moving average of the cost."""
 
 
 def drain_interval_s(elapsed_s: float, cost_s: float = 0.0) -> float:
@@ -57,158 +61,233 @@ def drain_interval_s(elapsed_s: float, cost_s: float = 0.0) -> float:
     The interval is longer if one drain costs much processor time (``cost_s``): recording takes at most 1 % of the
     cores.
     """
-    return max(1.0 if elapsed_s < 3600.0 else 10.0, cost_s / (SHARE_MAX * (os.cpu_count() or 1)))
+    cores = os.cpu_count() or 1
+    affordable_interval_s = cost_s / (SHARE_MAX * cores)
+    if elapsed_s < 3600.0:
+        return max(1.0, affordable_interval_s)
+    return max(10.0, affordable_interval_s)
 
 
 class Recorder:
-    """The single writer of a run's tape, which is made if there is none; a second writer is refused.
+    """The single writer of a run's tape, which is created if there is none. A second writer is refused.
 
-    ``in_memory`` lays the tape into memory instead, from the journal's beginning; the folder is only read. A new tape
-    that is known to get so many ``steps`` has final chunks of its largest tables from the start.
+    Parameters
+    ----------
+    run_folder
+        A run folder with a journal.
+    in_memory
+        Build the tape in memory instead, from the journal's beginning. The folder is only read.
+    steps
+        The number of steps that a new tape will get, if known. Its largest tables then have their final chunk size
+        from the start.
     """
 
+    repository: Any
+    offset: int
+    """Bytes of the journal that the tape holds."""
+    closed: bool
+    """Whether the tape is marked as complete."""
+
     def __init__(self, run_folder: str | Path | RunFolder, *, in_memory: bool = False, steps: int = 0) -> None:
-        self._steps = steps
-        self.folder = run_folder if isinstance(run_folder, RunFolder) else open_run_folder(run_folder)
-        self._lock = None if in_memory else FileLock(self.folder.tape_lock, f"the tape of {self.folder.path}")
+        if not isinstance(run_folder, RunFolder):
+            run_folder = open_run_folder(run_folder)
+        self.folder = run_folder
+        self._expected_steps = steps
+        self._drain_cost_s = 0.0  # a moving average, 0 before the first drain
+        self._commits_since_compaction = 0
+        self._commit_times: deque[tuple[float, datetime]] = deque()  # by the monotonic clock and by the wall clock
+        self._unwritten_groups: list[StoreItem] = []
+
+        self._lock: FileLock | None = None
+        if not in_memory:
+            self._lock = FileLock(self.folder.tape_lock, f"the tape of {self.folder.path}")
         try:
             self.header = read_header(self.folder.journal)
-            self._attributes = encode_header_attributes(self.header)
-            self._commits = 0
-            self._cost_s = 0.0
-            self._titles = list[StoreItem]()
-            self._committed: deque[tuple[float, datetime]] = deque()
-            if self.folder.tape.exists() and not in_memory:
+            self._header_attributes = encode_header_attributes(self.header)
+            if in_memory:
+                self._start_empty_tape(path=None)
+            elif self.folder.tape.exists():
                 self.repository = repository.open_repository(self.folder.tape, as_writer=True)
-                self._load()
+                self._load_newest_commit()
             else:
-                self.repository = self._new(in_memory)
+                self._create_tape_folder()
         except BaseException:
             self.release()
             raise
 
-    def _new(self, in_memory: bool) -> Any:
-        if in_memory:
-            return self._create(None)
-        fresh = self.folder.path / f"tape.new-{os.getpid()}"
-        shutil.rmtree(fresh, ignore_errors=True)
+    def _create_tape_folder(self) -> None:
+        """Create and open an empty tape. It is built under another name, so a tape folder is never half made."""
+        temporary = self.folder.path / f"tape.new-{os.getpid()}"
+        shutil.rmtree(temporary, ignore_errors=True)
         try:
-            self._create(fresh)
+            self._start_empty_tape(temporary)
         except BaseException:
-            shutil.rmtree(fresh, ignore_errors=True)
+            shutil.rmtree(temporary, ignore_errors=True)
             raise
-        fresh.rename(self.folder.tape)  # a tape folder that exists is a whole tape
-        return repository.open_repository(self.folder.tape, as_writer=True)
+        temporary.rename(self.folder.tape)
+        self.repository = repository.open_repository(self.folder.tape, as_writer=True)
 
-    def _create(self, path: Path | None) -> Any:
+    def _start_empty_tape(self, path: Path | None) -> None:
+        """Create a repository in a folder, or with None in memory, and commit empty tables to it."""
         self.repository = repository.create(path)
-        self._tables = TapeTables(stored_seqs=self._stored_seqs)
+        self._tables = TapeTables(stored_seqs=self._read_stored_seqs)
         self.offset = 0
         self.closed = False
-        self._link = ChainHead()
-        width = len(self.header.get("imported", {}).get("replicas", ()))
+        self._chain_head = ChainHead()
+
+        # An imported log knows its size in advance, which saves rechunking at the end.
+        replicas = self.header.get("imported", {}).get("replicas", ())
         for name in ("events", "steps"):
             table = self._tables.tables[name]
-            if self._steps > table.chunk:
-                table.chunk = repository.choose_final_chunk_rows(self._steps, table.chunk, width)
-        paths = dict.fromkeys(group.where for group in GROUPS.values())
-        self._titles = [(f"{p}/zarr.json", encode_group_metadata({"long_name": GROUPS[p].title})) for p in paths]
-        self._commit("new tape")
-        return self.repository
+            if self._expected_steps > table.chunk:
+                table.chunk = repository.choose_final_chunk_rows(self._expected_steps, table.chunk, width=len(replicas))
 
-    def _load(self) -> None:
-        """Restore the state from the tape's newest commit."""
+        self._unwritten_groups = []
+        group_paths = dict.fromkeys(group.where for group in GROUPS.values())  # some tables share a Zarr group
+        for group_path in group_paths:
+            metadata = encode_group_metadata({"long_name": GROUPS[group_path].title})
+            self._unwritten_groups.append((f"{group_path}/zarr.json", metadata))
+        self._commit("new tape")
+
+    def _load_newest_commit(self) -> None:
+        """Set the recorder's state to that of the tape's newest commit. Refuse the tape of another run."""
         with reading(self.folder.tape):
             store = repository.read_store(self.repository)
-            attrs = check_root(read_group_attributes(store, [""])[0], self.folder.tape)
+            attrs = check_root(read_root_group(store), self.folder.tape)
             if attrs["run_id"] != self.header.get("run_id", ""):
                 raise TapeError(
                     f"{self.folder.tape} is the tape of run {attrs['run_id']!r}, but the journal beside it is of "
                     f"{self.header.get('run_id')!r}; move one of them away"
                 )
+
             self.offset = int(attrs["journal_offset"])
             self.closed = bool(attrs["closed"])
-            self._link = ChainHead(attrs["journal_head"], self.offset) if "journal_head" in attrs else ChainHead()
-            columns = open_columns(store, attrs["rows"], self.folder.tape)
-            place = msgspec.convert(attrs[PLACE], RecorderPlace, str_keys=True) if PLACE in attrs else None
-            self._tables = TapeTables(attrs["words"], columns, self._stored_seqs, place)
+            if "journal_head" in attrs:
+                self._chain_head = ChainHead(head=attrs["journal_head"], offset=self.offset)
+            else:  # the next commit hashes the journal from its start
+                self._chain_head = ChainHead()
 
-    def _stored_seqs(self, start: int, stop: int) -> list[Any]:
-        """Return the columns ``process`` and ``seq`` of these events in the newest commit."""
+            columns = open_columns(store, attrs["rows"], self.folder.tape)
+            place = None
+            if PLACE in attrs:
+                place = msgspec.convert(attrs[PLACE], RecorderPlace, str_keys=True)
+            self._tables = TapeTables(
+                words=attrs["words"], arrays=columns, stored_seqs=self._read_stored_seqs, place=place
+            )
+
+    def _read_stored_seqs(self, start: int, stop: int) -> list[Any]:
+        """Return the columns ``process`` and ``seq`` of a range of events in the newest commit."""
         with reading(self.folder.tape):
             store = repository.read_store(self.repository)
-            columns = open_columns(store, read_group_attributes(store, [""])[0]["rows"], self.folder.tape, ["events"])
+            attrs = read_root_group(store)
+            columns = open_columns(store, attrs["rows"], self.folder.tape, tables=["events"])
             return read_columns([columns["events/process"], columns["events/seq"]], slice(start, stop))
 
     @property
     def events(self) -> int:
+        """Number of events on the tape."""
         return self._tables.events
 
     def interval_s(self, elapsed_s: float) -> float:
         """Return the seconds until the next drain of a run that is ``elapsed_s`` old (`drain_interval_s`)."""
-        return drain_interval_s(elapsed_s, self._cost_s)
+        return drain_interval_s(elapsed_s, self._drain_cost_s)
 
     def drain(self, last: bool = False, limit_bytes: int | None = None) -> int:
-        """Commit the journal's new records, and close the tape with them if they are the ``last``; return their number.
+        """Commit the journal's new records, and return their number.
 
-        With ``limit_bytes`` only one slice of about that size is committed. On a full disk (`StorageFull`) the tape
-        remains at its last commit, and another call continues.
+        On a full disk (`StorageFull`) the tape remains at its last commit, and another call continues.
+
+        Parameters
+        ----------
+        last
+            Whether the journal is complete. The commit that reaches its end then marks the tape as closed.
+        limit_bytes
+            If given, only one slice of about this size is committed.
         """
-        before = self.events
-        cost = time.process_time()
-        wall = time.perf_counter()
+        events_before = self.events
+        cpu_start_s = time.process_time()
+        wall_start_s = time.perf_counter()
+
+        self._commit_new_slices(last, limit_bytes)
+        if self._commits_since_compaction >= COMPACT_COMMITS:
+            self._drop_old_commits()
+            self._commits_since_compaction = 0
+
+        new_events = self.events - events_before
+        if new_events > 0:
+            cpu_s = time.process_time() - cpu_start_s
+            wall_s = time.perf_counter() - wall_start_s
+            # Other threads inflate the CPU time, and waiting the wall time, so the smaller is nearer the true cost.
+            self._update_average_cost(min(cpu_s, wall_s))
+        return new_events
+
+    def _commit_new_slices(self, is_last_drain: bool, limit_bytes: int | None) -> None:
+        """Commit the journal slice by slice up to its present end, or only one slice of ``limit_bytes``."""
+        # Later records wait for the next call, otherwise this one might never end.
         with reading(self.folder.journal):
-            end = self.folder.journal.stat().st_size
-        while self.offset < end:  # later records wait for the next call, otherwise this one might never end
-            contents = read_journal(self.folder.journal, self.offset, limit_bytes or SLICE_BYTES)
-            if contents.offset == self.offset:
-                break
-            self._or_anew(partial(self._transact, contents, last and contents.offset >= end))
+            journal_bytes = self.folder.journal.stat().st_size
+        slice_bytes = limit_bytes or SLICE_BYTES
+
+        while self.offset < journal_bytes:
+            contents = read_journal(self.folder.journal, self.offset, slice_bytes)
+            if contents.offset == self.offset:  # the next frame is only half written
+                return
+            closes_tape = is_last_drain and contents.offset >= journal_bytes
+            self._write_or_reset(partial(self._commit_slice, contents, closes_tape))
             if limit_bytes:
-                break
-        if self._commits >= COMPACT_COMMITS:
-            self._compact()
-            self._commits = 0
-        if self.events > before:
-            # the process may do other work too, or may have waited: the smaller number is the cost of recording
-            cost_s = min(time.process_time() - cost, time.perf_counter() - wall)
-            self._cost_s += 0.125 * (cost_s - self._cost_s) if self._cost_s else cost_s
-        return self.events - before
+                return
+
+    def _update_average_cost(self, cost_s: float) -> None:
+        if self._drain_cost_s == 0:  # the first sample
+            self._drain_cost_s = cost_s
+        else:
+            self._drain_cost_s += COST_EMA_FACTOR * (cost_s - self._drain_cost_s)
 
     def take(self, records: ColumnarRecords, end: int) -> None:
         """Commit records that the journal just got, up to its length ``end`` [bytes], without reading them again."""
-        listed: Any = records
-        if self._or_anew(partial(self._transact, JournalContents(self.header, listed, [], [], end, 0))):
+        contents = JournalContents(
+            header=self.header,
+            records=cast("Any", records),  # the tables also accept records in columns
+            inputs=[],
+            positions=[],
+            offset=end,
+            dropped_bytes=0,
+        )
+        was_reset = self._write_or_reset(partial(self._commit_slice, contents))
+        if was_reset:
             self.drain()
 
-    def _or_anew(self, write: Callable[[], None]) -> bool:
-        """Write, or rebuild the tape from the journal if no commit can follow the last; return whether it was
-        rebuilt.
+    def _write_or_reset(self, write: Callable[[], None]) -> bool:
+        """Call ``write``, and return whether the tape had to be replaced by an empty one instead.
+
+        That happens if the wall clock was set back, so that no commit can follow the last. The caller must then drain
+        the journal again.
         """
         try:
             write()
-            return False
         except repository.ClockStepped:
-            if self._lock is None:
+            if self._lock is None:  # without the lock, the folder is not ours to change
                 raise
             vacate(self.folder.tape, TAPE_LAYOUT)
-            self._committed.clear()
-            self.repository = self._new(in_memory=False)
+            self._commit_times.clear()
+            self._create_tape_folder()
             return True
+        return False
 
-    def _transact(self, contents: JournalContents, last: bool = False) -> None:
-        """Add one slice of the journal and commit it, or leave everything as it was."""
+    def _commit_slice(self, contents: JournalContents, closes_tape: bool = False) -> None:
+        """Add one slice of the journal to the tables and commit it. After any error, return to the last commit."""
         try:
-            self._tables.enter(contents)
+            self._tables.add_contents(contents)
             self.offset = contents.offset
             self.closed = False
-            if last:
-                self._commit_closed()
+            if closes_tape:
+                self._commit_as_closed()
             else:
                 self._commit(f"events to {self.events}")
         except BaseException as error:
-            self._load()
-            if isinstance(error, ArithmeticError | TypeError | ValueError) and not isinstance(error, TapeError):
+            self._load_newest_commit()
+            is_bad_value = isinstance(error, ArithmeticError | TypeError | ValueError)
+            if is_bad_value and not isinstance(error, TapeError):
                 raise TapeError(
                     f"{self.folder.journal} holds a record near byte {self.offset} that the tape cannot hold: "
                     f"{first_line(error)}"
@@ -216,37 +295,47 @@ class Recorder:
             raise
 
     def _commit(self, message: str) -> None:
+        """Write the changes to the tables, and the journal's offset and hash, in one transaction."""
         attrs = build_root_attributes(
-            self._attributes,
+            self._header_attributes,
             words=self._tables.words.words,
             journal_offset=self.offset,
             rows=self._tables.rows,
             closed=self.closed,
         )
-        self._link = extend_chain(self.folder.journal, self._link, self.offset)
-        attrs["journal_head"] = self._link.head
-        attrs[PLACE] = self._tables.place()
-        metadata = [("zarr.json", encode_group_metadata(attrs)), *self._tables.metadata()]
-        repository.commit(self.repository, [*self._titles, *metadata], self._tables.chunks(), message)
-        self._tables.committed()
-        self._titles = []
-        self._commits += 1
-        self._committed.append((time.monotonic(), repository.now()))
+        self._chain_head = extend_chain(self.folder.journal, self._chain_head, self.offset)
+        attrs["journal_head"] = self._chain_head.head
+        attrs[PLACE] = self._tables.settle_rows()
 
-    def _commit_closed(self) -> None:
+        root_metadata = ("zarr.json", encode_group_metadata(attrs))
+        metadata = [*self._unwritten_groups, root_metadata, *self._tables.encode_metadata()]
+        repository.commit(self.repository, metadata, self._tables.encode_chunks(), message)
+
+        self._tables.mark_committed()
+        self._unwritten_groups = []
+        self._commits_since_compaction += 1
+        self._commit_times.append((time.monotonic(), repository.now()))
+
+    def _commit_as_closed(self) -> None:
         self.closed = True
+        # Columns of codes list the vocabulary in their metadata, and it may have grown since a table's last row.
         for table in self._tables.tables.values():
-            table.touch()  # each names the whole vocabulary, whenever its own last row came
+            table.mark_metadata_dirty()
         self._commit("closed")
 
-    def _compact(self) -> None:
-        """Drop old commits, by this process's own clock, since the machine's may be changed."""
-        long_ago = time.monotonic() - KEEP_S
-        before = None
-        while self._committed and self._committed[0][0] <= long_ago:
-            before = self._committed.popleft()[1]
-        if before is not None:
-            repository.compact(self.repository, before)
+    def _drop_old_commits(self) -> None:
+        """Drop the commits that are older than `KEEP_S` by the monotonic clock, since the wall clock may jump."""
+        cutoff_s = time.monotonic() - KEEP_S
+        cutoff_timestamp = None
+        while self._commit_times:
+            monotonic_s, timestamp = self._commit_times[0]
+            if monotonic_s > cutoff_s:
+                break
+            cutoff_timestamp = timestamp
+            self._commit_times.popleft()
+
+        if cutoff_timestamp is not None:
+            repository.compact(self.repository, cutoff_timestamp)
 
     def close(self) -> None:
         """Drain the rest, mark the tape closed, compact and release it; afterwards the recorder may not be used.
@@ -256,37 +345,46 @@ class Recorder:
         if self.closed and self._lock is None:
             return
         try:
-            if self._or_anew(self._finish):
-                self._finish()
+            was_reset = self._write_or_reset(self._finish_tape)
+            if was_reset:
+                self._finish_tape()
         finally:
             self.release()
 
-    def _finish(self) -> None:
+    def _finish_tape(self) -> None:
+        """Commit the rest of the journal as closed, enlarge the chunks, and drop all commits but the newest."""
         self.drain(last=True)
-        if not self.closed:
-            self._commit_closed()
-        tables = self._tables.tables.items()
-        grown = [name for name, table in tables if table.rows > table.chunk]
-        repository.rechunk(self.repository, self._tables.words.words, grown)
+        if not self.closed:  # the journal had nothing new, or ends in a torn frame
+            self._commit_as_closed()
+
+        tables = self._tables.tables
+        tables_with_several_chunks = [name for name, table in tables.items() if table.rows > table.chunk]
+        repository.rechunk(self.repository, self._tables.words.words, tables_with_several_chunks)
         self._store_extents()
         repository.compact(self.repository, repository.now())
 
     def _store_extents(self) -> None:
-        """Add the extents to the root of a tape of several slices, which spares readers a pass over its columns."""
+        """Commit the extents, the ranges of values in each slice of rows, which spares readers a pass over columns.
+
+        A tape that is read as a single slice needs none.
+        """
         if self.events <= sliced_columns.rows_per_slice(0):
             return
+
         with reading(self.folder.tape):
             store = repository.read_store(self.repository)
-            attrs = read_group_attributes(store, [""])[0]
-            tables = dict[str, dict[str, Any]]()
+            attrs = read_root_group(store)
+            columns_by_table: dict[str, dict[str, Any]] = {}
             for path, column in open_columns(store, attrs["rows"], self.folder.tape).items():
-                table, _, name = path.partition("/")
-                tables.setdefault(table, {})[name] = column
-            attrs[EXTENTS] = SlicedTape(tables).extents_attribute()
-        repository.commit(self.repository, [("zarr.json", encode_group_metadata(attrs))], [], "extents")
+                table, _slash, name = path.partition("/")
+                columns_by_table.setdefault(table, {})[name] = column
+            attrs[EXTENTS] = SlicedTape(columns_by_table).extents_attribute()
+
+        root_metadata = ("zarr.json", encode_group_metadata(attrs))
+        repository.commit(self.repository, [root_metadata], [], "extents")
 
     def release(self) -> None:
-        """Release the tape without draining or closing it."""
+        """Release the tape's lock without draining or closing it."""
         if self._lock is not None:
             self._lock.release()
             self._lock = None
@@ -294,8 +392,8 @@ class Recorder:
     def __enter__(self) -> Recorder:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None:
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        if error_type is None:
             self.close()
         else:
             self.release()
@@ -304,13 +402,15 @@ class Recorder:
 def rebuild_tape(run_folder: str | Path) -> int:
     """Move a damaged tape away and build a new one from the whole journal; return its number of events."""
     folder = open_run_folder(run_folder)
-    read_header(folder.journal)
+    read_header(folder.journal)  # without a readable journal, fail before the tape is moved
+
     with FileLock(folder.tape_lock, f"the tape of {folder.path}"):
         if folder.tape.exists():
             number = 1
-            while (aside := folder.path / f"tape.damaged-{number}").exists():
+            while (folder.path / f"tape.damaged-{number}").exists():
                 number += 1
-            folder.tape.rename(aside)
+            folder.tape.rename(folder.path / f"tape.damaged-{number}")
+
     with Recorder(folder) as recorder:
         recorder.drain()
     return recorder.events

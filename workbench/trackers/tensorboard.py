@@ -175,7 +175,7 @@ class TensorBoardFollower:
             self._tail.offset = earlier.offset if earlier else 0
             self._writer = ScalarWriter(logdir, start_time_s(self._folder.path), earlier)
             self._event_files = _own_event_files(logdir)
-        self._writer.write(self._tail.records())
+        self._writer.write(self._tail.read_new_records())
         sizes = {path.name: path.stat().st_size for path in self._event_files if path.exists()}
         digest = digest_journal_at(self._folder.journal, self._tail.offset)
         progress = LogProgress(self._tail.offset, digest, sizes, self._writer.merge_steps.recent())

@@ -34,8 +34,8 @@ def receive(data, folder, is_part=True):
     for offset in range(0, data.nbytes, PIECE_BYTES):
         piece = data[offset : offset + PIECE_BYTES]
         chunk = Chunk(1, offset, piece.nbytes)
-        incoming.place(chunk)[:] = piece.data
-        assert incoming.took(chunk, piece.nbytes) == (offset + PIECE_BYTES >= data.nbytes)
+        incoming.find_destination(chunk)[:] = piece.data
+        assert incoming.add_chunk(chunk, piece.nbytes) == (offset + PIECE_BYTES >= data.nbytes)
     return incoming
 
 

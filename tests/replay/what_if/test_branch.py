@@ -76,7 +76,7 @@ def test_the_answer_is_that_from_the_whole_tape(name, eventful, tmp_path, monkey
 def test_a_branch_links_its_past_and_outlives_its_parent(eventful, tmp_path):
     parent = shutil.copytree(eventful, tmp_path / "parent")
     files = {path: path.read_bytes() for path in (parent / "tape").rglob("*") if path.is_file()}
-    with mock.patch.object(Recorder, "_new", side_effect=AssertionError("the tape is built anew")):
+    with mock.patch.object(Recorder, "_create_tape_folder", side_effect=AssertionError("the tape is built anew")):
         branch = wb.what_if(parent, without="kill:0", out=tmp_path / "branch")
     assert files == {path: path.read_bytes() for path in (parent / "tape").rglob("*") if path.is_file()}
     shutil.rmtree(parent)

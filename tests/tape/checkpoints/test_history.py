@@ -19,7 +19,8 @@ from workbench.protocol.syncer.status import StatusTracker
 from workbench.supervisor.lease import CHECKPOINT, MirrorContents
 from workbench.tape.checkpoints import history_file
 from workbench.tape.checkpoints.history_file import foreign_checkpoints, history_to_store, read_history
-from workbench.tape.journal.file import HEAD, HEADER, Input, JournalWriter, pack_frame, read_journal
+from workbench.tape.journal.file import Input, JournalWriter, read_journal
+from workbench.tape.journal.frames import HEAD, HEADER, pack_frame
 from workbench.tape.mirror.bucket import Bucket
 from workbench.tape.mirror.uploads import Uploader
 from workbench.tape.run_folder import RunFolder

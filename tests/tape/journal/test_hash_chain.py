@@ -8,7 +8,8 @@ import pytest
 from tests.analysis.runs import simulated
 from workbench.tape import Recorder, open_tape
 from workbench.tape.journal import hash_chain
-from workbench.tape.journal.file import RECORDS, JournalWriter, pack_frame
+from workbench.tape.journal.file import JournalWriter
+from workbench.tape.journal.frames import RECORDS, pack_frame
 from workbench.tape.journal.hash_chain import ChainHead, extend_chain, verify_chain
 
 

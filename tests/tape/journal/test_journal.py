@@ -16,7 +16,7 @@ from tests.tape.examples import run_records
 from tests.tape.strategies import journals
 from workbench.protocol.records import Kind, Record
 from workbench.tape import Input, JournalWriter, StorageFull, TapeError, open_tape, read_header, read_journal
-from workbench.tape.journal.file import HEAD
+from workbench.tape.journal.frames import HEAD
 
 HEADER = {"run_id": "r", "seeds": {"data": 3}, "manifest": [["w", [2, 3]]]}
 

@@ -13,7 +13,7 @@ from zarr.storage import MemoryStore
 from workbench.tape.schema import GROUPS
 from workbench.tape.store.arrays import TableBuffer
 from workbench.tape.store.columns import StoredColumn, read_columns
-from workbench.tape.store.repository import _put
+from workbench.tape.store.repository import _write_items
 
 ROWS = 2500
 WIDTH = 11
@@ -48,9 +48,9 @@ def stored() -> dict[str, tuple[StoredColumn, Any]]:
         if v.dtype != "string"
     }
     table.append(values, ROWS)
-    metadata = list(table.metadata(["word"]))
-    chunks = [item for item in table.chunks() if item[0] != f"{group.where}/{group.variables[0].name}/c/1"]
-    sync(_put(store, [*metadata, *chunks]))
+    metadata = list(table.encode_metadata(["word"]))
+    chunks = [item for item in table.encode_chunks() if item[0] != f"{group.where}/{group.variables[0].name}/c/1"]
+    sync(_write_items(store, [*metadata, *chunks]))
     columns = {}
     for variable in group.variables:
         path = f"{group.where}/{variable.name}"

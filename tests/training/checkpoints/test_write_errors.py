@@ -73,8 +73,8 @@ def receive(states):
     for offset in range(0, data.nbytes, PIECE_BYTES):
         piece = data[offset : offset + PIECE_BYTES]
         chunk = Chunk(1, offset, piece.nbytes)
-        incoming.place(chunk)[:] = piece.data
-        incoming.took(chunk, piece.nbytes)
+        incoming.find_destination(chunk)[:] = piece.data
+        incoming.add_chunk(chunk, piece.nbytes)
     return incoming
 
 

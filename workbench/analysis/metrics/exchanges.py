@@ -81,7 +81,7 @@ def payload_bytes(source: TableSource) -> Traffic:
 
 def _recorded_bytes(tables: Tables, kind: Kind) -> int:
     """Return the sum of ``bytes`` in the details of a kind, a slice at a time."""
-    slices = (tables.details.of(events).values() for events in tables.events.parts_of(kind))
+    slices = (tables.details.read(events).values() for events in tables.events.parts_of(kind))
     return sum(sum([detail["bytes"] for detail in details if "bytes" in detail]) for details in slices)
 
 

@@ -58,7 +58,7 @@ def _events(tables: Tables, *kinds: Kind) -> list[_EventRow]:
     columns = (events[name][at].tolist() for name in _EventRow._fields[2:-1])
     rows = zip(at.tolist(), times_s, *columns, strict=True)
     made = [_EventRow._make((*row, details.get(row[0], {}))) for row in rows]
-    long_reasons = tables.details.long_reasons(at)
+    long_reasons = tables.details.read_long_reasons(at)
     return [row._replace(reason=long_reasons[row.event]) if row.event in long_reasons else row for row in made]
 
 

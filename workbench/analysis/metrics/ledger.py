@@ -20,12 +20,12 @@ from workbench.tape.ledger.vectorized import ledger_history, whole_ledger
 @once
 def ledger_of(tables: Tables) -> Ledger:
     """Return the ledger at the end of the tables."""
-    return whole_ledger(tables.sliced, tables.details.of, tables.learners, tables.sizes)
+    return whole_ledger(tables.sliced, tables.details.read, tables.learners, tables.sizes)
 
 
 def fates_at_merges(tables: Tables) -> dict[str, Array]:
     """Return the run totals ``tokens_*`` just after every merge, with its ``round`` and ``event``."""
-    history = ledger_history(tables.sliced, tables.details.of, tables.learners, tables.sizes)
+    history = ledger_history(tables.sliced, tables.details.read, tables.learners, tables.sizes)
     merges = tables["merges"]
     totals = [history.at(event) for event in merges["event"].tolist()]
     fates = {name: np.array([total[name] for total in totals]) for name in history.ledger.totals()}

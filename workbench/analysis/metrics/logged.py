@@ -170,7 +170,7 @@ def _unused(name: str, taken: Collection[str]) -> str:
 
 def _entries(tables: Tables, checker: LogChecker) -> Iterator[tuple[_LoggedRow, LogEntry]]:
     """Yield the accepted entries of a tape in journal order, each with its row."""
-    details = tables.details.mentioning(LOGGED)
+    details = tables.details.search(LOGGED)
     kinds = tables.events["kind"][np.array(list(details), np.int64)].tolist()
     folds = cache(partial(_fold_events, tables))
     for kind, (event, detail) in zip(kinds, details.items(), strict=True):

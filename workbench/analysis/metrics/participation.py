@@ -149,7 +149,7 @@ def _reasons(tables: Tables, rounds: Array) -> dict[Key, str]:
     An answer outweighs a pull without one, and that outweighs what GRACE_ENDED names.
     """
     events = tables.events
-    details = tables.details.of(events.of_rounds(Kind.GRACE_ENDED, rounds))
+    details = tables.details.read(events.of_rounds(Kind.GRACE_ENDED, rounds))
     columns = (events[name][np.fromiter(details, np.int64)].tolist() for name in ("epoch", "round"))
     named = {
         (epoch, round_, int(learner)): str(why)

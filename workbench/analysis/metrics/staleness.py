@@ -210,7 +210,7 @@ def _resets(tables: Tables, process: int) -> tuple[Array, Array]:
     joins = events.of(Kind.LEARNER_JOINED)
     joins = joins[(events["peer"][joins] == process) & (events["reason"][joins] == NEW_PROCESS)]
     resets = dict.fromkeys([-1, *joins.tolist()], [0 if process == SYNCER else NO_VERSION] * fragments)
-    resets |= restored_versions(events, tables.details.of, process, fragments)
+    resets |= restored_versions(events, tables.details.read, process, fragments)
     at = sorted(resets)
     return np.array(at), np.array([resets[event][:fragments] for event in at])
 

@@ -120,7 +120,7 @@ def _read_limits(tables: Tables) -> InjectedLimits:
     events = tables.events.of(*FAULT_RECORDS)
     events = events[tables.events["reason"][events] == BANDWIDTH]
     limits = InjectedLimits()
-    for record in _make_records(tables, events, tables.details.of(events)):
+    for record in _make_records(tables, events, tables.details.read(events)):
         limits.note(record)
     return limits
 
@@ -131,7 +131,7 @@ def _records(tables: Tables, span: MergeSpan) -> list[Record]:
     first, last = merges["event"][[span.start, span.stop - 1]].tolist()
     events = tables.events.of(*WINDOW_KINDS, start=first, stop=last + 1)
     has_details = np.isin(tables.events["kind"][events], (Kind.FRAGMENT_CAPTURED, Kind.UPDATE_SENT, Kind.GRACE_ENDED))
-    details: dict[int, Any] = dict(tables.details.of(events[has_details]))
+    details: dict[int, Any] = dict(tables.details.read(events[has_details]))
     for name, key in (("steps", "start_ns"), ("folds", "reference")):
         table = tables[name]
         rows = slice(*np.searchsorted(table["event"], [first, last]))

@@ -19,7 +19,7 @@ from workbench.tape.journal.file import read_header
 from workbench.tape.ledger.vectorized import fragment_sizes
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.store import repository
-from workbench.tape.store.columns import check_root, open_columns, read_columns, read_group_attributes
+from workbench.tape.store.columns import check_root, open_columns, read_columns, read_root_group
 from workbench.tape.store.to_records import LazyDetails
 
 USUAL = {
@@ -89,7 +89,7 @@ def quick_tables(path: Path) -> tuple[xr.DataTree, Tables] | None:
         return None
     with reading(folder.tape):
         store = repository.read_store(repository.open_repository(folder.tape))
-        attrs = check_root(read_group_attributes(store, [""])[0], folder.tape)
+        attrs = check_root(read_root_group(store), folder.tape)
         if not attrs["closed"] or attrs.get("imported") or attrs["rows"]["settings"]:
             return None
     if folder.journal.exists() and not _is_of_journal(attrs, folder):

@@ -200,7 +200,7 @@ class Connections:
 
     def _place(self, identity: bytes, head: Buffer) -> memoryview | None:
         link = self._links.get(identity)
-        return None if link is None else link.receiver.place(head)
+        return None if link is None else link.receiver.find_destination(head)
 
     def _dispatch(self, part: ReceivedFrame, channel: int) -> None:
         link = self._links.get(part.identity)
@@ -221,9 +221,9 @@ class Connections:
         elif kind is FrameKind.GOODBYE:
             self.drop(link)
         else:
-            message = link.receiver.take(kind, part, channel)
-            self.refused.update(link.receiver.counted)
-            link.receiver.counted.clear()
+            message = link.receiver.take_frame(kind, part, channel)
+            self.refused.update(link.receiver.payload_errors)
+            link.receiver.payload_errors.clear()
             if message is not None:
                 self.messages.append((link.number, message))
 

@@ -85,7 +85,7 @@ class IncomingState:
             self._folder.expects_errors = True
             RoomMaker.of(self._folder.make_room).after_error(error)
 
-    def place(self, chunk: Chunk) -> memoryview:
+    def find_destination(self, chunk: Chunk) -> memoryview:
         """Return the memory for the next piece; `FrameError` ``chunk`` if it is not the expected one."""
         nbytes = min(self.message.nbytes - self.arrived_bytes, PIECE_BYTES)
         if chunk != Chunk(self.transfer, self.arrived_bytes, nbytes):
@@ -93,7 +93,7 @@ class IncomingState:
         offset = self.arrived_bytes if self._is_in_memory else 0
         return self._buffer.data[offset : offset + nbytes]
 
-    def took(self, chunk: Chunk, stored: int) -> bool:
+    def add_chunk(self, chunk: Chunk, stored: int) -> bool:
         """Store a piece that was read into its place; return whether the state is complete."""
         if stored != chunk.nbytes:
             raise FrameError("chunk")

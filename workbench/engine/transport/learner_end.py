@@ -314,7 +314,7 @@ class LearnerWire:
                 messages.append((attempt.number, message))
 
     def _place(self, identity: bytes, head: Buffer) -> memoryview | None:
-        return self._receiver.place(head)
+        return self._receiver.find_destination(head)
 
     def _dispatch(self, attempt: ConnectionAttempt, part: ReceivedFrame, channel: int) -> Any:
         try:
@@ -335,7 +335,7 @@ class LearnerWire:
             else:
                 self._captures.free(freed)
         else:
-            return self._receiver.take(kind, part, channel)
+            return self._receiver.take_frame(kind, part, channel)
         return None
 
     def _mapped(self, message: Any, descriptor: BlockDescriptor) -> int:
@@ -373,14 +373,14 @@ class LearnerWire:
                 transmit(attempt.sockets[CONTROL], (head,))
                 return True
             return False
-        if self._queue.full:
+        if self._queue.is_full:
             return False
         if isinstance(message, StateCopy):
             put_state(self._queue, message, payload)
         elif isinstance(message, Fragment):
             if not isinstance(payload, np.ndarray):
                 raise ValueError(f"a contribution to fragment {message.fragment} without its payload")
-            self._queue.put(self._captures.waiting(head, payload, self._queue))
+            self._queue.put(self._captures.build_frame(head, payload, self._queue))
         else:
             self._queue.put(QueuedFrame((head,)))
         self._pump()

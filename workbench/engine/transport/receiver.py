@@ -1,4 +1,8 @@
-"""Received messages: checked, joined with their payloads, stored under handles."""
+"""The receiving side of a connection: it checks messages, assembles their payloads, and stores these under handles.
+
+A payload either lies in a mapped file, or follows its message on the bulk channel. Fragments and updates follow at
+once, in *chunks*. The state of a learner follows in smaller *pieces*, between which other messages may come.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +21,7 @@ from workbench.engine.transport.frames import (
     Chunked,
     FrameError,
     FrameKind,
+    PayloadReference,
     body_of,
     decode_reference,
     decoded,
@@ -28,266 +33,381 @@ from workbench.engine.transport.tcp_info import received_bytes
 from workbench.engine.transport.transfers import BufferPool, IncomingTransfer
 from workbench.protocol.messages import BULK, Fragment, PeerState, StateCopy, Update
 
+PREFIX_BYTES = 2
+"""Length of the wire version and the `FrameKind`, with which each frame begins."""
 CHUNK_HEAD_MAX = 128
+"""Longest head of a chunk or piece [bytes]."""
+REFERENCE_BYTES_MAX = 512
+"""Longest encoded `PayloadReference`."""
+NO_HANDLE = -1
+"""Value of a message's field ``handle`` if it has no payload in this process."""
 
 
 class PayloadLease(NamedTuple):
-    """A payload in use, the function to call when it is released, and its place in a mapped file.
-
-    A state has its ``file``, or the error that kept it from getting one.
-    """
+    """A received payload that is in use."""
 
     array: np.ndarray
-    give_back: Callable[[], None]
-    place: BlockDescriptor | None
-    file: Path | OSError | None
+    on_release: Callable[[], None]
+    descriptor: BlockDescriptor | None  # its place in a mapped file
+    file: Path | OSError | None  # the file of a state, or the error that prevented writing it
 
 
 class ReceivedPayloads:
-    """Payloads by handle."""
+    """Payloads by handle. State machines see only the handles, and never an array."""
 
     def __init__(self) -> None:
-        self._held: dict[int, PayloadLease] = {}
-        self._next = 0
+        self._leases: dict[int, PayloadLease] = {}
+        self._last_handle = 0
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._leases)
 
     def keep(
         self,
         array: np.ndarray,
-        give_back: Callable[[], None],
-        place: BlockDescriptor | None = None,
+        on_release: Callable[[], None],
+        descriptor: BlockDescriptor | None = None,
         file: Path | OSError | None = None,
     ) -> int:
-        """Store a payload under a new handle; it is read-only, and its buffer is reused after its release."""
-        self._next += 1
+        """Store a read-only view of a payload, and return its new handle.
+
+        Parameters
+        ----------
+        array
+            The payload, which is not copied.
+        on_release
+            Called by `release`, so that the payload's buffer can be reused.
+        descriptor
+            The payload's place, if it lies in a mapped file.
+        file
+            For a state: its file, or the error that prevented writing it.
+        """
         view = array.view()
         view.flags.writeable = False
-        self._held[self._next] = PayloadLease(view, give_back, place, file)
-        return self._next
+        self._last_handle += 1
+        self._leases[self._last_handle] = PayloadLease(view, on_release, descriptor, file)
+        return self._last_handle
 
     def get(self, handle: int) -> np.ndarray:
-        """Return the payload, read-only; `KeyError` if it was released."""
-        return self._held[handle].array
+        """Return a payload, read-only; `KeyError` if it was released."""
+        return self._leases[handle].array
 
-    def place(self, handle: int) -> BlockDescriptor | None:
-        """Return where another process of this machine finds a payload, None for one that came over the network."""
-        return self._held[handle].place if handle in self._held else None
+    def get_descriptor(self, handle: int) -> BlockDescriptor | None:
+        """Return where another process of this machine finds a payload; None if it is released or came by socket."""
+        if handle not in self._leases:
+            return None
+        return self._leases[handle].descriptor
 
-    def file(self, handle: int) -> Path | None:
-        """Return the file of a state, if it has one; raise the `OSError` of one that could not be stored."""
-        file = self._held[handle].file
+    def get_file(self, handle: int) -> Path | None:
+        """Return the file of a state, if it has one. If writing it failed, raise that `OSError`."""
+        file = self._leases[handle].file
         if isinstance(file, OSError):
             raise file
         return file
 
     def release(self, handle: int) -> None:
         """Release a payload; an unknown handle is ignored."""
-        held = self._held.pop(handle, None)
-        if held is not None:
-            held.give_back()
+        lease = self._leases.pop(handle, None)
+        if lease is not None:
+            lease.on_release()
 
 
 class Receiver:
-    """Messages from one peer, each with its payload.
+    """Assembler of one peer's frames into messages, each with the handle of its payload.
 
-    ``decode`` and ``check`` raise `FrameError` for an invalid message. ``mapped(message, descriptor)`` makes a payload
-    in a block usable and returns its handle. ``pool`` has buffers for payloads in chunks, and states go to ``states``.
+    For a frame of two parts, the socket's reader first asks `find_destination` where the second belongs. It then passes
+    every frame to `take_frame`.
+
+    Parameters
+    ----------
+    decode
+        Decodes the bytes of a message.
+    check
+        Raises `FrameError` for an invalid message.
+    fragment_sizes
+        Number of params in each fragment.
+    map_payload
+        ``map_payload(message, descriptor)`` stores a payload that lies in a mapped file, and returns its handle.
+    payloads
+        Stores the complete payloads.
+    pool
+        Lends buffers for payloads that arrive in chunks.
+    state_folder
+        Folder for the files of states that arrive in pieces.
     """
 
     def __init__(
         self,
         decode: Callable[[Any], Any],
         check: Callable[[Any], None],
-        sizes: Sequence[int],
-        mapped: Callable[[Any, BlockDescriptor], int],
+        fragment_sizes: Sequence[int],
+        map_payload: Callable[[Any, BlockDescriptor], int],
         payloads: ReceivedPayloads,
         pool: BufferPool,
-        states: StateFolder | None = None,
+        state_folder: StateFolder | None = None,
     ) -> None:
         self._decode = decode
         self._check = check
-        self._sizes = sizes
-        self._mapped = mapped
+        self._fragment_sizes = fragment_sizes
+        self._map_payload = map_payload
         self._payloads = payloads
         self._pool = pool
-        self._states = states
-        self._arriving: IncomingTransfer | None = None
-        self._state: IncomingState | None = None
-        self._chunk: Chunk | None = None
-        self._stored_bytes = self._bytes_at_sample = 0
+        self._state_folder = state_folder
+
+        self._incoming_payload: IncomingTransfer | None = None
+        self._incoming_state: IncomingState | None = None
+        self._accepted_chunk: Chunk | None = None  # header of the chunk or piece that `find_destination` just placed
+        self._stored_bytes = 0
+        self._bytes_at_sample = 0
         self.fd = -1
         """File descriptor of the bulk channel, -1 before anything came over it."""
-        self.counted: list[str] = []
-        """Errors of messages that are passed on without their payload."""
+        self.payload_errors: list[str] = []
+        """One reason for each message that was passed on without its payload."""
 
-    def place(self, head: Buffer) -> memoryview | None:
-        """Return the memory for the second part of a frame: the payload's buffer for the expected chunk."""
-        self._chunk = None
-        kind = head[1] if 2 <= len(head) <= CHUNK_HEAD_MAX else 0
-        arriving = self._state if kind == FrameKind.PIECE else self._arriving
-        if arriving is None or kind not in (FrameKind.CHUNK, FrameKind.PIECE):
+    def find_destination(self, head: Buffer) -> memoryview | None:
+        """Return the memory into which the second part of a frame is to be read, given its first part.
+
+        Only the chunk or piece that is expected next has a destination, and its header is remembered for `take_frame`.
+        """
+        self._accepted_chunk = None
+        if not PREFIX_BYTES <= len(head) <= CHUNK_HEAD_MAX:
             return None
+
+        kind = head[1]
+        incoming: IncomingTransfer | IncomingState | None = None
+        if kind == FrameKind.CHUNK:
+            incoming = self._incoming_payload
+        elif kind == FrameKind.PIECE:
+            incoming = self._incoming_state
+        if incoming is None:
+            return None
+
         try:
             chunk = body_of(FrameKind(kind), head)
-            space = arriving.place(chunk)
+            destination = incoming.find_destination(chunk)
         except FrameError:
-            return None
-        self._chunk = chunk
-        return space
+            return None  # `take_frame` will refuse the frame
+        self._accepted_chunk = chunk
+        return destination
 
-    def take(self, kind: FrameKind, part: ReceivedFrame, channel: int) -> Any:
-        """Return the message that a frame completes, None if more is to come.
+    def take_frame(self, kind: FrameKind, frame: ReceivedFrame, channel: int) -> Any:
+        """Process a frame, and return the message that it completes, or None.
 
-        With a `FrameError` the frame is dropped, and on bulk a payload of which only a piece came.
+        Parameters
+        ----------
+        kind
+            The kind in the frame's head.
+        frame
+            The frame. The bytes of a chunk or piece are already at their destination.
+        channel
+            The channel that it came over. Payloads are accepted only on `BULK`.
+
+        Raises
+        ------
+        FrameError
+            If the frame is invalid. It is dropped, and on the bulk channel an incomplete payload may be as well.
         """
-        if channel == BULK and self.fd < 0 and part.source is not None:
-            self.fd = int(part.source.get(zmq.SRCFD))
-        self._stored_bytes += max(part.stored, 0)
-        if kind is FrameKind.CANCEL and channel == BULK:
-            if self._state is not None and self._state.transfer == body_of(kind, part.head).transfer:
-                self._abandon_state()
+        if frame.stored > 0:
+            self._stored_bytes += frame.stored
+        if channel != BULK:
+            return self._take_message(kind, frame, channel)
+
+        if self.fd < 0 and frame.source is not None:
+            self.fd = int(frame.source.get(zmq.SRCFD))
+        if kind is FrameKind.CANCEL:
+            self._cancel_state(frame)
             return None
-        if kind is FrameKind.CHUNK and channel == BULK:
-            return self._take_chunk(part)
-        if kind is FrameKind.PIECE and channel == BULK:
-            return self._take_piece(part)
+        if kind is FrameKind.CHUNK:
+            return self._take_chunk(frame)
+        if kind is FrameKind.PIECE:
+            return self._take_piece(frame)
+
         # A sender puts no message between the chunks of a payload, so an incomplete one will stay incomplete.
-        if channel == BULK:
-            self._abandon_payload()
-        if kind not in (FrameKind.MESSAGE, FrameKind.STATE) or part.surplus:
+        self._abandon_payload()
+        return self._take_message(kind, frame, channel)
+
+    def _take_message(self, kind: FrameKind, frame: ReceivedFrame, channel: int) -> Any:
+        """Decode and check a message. Return it, or None if its payload has yet to arrive."""
+        if kind not in (FrameKind.MESSAGE, FrameKind.STATE) or frame.surplus:
             raise FrameError("garbled")
-        message = decoded(self._decode, part.head[2:])
+        message = decoded(self._decode, frame.head[PREFIX_BYTES:])
         self._check(message)
+
         if kind is FrameKind.STATE:
-            self._begin_state(message, part, channel)
+            self._begin_state(message, frame, channel)
             return None
-        if not isinstance(message, Fragment | Update | StateCopy | PeerState):
-            if part.body is not None:
+
+        has_payload = isinstance(message, Fragment | Update | StateCopy | PeerState)
+        if not has_payload:
+            if frame.body is not None:
                 raise FrameError("garbled")
             return message
+
         # The sender's handle means nothing here, and must not name a payload of this process.
-        message.handle = -1
-        if channel != BULK or part.body is None or len(part.body) > 512:
+        message.handle = NO_HANDLE
+        if channel != BULK or frame.body is None or len(frame.body) > REFERENCE_BYTES_MAX:
             raise FrameError("reference")
-        return self._with_payload(message, decoded(decode_reference, part.body))
+        reference = decoded(decode_reference, frame.body)
+        return self._attach_payload(message, reference)
 
-    def arriving_part(self) -> tuple[int, int] | None:
-        """Return the checkpoint whose part is arriving in pieces, and its bytes so far; None without one."""
-        state = self._state
-        if state is None or not (isinstance(state.message, StateCopy) and state.message.snapshot):
-            return None
-        return state.message.number, state.arrived_bytes
+    def _attach_payload(self, message: Any, reference: PayloadReference) -> Any:
+        """Return a message with the handle of its mapped payload, or prepare for its chunks and return None.
 
-    def sample_flow(self) -> bool:
-        """Return whether a payload is incomplete, and bytes have arrived since the last call."""
-        if self._arriving is None and self._state is None:
-            return False
-        # ZeroMQ shows only whole frames, and on a slow link a chunk takes longer than a time limit.
-        before = self._bytes_at_sample
-        self._bytes_at_sample = self._stored_bytes + received_bytes(self.fd)
-        return self._bytes_at_sample != before
+        A payload of the wrong size, or one that cannot be mapped, is dropped.
+        """
+        expected_bytes = payload_bytes(message, self._fragment_sizes)
+        has_right_size = reference.nbytes == expected_bytes
+        if isinstance(message, Fragment) and message.nbytes != expected_bytes:
+            has_right_size = False
 
-    @property
-    def is_receiving_state(self) -> bool:
-        """Whether a peer's state is incomplete."""
-        return self._state is not None and self.arriving_part() is None
-
-    def abandon(self) -> None:
-        """Forget incomplete payloads."""
-        self._abandon_payload()
-        self._abandon_state()
-
-    def _abandon_state(self) -> None:
-        if self._state is not None:
-            self._state.discard()
-            self._state = None
-
-    def _begin_state(self, message: Any, part: ReceivedFrame, channel: int) -> None:
-        """Start a state whose bytes come in pieces between other messages."""
-        if not isinstance(message, StateCopy | PeerState) or channel != BULK or part.body is None:
-            raise FrameError("garbled")
-        reference = decoded(decode_reference, part.body)
-        if not isinstance(reference, Chunked) or reference.nbytes != message.nbytes:
-            raise FrameError("size")
-        self._abandon_state()
-        message.handle = -1
-        self._state = IncomingState(message, reference, self._states)
-
-    def _take_piece(self, part: ReceivedFrame) -> Any:
-        arriving = self._state
-        chunk = self._chunk
-        if arriving is None or chunk is None or part.surplus:
-            raise FrameError("chunk")
-        if not arriving.took(chunk, part.stored):
-            return None
-        self._state = None
-        message = arriving.message
-        data = arriving.finish()
-        # The part of a checkpoint keeps its error, so that the checkpoint fails with the true cause.
-        if arriving.error is None or arriving.path is not None:
-            message.handle = self._payloads.keep(data, arriving.discard, file=arriving.error or arriving.path)
-        return message
-
-    def _abandon_payload(self) -> None:
-        if self._arriving is not None:
-            self._pool.give(self._arriving.buffer)
-            self._arriving = None
-
-    def _with_payload(self, message: Any, reference: Any) -> Any:
-        expected = payload_bytes(message, self._sizes)
-        fits = reference.nbytes == expected and (not isinstance(message, Fragment) or message.nbytes == expected)
         if isinstance(reference, BlockDescriptor):
             try:
                 # Mapped even if the size is wrong: only its release gives the slot back to the sender.
-                message.handle = self._mapped(message, reference)
-                if not fits:
+                message.handle = self._map_payload(message, reference)
+                if not has_right_size:
                     self._payloads.release(message.handle)
                     raise FrameError("size")
             except FrameError as error:
-                return self._without(message, str(error))
+                return self._drop_payload(message, reason=str(error))
             return message
-        if not fits:
-            return self._without(message, "size")
-        self._arriving = IncomingTransfer(message, reference, self._pool.take(expected))
+
+        if not has_right_size:
+            return self._drop_payload(message, reason="size")
+        buffer = self._pool.take(expected_bytes)
+        self._incoming_payload = IncomingTransfer(message, reference, buffer)
         return None
 
-    def _without(self, message: Any, reason: str) -> Any:
-        """Pass on a FRAGMENT or a state without its payload, so that its loss is known; an UPDATE will be
-        sent again.
+    def _drop_payload(self, message: Any, reason: str) -> Any:
+        """Return a FRAGMENT or a state without its payload, so that the state machine learns of the loss.
+
+        An UPDATE is dropped whole, with a `FrameError`, because the syncer will send it again.
         """
         if isinstance(message, Update):
             raise FrameError(reason)
-        self.counted.append(reason)
-        message.handle = -1
+        self.payload_errors.append(reason)
+        message.handle = NO_HANDLE
         return message
 
-    def _take_chunk(self, part: ReceivedFrame) -> Any:
-        arriving = self._arriving
-        chunk = self._chunk
+    def _take_chunk(self, frame: ReceivedFrame) -> Any:
+        """Count a chunk of the incoming payload. Return the payload's message after the last one, and None before."""
+        incoming = self._incoming_payload
+        chunk = self._accepted_chunk
         try:
-            if arriving is None or chunk is None or part.surplus:
+            if incoming is None or chunk is None or frame.surplus:
                 raise FrameError("chunk")
-            if not arriving.took(chunk, part.stored):
-                return None
+            is_complete = incoming.add_chunk(chunk, frame.stored)
         except FrameError:
             self.abandon()
             raise
-        self._arriving = None
-        return self._whole(arriving)
 
-    def _whole(self, arriving: IncomingTransfer) -> Any:
-        message = arriving.message
-        buffer = arriving.buffer
-        message.handle = self._payloads.keep(view_as_elements(message, buffer), lambda: self._pool.give(buffer))
+        if not is_complete:
+            return None
+        self._incoming_payload = None
+        return self._finish_payload(incoming)
+
+    def _finish_payload(self, incoming: IncomingTransfer) -> Any:
+        """Store a payload whose chunks have all arrived, and return its message with the handle."""
+        message = incoming.message
+        buffer = incoming.buffer
+        payload = view_as_elements(message, buffer)
+        message.handle = self._payloads.keep(payload, on_release=lambda: self._pool.give(buffer))
         return message
+
+    def _begin_state(self, message: Any, frame: ReceivedFrame, channel: int) -> None:
+        """Prepare for the pieces of the state that a message announces. It replaces any incomplete state."""
+        if not isinstance(message, StateCopy | PeerState):
+            raise FrameError("garbled")
+        if channel != BULK or frame.body is None:
+            raise FrameError("garbled")
+        reference = decoded(decode_reference, frame.body)
+        if not isinstance(reference, Chunked) or reference.nbytes != message.nbytes:
+            raise FrameError("size")
+
+        self._abandon_state()
+        message.handle = NO_HANDLE
+        self._incoming_state = IncomingState(message, reference, self._state_folder)
+
+    def _take_piece(self, frame: ReceivedFrame) -> Any:
+        """Store a piece of the incoming state. Return the state's message after the last one, and None before."""
+        incoming = self._incoming_state
+        piece = self._accepted_chunk
+        if incoming is None or piece is None or frame.surplus:
+            raise FrameError("chunk")
+        is_complete = incoming.add_chunk(piece, frame.stored)
+        if not is_complete:
+            return None
+
+        self._incoming_state = None
+        message = incoming.message
+        state_bytes = incoming.finish()
+        if incoming.error is None:
+            message.handle = self._payloads.keep(state_bytes, on_release=incoming.discard, file=incoming.path)
+        elif incoming.path is not None:
+            # Only the part of a checkpoint has a path. It keeps its error, so the checkpoint fails with the true cause.
+            message.handle = self._payloads.keep(state_bytes, on_release=incoming.discard, file=incoming.error)
+        return message
+
+    def _cancel_state(self, frame: ReceivedFrame) -> None:
+        """Drop the incoming state, if it is the one that a CANCEL frame names."""
+        if self._incoming_state is None:
+            return
+        cancelled = body_of(FrameKind.CANCEL, frame.head)
+        if cancelled.transfer == self._incoming_state.transfer:
+            self._abandon_state()
+
+    @property
+    def checkpoint_progress(self) -> tuple[int, int] | None:
+        """Number of the checkpoint whose part is arriving in pieces, and the bytes so far; None if no part is."""
+        incoming = self._incoming_state
+        if incoming is None:
+            return None
+        message = incoming.message
+        is_for_checkpoint = isinstance(message, StateCopy) and message.snapshot
+        if not is_for_checkpoint:
+            return None
+        return message.number, incoming.arrived_bytes
+
+    @property
+    def is_receiving_state(self) -> bool:
+        """Whether a state for a joining learner is arriving. The part of a checkpoint does not count."""
+        return self._incoming_state is not None and self.checkpoint_progress is None
+
+    def sample_flow(self) -> bool:
+        """Return whether a payload is incomplete, and bytes have arrived since the last sample."""
+        if self._incoming_payload is None and self._incoming_state is None:
+            return False
+        previous_bytes = self._bytes_at_sample
+        # TCP is asked too: ZeroMQ shows only whole frames, and on a slow link a chunk takes longer than a time limit.
+        self._bytes_at_sample = self._stored_bytes + received_bytes(self.fd)
+        return self._bytes_at_sample != previous_bytes
+
+    def abandon(self) -> None:
+        """Drop whatever has arrived only in part."""
+        self._abandon_payload()
+        self._abandon_state()
+
+    def _abandon_payload(self) -> None:
+        if self._incoming_payload is not None:
+            self._pool.give(self._incoming_payload.buffer)
+            self._incoming_payload = None
+
+    def _abandon_state(self) -> None:
+        if self._incoming_state is not None:
+            self._incoming_state.discard()
+            self._incoming_state = None
 
 
 def view_as_elements(message: Any, payload: np.ndarray) -> np.ndarray:
-    """Return payload bytes as a vector of the codec's type; states, differences and other codecs stay bytes."""
-    if isinstance(message, Update) and message.nbytes:
+    """Return a message's payload, uint8 (nbytes,), as a vector of the dtype in which it was encoded.
+
+    States, updates that are sent as differences, and the output of custom codecs stay bytes.
+    """
+    if isinstance(message, Fragment):
+        if message.codec not in CODECS:
+            return payload
+        return payload.view(CODECS[message.codec].dtype)
+    if isinstance(message, StateCopy | PeerState):
         return payload
-    if isinstance(message, StateCopy | PeerState) or (isinstance(message, Fragment) and message.codec not in CODECS):
+    if isinstance(message, Update) and message.nbytes:  # only differences state their length
         return payload
-    return payload.view(CODECS[message.codec].dtype if isinstance(message, Fragment) else np.float32)
+    return payload.view(np.float32)

@@ -215,7 +215,7 @@ class SyncerWire:
             states = StateFolder(folder)
         if states is not None:
             states.expects_errors = not listen  # a learner of this machine sends only a part that it could not write
-        self._connections = Connections(self._sockets, run_id, sizes, folder, self._publisher.committed, states)
+        self._connections = Connections(self._sockets, run_id, sizes, folder, self._publisher.committed_path, states)
         self.across = bool(listen)
         self._connections.learners = learners
         self.refused: Counter[str] = self._connections.refused
@@ -302,7 +302,7 @@ class SyncerWire:
     def arriving_parts(self) -> dict[int, tuple[int, int]]:
         """Return by connection the checkpoint whose part is arriving in pieces, and its bytes so far."""
         links = self._connections.numbers.values()
-        return {link.number: part for link in links if (part := link.receiver.arriving_part()) is not None}
+        return {link.number: part for link in links if (part := link.receiver.checkpoint_progress) is not None}
 
     def flows(self) -> list[BytesArrived]:
         """Return the connections with an incomplete payload on which bytes have arrived since the last call."""
@@ -345,7 +345,7 @@ class SyncerWire:
         Nor do the differences, uint8 (nbytes,), of an UPDATE with ``nbytes``, which take the socket on one machine too.
         """
         link = self._connections.numbers.get(connection)
-        if link is None or (channel == BULK and link.queue.full):
+        if link is None or (channel == BULK and link.queue.is_full):
             return False
         head = frame(FrameKind.MESSAGE, message)
         if channel == CONTROL:
@@ -359,7 +359,7 @@ class SyncerWire:
             if message.nbytes:
                 reference, staged = stage_without_copy(payload, link.queue)
             else:
-                reference, staged = self._publisher.reference(*done, payload, link.queue, is_shared)
+                reference, staged = self._publisher.stage_update(*done, payload, link.queue, is_shared)
             link.queue.put(QueuedFrame((head, encode(reference)), reference, staged, done))
         else:
             link.queue.put(QueuedFrame((head,)))
@@ -373,17 +373,17 @@ class SyncerWire:
             link.queue.put(QueuedFrame((head, encode(descriptor))))
             return
         source = self.payload(message.handle)
-        reference = Chunked(link.queue.next_transfer(), source.nbytes)
+        reference = Chunked(link.queue.allocate_transfer(), source.nbytes)
         parts = (frame(FrameKind.STATE, message), encode(reference))
         link.queue.put_state(QueuedState(parts, reference, StagedBuffer(source), message.number, False))
 
     def place(self, handle: int) -> BlockDescriptor | None:
         """Return where another process of this machine finds a payload, None for one that came over the network."""
-        return self._connections.payloads.place(handle)
+        return self._connections.payloads.get_descriptor(handle)
 
     def state_file(self, handle: int) -> Path | None:
         """Return the file of a state, if it has one; raise the `OSError` of one that could not be stored."""
-        return self._connections.payloads.file(handle)
+        return self._connections.payloads.get_file(handle)
 
     def disconnect(self, connection: int) -> None:
         """Close a connection, and tell the peer if possible."""

@@ -14,86 +14,111 @@ from workbench.engine.transport.blocks import BlockDescriptor
 from workbench.engine.transport.frames import CHUNK_BYTES, PIECE_BYTES, Chunk, Chunked, FrameError, FrameKind, frame
 
 POOL_BYTES_MAX = 1 << 30
+"""Most bytes that a `BufferPool` keeps in free buffers."""
+COMMITTED = "committed"
+"""File name of the committed fragments in a `BlockDescriptor`; its slot is a fragment, its generation a version."""
 
 
 class BufferPool:
     """Byte buffers, reused because fresh memory of megabytes costs more in page faults than a copy.
 
     A buffer also serves smaller payloads. Fragments differ in size, so buffers of exact sizes would add up to a whole
-    model for each learner.
+    model for each learner. With ``reuses=False``, every buffer is new.
     """
 
     def __init__(self, reuses: bool = True) -> None:
         self._reuses = reuses
         self._free: list[np.ndarray] = []  # by ascending size
-        self._lent: dict[int, np.ndarray] = {}  # whole buffers by address
-        self._bytes = 0
+        self._free_bytes = 0
+        self._lent_by_address: dict[int, np.ndarray] = {}
 
     def take(self, nbytes: int) -> np.ndarray:
-        """Return a uint8 buffer (nbytes,) aligned to 64 bytes."""
+        """Lend a buffer, uint8 (nbytes,), that is aligned to 64 bytes."""
         if not self._reuses:
             return aligned((nbytes,), np.uint8)
-        whole = None
-        if self._free:  # if even the largest is too small, a new one replaces it
-            whole = self._free.pop(min(bisect_left(self._free, nbytes, key=len), len(self._free) - 1))
-            self._bytes -= whole.nbytes
-        if whole is None or whole.nbytes < nbytes:
-            whole = aligned((nbytes,), np.uint8)
-        self._lent[whole.ctypes.data] = whole
-        return whole[:nbytes]
+
+        allocation = None
+        if self._free:
+            # Take the smallest that is large enough. If there is none, take the largest, which a new one replaces.
+            first_fitting = bisect_left(self._free, nbytes, key=len)
+            largest = len(self._free) - 1
+            allocation = self._free.pop(min(first_fitting, largest))
+            self._free_bytes -= allocation.nbytes
+        if allocation is None or allocation.nbytes < nbytes:
+            allocation = aligned((nbytes,), np.uint8)
+
+        self._lent_by_address[allocation.ctypes.data] = allocation
+        return allocation[:nbytes]
 
     def give(self, buffer: np.ndarray) -> None:
-        """Take a buffer back, unless there are enough."""
-        whole = self._lent.pop(buffer.ctypes.data, None)
-        if whole is not None and self._bytes + whole.nbytes <= POOL_BYTES_MAX:
-            self._bytes += whole.nbytes
-            insort(self._free, whole, key=len)
+        """Accept a lent buffer back. It is kept for reuse, unless the pool is full."""
+        allocation = self._lent_by_address.pop(buffer.ctypes.data, None)
+        if allocation is None:
+            return
+        if self._free_bytes + allocation.nbytes <= POOL_BYTES_MAX:
+            self._free_bytes += allocation.nbytes
+            insort(self._free, allocation, key=len)
 
 
 class StagedBuffer:
-    """Buffer of zero-copy sends, which must not change until ZeroMQ has sent it to all peers."""
+    """Buffer of zero-copy sends, uint8 (nbytes,), which must not change until ZeroMQ has sent it to all peers."""
 
     def __init__(self, buffer: np.ndarray) -> None:
         self.buffer = buffer
-        self.users = 0
-        self.trackers: list[Any] = []
+        self.queued_sends = 0
+        self.trackers: list[Any] = []  # one `zmq.MessageTracker` for each chunk that was handed to ZeroMQ
 
-    @property
-    def idle(self) -> bool:
-        """Whether the bytes are no longer needed."""
+    def is_idle(self) -> bool:
+        """Return whether neither a queue nor ZeroMQ still needs the bytes. Trackers of finished sends are dropped."""
         self.trackers = [tracker for tracker in self.trackers if not tracker.done]
-        return self.users == 0 and not self.trackers
+        return self.queued_sends == 0 and not self.trackers
 
 
 class StagingArea:
     """Copies of payloads for several peers, one for each version of a fragment, kept while they are sent."""
 
     def __init__(self) -> None:
-        self._staged: dict[tuple[int, int], StagedBuffer] = {}
+        self._staged: dict[tuple[int, int], StagedBuffer] = {}  # by fragment and version
 
     def put(self, fragment: int, version: int, payload: np.ndarray) -> StagedBuffer:
-        """Return the copy of this version, made at the first call."""
-        held = self._staged.get((fragment, version))
-        if held is not None:
-            return held
-        source = np.ascontiguousarray(payload).reshape(-1).view(np.uint8)
-        idle = {key: staged for key, staged in self._staged.items() if staged.idle}
-        self._staged = {key: staged for key, staged in self._staged.items() if key not in idle}
-        fitting = (staged for staged in idle.values() if staged.buffer.nbytes == source.nbytes)
-        staged = next(fitting, None) or StagedBuffer(aligned((source.nbytes,), np.uint8))
-        # A copy, because a slow link may still be sending when later merges reuse the committed slot.
-        staged.buffer[:] = source
+        """Return the copy of a version that all peers share, and make it if there is none.
+
+        A copy is needed because a slow link may still be sending when later merges reuse the committed slot.
+
+        Parameters
+        ----------
+        fragment, version
+            The key of the copy.
+        payload
+            The params of that version, float32 (size,).
+        """
+        staged = self._staged.get((fragment, version))
+        if staged is not None:
+            return staged
+
+        payload_bytes = np.ascontiguousarray(payload).reshape(-1).view(np.uint8)
+        staged = self._recycle_buffer(payload_bytes.nbytes)
+        staged.buffer[:] = payload_bytes
         self._staged[fragment, version] = staged
         return staged
 
+    def _recycle_buffer(self, nbytes: int) -> StagedBuffer:
+        """Remove all idle copies. Return one of them that has this size, or else a new buffer."""
+        idle_keys = [key for key, staged in self._staged.items() if staged.is_idle()]
+        idle_buffers = [self._staged.pop(key) for key in idle_keys]
+        for staged in idle_buffers:
+            if staged.buffer.nbytes == nbytes:
+                return staged
+        return StagedBuffer(aligned((nbytes,), np.uint8))
+
 
 class QueuedFrame(NamedTuple):
-    """A frame that waits for its channel, with a payload that follows in chunks."""
+    """A frame that waits for its channel. If it has a ``staged`` payload, that follows it in chunks."""
 
     parts: tuple[bytes, ...]
-    reference: Any = None
+    reference: Any = None  # a `Chunked`, if there is a staged payload
     staged: StagedBuffer | None = None
-    done: tuple[int, int] | None = None
+    update: tuple[int, int] | None = None
     """Fragment and version of an UPDATE, reported when its last byte is handed over."""
 
 
@@ -104,7 +129,7 @@ class QueuedState(NamedTuple):
     reference: Chunked
     staged: StagedBuffer
     number: int
-    """Of its request, or of its checkpoint."""
+    """Number of the checkpoint, or else of the request for the state."""
     is_checkpoint: bool
 
 
@@ -112,203 +137,266 @@ class ChannelFull(Exception):
     """The channel takes no more now."""
 
 
-Sender = Callable[[tuple[Any, ...], bool], Any]
-"""Function that sends parts; without a copy it returns a tracker. Raises `ChannelFull` or `PeerUnreachable`."""
-
-
 class PeerUnreachable(Exception):
     """The peer is gone."""
+
+
+Sender = Callable[[tuple[Any, ...], bool], Any]
+"""Function that sends the parts of a frame, as `COPY` or `ZERO_COPY`; in the latter case it returns a tracker.
+
+It raises `ChannelFull` or `PeerUnreachable`.
+"""
+COPY = False
+ZERO_COPY = True
 
 
 class SendQueue:
     """Frames of one channel to one peer, first in, first out, with a separate lane for states.
 
-    At most ``limit`` messages may wait in the first. The lane has the channel while none does. While it holds a peer's
-    state, it also gets as many bytes as each payload before, so that fragments cannot keep a joiner waiting for ever.
+    The queue `is_full` when ``limit`` frames wait. States are sent while no frame waits. So that fragments cannot keep
+    a joiner waiting for ever, the lane also earns credit while it holds a state for one: after each payload, it may
+    send as many bytes ahead of the waiting frames.
     """
 
     def __init__(self, limit: int) -> None:
-        self._waiting: deque[QueuedFrame] = deque()
         self._limit = limit
-        self._offset = -1
-        self._transfers = 0
-        self._lane: deque[QueuedState] = deque()
-        self._lane_offset = -1
-        self._lane_credit = 0  # bytes that the lane may send ahead of waiting frames; below 0 after a larger piece
+        self._frames: deque[QueuedFrame] = deque()
+        self._states: deque[QueuedState] = deque()
+        # Payload bytes sent of the first frame and of the first state; None until its message has been sent.
+        self._frame_sent_bytes: int | None = None
+        self._state_sent_bytes: int | None = None
+        self._state_credit_bytes = 0  # below 0 after a piece that was larger than the credit
+        self._last_transfer = 0
         self.progress = 0
         """Frames handed over so far."""
 
     def __len__(self) -> int:
-        return len(self._waiting) + len(self._lane)
+        return len(self._frames) + len(self._states)
 
     @property
-    def full(self) -> bool:
-        """Whether another message would be one too many."""
-        return len(self._waiting) >= self._limit
+    def is_full(self) -> bool:
+        """Whether the waiting frames have reached the limit. States do not count."""
+        return len(self._frames) >= self._limit
 
-    def next_transfer(self) -> int:
-        """Return the number of the next payload in chunks."""
-        self._transfers += 1
-        return self._transfers
+    def allocate_transfer(self) -> int:
+        """Return a new transfer number, by which the chunks or pieces of a payload refer to it."""
+        self._last_transfer += 1
+        return self._last_transfer
 
-    def put(self, waiting: QueuedFrame) -> None:
-        """Append a frame."""
-        if waiting.staged is not None:
-            waiting.staged.users += 1
-        self._waiting.append(waiting)
+    def put(self, queued: QueuedFrame) -> None:
+        """Append a frame, even if the queue is full."""
+        if queued.staged is not None:
+            queued.staged.queued_sends += 1
+        self._frames.append(queued)
 
     def put_state(self, state: QueuedState) -> None:
-        """Append a message with a payload in pieces to the lane.
+        """Append a state to the lane for states.
 
         The part of a checkpoint replaces that of an earlier one, for which nobody waits any more.
         """
         if state.is_checkpoint:
             self._remove_states(lambda queued: queued.is_checkpoint)
-        state.staged.users += 1
-        self._lane.append(state)
+        state.staged.queued_sends += 1
+        self._states.append(state)
 
     def cancel_state(self, number: int | None) -> None:
-        """Send no more of the peer's state for a request, or for any; the receiver drops what it has of it."""
+        """Stop sending the state for request ``number``, or with None for any request. Parts of checkpoints stay.
+
+        If the receiver has the beginning of the state, a CANCEL frame tells it to drop that.
+        """
 
         def is_cancelled(state: QueuedState) -> bool:
-            return not state.is_checkpoint and number in (None, state.number)
+            if state.is_checkpoint:
+                return False
+            return number is None or state.number == number
 
-        if self._lane_offset >= 0 and is_cancelled(self._lane[0]):
-            self.put(QueuedFrame((frame(FrameKind.CANCEL, self._lane[0].reference),)))
+        has_begun_state = self._state_sent_bytes is not None
+        if has_begun_state and is_cancelled(self._states[0]):
+            cancel = frame(FrameKind.CANCEL, self._states[0].reference)
+            self.put(QueuedFrame(parts=(cancel,)))
         self._remove_states(is_cancelled)
 
-    def _remove_states(self, is_removed: Callable[[QueuedState], bool]) -> None:
-        if self._lane and is_removed(self._lane[0]):
-            self._end_lane()
-        self._lane = deque(state for state in self._lane if not is_removed(state))
+    def _remove_states(self, should_remove: Callable[[QueuedState], bool]) -> None:
+        if self._states and should_remove(self._states[0]):
+            self._drop_first_state()  # it may be partly sent, so its progress must be reset too
+        self._states = deque(state for state in self._states if not should_remove(state))
 
     def pump(self, send: Sender) -> list[tuple[int, int]]:
-        """Hand over as much as the channel takes; return the completed updates."""
-        through = []
+        """Send as much as the channel takes. Return fragment and version of each UPDATE that this completed."""
+        sent_updates = []
         try:
-            while self._waiting:
-                while self._lane and self._lane_credit > 0 and self._offset < 0:
-                    self._lane_credit -= self._advance_lane(send)
-                head = self._waiting[0]
-                self._advance(head, send)
-                self._drop_first()
-                if head.staged is not None and not all(state.is_checkpoint for state in self._lane):
-                    self._lane_credit += head.staged.buffer.nbytes
-                if head.done is not None:
-                    through.append(head.done)
-            # Last, so that a state transfer, which is as large as the model, does not hold up fragments.
-            while self._lane:
-                nbytes = self._advance_lane(send)
-                self._lane_credit -= min(nbytes, max(self._lane_credit, 0))
-            self._lane_credit = 0
+            while self._frames:
+                # States spend their credit only between frames, never between the chunks of one payload.
+                while self._states and self._state_credit_bytes > 0 and self._frame_sent_bytes is None:
+                    self._state_credit_bytes -= self._send_state_piece(send)
+
+                queued = self._frames[0]
+                self._send_frame(queued, send)
+                self._drop_first_frame()
+                if queued.staged is not None and self._states and self._has_state_for_joiner():
+                    self._state_credit_bytes += queued.staged.buffer.nbytes
+                if queued.update is not None:
+                    sent_updates.append(queued.update)
+
+            # Last, so that a state, which is as large as the model, does not hold up fragments.
+            while self._states:
+                piece_bytes = self._send_state_piece(send)
+                if self._state_credit_bytes > 0:  # an idle channel uses credit up, but causes no debt
+                    self._state_credit_bytes = max(0, self._state_credit_bytes - piece_bytes)
+            self._state_credit_bytes = 0
         except ChannelFull:
-            pass  # back-pressure: the next call goes on from the stored offsets
-        return through
+            pass  # back-pressure: the next call continues after the bytes that were sent
+        return sent_updates
 
-    def _advance_lane(self, send: Sender) -> int:
-        """Hand over the next piece of the first state; return its bytes."""
-        state = self._lane[0]
-        if self._lane_offset < 0:
-            send(state.parts, False)
-            self._lane_offset = 0
-        piece = memoryview(state.staged.buffer)[self._lane_offset : self._lane_offset + PIECE_BYTES]
-        head = frame(FrameKind.PIECE, Chunk(state.reference.transfer, self._lane_offset, len(piece)))
-        state.staged.trackers.append(send((head, piece), True))
-        self._lane_offset += len(piece)
+    def _has_state_for_joiner(self) -> bool:
+        return any(not state.is_checkpoint for state in self._states)
+
+    def _send_frame(self, queued: QueuedFrame, send: Sender) -> None:
+        """Send what remains of the first frame: its message, then its payload in chunks."""
+        if self._frame_sent_bytes is None:
+            send(queued.parts, COPY)
+            self._frame_sent_bytes = 0
+            self.progress += 1
+        if queued.staged is None:
+            return
+
+        payload = memoryview(queued.staged.buffer)
+        while self._frame_sent_bytes < len(payload):
+            offset = self._frame_sent_bytes
+            chunk = payload[offset : offset + CHUNK_BYTES]
+            header = Chunk(transfer=queued.reference.transfer, offset=offset, nbytes=len(chunk))
+            tracker = send((frame(FrameKind.CHUNK, header), chunk), ZERO_COPY)
+            queued.staged.trackers.append(tracker)
+            self._frame_sent_bytes += header.nbytes
+            self.progress += 1
+
+    def _send_state_piece(self, send: Sender) -> int:
+        """Send the next piece of the first state, after its message if that is unsent. Return the piece's bytes."""
+        state = self._states[0]
+        if self._state_sent_bytes is None:
+            send(state.parts, COPY)
+            self._state_sent_bytes = 0
+
+        offset = self._state_sent_bytes
+        piece = memoryview(state.staged.buffer)[offset : offset + PIECE_BYTES]
+        header = Chunk(transfer=state.reference.transfer, offset=offset, nbytes=len(piece))
+        tracker = send((frame(FrameKind.PIECE, header), piece), ZERO_COPY)
+        state.staged.trackers.append(tracker)
+        self._state_sent_bytes += header.nbytes
         self.progress += 1
-        if self._lane_offset == state.staged.buffer.nbytes:
-            self._end_lane()
-        return len(piece)
 
-    def _end_lane(self) -> None:
-        self._lane.popleft().staged.users -= 1
-        self._lane_offset = -1
+        if self._state_sent_bytes == state.staged.buffer.nbytes:
+            self._drop_first_state()
+        return header.nbytes
 
     def clear(self) -> None:
-        """Forget everything after the peer has gone."""
-        while self._waiting:
-            self._drop_first()
-        while self._lane:
-            self._end_lane()
+        """Drop all frames and states, after the peer has gone."""
+        while self._frames:
+            self._drop_first_frame()
+        while self._states:
+            self._drop_first_state()
 
-    def _advance(self, waiting: QueuedFrame, send: Sender) -> None:
-        if self._offset < 0:
-            send(waiting.parts, False)
-            self._offset = 0
-            self.progress += 1
-        if waiting.staged is None:
-            return
-        data = memoryview(waiting.staged.buffer)
-        while self._offset < len(data):
-            piece = data[self._offset : self._offset + CHUNK_BYTES]
-            head = frame(FrameKind.CHUNK, Chunk(waiting.reference.transfer, self._offset, len(piece)))
-            waiting.staged.trackers.append(send((head, piece), True))
-            self._offset += len(piece)
-            self.progress += 1
+    def _drop_first_frame(self) -> None:
+        queued = self._frames.popleft()
+        self._frame_sent_bytes = None
+        if queued.staged is not None:
+            queued.staged.queued_sends -= 1
 
-    def _drop_first(self) -> None:
-        waiting = self._waiting.popleft()
-        self._offset = -1
-        if waiting.staged is not None:
-            waiting.staged.users -= 1
+    def _drop_first_state(self) -> None:
+        state = self._states.popleft()
+        self._state_sent_bytes = None
+        state.staged.queued_sends -= 1
 
 
 class IncomingTransfer:
-    """A payload that arrives in chunks, in order, in one buffer of checked size."""
+    """A payload that arrives in chunks, in order.
+
+    Parameters
+    ----------
+    message
+        The message to which it belongs.
+    reference
+        The message's announcement of the chunks.
+    buffer
+        Receives the payload, uint8 (nbytes,). The caller has checked its size.
+    """
 
     def __init__(self, message: Any, reference: Chunked, buffer: np.ndarray) -> None:
         self.message = message
         self.transfer = reference.transfer
         self.buffer = buffer
-        self._filled = 0
+        self._arrived_bytes = 0
 
-    def place(self, chunk: Chunk) -> memoryview:
+    def find_destination(self, chunk: Chunk) -> memoryview:
         """Return the memory for the next chunk; `FrameError` ``chunk`` if it is not the expected one."""
-        left = self.buffer.nbytes - self._filled
-        if (chunk.transfer, chunk.offset, chunk.nbytes) != (self.transfer, self._filled, min(left, CHUNK_BYTES)):
+        offset = self._arrived_bytes
+        nbytes = min(self.buffer.nbytes - offset, CHUNK_BYTES)
+        if chunk.transfer != self.transfer or chunk.offset != offset or chunk.nbytes != nbytes:
             raise FrameError("chunk")
-        return memoryview(self.buffer)[self._filled : self._filled + chunk.nbytes]
+        return memoryview(self.buffer)[offset : offset + nbytes]
 
-    def took(self, chunk: Chunk, stored: int) -> bool:
-        """Note a chunk that was read into its place; return whether the payload is complete."""
-        if stored != chunk.nbytes:
+    def add_chunk(self, chunk: Chunk, stored_bytes: int) -> bool:
+        """Count a chunk that was read into its destination, and return whether the payload is complete."""
+        if stored_bytes != chunk.nbytes:
             raise FrameError("chunk")
-        self._filled += stored
-        return self._filled == self.buffer.nbytes
-
-
-COMMITTED = "committed"
-"""File name of the committed fragments in a `BlockDescriptor`; its slot is a fragment, its generation a version."""
+        self._arrived_bytes += stored_bytes
+        return self._arrived_bytes == self.buffer.nbytes
 
 
 def stage_without_copy(payload: np.ndarray, queue: SendQueue) -> tuple[BlockDescriptor | Chunked, StagedBuffer | None]:
-    """Return the reference and the bytes for a payload that follows its message without a copy; it must not change."""
-    return Chunked(queue.next_transfer(), payload.nbytes), StagedBuffer(payload.view(np.uint8))
+    """Return the reference and the buffer with which a payload follows its message in chunks; it must not change."""
+    reference = Chunked(transfer=queue.allocate_transfer(), nbytes=payload.nbytes)
+    return reference, StagedBuffer(payload.view(np.uint8))
 
 
 class UpdatePublisher:
-    """The syncer's side of updates; ``committed`` is the file of the committed fragments, empty across machines."""
+    """The syncer's choice of how the payload of an UPDATE reaches a learner.
 
-    def __init__(self, sizes: Sequence[int], committed: str) -> None:
-        self._sizes = list(sizes)
+    ``committed_path`` is the file of the committed fragments, as learners are told it. It is empty across machines.
+    """
+
+    def __init__(self, fragment_sizes: Sequence[int], committed_path: str) -> None:
+        self._fragment_sizes = list(fragment_sizes)
         self._staging = StagingArea()
-        self.committed = committed
+        self.committed_path = committed_path
 
-    def reference(
+    def stage_update(
         self, fragment: int, version: int, payload: np.ndarray, queue: SendQueue, is_shared: bool = True
     ) -> tuple[BlockDescriptor | Chunked, StagedBuffer | None]:
-        """Return the place of this version for the receiver, and the bytes that must follow the message, if any.
+        """Prepare a version of a fragment for sending to one learner.
 
-        `ValueError` if the payload is not float32 of the fragment's size.
+        Parameters
+        ----------
+        fragment, version
+            The version that the UPDATE names.
+        payload
+            Its params, float32 (size,). Any other shape or dtype raises `ValueError`.
+        queue
+            The learner's queue, which numbers the transfers in chunks.
+        is_shared
+            Whether this is the committed version, which is the same for all learners. Otherwise the payload is sent
+            without a copy, and must not change.
+
+        Returns
+        -------
+        reference
+            Tells the learner where the payload is: in the syncer's file, or in chunks after the message.
+        staged
+            The bytes of those chunks, or None.
         """
-        if payload.dtype != np.float32 or payload.shape != (self._sizes[fragment],):
+        size = self._fragment_sizes[fragment]
+        if payload.dtype != np.float32 or payload.shape != (size,):
             raise ValueError(
                 f"an update of fragment {fragment} has shape {payload.shape} and type {payload.dtype}; "
-                f"expected ({self._sizes[fragment]},) and float32"
+                f"expected ({size},) and float32"
             )
+
         if not is_shared:
             return stage_without_copy(payload, queue)
-        if self.committed:
-            return BlockDescriptor(COMMITTED, fragment, version, payload.nbytes), None
+        if self.committed_path:
+            descriptor = BlockDescriptor(file=COMMITTED, slot=fragment, generation=version, nbytes=payload.nbytes)
+            return descriptor, None
+
         staged = self._staging.put(fragment, version, payload)
-        return Chunked(queue.next_transfer(), staged.buffer.nbytes), staged
+        reference = Chunked(transfer=queue.allocate_transfer(), nbytes=staged.buffer.nbytes)
+        return reference, staged

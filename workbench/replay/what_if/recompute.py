@@ -516,7 +516,7 @@ def present_at(
     orders: dict[Any, tuple[int, Any]] = {}
     messages: list[Send] = []
     for item in takewhile(lambda item: item.time_ns <= past_ns, inputs):
-        for action in rerun.take(item):
+        for action in rerun.handle_input(item):
             if isinstance(action, Send):
                 messages.append(action)
             elif isinstance(action, StartStep | Adopt):
@@ -529,11 +529,11 @@ def present_at(
     # The syncer knows of records that these inputs do not lead to.
     if joined and state.has_state and state.seq < member.known_seq:  # type: ignore[union-attr]
         raise MissingInputs
-    recomputed = list(rerun.made)
+    recomputed = list(rerun.recomputed)
     replay.advance(process, recomputed)
     state.outbox.unacked = replay.now(state.outbox.unacked)
     for send in messages:
         send.message.records = replay.now(send.message.records)  # type: ignore[union-attr]
-    pairs = zip(rerun.recorded(), recomputed, strict=False)
+    pairs = zip(rerun.get_recorded_counterparts(), recomputed, strict=False)
     differing = sum(bool(differs(on_tape, here)) for on_tape, here in pairs if on_tape.incarnation <= here.incarnation)
     return LearnerAtBranch(rerun.machine, orders, messages, len(recomputed), differing)

@@ -58,7 +58,7 @@ class HeldVersions:
 
     def __init__(self, tape: SlicedTape, fragments: int) -> None:
         self._events = tape.events
-        self._restored = cache(lambda q: restored_versions(tape.events, tape.details.of, q, fragments))
+        self._restored = cache(lambda q: restored_versions(tape.events, tape.details.read, q, fragments))
 
     def at(self, q: int, stop: int, changes: list[int], since: int = -1) -> tuple[int, ...]:
         """Return the versions of a process that began at the event ``since``, when ``stop`` events were recorded.

@@ -19,14 +19,8 @@ from workbench.errors import ConfigError
 from workbench.protocol.syncer.restart import CheckpointForgotten
 from workbench.tape.checkpoints.history import RunHistory, VersionDigests, empty_history
 from workbench.tape.errors import JournalDamaged, TapeError
-from workbench.tape.journal.file import (
-    HEADER,
-    find_header_end,
-    iter_record_frames,
-    pack_frame,
-    parse_frame,
-    read_header,
-)
+from workbench.tape.journal.file import find_header_end, iter_record_frames, read_header
+from workbench.tape.journal.frames import HEADER, pack_frame, parse_frame
 from workbench.tape.journal.tail import digest_journal_at
 from workbench.tape.run_files import fragmentation_of_header, with_place_of
 from workbench.tape.run_folder import RunFolder

@@ -29,7 +29,8 @@ from workbench.protocol.syncer import restart
 from workbench.protocol.syncer.machine import SyncerMachine, new_state
 from workbench.protocol.syncer.state import SyncerState
 from workbench.tape.errors import TapeError
-from workbench.tape.journal.file import HEADER, Input, iter_item_frames, pack_frame, parse_frame, read_header
+from workbench.tape.journal.file import Input, iter_item_frames, read_header
+from workbench.tape.journal.frames import HEADER, pack_frame, parse_frame
 from workbench.tape.journal.rerun import MAIL_KEPT, LearnerRerun, StoredLearner, decode_syncer_input
 from workbench.tape.journal.tail import digest_journal_at
 from workbench.tape.run_files import layouts_of_header, with_place_of
@@ -230,7 +231,7 @@ class _MachineFollower:
             raise TapeError(f"{folder.journal} ends before")
         self._advance_learners()
         states.syncer = self._syncer.state
-        states.learners = {process: rerun.stored() for process, rerun in self._learners.items() if rerun.machine}
+        states.learners = {process: rerun.export_state() for process, rerun in self._learners.items() if rerun.machine}
         if states.syncer.seq != states.last_seqs[SYNCER]:
             raise TapeError(f"the syncer's machine makes other records than {folder.journal} has")
 
@@ -301,7 +302,7 @@ class _MachineFollower:
     def _advance_learners(self) -> None:
         while self._learner_inputs:
             item = self._learner_inputs.popleft()
-            self._learner(item.process).take(item)
+            self._learner(item.process).handle_input(item)
         for process in list(self._learner_records):
             self._learner(process).forget_compared()
 

@@ -159,7 +159,7 @@ class MergeLog:
     def catch_up(self) -> bool:
         """Read what the journal has gained; return whether there was anything."""
         start = self._tail.offset
-        for record in self._tail.records():
+        for record in self._tail.read_new_records():
             if record.kind == Kind.MERGED:
                 self._digests[record.fragment][record.version] = record.digest
                 self.current[record.fragment] = (record.version, record.digest)

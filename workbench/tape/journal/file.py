@@ -1,9 +1,8 @@
-"""The append-only journal of a run, and a reader that copes with any end of it.
+"""The append-only journal of a run: its writer, and readers that tolerate a last write that a crash cut short.
 
 See docs/design/protocol.md, "Log before effect".
 
-A frame is 16 bytes of head (length of the payload, kind, three zero bytes, xxh3-64 of the payload seeded with length
-and kind) and the payload in msgpack. The first frame of a file is its header.
+The file is a sequence of frames (`workbench.tape.journal.frames`). The first is its header.
 
 Examples
 --------
@@ -19,41 +18,46 @@ Examples
 from __future__ import annotations
 
 import os
-import re
 import struct
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, BinaryIO, NamedTuple
 
 import msgspec
-import xxhash
 
 from workbench.protocol.records import Record
-from workbench.tape.errors import JournalDamaged, StorageFull, TapeError, first_line
+from workbench.tape.errors import StorageFull, TapeError, first_line
+from workbench.tape.journal.frames import (
+    FRAME_BYTES_MAX,
+    HEAD,
+    HEADER,
+    INPUTS,
+    RECORDS,
+    check_tail_is_torn,
+    pack_frame,
+    parse_frame,
+    peek_payload_bytes,
+    read_frame,
+)
 from workbench.tape.run_folder import FileLock
 from workbench.tape.store.batches import ColumnarRecords
 from workbench.utils.files import sync_descriptor
 
-# Kinds of frame: the journal's header, a batch of records, a batch of inputs.
-HEADER = 1
-RECORDS = 2
-INPUTS = 3
+__all__ = ["Input", "JournalContents", "JournalWriter", "read_header", "read_journal"]
 
-HEAD = struct.Struct("<IB3sQ")
 MAGIC = "workbench-journal"
 FORMAT = 1
-FRAME_BYTES_MAX = 1 << 30
 HEADER_BYTES_MAX = 64 << 20
-SCAN_BYTES = 64 << 20
-HASHED_BYTES = 256 << 20
-"""Bytes after a broken frame that are searched for a sound one, and bytes hashed for that."""
-
-_KIND = re.compile(rb"(?=[\x02\x03]\0\0\0)")
+READ_BUFFER_BYTES = 256 << 10
+COPY_BLOCK_BYTES = 1 << 20
+PROCESSES_MAX = 4096 + 64
+"""Most processes of a run (learners 4096); larger numbers in a record are refused before any allocation."""
 
 
 class Input(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One input of a machine at a time that the machine was given, kept so that it can run again on it.
+    """One input of a state machine, with the time that came with it, kept so that the machine can be run again.
 
     The tape does not look inside the encoded ``data``.
     """
@@ -65,333 +69,310 @@ class Input(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class JournalContents(NamedTuple):
-    """Result of `read_journal`: the journal's first frame, then records and inputs in journal order.
-
-    ``positions`` holds for each input how many records stand before it. ``offset`` is the end of the last whole frame,
-    where the next reading starts [bytes]; the ``dropped_bytes`` behind it are no whole frame.
-    """
+    """Result of `read_journal`: the journal's header, then records and inputs in journal order."""
 
     header: dict[str, Any]
     records: list[Record]
     inputs: list[Input]
-    positions: list[int]
-    offset: int
-    dropped_bytes: int
+    positions: list[int]  # for each input, how many of the records precede it
+    offset: int  # end of the last whole frame, where the next read starts [bytes]
+    dropped_bytes: int  # length of the torn tail after that
 
 
-_records = msgspec.msgpack.Decoder(list[Record])
-_inputs = msgspec.msgpack.Decoder(list[Input])
-_header = msgspec.msgpack.Decoder(dict[str, Any])
-
-
-def pack_frame(kind: int, payload: bytes) -> bytes:
-    return HEAD.pack(len(payload), kind, b"\0\0\0", _checksum(kind, payload)) + payload
-
-
-def _checksum(kind: int, payload: bytes | memoryview) -> int:
-    return xxhash.xxh3_64_intdigest(payload, seed=len(payload) << 8 | kind)
-
-
-def parse_frame(buffer: memoryview, at: int) -> tuple[int, memoryview, int] | None:
-    """Return kind, payload and end of the frame at ``at``, or None if there is no whole, sound frame."""
-    if at + HEAD.size > len(buffer):
-        return None
-    length, kind, _, checksum = HEAD.unpack_from(buffer, at)
-    end = at + HEAD.size + length
-    if length > FRAME_BYTES_MAX or end > len(buffer):
-        return None
-    payload = buffer[at + HEAD.size : end]
-    if _checksum(kind, payload) != checksum:
-        return None
-    return kind, payload, end
+_RECORDS_DECODER = msgspec.msgpack.Decoder(list[Record])
+_INPUTS_DECODER = msgspec.msgpack.Decoder(list[Input])
+_HEADER_DECODER = msgspec.msgpack.Decoder(dict[str, Any])
 
 
 def read_journal(path: str | Path, offset: int = 0, limit_bytes: int | None = None) -> JournalContents:
-    """Read a journal from ``offset`` (0, or an earlier read's ``offset``) to its last whole frame.
+    """Read a journal up to its last whole frame.
 
-    No length field is trusted for an allocation: a frame must end inside the file. ``limit_bytes`` ends the reading at
-    the end of a frame, after at least one. Damage before the last frame is refused; a torn tail is none (`check_torn`).
+    No length field is trusted for an allocation: a frame must end inside the file.
+
+    Parameters
+    ----------
+    path
+        The journal's file.
+    offset
+        The byte at which to start: 0, or the ``offset`` of an earlier result.
+    limit_bytes
+        Read only the frames within so many bytes, but at least one.
+
+    Raises
+    ------
+    TapeError
+        If the file is no journal, or is damaged. A last write that a crash cut short is not damage.
     """
     path = Path(path)
-    try:
-        with path.open("rb") as file:
-            size = file.seek(0, 2)
-            header, first = _read_header(file, path, size)
-            start = max(offset, first)
-            if start > size:
-                raise TapeError(f"{path} holds {size} bytes but is asked for what follows byte {start}; it was cut")
-            return _read_frames(file, path, header, start, size, limit_bytes)
-    except OSError as error:
-        raise TapeError(f"{path} cannot be read as a journal: {error.strerror}") from error
+    with _translate_read_errors(path), path.open("rb") as file:
+        file_bytes = file.seek(0, os.SEEK_END)
+        header, header_end = _read_header_frame(file, path, file_bytes)
+        start = max(offset, header_end)
+        _check_not_truncated(path, start, file_bytes)
+
+        available_bytes = file_bytes - start
+        file.seek(start)
+        block, requested_bytes = _read_block(file, available_bytes, limit_bytes)
+        contents = _decode_block(block, start, header, path)
+
+        # A frame that the limit has cut is judged by the next read, which begins with it.
+        stopped_at_limit = requested_bytes < available_bytes and contents.offset > start
+        if stopped_at_limit or contents.offset == file_bytes:
+            return contents
+        check_tail_is_torn(file, path, contents.offset, file_bytes)
+        return contents._replace(dropped_bytes=file_bytes - contents.offset)
+
+
+def _read_block(file: BinaryIO, available_bytes: int, limit_bytes: int | None) -> tuple[memoryview, int]:
+    """Read the available bytes up to a limit, or beyond it to complete the first frame.
+
+    Also return how many bytes were requested. Fewer arrive if the writer has just truncated the file.
+    """
+    requested_bytes = available_bytes
+    if limit_bytes is not None:
+        requested_bytes = min(available_bytes, limit_bytes)
+    block = file.read(requested_bytes)
+
+    # A tiny limit needs two more reads: one for the rest of the head, and one for the payload.
+    while True:
+        first_frame_bytes = HEAD.size + peek_payload_bytes(block)
+        if not requested_bytes < first_frame_bytes <= available_bytes:
+            return memoryview(block), requested_bytes
+        block += file.read(first_frame_bytes - requested_bytes)
+        requested_bytes = first_frame_bytes
+
+
+def _decode_block(block: memoryview, start: int, header: dict[str, Any], path: Path) -> JournalContents:
+    """Decode a block that was read from byte ``start`` of a journal, up to its first incomplete or corrupt frame."""
+    records: list[Record] = []
+    inputs: list[Input] = []
+    positions: list[int] = []
+    parsed_bytes = 0
+    while True:
+        frame = parse_frame(block, parsed_bytes)
+        if frame is None:
+            break
+        kind, payload, parsed_bytes = frame
+        if kind == RECORDS:
+            records.extend(_decode_payload(_RECORDS_DECODER, payload, path))
+        elif kind == INPUTS:
+            new_inputs = _decode_payload(_INPUTS_DECODER, payload, path)
+            inputs.extend(new_inputs)
+            positions.extend([len(records)] * len(new_inputs))
+
+    return JournalContents(
+        header=header, records=records, inputs=inputs, positions=positions, offset=start + parsed_bytes, dropped_bytes=0
+    )
 
 
 def iter_record_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Record]]]:
     """Yield the end [bytes] and the records of each whole frame from ``offset`` on, with one frame in memory.
 
-    Inputs are checked, but not decoded: their frames have no records. Damage is refused as in `read_journal`.
+    A frame of inputs is checked but not decoded, and yields no records. Damage is refused as in `read_journal`.
     """
-    for end, kind, payload in _frames(path, offset):
-        yield end, _decode(_records, payload, path) if kind == RECORDS else []
+    for end, kind, payload in _iter_frames(path, offset):
+        if kind == RECORDS:
+            yield end, _decode_payload(_RECORDS_DECODER, payload, path)
+        else:
+            yield end, []
 
 
 def iter_item_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Record] | list[Input]]]:
-    """Yield the same as `record_frames`, with the inputs."""
-    decoders = {RECORDS: _records, INPUTS: _inputs}
-    for end, kind, payload in _frames(path, offset):
-        yield end, _decode(decoders[kind], payload, path) if kind in decoders else []
+    """Yield the end [bytes] and the records or inputs of each whole frame from ``offset`` on."""
+    for end, kind, payload in _iter_frames(path, offset):
+        if kind == RECORDS:
+            yield end, _decode_payload(_RECORDS_DECODER, payload, path)
+        elif kind == INPUTS:
+            yield end, _decode_payload(_INPUTS_DECODER, payload, path)
+        else:
+            yield end, []
 
 
-def _frames(path: Path, offset: int) -> Iterator[tuple[int, int, memoryview]]:
-    """Yield end [bytes], kind and payload of each whole frame from ``offset`` on."""
-    try:
-        with path.open("rb", buffering=1 << 18) as file:
-            size = file.seek(0, 2)
-            at = max(offset, _read_header(file, path, size)[1])
-            if at > size:
-                raise TapeError(f"{path} holds {size} bytes but is asked for what follows byte {at}; it was cut")
-            file.seek(at)
-            while at < size:
-                head = file.read(HEAD.size)
-                end = at + _needed(memoryview(head))
-                is_inside = end <= min(size, at + HEAD.size + FRAME_BYTES_MAX)
-                parsed = parse_frame(memoryview(head + file.read(end - at - HEAD.size)), 0) if is_inside else None
-                if parsed is None:
-                    check_tail_is_torn(file, path, at, size)
-                    return
-                at = end
-                yield at, parsed[0], parsed[1]
-    except OSError as error:
-        raise TapeError(f"{path} cannot be read as a journal: {error.strerror}") from error
+def _iter_frames(path: Path, offset: int) -> Iterator[tuple[int, int, memoryview]]:
+    """Yield end [bytes], kind and payload of each whole frame from ``offset`` on, except for the header."""
+    with _translate_read_errors(path), path.open("rb", buffering=READ_BUFFER_BYTES) as file:
+        file_bytes = file.seek(0, os.SEEK_END)
+        header, header_end = _read_header_frame(file, path, file_bytes)
+        del header  # its manifest can be megabytes long
+        offset = max(offset, header_end)
+        _check_not_truncated(path, offset, file_bytes)
+
+        file.seek(offset)
+        while offset < file_bytes:
+            frame = read_frame(file, file_bytes - offset, FRAME_BYTES_MAX)
+            if frame is None:
+                check_tail_is_torn(file, path, offset, file_bytes)
+                return
+            kind, payload, frame_bytes = frame
+            offset += frame_bytes
+            yield offset, kind, payload
 
 
 def find_header_end(path: Path) -> int:
     """Return where the first frame after the header begins [bytes]."""
     with path.open("rb") as file:
-        return _read_header(file, path, file.seek(0, 2))[1]
+        file_bytes = file.seek(0, os.SEEK_END)
+        _header, header_end = _read_header_frame(file, path, file_bytes)
+    return header_end
 
 
 def read_header(path: str | Path) -> dict[str, Any]:
+    """Return the facts of the run with which a journal begins, such as ``run_id`` and ``config``."""
     path = Path(path)
+    with _translate_read_errors(path), path.open("rb") as file:
+        file_bytes = file.seek(0, os.SEEK_END)
+        header, _header_end = _read_header_frame(file, path, file_bytes)
+    return header
+
+
+def _read_header_frame(file: BinaryIO, path: Path, file_bytes: int) -> tuple[dict[str, Any], int]:
+    """Return a journal's header and its end [bytes]. Refuse other files, and journals of a newer format."""
+    refusal = f"{path} is not a journal of this workbench"
+    file.seek(0)
+    frame = read_frame(file, file_bytes, HEADER_BYTES_MAX)
+    if frame is None:
+        raise TapeError(f"{refusal}, or its header is damaged")
+    kind, payload, header_end = frame
+    if kind != HEADER:
+        raise TapeError(f"{refusal}, or its header is damaged")
+
+    header = _decode_payload(_HEADER_DECODER, payload, path)
+    if header.get("magic") != MAGIC:
+        raise TapeError(f"{refusal}: its header lacks {MAGIC!r}")
+    if header.get("format", 0) > FORMAT:
+        raise TapeError(f"{path} has journal format {header['format']}, newer than {FORMAT}, the newest known here")
+    return header, header_end
+
+
+def _check_not_truncated(path: Path, offset: int, file_bytes: int) -> None:
+    if offset > file_bytes:
+        raise TapeError(f"{path} holds {file_bytes} bytes but is asked for what follows byte {offset}; it was cut")
+
+
+@contextmanager
+def _translate_read_errors(path: Path) -> Iterator[None]:
     try:
-        with path.open("rb") as file:
-            return _read_header(file, path, file.seek(0, 2))[0]
+        yield
     except OSError as error:
         raise TapeError(f"{path} cannot be read as a journal: {error.strerror}") from error
 
 
-def _read_header(file: Any, path: Path, size: int) -> tuple[dict[str, Any], int]:
-    file.seek(0)
-    parsed = None
-    head = file.read(HEAD.size)
-    if len(head) == HEAD.size:
-        length = HEAD.unpack(head)[0]
-        if length <= min(HEADER_BYTES_MAX, size - HEAD.size):
-            parsed = parse_frame(memoryview(head + file.read(length)), 0)
-    if parsed is None or parsed[0] != HEADER:
-        raise TapeError(f"{path} is not a journal of this workbench, or its header is damaged")
-    header = _decode(_header, parsed[1], path)
-    if header.get("magic") != MAGIC:
-        raise TapeError(f"{path} is not a journal of this workbench: its header lacks {MAGIC!r}")
-    if header.get("format", 0) > FORMAT:
-        raise TapeError(f"{path} has journal format {header['format']}, newer than {FORMAT}, the newest known here")
-    return header, parsed[2]
-
-
-def _read_frames(
-    file: Any, path: Path, header: dict[str, Any], start: int, size: int, limit_bytes: int | None
-) -> JournalContents:
-    records: list[Record] = []
-    inputs: list[Input] = []
-    positions: list[int] = []
-    available = size - start
-    take = available if limit_bytes is None else min(available, limit_bytes)
-    file.seek(start)
-    buffer = memoryview(file.read(take))
-    at = 0
-    while True:
-        parsed = parse_frame(buffer, at)
-        if parsed is None and at == 0 and take < (need := _needed(buffer)) <= available:
-            # a first frame larger than the limit: it is inside the file, so reading it is bounded
-            buffer = memoryview(bytes(buffer) + file.read(need - take))
-            take = need
-            continue
-        if parsed is None:
-            break
-        kind, payload, at = parsed
-        if kind == RECORDS:
-            records.extend(_decode(_records, payload, path))
-        elif kind == INPUTS:
-            batch = _decode(_inputs, payload, path)
-            inputs.extend(batch)
-            positions.extend([len(records)] * len(batch))
-    # a frame that the limit cut is judged by the next reading, which begins with it
-    dropped = size - start - at if take == available or at == 0 else 0
-    if dropped:
-        check_tail_is_torn(file, path, start + at, size)
-    return JournalContents(header, records, inputs, positions, start + at, dropped)
-
-
-def _needed(buffer: memoryview) -> int:
-    """Return the bytes up to the end of the frame at the buffer's start, according to its head."""
-    return HEAD.size + (HEAD.unpack_from(buffer, 0)[0] if len(buffer) >= HEAD.size else 0)
-
-
-def check_tail_is_torn(file: Any, path: Path, at: int, size: int) -> None:
-    """Accept a torn end of the file, and refuse other damage; at ``at`` there is no whole, sound frame.
-
-    A write that a crash cut leaves a last frame that reaches past the end of the file, a last frame with a wrong
-    checksum, or zeros. Anything else is damage: a whole frame with a wrong checksum and bytes after it, or a sound
-    frame after an invalid head (searched for in the next 64 MiB).
-    """
-    file.seek(at)
-    buffer = memoryview(file.read(min(size - at, SCAN_BYTES)))
-    if len(buffer) < HEAD.size:
-        return
-    length = HEAD.unpack_from(buffer, 0)[0]
-    end = at + HEAD.size + length
-    behind = _sound_frame(buffer)
-    if behind is None and (length > FRAME_BYTES_MAX or end >= size or not bytes(buffer).strip(b"\0")):
-        return
-    evidence = f"a sound frame stands at byte {at + behind}" if behind is not None else f"its frame ends at byte {end}"
-    raise JournalDamaged(
-        f"{path} is damaged at byte {at}: no sound frame there, but {evidence} and {size - at} bytes follow, so that "
-        f"this is no write that a crash cut; put back a copy of the file, or keep what stands before the damage: "
-        f"truncate -s {at} {path}"
-    )
-
-
-def _sound_frame(buffer: memoryview) -> int | None:
-    """Return the offset of the first sound frame after the first byte, found with a bounded amount of work."""
-    data = bytes(buffer)
-    left = HASHED_BYTES
-    starts = (match.start() - 4 for match in _KIND.finditer(data, 5))
-    for start in starts:
-        length = int.from_bytes(data[start : start + 4], "little")
-        if start + HEAD.size + length > len(data) or length > left:
-            continue
-        left -= length
-        if parse_frame(buffer, start) is not None:
-            return start
-    return None
-
-
-def _decode(decoder: Any, payload: memoryview, path: Path) -> Any:
+def _decode_payload(decoder: Any, payload: memoryview, path: Path) -> Any:
     try:
         return decoder.decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise TapeError(f"{path} holds a sound frame with unknown contents: {first_line(error)}") from error
 
 
-def group_by_frame_kind(items: Sequence[Record | Input]) -> list[tuple[int, list[Record | Input]]]:
-    """Return runs of items of one kind in order, as (frame kind, items)."""
-    runs: list[tuple[int, list[Record | Input]]] = []
-    for item in items:
-        kind = RECORDS if isinstance(item, Record) else INPUTS
-        if not runs or runs[-1][0] != kind:
-            runs.append((kind, []))
-        runs[-1][1].append(item)
-    return runs
-
-
-__all__ = ["Input", "JournalContents", "JournalWriter", "read_header", "read_journal"]
-
-PROCESSES_MAX = 4096 + 64
-"""Most processes of a run (learners 4096); larger numbers in a record are refused before any allocation."""
-
-# one C call that checks the range of every column of a record
-_COLUMNS = struct.Struct("<hiiqqiiqqqqqqqdQqi")
-_CAUSE = struct.Struct("<iq")
-_TEXT = {str}
-
-
-@cache
-def _clock(length: int) -> struct.Struct:
-    return struct.Struct(f"<{length}q")
-
-
 class JournalWriter:
-    """Writer of a run's journal; each `append` is one ``write``.
+    """The single writer of a run's journal. Each `append` is one ``write``, whose data then survive a SIGKILL.
 
-    Data of a completed `append` survive a SIGKILL. For a loss of power, ``fsync=True`` waits for the disk after every
-    append. A new journal (mode 0600) begins with ``header``, the facts of the run. An existing one is continued behind
-    its last whole frame; only ``run_id`` is compared. The search for that frame begins at ``sound_bytes``, the end of
-    one that the caller has read.
+    Parameters
+    ----------
+    path
+        The journal's file. A new one gets mode 0600, and an existing one is continued after its last whole frame.
+    header
+        The facts of the run, with which a new journal begins. For an existing one, only ``run_id`` is compared.
+    fsync
+        Whether to wait for the disk after every append, so that the data also survive a loss of power.
+    sound_bytes
+        The end of a frame up to which the caller has read the journal. The search for the last frame begins there.
     """
 
     def __init__(
         self, path: str | Path, header: Mapping[str, Any] | None = None, *, fsync: bool = False, sound_bytes: int = 0
     ) -> None:
+        if header is None:
+            header = {}
         self.path = Path(path)
+        self.offset = 0
+        """End of the last whole frame [bytes]."""
+        self.dropped_bytes = 0
+        """Length of the torn tail that was removed when the journal was opened."""
         self._fsync = fsync
         self._checked_bytes = sound_bytes
-        self._has_failed = False
-        self._fd = -1
-        self._encoder = msgspec.msgpack.Encoder(enc_hook=_plain)
-        self._lock = FileLock(self.path.with_name(self.path.name + ".lock"), f"the journal {self.path}")
+        self._has_failed_write = False
+        self._fd: int | None = None
+        self._encoder = msgspec.msgpack.Encoder(enc_hook=_convert_numpy_value)
+
+        lock_path = self.path.with_name(self.path.name + ".lock")
+        self._lock = FileLock(lock_path, f"the journal {self.path}")
         try:
             self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            self.dropped_bytes = 0
             if os.fstat(self._fd).st_size == 0:
-                self._begin(dict(header or {}))
+                self._write_header(header)
             else:
-                self._continue(header or {}, sound_bytes)
+                self._continue_existing(self._fd, header.get("run_id"), sound_bytes)
         except BaseException:
             self.close()
             raise
 
-    def _begin(self, header: dict[str, Any]) -> None:
+    def _write_header(self, header: Mapping[str, Any]) -> None:
         payload = self._encode({**header, "magic": MAGIC, "format": FORMAT})
         if len(payload) > HEADER_BYTES_MAX:
             raise TapeError(f"the journal's header has {len(payload)} bytes; allowed: up to {HEADER_BYTES_MAX}")
-        self.offset = 0
-        self._write(pack_frame(HEADER, payload))
+        self._write_frames(pack_frame(HEADER, payload))
 
-    def _continue(self, header: Mapping[str, Any], sound_bytes: int) -> None:
-        wanted = header.get("run_id")
-        actual = read_header(self.path).get("run_id")
+    def _continue_existing(self, fd: int, run_id: str | None, sound_bytes: int) -> None:
+        """Find the last whole frame from ``sound_bytes`` on, and cut off what follows. Refuse another run's journal."""
+        stored_run_id = read_header(self.path).get("run_id")
         self.offset = max(sound_bytes, find_header_end(self.path))
-        for end, _ in iter_record_frames(self.path, self.offset):
+        for end, _records in iter_record_frames(self.path, self.offset):
             self.offset = end
-        self.dropped_bytes = os.fstat(self._fd).st_size - self.offset
-        if wanted is not None and wanted != actual:
-            raise TapeError(f"{self.path} is the journal of run {actual!r}, not of {wanted!r}; take a new run folder")
-        if self.dropped_bytes:
-            self._set_aside()
-            os.ftruncate(self._fd, self.offset)
+        self.dropped_bytes = os.fstat(fd).st_size - self.offset
 
-    def _set_aside(self) -> None:
-        """Keep a removed tail beside the journal, since in a damaged file it may be of use."""
-        tail = self.path.with_name(f"{self.path.name}.cut-{self.offset}")
-        fd = os.open(tail, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        if run_id is not None and run_id != stored_run_id:
+            raise TapeError(
+                f"{self.path} is the journal of run {stored_run_id!r}, not of {run_id!r}; take a new run folder"
+            )
+        if self.dropped_bytes:
+            self._save_torn_tail(fd)
+            os.ftruncate(fd, self.offset)
+
+    def _save_torn_tail(self, journal_fd: int) -> None:
+        """Copy the bytes after the last whole frame to a file beside the journal, since they may help after damage."""
+        tail_path = self.path.with_name(f"{self.path.name}.cut-{self.offset}")
+        tail_fd = os.open(tail_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
-            for start in range(self.offset, self.offset + self.dropped_bytes, 1 << 20):
-                os.write(fd, os.pread(self._fd, 1 << 20, start))
+            for start in range(self.offset, self.offset + self.dropped_bytes, COPY_BLOCK_BYTES):
+                os.write(tail_fd, os.pread(journal_fd, COPY_BLOCK_BYTES, start))
         except OSError:
             pass  # a full disk must not stop the run
         finally:
-            os.close(fd)
+            os.close(tail_fd)
 
     def append(self, items: Sequence[Record | Input]) -> int:
-        """Append records and inputs, all or none of them, in one write; return the journal's length [bytes].
+        """Append records and inputs, all or none of them, in one write. Return the journal's length [bytes].
 
-        An item that the tape's columns cannot hold is refused before. On a full disk (`StorageFull`) the journal is cut
-        back to its last whole frame, and is usable again, unless the disk has also lost earlier writes: then the next
-        call that finds room raises `JournalDamaged`.
+        Raises
+        ------
+        TapeError
+            If the tape's columns cannot hold an item. Nothing is written then.
+        StorageFull
+            If the write fails. The journal is cut back to its last whole frame, and can be appended to again.
+        JournalDamaged
+            At the first call that finds room again, if the disk has also lost earlier writes.
         """
         if not items:
             return self.offset
         for item in items:
-            _check(item)
-        parts = [pack_frame(kind, self._encode(run)) for kind, run in group_by_frame_kind(items)]
-        if max(map(len, parts)) > FRAME_BYTES_MAX:
-            raise TapeError(f"one append of {max(map(len, parts))} bytes; allowed: up to {FRAME_BYTES_MAX}, split it")
-        return self._write(b"".join(parts))
+            if isinstance(item, Input):
+                _check_input(item)
+            else:
+                _check_record(item)
+
+        frames = [pack_frame(kind, self._encode(group)) for kind, group in group_by_frame_kind(items)]
+        largest_bytes = max(map(len, frames))
+        if largest_bytes > FRAME_BYTES_MAX:
+            raise TapeError(f"one append of {largest_bytes} bytes; allowed: up to {FRAME_BYTES_MAX}, split it")
+        return self._write_frames(b"".join(frames))
 
     def append_bulk(self, bulk: ColumnarRecords) -> int:
-        """Append many records as `append` does."""
-        for record in bulk.others:
-            _check(record)
-        return self._write(b"".join(pack_frame(RECORDS, payload) for payload in bulk.payloads(self._encode)))
+        """Append records whose steps are kept as columns, in one write. Return the journal's length [bytes]."""
+        for record in bulk.single_records:
+            _check_record(record)
+        frames = (pack_frame(RECORDS, payload) for payload in bulk.encode_payloads(self._encode))
+        return self._write_frames(b"".join(frames))
 
     def _encode(self, value: Any) -> bytes:
         try:
@@ -399,42 +380,51 @@ class JournalWriter:
         except (TypeError, OverflowError, UnicodeEncodeError) as error:
             raise TapeError(f"the journal cannot hold this: {first_line(error)}") from error
 
-    def _write(self, data: bytes) -> int:
-        if self._fd < 0:
+    def _write_frames(self, data: bytes) -> int:
+        """Write all of ``data`` at the journal's end and return its new length, or undo the write and raise."""
+        if self._fd is None:
             raise TapeError(f"the journal {self.path} is closed")
+
+        failure = None
         try:
-            written = os.pwrite(self._fd, data, self.offset)
-            reason = f"{written} of {len(data)} bytes written"
-            if self._has_failed:
-                sync_descriptor(self._fd)  # a cache accepts writes while the server is still full
+            written_bytes = os.pwrite(self._fd, data, self.offset)
+            if written_bytes != len(data):
+                failure = f"{written_bytes} of {len(data)} bytes written"
+            if self._has_failed_write:
+                sync_descriptor(self._fd)  # a cache accepts writes while the file server is still full
         except OSError as error:
-            written = 0
-            reason = error.strerror or str(error)
-        if written != len(data):
-            self._has_failed = True
+            written_bytes = 0
+            failure = error.strerror or str(error)
+
+        if written_bytes != len(data):
+            self._has_failed_write = True
             os.ftruncate(self._fd, self.offset)
             raise StorageFull(
-                f"no room for {len(data)} bytes in {self.path} ({reason}); it is whole up to byte {self.offset}, and "
+                f"no room for {len(data)} bytes in {self.path} ({failure}); it is whole up to byte {self.offset}, and "
                 "read up to there; free space there before more is written"
             )
+
         if self._fsync:
             sync_descriptor(self._fd)
-        self.offset += written
-        if self._has_failed:
-            self._read_back()
+        self.offset += written_bytes
+        if self._has_failed_write:
+            self._verify_earlier_frames()
         return self.offset
 
-    def _read_back(self) -> None:
-        """Check the frames before a failed write, since NFS reports the loss of one write at a later one."""
-        for end, _, _ in _frames(self.path, self._checked_bytes):
+    def _verify_earlier_frames(self) -> None:
+        """Read the unchecked frames back after a failed write, which raises `JournalDamaged` if one is lost.
+
+        NFS reports the loss of one write only at a later one.
+        """
+        for end, _kind, _payload in _iter_frames(self.path, self._checked_bytes):
             self._checked_bytes = end
-        self._has_failed = False
+        self._has_failed_write = False
 
     def close(self) -> None:
-        """Release file and lock; a second call does nothing."""
-        if self._fd >= 0:
+        """Release the file and its lock; a second call does nothing."""
+        if self._fd is not None:
             os.close(self._fd)
-            self._fd = -1
+            self._fd = None
         self._lock.release()
 
     def __enter__(self) -> JournalWriter:
@@ -444,48 +434,79 @@ class JournalWriter:
         self.close()
 
 
-def _check(item: Record | Input) -> None:
-    if isinstance(item, Input):
-        if not (0 <= item.process < PROCESSES_MAX and isinstance(item.data, bytes)):
-            raise TapeError(f"input of process {item.process}: expected 0 to {PROCESSES_MAX - 1} and bytes as data")
-        return
-    r = item
+def group_by_frame_kind(items: Sequence[Record | Input]) -> list[tuple[int, list[Record | Input]]]:
+    """Group consecutive records and consecutive inputs. Return the kind of frame and the items of each group."""
+    groups: list[tuple[int, list[Record | Input]]] = []
+    previous_kind: int | None = None
+    for item in items:
+        kind = RECORDS if isinstance(item, Record) else INPUTS
+        if kind != previous_kind:
+            group: list[Record | Input] = []
+            groups.append((kind, group))
+            previous_kind = kind
+        group.append(item)
+    return groups
+
+
+# The dtypes of the columns of /events.
+_NUMBERS_LAYOUT = struct.Struct("<hiiqqiiqqqqqqqdQqi")
+_CAUSE_LAYOUT = struct.Struct("<iq")
+_DETAIL_KEY_TYPES = {str}
+
+
+@cache
+def _get_clock_layout(entries: int) -> struct.Struct:
+    return struct.Struct(f"<{entries}q")
+
+
+def _check_input(item: Input) -> None:
+    has_valid_process = 0 <= item.process < PROCESSES_MAX
+    if not (has_valid_process and isinstance(item.data, bytes)):
+        raise TapeError(f"input of process {item.process}: expected 0 to {PROCESSES_MAX - 1} and bytes as data")
+
+
+def _check_record(record: Record) -> None:
+    """Raise `TapeError` if the tape's columns cannot hold a record."""
+    # The packed bytes are not used: packing checks the types and ranges of many numbers in one call into C.
     try:
-        _COLUMNS.pack(
-            r.kind,
-            r.process,
-            r.incarnation,
-            r.seq,
-            r.time_ns,
-            r.peer,
-            r.fragment,
-            r.round,
-            r.version,
-            r.base_version,
-            r.step,
-            r.global_step,
-            r.steps,
-            r.tokens,
-            r.value,
-            r.digest,
-            r.setting,
-            r.epoch,
+        _NUMBERS_LAYOUT.pack(
+            record.kind,
+            record.process,
+            record.incarnation,
+            record.seq,
+            record.time_ns,
+            record.peer,
+            record.fragment,
+            record.round,
+            record.version,
+            record.base_version,
+            record.step,
+            record.global_step,
+            record.steps,
+            record.tokens,
+            record.value,
+            record.digest,
+            record.setting,
+            record.epoch,
         )
-        if r.cause is not None:
-            _CAUSE.pack(r.cause[0], r.cause[1])
-        _clock(len(r.clock)).pack(*r.clock)
+        if record.cause is not None:
+            _CAUSE_LAYOUT.pack(record.cause[0], record.cause[1])
+        clock_entries = len(record.clock)
+        _get_clock_layout(clock_entries).pack(*record.clock)
     except (struct.error, TypeError) as error:
-        raise TapeError(f"{r} cannot be recorded: {error}") from error
-    if not (isinstance(r.reason, str) and isinstance(r.detail, dict) and _TEXT.issuperset(map(type, r.detail))):
-        raise TapeError(f"{r} cannot be recorded: reason must be text, detail a table with texts as keys")
-    if not 0 <= r.process < PROCESSES_MAX or len(r.clock) > PROCESSES_MAX:
+        raise TapeError(f"{record} cannot be recorded: {error}") from error
+
+    has_text_keys = isinstance(record.detail, dict) and _DETAIL_KEY_TYPES.issuperset(map(type, record.detail))
+    if not (isinstance(record.reason, str) and has_text_keys):
+        raise TapeError(f"{record} cannot be recorded: reason must be text, detail a table with texts as keys")
+    if not 0 <= record.process < PROCESSES_MAX or clock_entries > PROCESSES_MAX:
         raise TapeError(
-            f"record of process {r.process} with {len(r.clock)} clock entries; allowed: up to {PROCESSES_MAX}"
+            f"record of process {record.process} with {clock_entries} clock entries; allowed: up to {PROCESSES_MAX}"
         )
 
 
-def _plain(value: Any) -> Any:
-    """Return numpy scalars and arrays as plain numbers and lists; refuse other types."""
+def _convert_numpy_value(value: Any) -> Any:
+    """Return a numpy scalar or array as a number or list. The encoder calls this for every type that it lacks."""
     if type(value).__module__ == "numpy" and hasattr(value, "tolist"):
         return value.tolist()
     raise TypeError(f"a {type(value).__name__} has no place in a journal; give numbers, text, lists or tables")

@@ -1,4 +1,4 @@
-"""Recorded inputs of the machines, and a learner's machine that takes them again."""
+"""Decoding of the recorded inputs of state machines, and the rerun of a learner's machine on them."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from workbench.protocol.settings import fixed_settings_of, learner_settings_of
 from workbench.tape.errors import TapeError, first_line
 from workbench.tape.journal.file import Input
 
-_decode = msgspec.msgpack.Decoder(SyncerInput).decode
-_record = msgspec.msgpack.Decoder(Record).decode
+_decode_syncer_event = msgspec.msgpack.Decoder(SyncerInput).decode
+_decode_record = msgspec.msgpack.Decoder(Record).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 MAIL_KEPT = 1 << 16
@@ -35,104 +35,157 @@ class StoredLearner(msgspec.Struct):
     unjournalled: list[Record]
 
 
-def decode_input(decode: Callable[[bytes], Any], data: bytes, what: str, then: str = "run the machines") -> Any:
-    """Decode an input of a machine; `TapeError` if another version has recorded it."""
+def decode_input(decode: Callable[[bytes], Any], data: bytes, description: str, task: str = "run the machines") -> Any:
+    """Decode an input of a state machine; `TapeError` if it has the format of another version.
+
+    Parameters
+    ----------
+    decode
+        The decoder for that machine's inputs.
+    data
+        The encoded input.
+    description, task
+        Words for the error: which input this is, and what the user should do with the other version.
+    """
     try:
         return decode(data)
     except msgspec.DecodeError as error:
         raise TapeError(
-            f"{what} was recorded by another version ({first_line(error)}); {then} with the version that made the tape"
+            f"{description} was recorded by another version ({first_line(error)}); "
+            f"{task} with the version that made the tape"
         ) from error
 
 
-def decode_syncer_input(item: Input, number: int, then: str = "run the machines") -> Any:
-    """Return an input of the syncer's machine."""
-    return decode_input(_decode, item.data, f"input {number} of {label_of(item.process)}", then)
+def decode_syncer_input(item: Input, number: int, task: str = "run the machines") -> Any:
+    """Return the event that the syncer's machine was given; `TapeError` if it has the format of another version.
+
+    Parameters
+    ----------
+    item
+        The recorded input.
+    number, task
+        For the error: the input's number, and what the user should do with the other version.
+    """
+    description = f"input {number} of {label_of(item.process)}"
+    return decode_input(_decode_syncer_event, item.data, description, task)
 
 
 class LearnerRerun:
-    """A learner's machine through all of its processes.
+    """A learner's state machine, run again on its recorded inputs through all of the learner's restarts.
 
-    ``own`` are the learner's records on the tape, in journal order, which may still grow. ``message`` returns
-    connection and message for the number of a message of the syncer, ``facts`` the learner's counters in a checkpoint.
+    Parameters
+    ----------
+    learner
+        The learner's id.
+    config
+        The run's settings.
+    recorded
+        The learner's records on the tape, in journal order. The caller may append to this list, and `forget_compared`
+        empties it.
+    get_message
+        Returns connection and message, given the number of a message of the syncer.
+    get_checkpoint_facts
+        Returns the learner's counters in a checkpoint, given its number.
     """
 
     def __init__(
         self,
         learner: int,
         config: RunConfig,
-        own: list[Record],
-        message: Callable[[int], tuple[int, Any]],
-        facts: Callable[[int], dict[str, Any]],
+        recorded: list[Record],
+        get_message: Callable[[int], tuple[int, Any]],
+        get_checkpoint_facts: Callable[[int], dict[str, Any]],
     ) -> None:
         self.learner = learner
         self.config = config
-        self.own = own
-        self._message = message
-        self._facts = facts
+        self._recorded = recorded
+        self._get_message = get_message
+        self._get_checkpoint_facts = get_checkpoint_facts
         self.machine: JournalledLearner | None = None
-        self.made: deque[Record] = deque()  # records that `compare` has not taken
-        self._at = 0
+        self.recomputed: deque[Record] = deque()  # records of the rerun that have yet to be compared
+        self._cursor = 0  # index in `_recorded` of the counterpart of the first of them
 
-    def take(self, item: Input) -> list[Action]:
-        """Handle an input; return what the machine does.
+    def handle_input(self, item: Input) -> list[Action]:
+        """Pass a recorded input to the machine, and return its actions.
 
         An input without its record is skipped: the syncer died while writing, and both follow again.
         """
-        entry = decode_input(stored, item.data, f"an input of {label_of(process_of(self.learner))}")
-        following = self._at + len(self.made)
+        label = label_of(process_of(self.learner))
+        entry = decode_input(stored, item.data, f"an input of {label}")
         if isinstance(entry, Begun):
-            return self._begin(entry, item)
-        if self.machine is None or following >= len(self.own):
-            return []
-        done = self.machine.handle(item.time_ns, read(entry, self.own[following], self._message))
-        self.made += self.machine.made
-        return done
+            return self._start_machine(entry, item)
 
-    def _begin(self, begun: Begun, item: Input) -> list[Action]:
-        """Start another process; unsent records of the one before are lost."""
-        self.made.clear()
-        while self._at < len(self.own) and self.own[self._at].incarnation < item.incarnation:
-            self._at += 1
-        settings = fixed_settings_of(self.config), learner_settings_of(self.config)
-        state = new_state(self.learner, begun.number, *settings)
-        if begun.snapshot >= 0:
-            state_copy.restore(state, self._facts(begun.snapshot), begun.snapshot)
+        next_index = self._cursor + len(self.recomputed)
+        if self.machine is None or next_index >= len(self._recorded):
+            return []
+
+        # A stored input omits what the next record or the syncer's message already holds.
+        event = read(entry, self._recorded[next_index], self._get_message)
+        actions = self.machine.handle(item.time_ns, event)
+        self.recomputed += self.machine.made
+        return actions
+
+    def _start_machine(self, begun: Begun, item: Input) -> list[Action]:
+        """Start the machine of a new process of the learner. The unsent records of the previous one are lost."""
+        self.recomputed.clear()
+        while self._cursor < len(self._recorded):
+            if self._recorded[self._cursor].incarnation >= item.incarnation:
+                break
+            self._cursor += 1
+
+        fixed_settings = fixed_settings_of(self.config)
+        learner_settings = learner_settings_of(self.config)
+        state = new_state(self.learner, begun.number, fixed_settings, learner_settings)
+        checkpoint = begun.snapshot  # stored as -1 if the process did not start from one
+        if checkpoint >= 0:
+            state_copy.restore(state, self._get_checkpoint_facts(checkpoint), checkpoint)
+
         self.machine = JournalledLearner(state)
         return self.machine.start(item.time_ns)
 
-    def recorded(self) -> Sequence[Record]:
-        """Return the records of the tape in the places of ``made``, as far as there are any."""
-        return self.own[self._at : self._at + len(self.made)]
+    def get_recorded_counterparts(self) -> Sequence[Record]:
+        """Return the records of the tape that correspond to ``recomputed``, as far as the tape has them."""
+        return self._recorded[self._cursor : self._cursor + len(self.recomputed)]
 
-    def compare(self) -> tuple[Record, Record] | None:
-        """Take the records that the tape has by now; return the first that differs, as recorded and as made."""
-        while self.made and self._at < len(self.own):
-            recomputed = _plain(self.made.popleft())
-            recorded = self.own[self._at]
-            self._at += 1
+    def compare_records(self) -> tuple[Record, Record] | None:
+        """Consume the recomputed records that the tape also has by now, up to the first that differs.
+
+        Return that one as recorded and as recomputed, or None if all are equal.
+        """
+        while self.recomputed and self._cursor < len(self._recorded):
+            recomputed = _round_trip_record(self.recomputed.popleft())
+            recorded = self._recorded[self._cursor]
+            self._cursor += 1
             if first_unlike(recorded, recomputed):
                 return recorded, recomputed
         return None
 
     def forget_compared(self) -> None:
-        """Empty ``own``. A machine that has not made these records is given up, until the learner's next process."""
-        if self.compare() is not None or self._at < len(self.own):
-            self.machine = None
-            self.made.clear()
-        self.own.clear()
-        self._at = 0
+        """Compare the tape's records so far, and empty their list.
 
-    def stored(self) -> StoredLearner:
-        """Return the machine's state, after `forget_compared`."""
+        A machine that has not reproduced all of them is given up, until the learner's next process starts.
+        """
+        mismatch = self.compare_records()
+        has_missed_records = self._cursor < len(self._recorded)
+        if mismatch is not None or has_missed_records:
+            self.machine = None
+            self.recomputed.clear()
+        self._recorded.clear()
+        self._cursor = 0
+
+    def export_state(self) -> StoredLearner:
+        """Return what `restore` needs, without copying the machine's state. Call `forget_compared` first."""
         assert self.machine is not None
-        return StoredLearner(self.machine.state, self.machine.pending_inputs(), list(self.made))
+        return StoredLearner(
+            state=self.machine.state, pending=self.machine.pending_inputs(), unjournalled=list(self.recomputed)
+        )
 
     def restore(self, learner: StoredLearner) -> None:
-        """Go on from a stored state, which is changed in place; ``own`` holds only the records after it."""
+        """Continue from a stored state, which will change in place. The tape's records must be those after it."""
         self.machine = JournalledLearner(learner.state, learner.pending)
-        self.made = deque(learner.unjournalled)
+        self.recomputed = deque(learner.unjournalled)
 
 
-def _plain(record: Record) -> Record:
-    return _record(_encode(record))
+def _round_trip_record(record: Record) -> Record:
+    """Return a record as it would be read from a journal: with lists for the tuples in its detail, for example."""
+    return _decode_record(_encode(record))

@@ -136,7 +136,7 @@ def totals_at(tree: xr.DataTree, event: int) -> dict[str, float]:
 def _history_of_tape(tree: xr.DataTree) -> LedgerHistory:
     tape = sliced(tree)
     sizes = fragment_sizes(tree) or [1] * (tape.events.highest("fragments", 0) + 1)
-    return ledger_history(tape, tape.details.of, len(tree.wb.learners), sizes)
+    return ledger_history(tape, tape.details.read, len(tree.wb.learners), sizes)
 
 
 def fragment_sizes(tree: xr.DataTree) -> list[int] | None:

@@ -42,7 +42,7 @@ class SlicedDetails:
     def _decode(self, number: int, events: bytes) -> tuple[dict[int, Detail], dict[int, str]]:
         stored = self._in_slice(number)
         numbers = np.frombuffer(events, np.int64)
-        return stored.of(numbers), stored.long_reasons(numbers)
+        return stored.read(numbers), stored.read_long_reasons(numbers)
 
     def _parts(self, events: Ints) -> Iterator[tuple[dict[int, Detail], dict[int, str]]]:
         """Yield details and long reasons of some events, slice by slice."""
@@ -54,15 +54,15 @@ class SlicedDetails:
                 decode = self._of_few if stop - start <= RARE_EVENTS else self._decode
                 yield decode(number, events[start:stop].astype(np.int64).tobytes())
 
-    def of(self, events: Ints) -> dict[int, Detail]:
+    def read(self, events: Ints) -> dict[int, Detail]:
         """Return the details of some events, ascending, by event; without those that have none."""
         return {event: detail for details, _ in self._parts(events) for event, detail in details.items()}
 
-    def mentioning(self, text: str) -> dict[int, Detail]:
+    def search(self, text: str) -> dict[int, Detail]:
         """Return the details that may have a text as a key at any depth, by event; no other is decoded."""
-        parts = (self._in_slice(number).mentioning(text) for number in range(self._table.slices))
+        parts = (self._in_slice(number).search(text) for number in range(self._table.slices))
         return {event: detail for details in parts for event, detail in details.items()}
 
-    def long_reasons(self, events: Ints) -> dict[int, str]:
+    def read_long_reasons(self, events: Ints) -> dict[int, str]:
         """Return the reasons of some events, ascending, that are no word of the tape, such as an error's text."""
         return {event: text for _, reasons in self._parts(events) for event, text in reasons.items()}

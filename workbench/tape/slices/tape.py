@@ -74,12 +74,12 @@ class SlicedTape:
 
     def detail(self, event: int) -> Detail:
         """Return the details of one event beyond its columns."""
-        return self.details.of(np.array([event])).get(event, {})
+        return self.details.read(np.array([event])).get(event, {})
 
     def details_of(self, kind: Kind) -> dict[int, Detail]:
         """Return the details of all events of a rare kind by event; they are kept."""
         if kind not in self._details_by_kind:
-            self._details_by_kind[kind] = self.details.of(self.events.of(kind))
+            self._details_by_kind[kind] = self.details.read(self.events.of(kind))
         return self._details_by_kind[kind]
 
 

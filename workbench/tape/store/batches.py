@@ -14,43 +14,83 @@ from workbench.tape.schema import EVENTS, NO_WORD, WORD_LENGTH_MAX, WORDS_MAX
 from workbench.tape.store.seq_index import SeqIndex
 
 Array = np.ndarray[Any, Any]
-COPIED_COLUMNS = tuple(v.name for v in EVENTS.variables if v.name not in ("cause", "reason", "clock"))
+COPIED_COLUMNS = tuple(
+    variable.name for variable in EVENTS.variables if variable.name not in ("cause", "reason", "clock")
+)
+"""Columns of /events that hold the record's field of the same name unchanged."""
 FRAME_BYTES = 2 << 20
-"""Size from which on encoded records make a frame of their own."""
+"""Size at which encoded records fill a frame of the journal."""
+
+# Bytes of msgpack. An integer from 0 to 127 is its own byte.
+ARRAY_16 = b"\xdc"  # followed by the number of items, in two bytes
+ARRAY_32 = b"\xdd"  # the same, in four bytes
+_MAP_OF_FOUR = b"\x84"
+_NONE = b"\xc0"
+_EMPTY_TEXT = b"\xa0"
+_MINUS_ONE = b"\xff"
+_ZERO = b"\x00"
+_ONE = b"\x01"
+_TYPE_BYTE_BY_DTYPE = {"int64": 0xD3, "uint32": 0xCE, "float64": 0xCB}
+
+
+def join_msgpack_array(encoded_items: Iterable[bytes], count: int) -> bytes:
+    """Return a msgpack array of items that are already encoded, ``count`` in all."""
+    return ARRAY_32 + count.to_bytes(4, "big") + b"".join(encoded_items)
 
 
 class EventColumns(NamedTuple):
-    """Columns of /events, with the causes separately: indices of events with one, and (process, seq) of each."""
+    """Columns of /events for some records, whose causes have yet to be looked up."""
 
-    columns: dict[str, Array]
-    caused: Array
-    causes: Array
+    columns: dict[str, Array]  # all but ``cause``
+    caused: Array  # indices of the records that name a cause, (cause,)
+    causes: Array  # process and seq of each cause, (cause, 2)
 
 
 def convert_to_columns(records: Sequence[Record], width: int, words: StringTable) -> EventColumns:
-    """Return the columns of records; the clock's has at least ``width`` processes."""
-    fields = Record.__struct_fields__
-    by_field = dict(zip(fields, zip(*map(msgspec.structs.astuple, records), strict=True), strict=True))
-    columns = {name: np.array(by_field[name], EVENTS.variable(name).numpy) for name in COPIED_COLUMNS}
-    columns["reason"] = np.array(words.codes(by_field["reason"]), np.int32)
-    columns["clock"] = _clocks(by_field["clock"], width)
-    causes = by_field["cause"]
-    caused = np.array([i for i, cause in enumerate(causes) if cause is not None], np.int64)
-    pairs = np.array([cause for cause in causes if cause is not None], np.int64).reshape(-1, 2)
-    return EventColumns(columns, caused, pairs)
+    """Transpose records into the columns of /events.
+
+    Parameters
+    ----------
+    records
+        At least one record.
+    width
+        The least number of processes in the column ``clock``, which is (event, process).
+    words
+        The vocabulary, to which new reasons are added.
+    """
+    rows = map(msgspec.structs.astuple, records)
+    transposed = zip(*rows, strict=True)
+    values_by_field = dict(zip(Record.__struct_fields__, transposed, strict=True))
+
+    columns: dict[str, Array] = {}
+    for name in COPIED_COLUMNS:
+        columns[name] = np.array(values_by_field[name], EVENTS.variable(name).numpy)
+    columns["reason"] = np.array(words.encode_texts(values_by_field["reason"]), np.int32)
+    columns["clock"] = _stack_clocks(values_by_field["clock"], width)
+
+    all_causes = values_by_field["cause"]
+    caused = [index for index, cause in enumerate(all_causes) if cause is not None]
+    causes = [all_causes[index] for index in caused]
+    return EventColumns(
+        columns=columns, caused=np.array(caused, np.int64), causes=np.array(causes, np.int64).reshape(-1, 2)
+    )
 
 
-def _clocks(clocks: Sequence[tuple[int, ...]], width: int) -> Array:
+def _stack_clocks(clocks: Sequence[tuple[int, ...]], width_min: int) -> Array:
+    """Return vector clocks of any lengths as int64 (event, process), padded with -1."""
     lengths = np.fromiter(map(len, clocks), np.int64, len(clocks))
-    longest = int(lengths.max(initial=0))
-    result = np.full((len(clocks), max(width, longest)), -1, np.int64)
+    width = max(width_min, int(lengths.max(initial=0)))
+    stacked = np.full((len(clocks), width), -1, np.int64)
+
     for length in np.unique(lengths).tolist():
         rows = np.flatnonzero(lengths == length)
-        if len(rows) == len(clocks):
-            result[:, :length] = np.array(clocks, np.int64).reshape(len(clocks), length)
+        shape = (len(rows), length)
+        if len(rows) == len(clocks):  # the usual case, which needs no selection
+            stacked[:, :length] = np.array(clocks, np.int64).reshape(shape)
         else:
-            result[rows, :length] = np.array([clocks[i] for i in rows.tolist()], np.int64).reshape(len(rows), length)
-    return result
+            selected = [clocks[row] for row in rows.tolist()]
+            stacked[rows, :length] = np.array(selected, np.int64).reshape(shape)
+    return stacked
 
 
 class StepColumns(NamedTuple):
@@ -66,75 +106,84 @@ class StepColumns(NamedTuple):
     def __len__(self) -> int:
         return len(self.clock)
 
-    def records(self) -> Iterator[Record]:
-        names = list(self.columns)
-        for clock, *values in zip(self.clock.tolist(), *(self.columns[name].tolist() for name in names), strict=True):
-            fields = dict(zip(names, values, strict=True))
-            detail: Detail = {
-                "start_ns": fields.pop("start_ns"),
-                "end_ns": fields["time_ns"],
-                "injected_ns": 0,
-                "waited_ns": 0,
-            }
-            yield Record(int(Kind.STEP_ENDED), **fields, clock=tuple(clock), steps=1, detail=detail)
+    def build_record(self, row: int) -> Record:
+        """Return the STEP_ENDED record of one of the steps."""
+        fields = {name: column.item(row) for name, column in self.columns.items()}
+        detail: Detail = {
+            "start_ns": fields.pop("start_ns"),
+            "end_ns": fields["time_ns"],
+            "injected_ns": 0,
+            "waited_ns": 0,
+        }
+        clock = tuple(self.clock[row].tolist())
+        return Record(kind=int(Kind.STEP_ENDED), clock=clock, steps=1, detail=detail, **fields)
 
-    def encoded(self) -> bytes:
-        """Return the records in msgpack, each an array of the 22 fields of `Record`."""
+    def encode_records(self) -> bytes:
+        """Return the steps' records in msgpack, without building them. Each is an array of the fields of `Record`."""
+        encode_key = msgspec.msgpack.encode
         columns = self.columns
-        minus_one = b"\xff"
-        processes = self.clock.shape[1].to_bytes(2, "big")
-        return _side_by_side(
+        field_count = 22
+        process_count = self.clock.shape[1]
+        return _encode_rows(
             len(self),
-            b"\xdc\x00\x16" + bytes([Kind.STEP_ENDED]),
+            ARRAY_16 + field_count.to_bytes(2, "big") + bytes([Kind.STEP_ENDED]),
             columns["process"],
             columns["incarnation"],
             columns["seq"],
             columns["time_ns"],
-            b"\xdc" + processes,  # the clock is an array
+            ARRAY_16 + process_count.to_bytes(2, "big"),
             self.clock.astype(np.uint32),
-            b"\xc0" + 5 * minus_one,  # cause; peer, fragment, round, version, base_version
+            _NONE + 5 * _MINUS_ONE,  # cause; peer, fragment, round, version, base_version
             columns["step"],
-            minus_one + b"\x01",  # global_step, steps
+            _MINUS_ONE + _ONE,  # global_step, steps
             columns["tokens"],
             columns["value"],
-            b"\xa0\x00" + minus_one + b"\x00",  # reason, digest, setting, epoch
-            b"\x84\xa8start_ns",  # the detail is a map of four keys
+            _EMPTY_TEXT + _ZERO + _MINUS_ONE + _ZERO,  # reason, digest, setting, epoch
+            _MAP_OF_FOUR + encode_key("start_ns"),  # the detail
             columns["start_ns"],
-            b"\xa6end_ns",
+            encode_key("end_ns"),
             columns["time_ns"],
-            b"\xabinjected_ns\x00\xa9waited_ns\x00",
+            encode_key("injected_ns") + _ZERO + encode_key("waited_ns") + _ZERO,
         )
 
 
-_MARKS = {"int64": 0xD3, "uint32": 0xCE, "float64": 0xCB}
+def _encode_rows(row_count: int, *fields: bytes | Array) -> bytes:
+    """Return rows of msgpack, one after the other, each made of the ``fields`` in order.
 
-
-def _side_by_side(rows: int, *pieces: bytes | Array) -> bytes:
-    """Return rows of bytes that are the same in each, and of numbers in msgpack, whose width is that of their type."""
-    parts = []
-    for piece in pieces:
-        if isinstance(piece, bytes):
-            parts.append(np.broadcast_to(np.frombuffer(piece, np.uint8), (rows, len(piece))))
+    A field of bytes is repeated in every row. An array, (row,) or (row, n), gives each row its own numbers.
+    """
+    blocks = []  # uint8 (row, byte) each
+    for field in fields:
+        if isinstance(field, bytes):
+            constant = np.frombuffer(field, np.uint8)
+            blocks.append(np.broadcast_to(constant, (row_count, len(field))))
             continue
-        size = piece.dtype.itemsize
-        numbers = np.empty((rows, piece.size // rows, 1 + size), np.uint8)
-        numbers[..., 0] = _MARKS[piece.dtype.name]
-        numbers[..., 1:] = piece.astype(piece.dtype.newbyteorder(">")).view(np.uint8).reshape(rows, -1, size)
-        parts.append(numbers.reshape(rows, -1))
-    return np.concatenate(parts, axis=1).tobytes()
+
+        # A number is a type byte and its big-endian value. It keeps its dtype's size, so all rows are equally long.
+        itemsize = field.dtype.itemsize
+        big_endian = field.dtype.newbyteorder(">")
+        numbers_per_row = field.size // row_count
+        numbers = np.empty((row_count, numbers_per_row, 1 + itemsize), np.uint8)
+        numbers[..., 0] = _TYPE_BYTE_BY_DTYPE[field.dtype.name]
+        numbers[..., 1:] = field.astype(big_endian).view(np.uint8).reshape(row_count, -1, itemsize)
+        blocks.append(numbers.reshape(row_count, -1))
+    return np.concatenate(blocks, axis=1).tobytes()
 
 
 class ColumnarRecords:
-    """Records in journal order, most of them steps that are kept as columns."""
+    """Records in journal order. Each of the ``parts`` is a single record, or a block of steps kept as columns."""
 
     def __init__(self, parts: Sequence[StepColumns | Record]) -> None:
         self.parts = parts
-        lengths = np.array([len(part) if isinstance(part, StepColumns) else 1 for part in parts], np.int64)
-        self._firsts = np.cumsum(lengths) - lengths
+        self.single_records = [part for part in parts if isinstance(part, Record)]
+        self._step_blocks = [part for part in parts if isinstance(part, StepColumns)]
+
+        is_block = np.array([isinstance(part, StepColumns) for part in parts], bool)
+        lengths = np.ones(len(parts), np.int64)
+        lengths[is_block] = [len(block) for block in self._step_blocks]
+        self._part_starts = np.cumsum(lengths) - lengths
         self._length = int(lengths.sum())
-        self.others = [part for part in parts if isinstance(part, Record)]
-        self._steps = [part for part in parts if isinstance(part, StepColumns)]
-        self._is_step = np.repeat([isinstance(part, StepColumns) for part in parts], lengths)
+        self._is_in_block = np.repeat(is_block, lengths)  # (record,)
 
     def __len__(self) -> int:
         return self._length
@@ -142,125 +191,163 @@ class ColumnarRecords:
     def __getitem__(self, index: int) -> Record:
         if not 0 <= index < len(self):
             raise IndexError(index)
-        place = int(np.searchsorted(self._firsts, index, "right")) - 1
-        part = self.parts[place]
-        at = index - int(self._firsts[place])
+        part_index = int(np.searchsorted(self._part_starts, index, side="right")) - 1
+        part = self.parts[part_index]
         if isinstance(part, Record):
             return part
-        row = {name: column[at : at + 1] for name, column in part.columns.items()}
-        return next(StepColumns(row, part.clock[at : at + 1]).records())
+        return part.build_record(row=index - int(self._part_starts[part_index]))
 
-    def step_column(self, name: str) -> Array:
-        return np.concatenate([np.zeros(0, np.int64), *(part.columns[name] for part in self._steps)])
+    def concatenate_step_column(self, name: str) -> Array:
+        """Return a column of all blocks of steps, (step,)."""
+        if not self._step_blocks:
+            return np.zeros(0, np.int64)
+        return np.concatenate([block.columns[name] for block in self._step_blocks])
 
-    def columns(self, width: int, words: StringTable) -> EventColumns:
-        """Return what `columns_of` does for the same records."""
-        widths = [width, *(part.clock.shape[1] for part in self._steps)]
-        others = convert_to_columns(self.others, max(widths), words) if self.others else None
-        step = self._is_step
-        rest = ~self._is_step
-        arrays = {}
-        fixed = {"kind": int(Kind.STEP_ENDED), "steps": 1}
+    def convert_to_columns(self, width: int, words: StringTable) -> EventColumns:
+        """Return the columns of /events, with clocks of at least ``width`` processes. New reasons enter ``words``."""
+        for block in self._step_blocks:
+            width = max(width, block.clock.shape[1])
+        if not self.single_records:
+            return EventColumns(
+                columns=self._build_step_events(width), caused=np.zeros(0, np.int64), causes=np.zeros((0, 2), np.int64)
+            )
+
+        singles = convert_to_columns(self.single_records, width, words)
+        columns = self._build_step_events(width=singles.columns["clock"].shape[1])
+        single_rows = np.flatnonzero(~self._is_in_block)
+        for name, column in columns.items():
+            column[single_rows] = singles.columns[name]
+        return EventColumns(columns=columns, caused=single_rows[singles.caused], causes=singles.causes)
+
+    def _build_step_events(self, width: int) -> dict[str, Array]:
+        """Return columns of /events with a row for every record, of which only those of the blocks are filled in."""
+        same_in_all_steps = {"kind": int(Kind.STEP_ENDED), "steps": 1}
+        columns: dict[str, Array] = {}
         for name in (*COPIED_COLUMNS, "reason"):
             variable = EVENTS.variable(name)
-            column = arrays[name] = np.full(len(self), fixed.get(name, variable.fill), variable.numpy)
-            if self._steps and name in self._steps[0].columns:
-                column[step] = np.concatenate([part.columns[name] for part in self._steps])
-            if others:
-                column[rest] = others.columns[name]
-        clock = np.full((len(self), others.columns["clock"].shape[1] if others else max(widths)), -1, np.int64)
-        if self._steps:
-            clock[step, : self._steps[0].clock.shape[1]] = np.concatenate([part.clock for part in self._steps])
-        if others:
-            clock[rest] = others.columns["clock"]
-        none = np.zeros(0, np.int64)
-        at = np.flatnonzero(rest)[others.caused] if others else none
-        return EventColumns({**arrays, "clock": clock}, at, others.causes if others else none.reshape(0, 2))
+            default = same_in_all_steps.get(name, variable.fill)
+            columns[name] = np.full(len(self), default, variable.numpy)
+        columns["clock"] = np.full((len(self), width), -1, np.int64)
+        if not self._step_blocks:
+            return columns
 
-    def payloads(self, encode: Callable[[Any], bytes]) -> Iterator[bytes]:
-        parts = list[bytes]()
-        count = 0
-        size = 0
+        for name in self._step_blocks[0].columns:
+            if name in COPIED_COLUMNS:
+                columns[name][self._is_in_block] = self.concatenate_step_column(name)
+        clocks = np.concatenate([block.clock for block in self._step_blocks])
+        columns["clock"][self._is_in_block, : clocks.shape[1]] = clocks
+        return columns
+
+    def encode_payloads(self, encode_record: Callable[[Any], bytes]) -> Iterator[bytes]:
+        """Yield the records as payloads for the journal: msgpack arrays, each ended once it has `FRAME_BYTES`."""
+        encoded_parts: list[bytes] = []
+        record_count = 0
+        nbytes = 0
         for part in self.parts:
-            parts.append(part.encoded() if isinstance(part, StepColumns) else encode(part))
-            count += len(part) if isinstance(part, StepColumns) else 1
-            size += len(parts[-1])
-            if size >= FRAME_BYTES:
-                yield b"\xdd" + count.to_bytes(4, "big") + b"".join(parts)
-                parts = []
-                count = 0
-                size = 0
-        if parts:
-            yield b"\xdd" + count.to_bytes(4, "big") + b"".join(parts)
+            if isinstance(part, StepColumns):
+                encoded_parts.append(part.encode_records())
+                record_count += len(part)
+            else:
+                encoded_parts.append(encode_record(part))
+                record_count += 1
+            nbytes += len(encoded_parts[-1])
+
+            if nbytes >= FRAME_BYTES:
+                yield join_msgpack_array(encoded_parts, record_count)
+                encoded_parts = []
+                record_count = 0
+                nbytes = 0
+        if encoded_parts:
+            yield join_msgpack_array(encoded_parts, record_count)
 
 
 class StringTable:
-    """Texts and their codes; code 0 is the empty text, codes never change.
+    """The tape's vocabulary: texts and their codes. Code 0 is the empty text, and codes never change.
 
-    The vocabulary is bounded: long texts, and those that come when it is full, get ``NO_WORD`` and are stored
-    elsewhere.
+    The vocabulary is bounded. Long texts, and those that come when it is full, get `NO_WORD` and go to /details.
     """
 
     def __init__(self, words: Sequence[str] = ()) -> None:
-        self.words = list(words) or [""]
+        self.words = list(words)
+        if not self.words:
+            self.words.append("")
         self._codes = {word: code for code, word in enumerate(self.words)}
 
-    def code(self, text: str) -> int:
-        """Return the code of a text, adding it to the vocabulary if possible."""
-        code = self._codes.get(text)
-        if code is not None:
-            return code
+    def encode_texts(self, texts: Iterable[str]) -> list[int]:
+        """Return the code of each text. A new one is added to the vocabulary, or gets `NO_WORD` if it cannot be."""
+        get_code = self._codes.get
+        codes = []
+        for text in texts:
+            code = get_code(text)
+            if code is None:
+                code = self._add_word(text)
+            codes.append(code)
+        return codes
+
+    def _add_word(self, text: str) -> int:
+        """Add a new text and return its code; `NO_WORD` if it is too long, or the vocabulary is full."""
         if len(self.words) >= WORDS_MAX or len(text) > WORD_LENGTH_MAX:
             return NO_WORD
-        self._codes[text] = len(self.words)
+        code = len(self.words)
+        self._codes[text] = code
         self.words.append(text)
-        return len(self.words) - 1
-
-    def codes(self, texts: Iterable[str]) -> list[int]:
-        get = self._codes.get
-        return [code if (code := get(text)) is not None else self.code(text) for text in texts]
+        return code
 
 
 class RecordBatch(NamedTuple):
-    """Records of one read of the journal, the first of which is event ``first``, and their columns of /events.
-
-    The column ``clock`` is (event, process). ``caused`` holds the indices of the records that name a cause.
-    """
+    """Records of one read of the journal, and their columns of /events."""
 
     records: Sequence[Record] | ColumnarRecords
-    first: int
-    columns: dict[str, np.ndarray[Any, Any]]
-    caused: np.ndarray[Any, Any]
+    first_event: int  # row of the first record in /events
+    columns: dict[str, Array]  # (event,) each, but ``clock`` is (event, process)
+    caused: Array  # indices of the records that name a cause
 
-    def leftover(self, index: int) -> tuple[Any, Any]:
-        """Return cause and reason of a record if the columns cannot hold them, else None and None."""
+    def find_incomplete_rows(self) -> list[int]:
+        """Return the indices of the records whose reason is not in the vocabulary, or whose cause was not found."""
+        is_incomplete = self.columns["reason"] == NO_WORD
+        is_incomplete[self.caused] |= self.columns["cause"][self.caused] < 0
+        return np.flatnonzero(is_incomplete).tolist()
+
+    def get_unstored_fields(self, index: int) -> tuple[tuple[int, int] | None, str | None]:
+        """Return the cause and the reason of a record, each only if the columns cannot hold it, and otherwise None."""
         record = self.records[index]
-        cause = record.cause if record.cause is not None and self.columns["cause"][index] < 0 else None
-        reason = record.reason if self.columns["reason"][index] == NO_WORD else None
+        cause = None
+        if record.cause is not None and self.columns["cause"][index] < 0:
+            cause = record.cause
+        reason = None
+        if self.columns["reason"][index] == NO_WORD:
+            reason = record.reason
         return cause, reason
-
-    def has_leftover(self) -> list[int]:
-        """Return the indices of records for which `leftover` is not empty."""
-        lost = self.columns["reason"] == NO_WORD
-        lost[self.caused] |= self.columns["cause"][self.caused] < 0
-        return np.flatnonzero(lost).tolist()
 
 
 def build_record_batch(
-    records: Sequence[Record] | ColumnarRecords, first: int, width: int, words: StringTable, seqs: SeqIndex
+    records: Sequence[Record] | ColumnarRecords, first_event: int, width: int, words: StringTable, seq_index: SeqIndex
 ) -> RecordBatch:
-    """Return the columns of records, which become the events from ``first`` on.
+    """Convert records to columns of /events, and look up the event that caused each.
 
-    The clock column is at least as wide as the ``width`` processes known so far. ``words`` and ``seqs`` are extended.
+    Parameters
+    ----------
+    records
+        The next records of the journal, at least one.
+    first_event
+        The row of /events that the first of them will get.
+    width
+        The number of processes known so far. The column ``clock`` is at least as wide.
+    words
+        The vocabulary, to which new reasons are added.
+    seq_index
+        The index of all earlier events, to which these are added.
     """
-    converted = (
-        records.columns(width, words)
-        if isinstance(records, ColumnarRecords)
-        else convert_to_columns(records, width, words)
-    )
-    columns, caused, causes = converted
-    seqs.add(columns["process"].astype(np.int64), columns["seq"], first)
+    if isinstance(records, ColumnarRecords):
+        columns, caused, causes = records.convert_to_columns(width, words)
+    else:
+        columns, caused, causes = convert_to_columns(records, width, words)
+
+    # Added before the search, because a cause may be in the same batch as its effect.
+    seq_index.add(columns["process"].astype(np.int64), columns["seq"], first_event)
     columns["cause"] = np.full(len(records), -1, np.int64)
     if len(caused):
-        columns["cause"][caused] = seqs.find(causes[:, 0], causes[:, 1], first + caused)
-    return RecordBatch(records, first, columns, caused)
+        columns["cause"][caused] = seq_index.find(
+            processes=causes[:, 0], seqs=causes[:, 1], before=first_event + caused
+        )
+    return RecordBatch(records=records, first_event=first_event, columns=columns, caused=caused)

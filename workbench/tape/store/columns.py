@@ -21,7 +21,7 @@ from zarr.core.sync import sync
 from workbench.tape.errors import TapeError, damaged
 from workbench.tape.journal.file import PROCESSES_MAX
 from workbench.tape.schema import FORMAT_NAME, GROUPS, SCHEMA_VERSION, GroupSpec, VariableSpec
-from workbench.tape.store.arrays import decode_chunk, encode_array_metadata
+from workbench.tape.store.arrays import CHUNK_WIDTH_STEP, ceil_div, decode_chunk, encode_array_metadata, get_dims
 from workbench.tape.store.row_builders import FRAGMENTS_MAX
 
 CHUNK_BYTES_MAX = 1 << 30
@@ -31,10 +31,14 @@ AXIS_MAX = {"process": PROCESSES_MAX, "learner": PROCESSES_MAX, "fragment": FRAG
 
 RowSelector = int | slice | np.ndarray[Any, Any]
 """Rows to read, or columns of a table's second axis."""
+StoreRequest = tuple[Any, str]
+"""A Zarr store, and a key to fetch from it."""
+
+_REQUIRED_ATTRIBUTES = ("run_id", "words", "rows", "journal_offset", "closed")
 
 
 class SmallChunks:
-    """Compressed chunks of one commit that are small enough to stay in memory.
+    """Cache of the compressed chunks of one commit that are small enough to stay in memory.
 
     Reports pass over the same few columns again and again, and to fetch a chunk costs more than to decode it.
     """
@@ -44,27 +48,51 @@ class SmallChunks:
 
     def __init__(self) -> None:
         self._chunks: dict[str, bytes] = {}
-        self._bytes = 0
+        self._cached_bytes = 0
 
-    def fetch(self, places: Sequence[tuple[Any, str]]) -> list[bytes | None]:
-        """Return the chunks in these places of a store, None for one that was never written."""
-        missing = [place for place in places if place[1] not in self._chunks]
-        fetched = dict(zip((name for _, name in missing), sync(_fetch(missing)), strict=True)) if missing else {}
-        for name, chunk in fetched.items():
-            # Nothing is evicted: a pass over more than fits would push out each chunk before its next use.
-            if chunk is not None and len(chunk) <= min(self.CHUNK_BYTES, self.TOTAL_BYTES - self._bytes):
-                self._chunks[name] = chunk
-                self._bytes += len(chunk)
-        return [fetched[name] if name in fetched else self._chunks[name] for _, name in places]
+    def fetch(self, requests: Sequence[StoreRequest]) -> list[bytes | None]:
+        """Return chunks from the cache, or else from their store; None for one that was never written."""
+        missing = [(store, key) for store, key in requests if key not in self._chunks]
+        fetched: dict[str, bytes | None] = {}
+        if missing:
+            missing_keys = [key for _store, key in missing]
+            fetched = dict(zip(missing_keys, sync(_fetch_each(missing)), strict=True))
+
+        # Nothing is evicted: a pass over more than fits would push out each chunk before its next use.
+        for key, chunk in fetched.items():
+            free_bytes = self.TOTAL_BYTES - self._cached_bytes
+            if chunk is not None and len(chunk) <= min(self.CHUNK_BYTES, free_bytes):
+                self._chunks[key] = chunk
+                self._cached_bytes += len(chunk)
+
+        chunks = []
+        for _store, key in requests:
+            if key in fetched:
+                chunks.append(fetched[key])
+            else:
+                chunks.append(self._chunks[key])
+        return chunks
 
 
 class StoredColumn:
-    """One variable of a stored table, at a path such as ``events/kind``; rows are read when they are asked for."""
+    """One variable of a stored table, whose rows are read when it is indexed.
+
+    Parameters
+    ----------
+    store
+        The Zarr store of a commit.
+    path
+        The array's path in it, such as ``events/kind``.
+    variable
+        Its entry in the schema.
+    metadata
+        Its decoded ``zarr.json``.
+    """
 
     def __init__(self, store: Any, path: str, variable: VariableSpec, metadata: Mapping[str, Any]) -> None:
+        self.store = store
         self.path = path
         self.variable = variable
-        self._store = store
         self.shape = tuple(map(int, metadata["shape"]))
         self.chunks = tuple(map(int, metadata["chunk_grid"]["configuration"]["chunk_shape"]))
         self.dims = tuple(metadata["dimension_names"])
@@ -77,24 +105,42 @@ class StoredColumn:
         return math.prod(self.shape) * self.dtype.itemsize
 
     def __getitem__(self, key: RowSelector | tuple[RowSelector, ...]) -> np.ndarray[Any, Any]:
-        return read_columns([self], key)[0]
+        (values,) = read_columns([self], key)
+        return values
 
-    def keys(self, numbers: Iterable[int]) -> list[str]:
-        """Return the places of chunks, given their numbers along the rows."""
+    def list_chunk_keys(self, numbers: Iterable[int]) -> list[str]:
+        """Return the store's keys of the chunks with these numbers along the rows, across any second axis."""
         if len(self.shape) == 1:
             return [f"{self.path}/c/{number}" for number in numbers]
-        wide = range(-(-self.shape[1] // self.chunks[1]))
-        return [f"{self.path}/c/{number}/{suffix}" for number in numbers for suffix in wide]
 
-    def joined(self, chunks: Sequence[bytes | None], rows: int) -> np.ndarray[Any, Any]:
-        """Return the chunks of so many rows of chunks as one array, which each is put into at once."""
-        high, *wide = self.chunks
-        across = -(-self.shape[1] // wide[0]) if wide else 1
-        joined = np.empty((rows * high, *(across * width for width in wide)), self.dtype)
-        for number, chunk in enumerate(chunks):
-            row, column = divmod(number, across)
-            place = slice(row * high, (row + 1) * high), *(slice(column * w, (column + 1) * w) for w in wide)
-            joined[place] = decode_chunk(chunk, self.chunks, self.variable)
+        chunks_across = ceil_div(self.shape[1], self.chunks[1])
+        keys = []
+        for number in numbers:
+            for index in range(chunks_across):
+                keys.append(f"{self.path}/c/{number}/{index}")
+        return keys
+
+    def decode_chunks(self, chunks: Sequence[bytes | None], chunks_down: int) -> np.ndarray[Any, Any]:
+        """Decode chunks into one array, with their padding. Only one decoded chunk exists beside it at a time.
+
+        They are in the order of `list_chunk_keys`, and ``chunks_down`` is their number along the rows.
+        """
+        height = self.chunks[0]
+        joined: np.ndarray[Any, Any]
+        if len(self.chunks) == 1:
+            joined = np.empty(chunks_down * height, self.dtype)
+            for index, chunk in enumerate(chunks):
+                top = index * height
+                joined[top : top + height] = decode_chunk(chunk, self.chunks, self.variable)
+            return joined
+
+        width = self.chunks[1]
+        chunks_across = ceil_div(self.shape[1], width)
+        joined = np.empty((chunks_down * height, chunks_across * width), self.dtype)
+        for index, chunk in enumerate(chunks):
+            top = (index // chunks_across) * height
+            left = (index % chunks_across) * width
+            joined[top : top + height, left : left + width] = decode_chunk(chunk, self.chunks, self.variable)
         return joined
 
 
@@ -104,164 +150,302 @@ def read_columns(
     at_once: bool = False,
     cache: SmallChunks | None = None,
 ) -> list[np.ndarray[Any, Any]]:
-    """Read the same rows of several columns, whose chunks are fetched together.
+    """Read the same rows of several columns, whose chunks are fetched together. Return an array for each.
 
-    ``key`` names rows, and columns of the second axis; each index acts on its own axis. ``at_once`` asks the
-    one store of all columns in a single call, which pays for many small chunks. A ``cache`` fetches them instead.
+    Parameters
+    ----------
+    columns
+        The columns to read.
+    key
+        The rows, or the rows and the cells of a second axis. Each index acts on its own axis.
+    at_once
+        Ask for all chunks in a single call, which pays for many small ones. The columns must share one store.
+    cache
+        If given, it fetches the chunks instead.
     """
-    rows, *across = key if isinstance(key, tuple) else (key,)
-    placed = [_placed(rows, column.shape[0], column.chunks[0]) for column in columns]
-    wanted = [column.keys(numbers) for column, (numbers, _) in zip(columns, placed, strict=True)]
-    stores = [column._store for column in columns]
-    places = [(store, name) for store, names in zip(stores, wanted, strict=True) for name in names]
+    selectors = key if isinstance(key, tuple) else (key,)
+    rows = selectors[0]
+    second_axis = selectors[1] if len(selectors) > 1 else slice(None)
+
+    plans = []
+    requests: list[StoreRequest] = []
+    for column in columns:
+        chunk_numbers, rows_in_chunks = _locate_rows(rows, row_count=column.shape[0], chunk_rows=column.chunks[0])
+        chunk_keys = column.list_chunk_keys(chunk_numbers)
+        plans.append((column, chunk_numbers, chunk_keys, rows_in_chunks))
+        requests += [(column.store, chunk_key) for chunk_key in chunk_keys]
+
     if cache is not None:
-        chunks = iter(cache.fetch(places))
+        fetched = cache.fetch(requests)
+    elif at_once and requests:
+        fetched = sync(_fetch_at_once(requests))
     else:
-        chunks = iter(sync(_fetch_at_once(places) if at_once and places else _fetch(places)))
+        fetched = sync(_fetch_each(requests))
+
     arrays = []
-    for column, names, (numbers, within) in zip(columns, wanted, placed, strict=True):
-        joined = column.joined([next(chunks) for _ in names], len(numbers))
-        part = joined[within]
-        if len(column.shape) == 2:
-            part = part[..., : column.shape[1]][..., across[0] if across else slice(None)]
-        most = 2 * part.size > joined.size and part.flags.c_contiguous  # else a copy frees the rest of the chunks
-        arrays.append(part if most else np.array(part, column.dtype))
+    remaining_chunks = iter(fetched)
+    for column, chunk_numbers, chunk_keys, rows_in_chunks in plans:
+        chunks = [next(remaining_chunks) for _ in chunk_keys]
+        joined = column.decode_chunks(chunks, chunks_down=len(chunk_numbers))
+        arrays.append(_select_cells(column, joined, rows_in_chunks, second_axis))
     return arrays
 
 
-def _placed(rows: RowSelector, count: int, chunk: int) -> tuple[Sequence[int], RowSelector]:
-    """Return the numbers of the chunks that hold these rows, and where the rows are in those chunks."""
-    if isinstance(rows, slice):
-        start, stop, step = rows.indices(count)
-        if step > 0:
-            first = start // chunk
-            numbers = range(first, max(first, -(-stop // chunk)) if start < stop else first)
-            return numbers, slice(start - first * chunk, max(start, stop) - first * chunk, step)
-        rows = np.arange(start, stop, step)
+def _select_cells(
+    column: StoredColumn, joined: np.ndarray[Any, Any], rows: RowSelector, second_axis: RowSelector
+) -> np.ndarray[Any, Any]:
+    """Index the decoded chunks of a column. A small selection is copied, so that it does not keep them in memory."""
+    cells = joined[rows]
+    if len(column.shape) == 2:
+        cells = cells[..., : column.shape[1]]  # without the padding
+        cells = cells[..., second_axis]
+
+    is_more_than_half = 2 * cells.size > joined.size
+    if is_more_than_half and cells.flags.c_contiguous:
+        return cells
+    return np.array(cells, column.dtype)
+
+
+def _locate_rows(rows: RowSelector, row_count: int, chunk_rows: int) -> tuple[Sequence[int], RowSelector]:
+    """Return the numbers of the chunks that hold some rows of a column, and the rows' index in those chunks, joined."""
     if isinstance(rows, np.ndarray):
-        rows = np.where(rows < 0, rows + count, rows)
-        if rows.size and not 0 <= rows.min() <= rows.max() < count:
-            raise IndexError(f"rows from {rows.min()} to {rows.max()}; there are {count}")
-        wanted = np.unique(rows // chunk)
-        return wanted.tolist(), np.searchsorted(wanted, rows // chunk) * chunk + rows % chunk
-    row = range(count)[rows]
-    return [row // chunk], row % chunk
+        return _locate_row_array(rows, row_count, chunk_rows)
+    if not isinstance(rows, slice):
+        row = range(row_count)[rows]  # resolves a negative index, and refuses one out of range
+        return [row // chunk_rows], row % chunk_rows
+
+    start, stop, step = rows.indices(row_count)
+    if step < 0:
+        return _locate_row_array(np.arange(start, stop, step), row_count, chunk_rows)
+    if start >= stop:
+        return [], slice(0, 0)
+    first_chunk = start // chunk_rows
+    stop_chunk = ceil_div(stop, chunk_rows)
+    skipped_rows = first_chunk * chunk_rows
+    return range(first_chunk, stop_chunk), slice(start - skipped_rows, stop - skipped_rows, step)
 
 
-async def _fetch(places: Iterable[tuple[Any, str]]) -> list[bytes | None]:
-    """Return what lies in these places of stores, None for a chunk that was never written."""
+def _locate_row_array(rows: np.ndarray[Any, Any], row_count: int, chunk_rows: int) -> tuple[Sequence[int], RowSelector]:
+    """Return the numbers of the chunks that hold an array of rows, and each row's index in those chunks, joined."""
+    rows = np.where(rows < 0, rows + row_count, rows)
+    if rows.size and (rows.min() < 0 or rows.max() >= row_count):
+        raise IndexError(f"rows from {rows.min()} to {rows.max()}; there are {row_count}")
+
+    chunk_by_row = rows // chunk_rows
+    chunk_numbers = np.unique(chunk_by_row)
+    chunk_starts = np.searchsorted(chunk_numbers, chunk_by_row) * chunk_rows
+    return chunk_numbers.tolist(), chunk_starts + rows % chunk_rows
+
+
+async def _fetch_each(requests: Iterable[StoreRequest]) -> list[bytes | None]:
+    """Fetch keys concurrently, with one call for each; None for a key that was never written."""
     prototype = default_buffer_prototype()
 
-    async def fetch_key(store: Any, name: str) -> bytes | None:
-        buffer = await store.get(name, prototype)
-        return None if buffer is None else buffer.to_bytes()
+    async def fetch_key(store: Any, key: str) -> bytes | None:
+        buffer = await store.get(key, prototype)
+        if buffer is None:
+            return None
+        return buffer.to_bytes()
 
-    return await asyncio.gather(*(fetch_key(store, name) for store, name in places))
+    return await asyncio.gather(*(fetch_key(store, key) for store, key in requests))
 
 
-async def _fetch_at_once(places: Sequence[tuple[Any, str]]) -> list[bytes | None]:
-    """Return the same as `_fetch` for places of one store."""
-    buffers = await places[0][0].get_partial_values(default_buffer_prototype(), [(name, None) for _, name in places])
-    # None may also stand for an error, which a request for that chunk alone raises.
-    again = iter(await _fetch(place for place, buffer in zip(places, buffers, strict=True) if buffer is None))
-    return [next(again) if buffer is None else buffer.to_bytes() for buffer in buffers]
+async def _fetch_at_once(requests: Sequence[StoreRequest]) -> list[bytes | None]:
+    """Fetch keys of one store in a single call; None for a key that was never written."""
+    store, _first_key = requests[0]
+    key_ranges = [(key, None) for _store, key in requests]  # None asks for all bytes
+    buffers = await store.get_partial_values(default_buffer_prototype(), key_ranges)
+
+    # A missing buffer may also stand for an error, which a request for that key alone raises.
+    unanswered = [request for request, buffer in zip(requests, buffers, strict=True) if buffer is None]
+    second_answers = iter(await _fetch_each(unanswered))
+
+    values = []
+    for buffer in buffers:
+        if buffer is None:
+            values.append(next(second_answers))
+        else:
+            values.append(buffer.to_bytes())
+    return values
 
 
 def read_group_attributes(store: Any, paths: Sequence[str]) -> list[dict[str, Any]]:
-    """Return the attributes of groups; "" is the root. A group that is not there has none."""
-    documents = sync(_fetch([(store, f"{path}/zarr.json".lstrip("/")) for path in paths]))
-    return [{} if text is None else dict(json.loads(text)["attributes"]) for text in documents]
+    """Return the attributes of Zarr groups. The root's path is "", and a missing group has no attributes."""
+    requests = [(store, f"{path}/zarr.json".lstrip("/")) for path in paths]
+    all_attrs: list[dict[str, Any]] = []
+    for document in sync(_fetch_each(requests)):
+        if document is None:
+            all_attrs.append({})
+        else:
+            all_attrs.append(dict(json.loads(document)["attributes"]))
+    return all_attrs
+
+
+def read_root_group(store: Any) -> dict[str, Any]:
+    """Return the attributes of a Zarr store's root group, unchecked."""
+    (attrs,) = read_group_attributes(store, paths=[""])
+    return attrs
 
 
 def open_columns(
     store: Any, rows: Any, path: Path, tables: Iterable[str] = tuple(GROUPS), only: Container[str] | None = None
 ) -> dict[str, StoredColumn]:
-    """Return the columns of a tape by path, after a check of the sizes that they claim.
+    """Open columns of a tape without reading their rows, and return them by path, such as ``events/kind``.
 
-    ``rows`` are those of each table, as the root of the tape says. A column is refused if it is missing, of another
-    type, or longer than its table, or if it claims more chunks than the store holds. ``only`` are the paths of
-    the columns to open, by default all.
+    Parameters
+    ----------
+    store
+        The Zarr store of a commit.
+    rows
+        The root's attribute with the length of each table. It is not trusted.
+    path
+        The tape's folder, for error messages.
+    tables
+        The names of the tables to open.
+    only
+        The paths of the columns to open, by default all of those tables.
+
+    Raises
+    ------
+    TapeError
+        If a column is missing, has another type or length than it should, or claims an implausible size.
     """
-    wanted: list[tuple[str, GroupSpec, VariableSpec, int]] = []
-    for group in map(GROUPS.__getitem__, tables):
-        default = 0 if group.added else None  # older tapes lack the tables that were added since
-        claimed = rows.get(group.name, default) if isinstance(rows, dict) else None
-        if not isinstance(claimed, int) or claimed < 0:
-            raise damaged(path, f"its root does not say how many rows /{group.where} has")
-        wanted += [(f"{group.where}/{variable.name}", group, variable, claimed) for variable in group.variables]
-    wanted = [column for column in wanted if only is None or column[0] in only]
-    texts = sync(_fetch([(store, f"{name}/zarr.json") for name, *_ in wanted]))
+    wanted: dict[str, tuple[GroupSpec, VariableSpec, int]] = {}
+    for table in tables:
+        group = GROUPS[table]
+        row_count = _get_row_count(rows, group, path)
+        for variable in group.variables:
+            name = f"{group.where}/{variable.name}"
+            if only is None or name in only:
+                wanted[name] = (group, variable, row_count)
+
+    documents = sync(_fetch_each([(store, f"{name}/zarr.json") for name in wanted]))
+
     columns: dict[str, StoredColumn] = {}
-    for (name, group, variable, claimed), text in zip(wanted, texts, strict=True):
-        if text is None and (variable.added or (group.added and not claimed)):  # an older tape
-            dims = (group.dim, variable.axis) if variable.axis else (group.dim,)
-            text = encode_array_metadata(variable, [claimed, 0][: len(dims)], [group.chunk, 8][: len(dims)], dims, [])
-        if text is None:
-            raise damaged(path, f"/{name} is missing")
-        metadata = json.loads(text)
-        _check_kind(name, group, variable, metadata, path)
+    for name, document in zip(wanted, documents, strict=True):
+        group, variable, row_count = wanted[name]
+        if document is None:
+            can_be_newer_than_tape = variable.added or (group.added and row_count == 0)
+            if not can_be_newer_than_tape:
+                raise damaged(path, f"/{name} is missing")
+            document = _encode_placeholder_metadata(group, variable, row_count)
+
+        metadata = json.loads(document)
+        _check_layout(name, group, variable, metadata, path)
         columns[name] = StoredColumn(store, name, variable, metadata)
-        _check_size(columns[name], claimed, path)
+        _check_size(columns[name], row_count, path)
     return columns
 
 
-def _check_kind(name: str, group: GroupSpec, variable: VariableSpec, metadata: Mapping[str, Any], path: Path) -> None:
-    dims = (group.dim, variable.axis) if variable.axis else (group.dim,)
-    expected = variable.dtype, dims, ("vlen-utf8" if variable.dtype == "string" else "bytes", "zstd")
-    codecs = tuple(codec["name"] for codec in metadata["codecs"])
-    stored = metadata["data_type"], tuple(metadata["dimension_names"]), codecs
-    if stored != expected:
+def _get_row_count(rows_attribute: Any, group: GroupSpec, path: Path) -> int:
+    """Return a table's length according to the tape's root; `TapeError` if that has no valid one."""
+    if isinstance(rows_attribute, dict):
+        if group.added and group.name not in rows_attribute:  # the tape is older than this table
+            return 0
+        row_count = rows_attribute.get(group.name)
+        if isinstance(row_count, int) and row_count >= 0:
+            return row_count
+    raise damaged(path, f"its root does not say how many rows /{group.where} has")
+
+
+def _encode_placeholder_metadata(group: GroupSpec, variable: VariableSpec, row_count: int) -> bytes:
+    """Return metadata for a column that an older tape lacks. It has no chunks, so it reads as its fill value."""
+    shape = [row_count]
+    chunk_shape = [group.chunk]
+    if variable.axis:
+        shape.append(0)
+        chunk_shape.append(CHUNK_WIDTH_STEP)
+    return encode_array_metadata(variable, shape, chunk_shape, get_dims(group, variable), words=[])
+
+
+def _check_layout(name: str, group: GroupSpec, variable: VariableSpec, metadata: Mapping[str, Any], path: Path) -> None:
+    """Refuse an array whose dtype, dims or codecs differ from the schema's, or whose chunks have no valid shape."""
+    dims = get_dims(group, variable)
+    serializer = "vlen-utf8" if variable.dtype == "string" else "bytes"
+    codecs = (serializer, "zstd")
+
+    stored_codecs = tuple(codec["name"] for codec in metadata["codecs"])
+    stored_dtype = metadata["data_type"]
+    stored_dims = tuple(metadata["dimension_names"])
+    if stored_dtype != variable.dtype or stored_dims != dims or stored_codecs != codecs:
         raise damaged(
-            path, "/{} has type {}, dims {} and codecs {}, not {}, {} and {}".format(name, *stored, *expected)
+            path,
+            f"/{name} has type {stored_dtype}, dims {stored_dims} and codecs {stored_codecs}, "
+            f"not {variable.dtype}, {dims} and {codecs}",
         )
-    chunks = metadata["chunk_grid"]["configuration"]["chunk_shape"]
-    if not len(metadata["shape"]) == len(chunks) == len(dims) or min(chunks) < 1:
-        raise damaged(path, f"/{name} has shape {metadata['shape']} and chunks {chunks}")
+
+    chunk_shape = metadata["chunk_grid"]["configuration"]["chunk_shape"]
+    shape = metadata["shape"]
+    has_right_rank = len(shape) == len(chunk_shape) == len(dims)
+    if not has_right_rank or min(chunk_shape) < 1:
+        raise damaged(path, f"/{name} has shape {shape} and chunks {chunk_shape}")
 
 
-def _check_size(column: StoredColumn, claimed: int, path: Path) -> None:
+def _check_size(column: StoredColumn, row_count: int, path: Path) -> None:
+    """Refuse a column of another length than its table, or whose claimed size could exhaust a reader's memory."""
     name = f"/{column.path}"
+    if column.shape[0] != row_count:
+        raise damaged(path, f"{name} has {column.shape[0]} rows, but the tape says {row_count} for its table")
+
     axis = column.variable.axis
-    if column.shape[0] != claimed:
-        raise damaged(path, f"{name} has {column.shape[0]} rows, but the tape says {claimed} for its table")
     if axis and not 0 <= column.shape[1] <= AXIS_MAX[axis]:
         raise TapeError(f"{path} is refused: {name} has {column.shape[1]} columns; allowed: {AXIS_MAX[axis]}")
-    if math.prod(column.chunks) * column.dtype.itemsize > CHUNK_BYTES_MAX:
+
+    chunk_bytes = math.prod(column.chunks) * column.dtype.itemsize
+    if chunk_bytes > CHUNK_BYTES_MAX:
         raise TapeError(f"{path} is refused: a chunk of {name} has shape {column.chunks}, over {CHUNK_BYTES_MAX} bytes")
-    if column.variable.added:  # it has no chunks for rows from before it; the table's other columns vouch for its size
+
+    # A variable that a later release added has no chunks for older rows. The other columns vouch for its size.
+    if column.variable.added or column.nbytes <= UNCHECKED_BYTES:
         return
-    if column.nbytes > UNCHECKED_BYTES and _stored_chunks(column) < -(-column.shape[0] // column.chunks[0]):
+    needed_chunks = ceil_div(row_count, column.chunks[0])
+    if sync(_count_stored_chunks(column)) < needed_chunks:
         raise damaged(path, f"{name} claims {column.nbytes} bytes, but the store lacks the chunks for them")
 
 
-def _stored_chunks(column: StoredColumn) -> int:
-    """Return the stored chunks along the rows, by listing them, not by the column's shape."""
-
-    async def count() -> int:
-        return len({place[0] async for place in column._store.session.chunk_coordinates(f"/{column.path}")})
-
-    return int(sync(count()))
-
-
-_NEEDED = ("run_id", "words", "rows", "journal_offset", "closed")
+async def _count_stored_chunks(column: StoredColumn) -> int:
+    """Return the number of a column's chunks along the rows by listing the store, without trusting its shape."""
+    numbers = set()
+    async for coordinates in column.store.session.chunk_coordinates(f"/{column.path}"):
+        numbers.add(coordinates[0])
+    return len(numbers)
 
 
 def encode_header_attributes(header: Mapping[str, Any]) -> dict[str, msgspec.Raw]:
-    """Return a journal's header for `root_attributes`, encoded once for all commits: a manifest can be megabytes long.
+    """Encode the run's facts in a journal's header as JSON, once for all commits: a manifest can be megabytes long.
 
     The header brings ``run_id``, ``config`` (TOML), ``seeds`` by name, ``code_version``, ``manifest`` (tensor: shape,
     dtype, kind, fragment), ``initial_digest``, ``data_manifest`` and ``parent``.
     """
-    run = {key: value for key, value in header.items() if key not in ("magic", "format")}
-    return {key: msgspec.Raw(msgspec.json.encode(make_json_safe(value))) for key, value in run.items()}
+    attrs = {}
+    for key, value in header.items():
+        if key in ("magic", "format"):  # these describe the journal's file
+            continue
+        encoded = msgspec.json.encode(make_json_safe(value))
+        attrs[key] = msgspec.Raw(encoded)
+    return attrs
 
 
 def build_root_attributes(
     header: Mapping[str, msgspec.Raw], *, words: list[str], journal_offset: int, rows: dict[str, int], closed: bool
 ) -> dict[str, Any]:
-    """Return the attributes of the root group: the journal's header (`header_attributes`), and the tape's own."""
+    """Return the attributes of the root group for a commit.
+
+    Parameters
+    ----------
+    header
+        The result of `encode_header_attributes`.
+    words
+        The tape's vocabulary.
+    journal_offset
+        Bytes of the journal that the tape holds.
+    rows
+        The length of each table.
+    closed
+        Whether the tape is complete.
+    """
     return {
-        "run_id": "",
+        "run_id": "",  # unless the header has one
         **header,
         "format": FORMAT_NAME,
         "schema_version": SCHEMA_VERSION,
@@ -273,8 +457,8 @@ def build_root_attributes(
 
 
 def make_json_safe(value: Any) -> Any:
-    """Return a value for JSON: bytes as hex, numbers that JSON lacks as text."""
-    if isinstance(value, str | int):  # most of a long manifest
+    """Return a nested value with only JSON's types: bytes as hex; NaN, infinities and other objects as text."""
+    if isinstance(value, str | int):  # first, because these are most of a long manifest
         return value
     if isinstance(value, Mapping):
         return {str(key): make_json_safe(item) for key, item in value.items()}
@@ -282,22 +466,26 @@ def make_json_safe(value: Any) -> Any:
         return [make_json_safe(item) for item in value]
     if isinstance(value, bytes):
         return value.hex()
-    if isinstance(value, float) and not math.isfinite(value):
-        return str(value)
-    return value if isinstance(value, float) or value is None else str(value)
+    if isinstance(value, float) and math.isfinite(value):
+        return value
+    if value is None:
+        return None
+    return str(value)
 
 
 def check_root(attrs: dict[str, Any], path: Path | str) -> dict[str, Any]:
     """Return the root attributes of a readable tape; refuse another store, a newer schema and missing attributes."""
     if attrs.get("format") != FORMAT_NAME:
         raise TapeError(f"{path} holds data of something else: its root lacks format = {FORMAT_NAME!r}")
+
     version = attrs.get("schema_version")
     if not isinstance(version, int) or version > SCHEMA_VERSION:
         raise TapeError(
             f"{path} has schema version {version}, newer than {SCHEMA_VERSION}, the newest known here; "
             "update the workbench"
         )
-    missing = [name for name in _NEEDED if name not in attrs]
+
+    missing = [name for name in _REQUIRED_ATTRIBUTES if name not in attrs]
     if missing:
         raise damaged(path, f"its root lacks {', '.join(missing)}")
     return attrs

@@ -20,22 +20,38 @@ Array = np.ndarray[Any, Any]
 def count_rows_below(column: xr.DataArray, value: int) -> int:
     """Return how many rows of an ascending column (row,) are below a value."""
     stored = column.variable
-    blocks = range(0, len(stored), SEARCH_ROWS)
-    block = bisect_left(blocks, value, key=lambda row: stored[row].values.item())
-    if not block:
+
+    def read_row(row: int) -> Any:
+        return stored[row].values.item()
+
+    # Bisect the first rows of all blocks, then search the last block that begins below the value.
+    block_starts = range(0, len(stored), SEARCH_ROWS)
+    blocks_below = bisect_left(block_starts, value, key=read_row)
+    if blocks_below == 0:
         return 0
-    start = blocks[block - 1]
-    return start + int(np.searchsorted(stored[start : start + SEARCH_ROWS].values, value))
+    start = block_starts[blocks_below - 1]
+    block = stored[start : start + SEARCH_ROWS].values
+    return start + int(np.searchsorted(block, value))
 
 
 def find_rows_between(column: xr.DataArray, first: int, stop: int) -> slice:
-    """Return the rows of an ascending column (row,) whose values are from ``first`` up to ``stop``, exclusive."""
+    """Return the rows whose values lie in a range.
+
+    Parameters
+    ----------
+    column
+        An ascending column (row,).
+    first, stop
+        The range of values; ``stop`` is excluded.
+    """
     return slice(count_rows_below(column, first), count_rows_below(column, stop))
 
 
 def find_rows_where(column: xr.DataArray, condition: Callable[[Array], Array]) -> Array:
     """Return the rows of a column (row,) whose values meet an elementwise condition, ascending."""
     stored = column.variable
-    starts = range(0, len(stored), SCAN_ROWS)
-    rows = [start + np.flatnonzero(condition(stored[start : start + SCAN_ROWS].values)) for start in starts]
-    return np.concatenate([np.zeros(0, np.int64), *rows])
+    matches: list[Array] = [np.zeros(0, np.int64)]  # so that an empty column has a result too
+    for start in range(0, len(stored), SCAN_ROWS):
+        is_match = condition(stored[start : start + SCAN_ROWS].values)
+        matches.append(start + np.flatnonzero(is_match))
+    return np.concatenate(matches)

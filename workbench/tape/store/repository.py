@@ -11,7 +11,7 @@ import functools
 import inspect
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -23,9 +23,16 @@ from zarr.core.buffer import default_buffer_prototype
 from zarr.core.sync import sync
 
 from workbench.tape.errors import StorageFull, TapeError, first_line, reading
-from workbench.tape.schema import GROUPS
-from workbench.tape.store.arrays import StoreItem, encode_array_metadata, encode_chunk
-from workbench.tape.store.columns import read_group_attributes
+from workbench.tape.schema import GROUPS, GroupSpec, VariableSpec
+from workbench.tape.store.arrays import (
+    StoreItem,
+    ceil_div,
+    choose_chunk_width,
+    encode_array_metadata,
+    encode_chunk,
+    get_dims,
+)
+from workbench.tape.store.columns import read_root_group
 
 BRANCH = "main"
 
@@ -43,9 +50,15 @@ LARGEST_CELLS = 1 << 22
 WRITER_CACHED_NODES = 1000
 WRITER_CACHED_CHUNK_REFS = 1000
 
+_DISK_FULL_PHRASES = ("no space left", "os error 28", "file too large", "quota")
+
+
+class ClockStepped(TapeError):
+    """The last commit is in the future of this machine's clock, which was set back, so none can follow it."""
+
 
 @functools.cache
-def _icechunk() -> Any:
+def _import_icechunk() -> Any:
     """Import Icechunk at its first use: the import starts threads, which a child made by ``fork`` would wait for."""
     import icechunk
 
@@ -55,48 +68,76 @@ def _icechunk() -> Any:
 
 
 def create(path: Path | None) -> Any:
-    """Make an empty repository in the folder ``path``, or in memory."""
-    icechunk = _icechunk()
-    more: dict[str, Any] = (
-        {"spec_version": 1} if "spec_version" in inspect.signature(icechunk.Repository.create).parameters else {}
-    )
+    """Create an empty repository in a folder, or with None in memory."""
+    icechunk = _import_icechunk()
+    options = {}
+    has_several_formats = "spec_version" in inspect.signature(icechunk.Repository.create).parameters
+    if has_several_formats:
+        options["spec_version"] = 1
+
     check_fork()
-    storage = icechunk.in_memory_storage() if path is None else icechunk.local_filesystem_storage(str(path))
-    with translate_write_errors(path or "memory"):
-        return icechunk.Repository.create(storage, **more)
+    if path is None:
+        location = "memory"
+        storage = icechunk.in_memory_storage()
+    else:
+        location = str(path)
+        storage = icechunk.local_filesystem_storage(location)
+    with translate_write_errors(location):
+        return icechunk.Repository.create(storage, **options)
 
 
 def is_repository(path: Path) -> bool:
-    """Return whether a folder looks like an Icechunk repository of any format version."""
-    return (
-        path.is_dir() and ((path / "refs").is_dir() or (path / "repo").exists()) and not (path / "zarr.json").exists()
-    )
+    """Return whether a folder looks like an Icechunk repository of any format version, and not a plain Zarr store."""
+    if not path.is_dir():
+        return False
+    has_icechunk_files = (path / "refs").is_dir() or (path / "repo").exists()
+    return has_icechunk_files and not (path / "zarr.json").exists()
 
 
 def open_repository(path: Path, *, as_writer: bool = False) -> Any:
-    """Open the repository in a folder; refuse other folders.
+    """Open the repository in a folder; `TapeError` for any other path.
 
-    ``as_writer``: it will get many commits, so that its caches are kept small.
+    With ``as_writer`` its caches are kept small, because they would otherwise grow with each commit.
     """
-    if not path.is_dir():
-        what = "it is a file" if path.exists() else "there is no such folder"
-        raise TapeError(f"{path} holds no tape: {what}; give a run folder or its tape/ folder")
     if not is_repository(path):
-        if inner_tape := min(path.glob("*/tape"), default=None):
-            raise TapeError(f"{path} holds no tape of its own, but runs; give one of them, such as {inner_tape.parent}")
-        zarr_store = any((path / name).exists() for name in ("zarr.json", ".zgroup", ".zmetadata"))
-        kind = "a Zarr store of something else" if zarr_store else "no tape"
-        raise TapeError(f"{path} holds {kind}; expected a folder that workbench train wrote, or its tape/ folder")
+        raise TapeError(_explain_missing_tape(path))
     check_fork()
-    icechunk = _icechunk()
-    # By default Icechunk compiles regular expressions for each array, in each session and commit: to preload
-    # coordinates of geodata, and to split no manifest.
+    icechunk = _import_icechunk()
+
+    # By default Icechunk compiles regular expressions for each array, in each session and commit, to decide which
+    # manifests to preload or split. A tape needs neither.
     no_preload = icechunk.ManifestPreloadConfig(max_total_refs=0, preload_if=icechunk.ManifestPreloadCondition.false())
-    manifest = icechunk.ManifestConfig(preload=no_preload, splitting=icechunk.ManifestSplittingConfig.from_dict({}))
-    small = icechunk.CachingConfig(num_snapshot_nodes=WRITER_CACHED_NODES, num_chunk_refs=WRITER_CACHED_CHUNK_REFS)
-    config = icechunk.RepositoryConfig(manifest=manifest, caching=small if as_writer else None)
+    no_splitting = icechunk.ManifestSplittingConfig.from_dict({})
+    manifest = icechunk.ManifestConfig(preload=no_preload, splitting=no_splitting)
+
+    caching = None
+    if as_writer:
+        caching = icechunk.CachingConfig(
+            num_snapshot_nodes=WRITER_CACHED_NODES, num_chunk_refs=WRITER_CACHED_CHUNK_REFS
+        )
+    config = icechunk.RepositoryConfig(manifest=manifest, caching=caching)
+
     with reading(path):
-        return icechunk.Repository.open(icechunk.local_filesystem_storage(str(path)), config)
+        storage = icechunk.local_filesystem_storage(str(path))
+        return icechunk.Repository.open(storage, config)
+
+
+def _explain_missing_tape(path: Path) -> str:
+    """Return the error message for a path that is no repository: what is there instead, and what to give."""
+    if not path.exists():
+        return f"{path} holds no tape: there is no such folder; give a run folder or its tape/ folder"
+    if not path.is_dir():
+        return f"{path} holds no tape: it is a file; give a run folder or its tape/ folder"
+
+    inner_tape = min(path.glob("*/tape"), default=None)
+    if inner_tape is not None:
+        return f"{path} holds no tape of its own, but runs; give one of them, such as {inner_tape.parent}"
+
+    advice = "expected a folder that workbench train wrote, or its tape/ folder"
+    is_zarr_store = any((path / name).exists() for name in ("zarr.json", ".zgroup", ".zmetadata"))
+    if is_zarr_store:
+        return f"{path} holds a Zarr store of something else; {advice}"
+    return f"{path} holds no tape; {advice}"
 
 
 def read_store(repository: Any) -> Any:
@@ -106,90 +147,144 @@ def read_store(repository: Any) -> Any:
 
 
 def read_root_attributes(repository: Any, path: Path) -> dict[str, Any]:
-    """Return the attributes of the root group in the newest commit."""
+    """Return the attributes of the root group in the newest commit. ``path`` is only named in errors."""
     with reading(path):
-        return read_group_attributes(read_store(repository), [""])[0]
-
-
-class ClockStepped(TapeError):
-    """The last commit is in the future of this machine's clock, which was set back, so none can follow it."""
+        return read_root_group(read_store(repository))
 
 
 @contextmanager
-def translate_write_errors(what: Any) -> Any:
-    """Turn every error of the store into a `TapeError` while it is written."""
+def translate_write_errors(location: str | Path) -> Iterator[None]:
+    """Turn errors of Icechunk and of the file system into a `TapeError` that names the tape's location."""
     try:
         yield
     except TapeError:
         raise
-    except (_icechunk().IcechunkError, OSError) as error:
+    except (_import_icechunk().IcechunkError, OSError) as error:
         text = str(error).lower()
-        if any(sign in text for sign in ("no space left", "os error 28", "file too large", "quota")):
+        if any(phrase in text for phrase in _DISK_FULL_PHRASES):
             raise StorageFull(
-                f"no room for the tape in {what}: the disk is full; it is whole up to its last commit, and the journal "
-                "beside it holds the rest; free space there and open the run again (workbench inspect)"
+                f"no room for the tape in {location}: the disk is full; it is whole up to its last commit, and the "
+                "journal beside it holds the rest; free space there and open the run again (workbench inspect)"
             ) from error
         if "timestamp" in text:
-            raise ClockStepped(f"the tape in {what} was written later than it is now: {first_line(error)}") from error
-        raise TapeError(f"the tape in {what} cannot be written: {first_line(error)}") from error
+            raise ClockStepped(
+                f"the tape in {location} was written later than it is now: {first_line(error)}"
+            ) from error
+        raise TapeError(f"the tape in {location} cannot be written: {first_line(error)}") from error
 
 
 def commit(repository: Any, metadata: Iterable[StoreItem], chunks: Iterable[StoreItem], message: str) -> None:
-    """Write metadata, then chunks, and commit them as one transaction."""
+    """Write metadata, then chunks, and commit them as one transaction.
+
+    Parameters
+    ----------
+    repository
+        The tape's repository.
+    metadata
+        Key and bytes of each ``zarr.json`` that has changed.
+    chunks
+        Key and bytes of each chunk that has changed.
+    message
+        The commit's message.
+    """
     with translate_write_errors("its folder"):
         session = repository.writable_session(BRANCH)
-        sync(_put(session.store, metadata))
-        sync(_put(session.store, chunks))
+        sync(_write_items(session.store, metadata))
+        sync(_write_items(session.store, chunks))
         session.commit(message)
 
 
-async def _put(store: Any, items: Iterable[StoreItem]) -> None:
+async def _write_items(store: Any, items: Iterable[StoreItem]) -> None:
+    """Write keys of a Zarr store concurrently."""
     to_buffer = default_buffer_prototype().buffer.from_bytes
-    await asyncio.gather(*(store.set(key, to_buffer(data)) for key, data in items))
+    writes = [store.set(key, to_buffer(data)) for key, data in items]
+    await asyncio.gather(*writes)
 
 
 def rechunk(repository: Any, words: list[str], tables: list[str]) -> None:
-    """Rewrite the arrays of these tables, which have several chunks, with larger ones, in one transaction."""
+    """Rewrite tables that no longer grow with larger chunks, in one transaction.
+
+    Parameters
+    ----------
+    repository
+        The tape's repository.
+    words
+        The tape's vocabulary, for the arrays' metadata.
+    tables
+        The names of the tables. Arrays whose chunks are large enough already stay as they are.
+    """
     if not tables:
         return
     with translate_write_errors("its folder"):
         session = repository.writable_session(BRANCH)
-        root = zarr.open_group(read_store(repository), mode="r")  # the last commit, which the session leaves as it is
-        done = [
-            _rechunk_array(session.store, root, name, v.name, words) for name in tables for v in GROUPS[name].variables
-        ]
-        if any(done):
+        # The last commit stays readable while the session replaces its arrays.
+        old_root = zarr.open_group(read_store(repository), mode="r")
+
+        has_changes = False
+        for table in tables:
+            group = GROUPS[table]
+            for variable in group.variables:
+                has_changes |= _rechunk_array(session.store, old_root, group, variable, words)
+        if has_changes:
             session.commit("rechunk")
 
 
-def choose_final_chunk_rows(rows: int, usual: int, width: int = 1) -> int:
-    """Return the rows of a chunk for a table that no longer grows; ``usual`` applied while it grew.
+def choose_final_chunk_rows(rows: int, live_chunk_rows: int, width: int = 1) -> int:
+    """Return the rows of a chunk for a table that no longer grows. The aim is `FINAL_CHUNKS` chunks in a column.
 
-    >>> final_chunk(1000, 8192), final_chunk(1_000_000, 8192), final_chunk(10**9, 8192, width=1000)
-    (16384, 65536, 16384)
+    Parameters
+    ----------
+    rows
+        The table's length.
+    live_chunk_rows
+        The rows of a chunk while the table grew. The result is never smaller.
+    width
+        The length of the second axis.
+
+    Examples
+    --------
+    >>> choose_final_chunk_rows(1000, 8192), choose_final_chunk_rows(1_000_000, 8192)
+    (16384, 65536)
+    >>> choose_final_chunk_rows(10**9, 8192, width=1000)
+    16384
     """
-    even = 1 << max(0, -(-rows // FINAL_CHUNKS) - 1).bit_length()
-    return max(FINAL_CHUNK, usual, min(even, LARGEST_CHUNK, 1 << (LARGEST_CELLS // max(1, width)).bit_length() - 1))
+    target_rows = max(1, ceil_div(rows, FINAL_CHUNKS))
+    target_rows = 1 << (target_rows - 1).bit_length()  # rounded up to a power of two
+
+    rows_max = LARGEST_CELLS // max(1, width)
+    rows_max = 1 << (rows_max.bit_length() - 1)  # rounded down to a power of two
+
+    capped_rows = min(target_rows, LARGEST_CHUNK, rows_max)
+    return max(FINAL_CHUNK, live_chunk_rows, capped_rows)
 
 
-def _rechunk_array(store: Any, root: Any, group_name: str, name: str, words: list[str]) -> bool:
-    group = GROUPS[group_name]
-    variable = group.variable(name)
-    path = f"{group.where}/{name}"
-    if variable.added and path not in root:
+def _rechunk_array(store: Any, old_root: Any, group: GroupSpec, variable: VariableSpec, words: list[str]) -> bool:
+    """Copy an array from the last commit into a writable store, with its final chunks; False if that is needless."""
+    path = f"{group.where}/{variable.name}"
+    if variable.added and path not in old_root:  # the tape is older than this variable
         return False
-    array = root[path]
-    final = choose_final_chunk_rows(array.shape[0], group.chunk, *array.shape[1:])
-    if array.chunks[0] >= final:
+    array = old_root[path]
+    row_count = array.shape[0]
+    width = array.shape[1] if variable.axis else 1
+    chunk_rows = choose_final_chunk_rows(row_count, group.chunk, width)
+    if array.chunks[0] >= chunk_rows:
         return False
-    chunk = (final, *(max(8, -(-n // 8) * 8) for n in array.shape[1:]))
-    metadata = encode_array_metadata(variable, array.shape, chunk, [group.dim, variable.axis][: array.ndim], words)
-    suffix = "/0" * (array.ndim - 1)
+
+    chunk_shape: tuple[int, ...] = (chunk_rows,)
+    key_suffix = ""
+    if variable.axis:  # one chunk spans the whole second axis
+        chunk_shape = (chunk_rows, choose_chunk_width(width))
+        key_suffix = "/0"
+
+    metadata = encode_array_metadata(variable, array.shape, chunk_shape, get_dims(group, variable), words)
     sync(store.delete_dir(path))
-    sync(_put(store, [(f"{path}/zarr.json", metadata)]))
-    for number, start in enumerate(range(0, array.shape[0], final)):  # one chunk in memory, however long the column
-        values = np.asarray(array[start : start + final], variable.numpy)
-        sync(_put(store, [(f"{path}/c/{number}{suffix}", encode_chunk(values, chunk, variable))]))
+    sync(_write_items(store, [(f"{path}/zarr.json", metadata)]))
+
+    # One chunk at a time, so that memory does not grow with the column.
+    for number, start in enumerate(range(0, row_count, chunk_rows)):
+        values = np.asarray(array[start : start + chunk_rows], variable.numpy)
+        key = f"{path}/c/{number}{key_suffix}"
+        sync(_write_items(store, [(key, encode_chunk(values, chunk_shape, variable))]))
     return True
 
 
@@ -199,7 +294,7 @@ def now() -> datetime:
 
 
 def compact(repository: Any, before: datetime) -> None:
-    """Drop commits with an earlier time stamp, and the files that only they use."""
+    """Drop commits with an earlier time stamp, except the newest, and the files that only they use."""
     with translate_write_errors("its folder"):
         repository.expire_snapshots(before)
         repository.garbage_collect(before)
@@ -210,6 +305,7 @@ _inherited_icechunk = False
 
 
 def _note_fork() -> None:
+    """Remember, in the child of a fork, whether the parent had imported Icechunk."""
     global _inherited_icechunk
     _inherited_icechunk = "icechunk" in sys.modules
 

@@ -1,287 +1,306 @@
-"""Rows that come from a single record: processes, incarnations, steps, folds, evaluations, settings, checkpoints."""
+"""Rows of /steps, /folds, /evals, /settings and /snapshots, and the rule for what a column can hold.
+
+A value of a record's detail moves into a column only if it can be read back equal. The rest goes to /details, so that
+the tape loses nothing.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from itertools import chain
 from operator import itemgetter
 from typing import Any
 
 import numpy as np
 
-from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record, label_of, learner_of
+from workbench.protocol.records import FIRST_LEARNER, SYNCER, UNSET, Kind, Record, learner_of
 from workbench.tape.schema import VariableSpec
 from workbench.tape.store.arrays import TableBuffer
 from workbench.tape.store.batches import ColumnarRecords, RecordBatch
 
-LIFECYCLE_KINDS = (
-    Kind.SYNCER_STARTED,
-    Kind.LEARNER_JOINED,
-    Kind.LEARNER_LOST,
-    Kind.STATE_ADOPTED,
-    Kind.PROCESS_STARTED,
-    Kind.PROCESS_ENDED,
-)
-"""Kinds of record that start, describe or end an incarnation."""
-
-
-class IncarnationRows:
-    """Rows of /processes and /incarnations.
-
-    A supervisor's start of a process makes a row without an incarnation number; the syncer's WELCOME adds the number. A
-    re-join makes a new row of the same process start.
-    """
-
-    def __init__(self, processes: TableBuffer, incarnations: TableBuffer) -> None:
-        self.processes = processes
-        self.incarnations = incarnations
-        self._row: dict[tuple[int, int], int] = {}
-        self._unnumbered: dict[int, list[int]] = {}
-        pairs = zip(incarnations.values("process").tolist(), incarnations.values("number").tolist(), strict=True)
-        for row, (process, number) in enumerate(pairs):
-            if number < 0:
-                self._unnumbered.setdefault(process, []).append(row)
-            else:
-                self._row[process, number] = row
-
-    def count(self, batch: RecordBatch) -> int:
-        """Add the processes in a batch; return their total number."""
-        peers = batch.columns["peer"]
-        highest = max(int(batch.columns["process"].max()), int(peers.max()), batch.columns["clock"].shape[1] - 1)
-        for process in range(self.processes.rows, highest + 1):
-            learner = process >= FIRST_LEARNER
-            label = label_of(process)
-            self.processes.append_row(
-                label=label, kind="learner" if learner else label, learner=learner_of(process) if learner else -1
-            )
-        return self.processes.rows
-
-    def add(self, batch: RecordBatch) -> None:
-        """Add a batch's records about incarnations, and incarnations that no record announced."""
-        incarnation = batch.columns["process"].astype(np.int64) << 32 | (
-            batch.columns["incarnation"].astype(np.int64) & 0xFFFFFFFF
-        )
-        firsts = set(np.unique(incarnation, return_index=True)[1].tolist())
-        is_lifecycle = np.isin(batch.columns["kind"], np.array(LIFECYCLE_KINDS, np.int16))
-        for index in sorted(firsts | set(np.flatnonzero(is_lifecycle).tolist())):
-            record = batch.records[index]
-            if record.kind in LIFECYCLE_KINDS:
-                self._add_lifecycle_record(record, batch.first + index)
-            if index in firsts and (record.process, record.incarnation) not in self._row:
-                self._begin(record.process, record.incarnation, record, batch.first + index)
-
-    def _add_lifecycle_record(self, record: Record, event: int) -> None:
-        kind = record.kind
-        peer = record.peer
-        if kind == Kind.SYNCER_STARTED:
-            self._describe(self._begin(record.process, record.incarnation, record, event), record)
-        elif kind == Kind.PROCESS_STARTED:
-            row = self._new(peer, -1, record, event)
-            self.incarnations.put(row, "start_number", _whole(record.value))
-            self._unnumbered.setdefault(peer, []).append(row)
-            self._describe(row, record)
-        elif kind == Kind.LEARNER_JOINED:
-            row = self._begin(peer, record.version, record, event, _whole(record.value))
-            self.incarnations.put(row, "first_step", record.step)
-            self._describe(row, record)
-        elif kind == Kind.STATE_ADOPTED:
-            row = self._begin(record.process, record.incarnation, record, event)
-            if not self.incarnations.get(row, "state_from"):
-                self.incarnations.put(row, "state_from", record.reason)
-            self._describe(row, record)
-        elif kind == Kind.LEARNER_LOST:
-            self._end(self._row.get((peer, record.version), -1), record, event)
-        elif kind == Kind.PROCESS_ENDED:
-            for row in self._of_start(peer, _whole(record.value)):
-                self._end(row, record, event)
-
-    def _begin(self, process: int, number: int, record: Record, event: int, start: int = -1) -> int:
-        """Return the row of (process, number): a known one, a start without a number yet, or a new one."""
-        row = self._row.get((process, number), -1)
-        if row >= 0:
-            return row
-        waiting = self._unnumbered.get(process, [])
-        match = [r for r in waiting if start in (-1, int(self.incarnations.get(r, "start_number")))]
-        if match:
-            row = match[-1]
-            waiting.remove(row)
-            self.incarnations.put(row, "number", number)
-        else:
-            row = self._new(process, number, record, event)
-            self._inherit(row, process, start)
-        self._row[process, number] = row
-        return row
-
-    def _new(self, process: int, number: int, record: Record, event: int) -> int:
-        return self.incarnations.append_row(
-            process=process, number=number, start_ns=record.time_ns, start_event=event, start_number=-1
-        )
-
-    def _inherit(self, row: int, process: int, start: int) -> None:
-        if start < 0:
-            return
-        self.incarnations.put(row, "start_number", start)
-        for older in [r for r in self._of_start(process, start) if r != row][-1:]:
-            for name in ("host", "pid", "fingerprint"):
-                self.incarnations.put(row, name, self.incarnations.get(older, name))
-
-    def _of_start(self, process: int, start: int) -> list[int]:
-        processes = self.incarnations.values("process")
-        starts = self.incarnations.values("start_number")
-        return [int(row) for row in np.flatnonzero((processes == process) & (starts == start))]
-
-    def _describe(self, row: int, record: Record) -> None:
-        detail = record.detail
-        if isinstance(detail.get("host"), str):
-            self.incarnations.put(row, "host", detail["host"])
-        if isinstance(detail.get("pid"), int) and 0 <= detail["pid"] < 2**63:
-            self.incarnations.put(row, "pid", detail["pid"])
-        if detail.get("fingerprint"):
-            self.incarnations.put(row, "fingerprint", encode_json(detail["fingerprint"]))
-
-    def _end(self, row: int, record: Record, event: int) -> None:
-        if row >= 0 and self.incarnations.unset(row, "end_event"):
-            self.incarnations.put(row, "end_ns", record.time_ns)
-            self.incarnations.put(row, "end_event", event)
-            self.incarnations.put(row, "why_ended", record.reason)
-
-
-def encode_json(value: Any) -> str:
-    """Return a value as JSON text; bytes as hex."""
-    return json.dumps(value, sort_keys=True, default=lambda v: v.hex() if isinstance(v, bytes) else str(v))
-
-
-def _whole(value: float) -> int:
-    """Return a whole number from a float column, -1 if it holds none."""
-    return int(value) if value == value and abs(value) < 2**53 else -1
-
-
+# Columns that hold the values of a detail with the same keys.
 STEP_COLUMNS = ("batch", "accumulation", "start_ns", "end_ns", "injected_ns", "waited_ns")
 FOLD_COLUMNS = ("reference", "included", "anew")
 EVAL_COLUMNS = ("seconds",)
-"""Columns that hold the values of a detail with the same keys."""
+
 STEP_METRICS = ("learning_rate", "grad_norm")
 """Columns of /steps that hold the values of a step's ``measures`` with the same keys."""
 FRAGMENTS_MAX = 65536
 
+SETTING_KINDS = (Kind.SETTING_CHANGED, Kind.SETTING_APPLIED)
+CHECKPOINT_KINDS = frozenset(
+    (Kind.SNAPSHOT_RECORDED, Kind.STATE_LEFT, Kind.SNAPSHOT_COMPLETED, Kind.SNAPSHOT_ABANDONED)
+)
+"""Kinds that start, complete or end the rows of a checkpoint."""
+
+# Fates of the part of a checkpoint.
+TAKEN = 0
+COMPLETE = 1
+ABANDONED = 2
+
 Leftover = dict[int, dict[str, Any]]
-"""Remaining detail, by index in the batch."""
+"""The part of each detail that no column holds, by the index of its record."""
+ExtraDetails = tuple[Mapping[str, Any], list[str]]
+"""The part of a detail that no column holds, and its absent keys, which a reader would wrongly add from columns."""
+RecordHandler = Callable[[Record, int, int], ExtraDetails | None]
+"""Function that enters a record into a table, given also its row in /events and the code of its reason.
+
+It returns what /details must hold of the record's detail; None stands for all of it.
+"""
+
+_EXACT_IN_FLOAT64 = 2**53
+_INT64_RANGE = (-(2**63), 2**63 - 1)
+_RANGE_BY_DTYPE = {
+    "int8": (-(2**7), 2**7 - 1),
+    "int16": (-(2**15), 2**15 - 1),
+    "int32": (-(2**31), 2**31 - 1),
+    "uint64": (0, 2**64 - 1),
+}
+
+
+def can_hold(variable: VariableSpec, value: Any) -> bool:
+    """Return whether a numeric column stores a value exactly, and can tell it from an empty cell."""
+    if variable.dtype == "float64":
+        if isinstance(value, float):
+            return value == value  # false for NaN, which marks an empty cell
+        return isinstance(value, int) and abs(value) <= _EXACT_IN_FLOAT64
+
+    if not isinstance(value, int):
+        return False
+    lowest, highest = _RANGE_BY_DTYPE.get(variable.dtype, _INT64_RANGE)
+    return lowest <= value <= highest and value != variable.fill
+
+
+def split_detail(
+    table: TableBuffer, detail: Mapping[str, Any], names: Collection[str]
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Split a record's detail into the values that a table's columns can hold, and the rest.
+
+    Parameters
+    ----------
+    table
+        The table, which is not changed.
+    detail
+        The record's detail.
+    names
+        The keys that have a column of the same name.
+    """
+    cells = {}
+    leftover = {}
+    for key, value in detail.items():
+        if key in names and can_hold(table.columns[key].variable, value):
+            cells[key] = value
+        else:
+            leftover[key] = value
+    return cells, leftover
+
+
+def encode_json(value: Any) -> str:
+    """Return a value as JSON with sorted keys. Bytes become hex, and other types that JSON lacks become text."""
+
+    def convert_to_text(item: Any) -> str:
+        if isinstance(item, bytes):
+            return item.hex()
+        return str(item)
+
+    return json.dumps(value, sort_keys=True, default=convert_to_text)
+
+
+def convert_to_int(value: float) -> int:
+    """Return the number in a record's float field ``value``; `UNSET` if it is NaN, or too large to be exact."""
+    if abs(value) < _EXACT_IN_FLOAT64:  # false for NaN
+        return int(value)
+    return UNSET
 
 
 def add_steps(table: TableBuffer, batch: RecordBatch) -> Leftover:
-    """Append the STEP_ENDED records of a batch to /steps."""
-    where = np.flatnonzero(batch.columns["kind"] == Kind.STEP_ENDED)
-    if not len(where):
+    """Append a batch's STEP_ENDED records to /steps. Return what remains of their details, by index in the batch."""
+    events = batch.columns
+    indices = np.flatnonzero(events["kind"] == Kind.STEP_ENDED)
+    if len(indices) == 0:
         return {}
-    take = {name: batch.columns[name][where] for name in ("process", "incarnation", "tokens", "epoch")}
+
+    processes = events["process"][indices]
+    columns: dict[str, Any] = {
+        "event": batch.first_event + indices,
+        "process": processes,
+        "learner": processes - FIRST_LEARNER,
+        "incarnation": events["incarnation"][indices],
+        "n": events["step"][indices],
+        "g": events["global_step"][indices],
+        "tokens": events["tokens"][indices],
+        "loss": events["value"][indices],
+        "epoch": events["epoch"][indices],
+    }
+
+    leftover_by_step: Leftover = {}
     if isinstance(batch.records, ColumnarRecords):
-        ends = batch.columns["time_ns"][where]
-        columns: dict[str, Any] = {"start_ns": batch.records.step_column("start_ns"), "end_ns": ends}
-        columns |= {"injected_ns": 0, "waited_ns": 0}
-        rest = Leftover()
+        columns["start_ns"] = batch.records.concatenate_step_column("start_ns")
+        columns["end_ns"] = events["time_ns"][indices]
+        columns["injected_ns"] = 0
+        columns["waited_ns"] = 0
     else:
-        metrics, details = _step_metrics([batch.records[i].detail for i in where.tolist()])
-        columns, rest = _step_details(table, details)
-        columns |= metrics
-    table.append(
-        {
-            **take,
-            **columns,
-            "event": batch.first + where,
-            "learner": take["process"] - FIRST_LEARNER,
-            "n": batch.columns["step"][where],
-            "g": batch.columns["global_step"][where],
-            "loss": batch.columns["value"][where],
-        },
-        len(where),
-    )
-    return {int(where[i]): left for i, left in rest.items()}
+        details: list[Mapping[str, Any]] = [batch.records[index].detail for index in indices.tolist()]
+        metric_columns, details = _extract_step_metrics(details)
+        detail_columns, leftover_by_step = _split_step_details(table, details)
+        columns.update(detail_columns)
+        columns.update(metric_columns)
+
+    table.append(columns, count=len(indices))
+    return {int(indices[step]): leftover for step, leftover in leftover_by_step.items()}
 
 
-def _step_metrics(details: list[Mapping[str, Any]]) -> tuple[dict[str, Any], list[Mapping[str, Any]]]:
-    """Return the columns of `STEP_METRICS`, and the details without those ``measures`` that the columns hold whole."""
+def _extract_step_metrics(details: list[Mapping[str, Any]]) -> tuple[dict[str, Any], list[Mapping[str, Any]]]:
+    """Return the columns of `STEP_METRICS`, float64 (step,), and what remains of each detail.
+
+    A detail loses its ``measures`` only if the columns hold all of them. The given details are not changed.
+    """
     columns = {name: np.full(len(details), np.nan) for name in STEP_METRICS}
-    rest = list(details)
+    remaining_details = list(details)
     for row, detail in enumerate(details):
         metrics = detail.get("measures")
         if not metrics or not isinstance(metrics, dict):
             continue
-        names = [name for name in STEP_METRICS if isinstance(value := metrics.get(name), float) and value == value]
-        for name in names:
-            columns[name][row] = metrics[name]
-        if len(names) == len(metrics):
-            rest[row] = {key: value for key, value in detail.items() if key != "measures"}
-    return columns, rest
+
+        stored_count = 0
+        for name in STEP_METRICS:
+            value = metrics.get(name)
+            if isinstance(value, float) and value == value:  # NaN would read as an empty cell
+                columns[name][row] = value
+                stored_count += 1
+
+        if stored_count == len(metrics):
+            remaining = dict(detail)
+            del remaining["measures"]
+            remaining_details[row] = remaining
+    return columns, remaining_details
 
 
-def _step_details(table: TableBuffer, details: list[Mapping[str, Any]]) -> tuple[dict[str, Any], Leftover]:
-    """Return the columns of all details, at once if all have the same keys and these are known, else one by one."""
+def _split_step_details(table: TableBuffer, details: list[Mapping[str, Any]]) -> tuple[dict[str, Any], Leftover]:
+    """Return the details of steps as `STEP_COLUMNS`, int64 (step,), and what these cannot hold, by step."""
+    uniform_columns = _transpose_uniform_details(details)
+    if uniform_columns is not None:
+        return uniform_columns, {}
+
+    columns = {name: np.full(len(details), UNSET, np.int64) for name in STEP_COLUMNS}
+    leftover_by_step: Leftover = {}
+    for step, detail in enumerate(details):
+        cells, leftover = split_detail(table, detail, STEP_COLUMNS)
+        for name, value in cells.items():
+            columns[name][step] = value
+        if leftover:
+            leftover_by_step[step] = leftover
+    return columns, leftover_by_step
+
+
+def _transpose_uniform_details(details: list[Mapping[str, Any]]) -> dict[str, Any] | None:
+    """Convert the details of steps to columns without a loop in Python, or return None if that cannot be done.
+
+    All must have the same keys, which are among `STEP_COLUMNS`, and all values must be non-negative int64.
+    """
     keys = [key for key in STEP_COLUMNS if key in details[0]]
+    if len(keys) < 2:  # `itemgetter` would return no tuples
+        return None
+    if set(map(len, details)) != {len(keys)}:
+        return None
     try:
-        values = list(map(itemgetter(*keys), details)) if len(keys) > 1 else []
+        rows = list(map(itemgetter(*keys), details))
     except KeyError:
-        values = []
-    if values and set(map(len, details)) == {len(keys)} and set(map(type, chain.from_iterable(values))) == {int}:
-        try:
-            matrix = np.array(values, np.int64)
-        except OverflowError:
-            matrix = np.full((1, 1), -1)
-        if matrix.min() >= 0:
-            return dict(zip(keys, matrix.T, strict=True)), {}
-    columns = {name: np.full(len(details), -1, np.int64) for name in STEP_COLUMNS}
-    rest: Leftover = {}
-    for i, detail in enumerate(details):
-        fields, left = split_detail(table, detail, STEP_COLUMNS)
-        for name, value in fields.items():
-            columns[name][i] = value
-        if left:
-            rest[i] = left
-    return columns, rest
+        return None
+
+    value_types = set(map(type, chain.from_iterable(rows)))
+    if value_types != {int}:
+        return None
+    try:
+        matrix = np.array(rows, np.int64)  # (step, key)
+    except OverflowError:
+        return None
+    if matrix.min() < 0:
+        return None
+    return dict(zip(keys, matrix.T, strict=True))
 
 
-ExtraDetails = tuple[Mapping[str, Any], list[str]]
-"""Remaining detail, and keys that the tables hold but the detail does not."""
+def add_fold(table: TableBuffer, record: Record, event: int, reason_code: int) -> ExtraDetails:
+    """Append a row for an UPDATE_FOLDED record. Return the rest of its detail, and no absent keys.
+
+    Parameters
+    ----------
+    table
+        The table /folds.
+    record, event
+        The record, and its row in /events.
+    reason_code
+        Unused; every `RecordHandler` is given it.
+    """
+    cells, leftover = split_detail(table, record.detail, FOLD_COLUMNS)
+    table.append_row(event=event, **cells)
+    return leftover, []
 
 
-def add_fold(table: TableBuffer, record: Record, event: int, reason: int) -> ExtraDetails:
-    columns, rest = split_detail(table, record.detail, FOLD_COLUMNS)
-    table.append_row(event=event, **columns)
-    return rest, []
+def add_eval(table: TableBuffer, record: Record, event: int, reason_code: int) -> ExtraDetails:
+    """Append a row for an EVALUATED record. Return the rest of its detail, and no absent keys.
 
-
-def add_eval(table: TableBuffer, record: Record, event: int, reason: int) -> ExtraDetails:
-    columns, rest = split_detail(table, record.detail, EVAL_COLUMNS)
+    Parameters
+    ----------
+    table
+        The table /evals.
+    record, event
+        The record, and its row in /events.
+    reason_code
+        Unused; every `RecordHandler` is given it.
+    """
+    cells, leftover = split_detail(table, record.detail, EVAL_COLUMNS)
     row = table.append_row(
-        event=event, time_ns=record.time_ns, merges=record.steps, tokens=record.tokens, loss=record.value, **columns
+        event=event,
+        time_ns=record.time_ns,
+        merges=record.steps,  # this kind of record counts merges there
+        tokens=record.tokens,
+        loss=record.value,
+        **cells,
     )
-    if _put_versions(table, row, record.detail.get("versions")):
-        del rest["versions"]
-    return rest, []
+    has_stored_versions = _store_versions(table, row, record.detail.get("versions"))
+    if has_stored_versions:
+        del leftover["versions"]
+    return leftover, []
 
 
-def _put_versions(table: TableBuffer, row: int, versions: Any) -> bool:
-    """Put the version of each fragment into a row; return whether its cells return them."""
-    variable = table.group.variable("versions")
-    if not isinstance(versions, list | tuple) or not 0 < len(versions) <= FRAGMENTS_MAX:
+def _store_versions(table: TableBuffer, row: int, versions: Any) -> bool:
+    """Store the version of each fragment in a new row, if they are a valid list. Return whether they were stored."""
+    if not isinstance(versions, list | tuple):
         return False
+    if not 0 < len(versions) <= FRAGMENTS_MAX:
+        return False
+    variable = table.group.variable("versions")
     if not all(can_hold(variable, version) for version in versions):
         return False
+
     table.widen(len(versions))
-    table.get(row, "versions")[: len(versions)] = versions
+    cells = table.get(row, "versions")
+    cells[: len(versions)] = versions
     return True
 
 
-SETTING_KINDS = (Kind.SETTING_CHANGED, Kind.SETTING_APPLIED)
+def add_setting(table: TableBuffer, record: Record, event: int, reason_code: int) -> None:
+    """Append a row for each key of an accepted change of settings, or note when a change first applied.
 
-
-def add_setting(table: TableBuffer, record: Record, event: int, reason: int) -> None:
-    """Append a row for each key of an accepted change, or note from where a change acted."""
+    Parameters
+    ----------
+    table
+        The table /settings.
+    record, event
+        A SETTING_CHANGED or SETTING_APPLIED record, and its row in /events.
+    reason_code
+        Unused; every `RecordHandler` is given it.
+    """
     if record.kind == Kind.SETTING_APPLIED:
-        _applied(table, record)
+        _note_setting_applied(table, record)
         return
-    values = record.detail.get("values")
-    for key, value in (values if isinstance(values, dict) else {}).items():
+
+    changes = record.detail.get("values")
+    if not isinstance(changes, dict):
+        return
+    for key, value in changes.items():
         table.append_row(
             revision=record.setting,
             key=str(key),
@@ -293,78 +312,53 @@ def add_setting(table: TableBuffer, record: Record, event: int, reason: int) -> 
         )
 
 
-def _applied(table: TableBuffer, record: Record) -> None:
+def _note_setting_applied(table: TableBuffer, record: Record) -> None:
+    """Store the learner's step or the syncer's round from which a revision applied. The first such record counts."""
     if record.process >= FIRST_LEARNER:
         name = "first_step"
         value = record.step
     else:
         name = "first_round"
         value = record.round
-    for row in np.flatnonzero(table.values("revision") == record.setting).tolist():
-        if table.unset(row, name) and value >= 0:
+    if value < 0:  # the record names none
+        return
+
+    is_revision = table.view_unsettled("revision") == record.setting
+    for row in np.flatnonzero(is_revision).tolist():
+        if table.is_unset(row, name):
             table.put(row, name, value)
 
 
-_LIMITS = {"int8": (-128, 127), "int16": (-(2**15), 2**15 - 1), "int32": (-(2**31), 2**31 - 1)}
-_INT64 = (-(2**63), 2**63 - 1)
-_UINT64 = (0, 2**64 - 1)
+def add_checkpoint(table: TableBuffer, record: Record, event: int, reason_code: int) -> None:
+    """Append the row of one process's part of a checkpoint, or add to such rows what a later record says.
 
-
-def can_hold(variable: VariableSpec, value: Any) -> bool:
-    """Return whether the column returns ``value`` as an equal value that is not its fill."""
-    if variable.dtype == "float64":
-        return (isinstance(value, float) and value == value) or (isinstance(value, int) and abs(value) <= 2**53)
-    if not isinstance(value, int):
-        return False
-    low, high = _UINT64 if variable.dtype == "uint64" else _LIMITS.get(variable.dtype, _INT64)
-    return low <= value <= high and value != variable.fill
-
-
-def split_detail(
-    table: TableBuffer, detail: Mapping[str, Any], names: Collection[str]
-) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Split a detail into the values of the columns with these names, and the rest."""
-    columns = {k: v for k, v in detail.items() if k in names and can_hold(table.columns[k].variable, v)}
-    return columns, {key: value for key, value in detail.items() if key not in columns}
-
-
-CHECKPOINT_KINDS = frozenset(
-    (Kind.SNAPSHOT_RECORDED, Kind.STATE_LEFT, Kind.SNAPSHOT_COMPLETED, Kind.SNAPSHOT_ABANDONED)
-)
-"""Kinds that start, complete or end the rows of a checkpoint."""
-
-TAKEN, COMPLETE, ABANDONED = range(3)
-
-
-def add_checkpoint(table: TableBuffer, record: Record, event: int, reason: int) -> None:
-    """Start the row of a process in a checkpoint, or set the checkpoint's fate."""
-    number = _whole(record.value)
+    Parameters
+    ----------
+    table
+        The table /snapshots.
+    record, event
+        A record of one of the `CHECKPOINT_KINDS`, and its row in /events.
+    reason_code
+        Unused; every `RecordHandler` is given it.
+    """
+    checkpoint = convert_to_int(record.value)
     if record.kind == Kind.SNAPSHOT_RECORDED:
-        _recorded(table, record, event, number)
+        _append_checkpoint_part(table, record, event, checkpoint)
     elif record.kind == Kind.STATE_LEFT:
-        if record.peer == SYNCER:
-            for row in _rows(table, number, record.process):
-                table.put(row, "digest", record.digest)
-                size = record.detail.get("bytes")
-                table.put(row, "bytes", size if isinstance(size, int) and 0 <= size < 2**62 else -1)
+        if record.peer == SYNCER:  # otherwise the state is for a joining learner, and not for a checkpoint
+            _note_part_sent(table, record, checkpoint)
     else:
-        parts = record.detail.get("parts")
-        for row in _rows(table, number, None):
-            process = int(table.get(row, "process"))
-            is_complete = record.kind == Kind.SNAPSHOT_COMPLETED and (
-                process == SYNCER or (isinstance(parts, dict) and str(learner_of(process)) in parts)
-            )
-            table.put(row, "fate", COMPLETE if is_complete else ABANDONED)
-            table.put(row, "reason", record.reason)
-            if process == SYNCER:
-                table.put(row, "digest", record.digest)
+        _set_checkpoint_fate(table, record, checkpoint)
 
 
-def _recorded(table: TableBuffer, record: Record, event: int, number: int) -> None:
-    learner = learner_of(record.process) if record.process >= FIRST_LEARNER else -1
+def _append_checkpoint_part(table: TableBuffer, record: Record, event: int, checkpoint: int) -> None:
+    """Append the part that a process has just taken, with the versions of the fragments that it holds."""
+    learner = UNSET
+    if record.process >= FIRST_LEARNER:
+        learner = learner_of(record.process)
     row = table.append_row(
         event=event,
-        snapshot=number,
+        snapshot=checkpoint,
         process=record.process,
         learner=learner,
         step=record.step,
@@ -373,11 +367,41 @@ def _recorded(table: TableBuffer, record: Record, event: int, number: int) -> No
         epoch=record.epoch,
         fate=TAKEN,
     )
-    _put_versions(table, row, record.detail.get("versions" if record.process == SYNCER else "base"))
+
+    versions_key = "versions" if record.process == SYNCER else "base"
+    _store_versions(table, row, record.detail.get(versions_key))
 
 
-def _rows(table: TableBuffer, number: int, process: int | None) -> list[int]:
-    mask = table.values("snapshot") == number
-    if process is not None:
-        mask &= table.values("process") == process
-    return [int(row) for row in np.flatnonzero(mask)]
+def _note_part_sent(table: TableBuffer, record: Record, checkpoint: int) -> None:
+    """Store the digest and the size of the state that a learner has sent for a checkpoint."""
+    nbytes = record.detail.get("bytes")
+    if not isinstance(nbytes, int) or not 0 <= nbytes < 2**62:
+        nbytes = UNSET
+
+    is_checkpoint = table.view_unsettled("snapshot") == checkpoint
+    is_sender = table.view_unsettled("process") == record.process
+    for row in np.flatnonzero(is_checkpoint & is_sender).tolist():
+        table.put(row, "digest", record.digest)
+        table.put(row, "bytes", nbytes)
+
+
+def _set_checkpoint_fate(table: TableBuffer, record: Record, checkpoint: int) -> None:
+    """Mark each part of a checkpoint as complete or abandoned, given the record that ends the checkpoint."""
+    is_checkpoint = table.view_unsettled("snapshot") == checkpoint
+    for row in np.flatnonzero(is_checkpoint).tolist():
+        process = int(table.get(row, "process"))
+        fate = COMPLETE if _is_part_complete(record, process) else ABANDONED
+        table.put(row, "fate", fate)
+        table.put(row, "reason", record.reason)
+        if process == SYNCER:
+            table.put(row, "digest", record.digest)
+
+
+def _is_part_complete(record: Record, process: int) -> bool:
+    """Return whether a record completes a checkpoint with this process's part. Late learners may be left out."""
+    if record.kind != Kind.SNAPSHOT_COMPLETED:
+        return False
+    if process == SYNCER:
+        return True
+    parts = record.detail.get("parts")
+    return isinstance(parts, dict) and str(learner_of(process)) in parts

@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -17,86 +17,140 @@ WINDOW_EVENTS = 1 << 16
 """Events that stay in memory."""
 
 
+class _RisingSeqs(NamedTuple):
+    """Consecutive records of one process whose seqs rise: the seq and the event of each, as int64."""
+
+    seqs: array[int]
+    events: array[int]
+
+
 class SeqIndex:
-    """Index of the events recorded so far; those before ``first_event`` are searched in the ``stored`` columns.
+    """Index of the events recorded so far. Those before ``first_event`` are not in memory, but read when needed.
 
     A process numbers its records upwards, so searching is bisection. If a seq occurs again (a process that lost count),
-    another run of rising numbers begins, and the newest event before the asking one is meant.
+    another segment of rising seqs begins, and a cause means the newest such event before its effect.
+
+    Without ``read_stored``, all events stay in memory.
     """
 
-    def __init__(self, stored: StoredSeqs | None = None) -> None:
-        self._stored = stored
-        self._runs: dict[int, list[tuple[array[int], array[int]]]] = {}
+    def __init__(self, read_stored: StoredSeqs | None = None) -> None:
+        self._read_stored = read_stored
+        self._segments_by_process: dict[int, list[_RisingSeqs]] = {}
         self.first_event = 0
-        self.highest: dict[int, int] = {}
+        self.highest_seqs: dict[int, int] = {}
         """Highest seq of each process."""
-        self._highest_stored: dict[int, int] = {}  # a cause above it needs no search in the stored columns
+        self._highest_stored_seqs: dict[int, int] = {}  # a cause above it needs no search in the stored columns
 
-    def load(self, events: int, highest: dict[int, int] | None) -> None:
-        """Take up so many stored events. Without their ``highest`` seqs, all are read once to find these."""
-        assert self._stored is not None
-        self.highest = dict(highest or {})
-        self.first_event = 0 if highest is None else max(0, events - WINDOW_EVENTS)
-        for start in range(self.first_event, events, WINDOW_EVENTS):
-            processes, seqs = self._stored(start, min(events, start + WINDOW_EVENTS))
-            self.add(processes, seqs, start)
-            self.forget_old(start + len(seqs))
+    def load(self, event_count: int, highest_seqs: dict[int, int] | None) -> None:
+        """Index the latest events of a stored tape. If its highest seqs are unknown, read all events to find them."""
+        assert self._read_stored is not None
+        if highest_seqs is None:
+            self.highest_seqs = {}
+            self.first_event = 0
+        else:
+            self.highest_seqs = dict(highest_seqs)
+            self.first_event = max(0, event_count - WINDOW_EVENTS)
+
+        for start in range(self.first_event, event_count, WINDOW_EVENTS):
+            stop = min(event_count, start + WINDOW_EVENTS)
+            processes, seqs = self._read_stored(start, stop)
+            self.add(processes, seqs, first_event=start)
+            self.forget_old(stored_events=start + len(seqs))
 
     def add(self, processes: Ints, seqs: Ints, first_event: int) -> None:
-        """Add events ``first_event``, ``first_event + 1``, … in journal order."""
+        """Add the next events of the journal.
+
+        Parameters
+        ----------
+        processes, seqs
+            The process that recorded each event, and the record's number within it, (event,). ``seqs`` is int64.
+        first_event
+            The row of the first of them in /events.
+        """
         for process in np.unique(processes).tolist():
-            process_rows = np.flatnonzero(processes == process)
-            highest = int(seqs[process_rows].max())
-            self.highest[process] = max(highest, self.highest.get(process, highest))
-            runs = self._runs.setdefault(process, [])
-            for part in np.split(process_rows, np.flatnonzero(np.diff(seqs[process_rows]) <= 0) + 1):
-                if not runs or runs[-1][0][-1] >= seqs[part[0]]:
-                    runs.append((array("q"), array("q")))
-                known, events = runs[-1]
-                known.frombytes(seqs[part].tobytes())
-                events.frombytes((first_event + part).tobytes())
+            rows = np.flatnonzero(processes == process)
+            process_seqs = seqs[rows]
+            highest = int(process_seqs.max())
+            self.highest_seqs[process] = max(highest, self.highest_seqs.get(process, highest))
+
+            segment_starts = np.flatnonzero(np.diff(process_seqs) <= 0) + 1
+            for rising_rows in np.split(rows, segment_starts):
+                self._append_rising(process, seqs[rising_rows], events=first_event + rising_rows)
+
+    def _append_rising(self, process: int, seqs: Ints, events: Ints) -> None:
+        """Append rising seqs to a process's last segment, or start a new one if they do not continue its rise."""
+        segments = self._segments_by_process.setdefault(process, [])
+        if not segments or seqs[0] <= segments[-1].seqs[-1]:
+            segments.append(_RisingSeqs(seqs=array("q"), events=array("q")))
+        segments[-1].seqs.frombytes(seqs.tobytes())
+        segments[-1].events.frombytes(events.tobytes())
 
     def forget_old(self, stored_events: int) -> None:
-        """Keep only the last `WINDOW_EVENTS` of so many stored events in memory."""
-        self._highest_stored = dict(self.highest)
-        if self._stored is None or stored_events - WINDOW_EVENTS <= self.first_event:
+        """Note that all events so far, ``stored_events`` in number, are stored; keep the last `WINDOW_EVENTS`."""
+        self._highest_stored_seqs = dict(self.highest_seqs)
+        window_start = stored_events - WINDOW_EVENTS
+        if self._read_stored is None or window_start <= self.first_event:
             return
-        self.first_event = stored_events - WINDOW_EVENTS
-        for runs in self._runs.values():
-            for known, events in runs:
-                old = bisect_left(events, self.first_event)
-                del known[:old], events[:old]
-            runs[:] = [run for run in runs if run[0]]
+
+        self.first_event = window_start
+        for segments in self._segments_by_process.values():
+            for segment in segments:
+                old_count = bisect_left(segment.events, window_start)
+                del segment.seqs[:old_count]
+                del segment.events[:old_count]
+            segments[:] = [segment for segment in segments if segment.seqs]
 
     def find(self, processes: Ints, seqs: Ints, before: Ints) -> Ints:
-        """Return the event of each (process, seq) recorded before event ``before``, -1 if there is none."""
-        result = self._find_in_memory(processes, seqs, before)
-        if self._stored is None or not self.first_event:
-            return result
-        unknown = np.flatnonzero(result < 0).tolist()
-        rows = np.array([row for row in unknown if self._may_exist(int(processes[row]), int(seqs[row]))], np.int64)
+        """Return the newest event with each process and seq, int64 (query,); -1 where there is none.
+
+        Parameters
+        ----------
+        processes, seqs
+            The records to find, (query,).
+        before
+            For each, the event that the result must precede, (query,).
+        """
+        events = self._find_in_memory(processes, seqs, before)
+        if self._read_stored is None or self.first_event == 0:
+            return events
+
+        searchable = []
+        for query in np.flatnonzero(events < 0).tolist():
+            if self._can_be_stored(int(processes[query]), int(seqs[query])):
+                searchable.append(query)
+        pending = np.array(searchable, np.int64)
+
+        # Search the stored events one window at a time, the newest first.
         for stop in range(self.first_event, 0, -WINDOW_EVENTS):
-            if not len(rows):
+            if len(pending) == 0:
                 break
             start = max(0, stop - WINDOW_EVENTS)
-            older = SeqIndex()
-            stored_processes, stored_seqs = self._stored(start, stop)
-            older.add(stored_processes, stored_seqs, start)
-            result[rows] = older.find(processes[rows], seqs[rows], before[rows])
-            rows = rows[result[rows] < 0]
-        return result
+            window = SeqIndex()
+            stored_processes, stored_seqs = self._read_stored(start, stop)
+            window.add(stored_processes, stored_seqs, first_event=start)
+            events[pending] = window.find(processes[pending], seqs[pending], before[pending])
+            pending = pending[events[pending] < 0]
+        return events
 
-    def _may_exist(self, process: int, seq: int) -> bool:
-        return process in self._highest_stored and seq <= self._highest_stored[process]
+    def _can_be_stored(self, process: int, seq: int) -> bool:
+        """Return whether the stored events may include this record, judging by the highest seq of its process."""
+        highest = self._highest_stored_seqs.get(process)
+        return highest is not None and seq <= highest
 
     def _find_in_memory(self, processes: Ints, seqs: Ints, before: Ints) -> Ints:
-        result = np.full(len(seqs), -1, np.int64)
+        """Return the newest event in memory that has each process and seq and precedes ``before``, or -1."""
+        events = np.full(len(seqs), -1, np.int64)
         for process in np.unique(processes).tolist():
-            process_rows = np.flatnonzero(processes == process)
-            for known, events in reversed(self._runs.get(process, [])):
-                process_rows = process_rows[result[process_rows] < 0]
-                at = np.minimum(np.searchsorted(np.frombuffer(known, np.int64), seqs[process_rows]), len(known) - 1)
-                event = np.frombuffer(events, np.int64)[at]
-                is_match = (np.frombuffer(known, np.int64)[at] == seqs[process_rows]) & (event < before[process_rows])
-                result[process_rows] = np.where(is_match, event, -1)
-        return result
+            pending = np.flatnonzero(processes == process)
+            for segment in reversed(self._segments_by_process.get(process, [])):
+                pending = pending[events[pending] < 0]
+                segment_seqs = np.frombuffer(segment.seqs, np.int64)
+                segment_events = np.frombuffer(segment.events, np.int64)
+
+                positions = np.searchsorted(segment_seqs, seqs[pending])
+                positions = np.minimum(positions, len(segment_seqs) - 1)
+                candidates = segment_events[positions]
+                has_seq = segment_seqs[positions] == seqs[pending]
+                is_earlier = candidates < before[pending]
+                events[pending] = np.where(has_seq & is_earlier, candidates, -1)
+        return events
