@@ -12,7 +12,7 @@ from workbench.algorithms.jit import flush_to_zero, kernel
 def overwrite(
     local: np.ndarray, update: np.ndarray, reference: np.ndarray | None = None, alpha: float = 0.0
 ) -> np.ndarray:
-    """Return a copy of the syncer's params: theta = Theta (Decoupled DiLoCo, arXiv 2604.21428, Algorithm 1).
+    """Return a copy of the syncer's params: theta = Theta (Decoupled DiLoCo, arXiv 2604.21428, Section 3.1).
 
     Parameters
     ----------

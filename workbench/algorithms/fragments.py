@@ -140,9 +140,9 @@ def _split_rows(spec: TensorSpec, block_size_max: int) -> list[TensorSpec]:
 def balanced(tensors: tuple[TensorSpec, ...], fragments: int) -> tuple[int, ...]:
     """Return the fragment of each tensor: by descending size, each goes to the fragment that is smallest so far.
 
-    This is the rule of Decoupled DiLoCo (arXiv 2604.21428), for the lowest peak on the link. Ties go to the first name
-    and the lowest fragment. The largest of P fragments is at most 4/3 - 1/(3 P) times the optimum (Graham 1969, longest
-    processing time first).
+    This is the rule of Decoupled DiLoCo (arXiv 2604.21428, Appendix C), for the lowest peak bandwidth. Ties go to the
+    first name and the lowest fragment. The largest of P fragments is at most 4/3 - 1/(3 P) times the optimum (Graham
+    1969, longest processing time first).
     """
 
     def largest_first(index: int) -> tuple[int, str]:
@@ -288,7 +288,7 @@ def offsets(fragments: int, period: int, shift: int = 0) -> tuple[int, ...]:
 def due_fragment(step: int, offsets: Sequence[int], period: int) -> int:
     """Return the fragment p that is due at a global step t, for which t mod H = t_p; `NO_FRAGMENT` if there is none.
 
-    This is the schedule of Decoupled DiLoCo (arXiv 2604.21428, Algorithm 2).
+    This is the schedule of Decoupled DiLoCo (arXiv 2604.21428, Section 3.2, Algorithm 2).
 
     Parameters
     ----------

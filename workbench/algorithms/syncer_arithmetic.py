@@ -1,7 +1,7 @@
 """The syncer's arithmetic: checks of contributions, merges and outer steps, on flat host vectors.
 
 Theta stands for the syncer's params of a fragment, and theta_m for those that learner m contributes with weight w_m.
-A round computes (Decoupled DiLoCo, arXiv 2604.21428, Algorithm 2):
+A round computes (Decoupled DiLoCo, arXiv 2604.21428, Section 3.2, Algorithm 2):
 
     v_m = Theta - theta_m,    Delta = merge(v, w),    Theta' = outer_optimizer(Theta, Delta)
 
@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -26,9 +26,7 @@ from workbench.algorithms.aggregators import AGGREGATORS
 from workbench.algorithms.codecs import CODECS
 from workbench.algorithms.context import TensorContext
 from workbench.algorithms.contribution_norm import square_and_digest
-from workbench.algorithms.custom_parts import (
-    RuleFailed,
-)
+from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import digest
 from workbench.algorithms.eval_memory import eval_tag, prepend_eval_params, split_eval_params
 from workbench.algorithms.fragment_slots import (
@@ -50,7 +48,14 @@ from workbench.algorithms.gathered_updates import ReceivedPayload, gather_contri
 from workbench.algorithms.gossip import merge_rows, unpack_rows
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.logged.collector import LogCollector
-from workbench.algorithms.logged.entries import LogEntry, with_entries
+from workbench.algorithms.logged.entries import with_entries
+from workbench.algorithms.merge_orders import (
+    ContributionCheck,
+    DecodedContribution,
+    MergeOrder,
+    MergeOutcome,
+    PayloadCheck,
+)
 from workbench.algorithms.merging import (
     INNER,
     THREADED_FROM,
@@ -78,96 +83,6 @@ OUTER_VECTORS = max(optimizer.vectors for optimizer in OUTER_OPTIMIZERS.values()
 """Rows of outer state in a slot: enough for every outer optimiser, since that may change during a run."""
 THREADS_MAX = 8
 """Most threads of a merge. One further thread hashes all their results, which limits what more could gain."""
-
-
-class ContributionCheck(NamedTuple):
-    """Result of checking a decoded contribution."""
-
-    finite: bool  # neither NaN nor infinity
-    digest: int  # xxh3-64 of its bytes
-    norm: float  # ||Theta - theta_m||, where Theta is the current version, or the base of a stale contribution
-
-
-class DecodedContribution(NamedTuple):
-    """A contribution that is ready to be merged."""
-
-    values: np.ndarray  # float32 (size,)
-    digest: int  # xxh3-64 of the values
-    payload: ReceivedPayload | None = None  # its encoded form, which an all-gather passes on to the learners
-
-
-class PayloadCheck(NamedTuple):
-    """Result of decoding and checking a contribution's payload."""
-
-    finite: bool  # false if it decodes to NaN or infinity, or if ``norm`` reaches `LARGEST`
-    fits: bool  # false if its digest or size is wrong, or if the codec fails
-    norm: float  # as in `ContributionCheck`; 0 if it was not decoded
-    arrived: DecodedContribution | None  # None if it is unfit, or its base is gone
-    trouble: str = ""  # error of a custom codec; empty without one, as in the event `Received`
-
-    @classmethod
-    def unfit(cls, reason: str = "") -> PayloadCheck:
-        """Return the result for a damaged payload, or for one on which the codec failed for this ``reason``."""
-        return cls(finite=True, fits=False, norm=0.0, arrived=None, trouble=reason)
-
-
-class MergeOrder(Protocol):
-    """The fields of the state machine's action `Merge` that the arithmetic needs."""
-
-    fragment: int
-    version: int  # the version that the merge makes
-    learners: list[int]
-    weights: list[float]  # one for each learner, before normalisation
-    base_versions: list[int]  # the version from which each learner trained
-    settings: dict[str, Any]  # keys that are not in `MergeSettings` are ignored
-    fresh_outer: bool  # whether to reset the outer state first
-    round: int
-    steps: list[int]  # local steps in each contribution; may be empty
-    kept_bases: list[int]  # versions that later merges may need as the base of a stale contribution
-    gathers: bool  # whether UPDATEs may carry these contributions in place of their result
-
-
-class MergeOutcome(NamedTuple):
-    """Result of a `MergeOrder`. Fields are ordered as in the event `MergeDone`, and lists as the order's learners."""
-
-    finite: bool  # whether Delta is finite; false after a failure
-    digest: int  # xxh3-64 of the new Theta
-    outer_digest: int  # digest of the new outer state
-    norm: float  # ||Delta||
-    norms: list[float]  # ||v_m||; 0 for a contribution of weight 0
-    cosines: list[float]  # between v_m and the weighted sum of the others; 0 likewise
-    digests: list[int]  # xxh3-64 of each decoded contribution
-    resultant: float | None  # mean resultant length of the directions, if the merge rule measures it
-    trouble: str = ""  # error of a part, in which case no version was made; empty without one
-    # further metrics and logged values, for the merge's record
-    measures: dict[str, Any] = {}  # noqa: RUF012
-
-    @classmethod
-    def failed(cls, reason: str, *, digests: Sequence[int] = (), logged: Sequence[LogEntry] = ()) -> MergeOutcome:
-        """Return the outcome of a merge in which a part failed, so that no version was made.
-
-        Parameters
-        ----------
-        reason : str
-            The part's error message.
-        digests : sequence of int
-            The xxh3-64 of each contribution that was to be merged.
-        logged : sequence of LogEntry
-            The values that parts logged before the failure.
-        """
-        zeros = [0.0] * len(digests)
-        return cls(
-            finite=False,
-            digest=0,
-            outer_digest=0,
-            norm=0.0,
-            norms=zeros,
-            cosines=zeros,
-            digests=list(digests),
-            resultant=None,
-            trouble=reason,
-            measures=with_entries({}, logged),
-        )
 
 
 class OuterState(NamedTuple):

@@ -42,7 +42,7 @@ def run_share(arguments: argparse.Namespace) -> int:
     size = path.stat().st_size
     lines = [f"{path}: {size:,} bytes; open it in a browser, or mail it"]
     if shared.thinned:
-        lines += [f"thinned: {shared.thinned}", "to show a part of the run in full detail, add --merges FIRST:LAST"]
+        lines += [shared.thinned, "to show a part of the run in full detail, add --merges FIRST:LAST"]
     output.print_result(arguments.json, {"out": str(path), "bytes": size, "thinned": shared.thinned}, lines)
     return 0
 

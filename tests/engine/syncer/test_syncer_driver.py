@@ -10,7 +10,8 @@ import numpy as np
 import pytest
 
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
-from workbench.algorithms.syncer_arithmetic import PayloadCheck, SyncerArithmetic
+from workbench.algorithms.merge_orders import PayloadCheck
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.engine.syncer import driver as syncer_driver
 from workbench.engine.syncer.driver import PLAIN, FatalSyncerError, Inbox, SyncerDriver

@@ -45,7 +45,7 @@ def rda_reference(v: ArrayLike, w: ArrayLike) -> np.ndarray:
 def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, GeometrySums]:
     """Merge one tensor by radial-directional averaging, and write the result's direction to ``inputs.out``.
 
-    This is the merge of Decoupled DiLoCo (arXiv 2604.21428, Algorithm 2). For outer gradients v with weights w::
+    This is the merge of Decoupled DiLoCo (arXiv 2604.21428, Appendix D.2). For outer gradients v with weights w::
 
         Delta = (sum w ||v|| / sum w) phi(sum w phi(v)),  where phi(x) = x / ||x|| and phi(0) = 0
 

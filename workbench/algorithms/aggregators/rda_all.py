@@ -15,7 +15,7 @@ def rda_all(v: np.ndarray, w: np.ndarray, state: Any) -> np.ndarray:
     """Return the radial-directional average (n,) of one tensor: the mean norm, in the mean direction.
 
     This function equals `rda`. In a run, the rule also merges embeddings this way, as an ablation of Decoupled DiLoCo
-    does (arXiv 2604.21428).
+    does (arXiv 2604.21428, Appendix D.2).
 
     Parameters
     ----------

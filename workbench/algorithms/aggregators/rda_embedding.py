@@ -15,7 +15,7 @@ def rda_embedding(v: np.ndarray, w: np.ndarray, state: Any) -> np.ndarray:
     """Return the weighted mean (n,), which this rule takes for every tensor except embeddings.
 
     Only a run knows which tensors are embeddings, and merges those by `rda`. The rule is an ablation of Decoupled
-    DiLoCo (arXiv 2604.21428).
+    DiLoCo (arXiv 2604.21428, Appendix D.2).
 
     Parameters
     ----------

@@ -48,7 +48,7 @@ def _subtract_differences(base, differences, out):  # type: ignore[no-untyped-de
 def encode(values: np.ndarray, base: np.ndarray | None) -> np.ndarray:
     """Return base - values (size,) as the bits of bfloat16, with a relative error of at most 2**-8.
 
-    This is the precision of outer gradients in Decoupled DiLoCo (arXiv 2604.21428).
+    This is the precision of outer gradients in Decoupled DiLoCo (arXiv 2604.21428, Appendix D.3).
     """
     base = require_base(base, "bf16")
     payload = aligned((base.size,), DTYPE)

@@ -58,7 +58,8 @@ def _dequantize_blocks(scales, packed, blocks):  # type: ignore[no-untyped-def]
 def int4(*, block: int = 64, feedback: bool = False) -> Any:
     """Return a codec that sends round(v / scale) in 4 bits, with scale = max |v| / 7 for each block of differences v.
 
-    That is 0.56 bytes a parameter with blocks of 64. Decoupled DiLoCo (arXiv 2604.21428) has int4 as an ablation.
+    That is 0.56 bytes a parameter with blocks of 64. Decoupled DiLoCo has int4 as an ablation (arXiv 2604.21428,
+    Appendix D.3).
 
     Parameters
     ----------

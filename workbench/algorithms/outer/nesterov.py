@@ -27,7 +27,7 @@ def apply(step: OuterStep) -> None:
         Theta = Theta - eta (Delta + mu b)
 
     This is the form of optax.sgd, and the outer optimiser of DiLoCo (arXiv 2311.08105) and of Decoupled DiLoCo (arXiv
-    2604.21428, Algorithm 2).
+    2604.21428, Section 3.2, Algorithm 2).
     """
     direction = step.gradient.direction
     factor = np.float32(step.gradient.factor)

@@ -14,8 +14,9 @@ import msgspec
 from workbench.algorithms.buffer_size import staleness_ceiling
 from workbench.algorithms.codecs import CODECS
 from workbench.algorithms.gathered_updates import build_update_payload
+from workbench.algorithms.merge_orders import PayloadCheck
 from workbench.algorithms.recent_differences import RecentDifferences
-from workbench.algorithms.syncer_arithmetic import PayloadCheck, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.engine.processes.checkpoint_writer import CheckpointCollector
 from workbench.engine.syncer.mergers import MergeProcesses, MergeThread
 from workbench.engine.transport.incoming_states import StateFolder

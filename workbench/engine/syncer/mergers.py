@@ -31,7 +31,8 @@ import msgspec
 
 from workbench.algorithms.fragment_slots import RuleMemory, map_slots, slots_needed
 from workbench.algorithms.fragments import Fragmentation
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, DecodedContribution, PayloadCheck, SyncerArithmetic
+from workbench.algorithms.merge_orders import DecodedContribution, PayloadCheck
+from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
 from workbench.config import RunConfig, registry
 from workbench.config.combinations import has_rows
 from workbench.config.requirements import ALL_GATHER

@@ -1,6 +1,6 @@
 """A learner's handling of UPDATEs: they wait in its inbox, and are folded into its params at a boundary.
 
-In the paper (arXiv 2604.21428, Algorithm 1), a fold overwrites the learner's fragment with the syncer's and resets its
+In the paper (arXiv 2604.21428, Section 3.1), a fold overwrites the learner's fragment with the syncer's and resets its
 counters of steps and tokens. This module chooses the rule and keeps the counters, and `workbench.algorithms.folds` has
 the arithmetic. A fragment's *base* is the version that was folded last. A fold's *reference* is the learner's own
 contribution that the update contains, if there is one.

@@ -2,7 +2,7 @@
 
 A learner is *clean* for a fragment if its work on it may be merged. A clean learner is *ready* for a round if it has
 reached the round's step, and *admitted* if the round will pull it (docs/design/protocol.md, "Who takes part"). These
-rules are our own. The adaptive grace window is that of the paper (arXiv 2604.21428, Eq. 3).
+rules are our own. The adaptive grace window is that of the paper (arXiv 2604.21428, Section 3.2, Eq. 3).
 
 A ``roster`` is the machine's cache of rankings of the learners. Without one, a function ranks them from scratch.
 """
@@ -233,7 +233,7 @@ def grace_window_ns(state: SyncerState, roster: Roster) -> int:
 def adaptive_window_s(
     overlap: int, step_s: float, quorum_s: float, sync_s: float, gamma: float, cap_steps: float
 ) -> float:
-    """Return the adaptive grace window of the paper (arXiv 2604.21428, Eq. 3).
+    """Return the adaptive grace window of the paper (arXiv 2604.21428, Section 3.2, Eq. 3).
 
     A round should be over within tau steps, and the window is a share of the time that this leaves::
 

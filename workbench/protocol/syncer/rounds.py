@@ -1,7 +1,7 @@
 """First half of a round, from its opening until its contributions have arrived. `merging` has the second half.
 
 A round merges fragment ``round_.p``, which is due at global step ``round_.t``. It follows the syncer's loop in the
-paper (arXiv 2604.21428, Algorithm 2), and waits for one thing in each state:
+paper (arXiv 2604.21428, Section 3.2, Algorithm 2), and waits for one thing in each state:
 
 - OPEN: for the first ready learner;
 - READY: for the quorum of K learners;

@@ -25,7 +25,7 @@ DIFFERENCE_TRIES = 3
 
 
 def broadcast_update(core: SyncerCore, fragment: int, sync_start_ns: int) -> None:
-    """Queue a new version for every connected learner, merged or not, as in the paper (arXiv 2604.21428, Algorithm 2).
+    """Queue a new version for every connected learner, merged or not, as in the paper (arXiv 2604.21428, Section 3.2).
 
     Parameters
     ----------

@@ -1,6 +1,6 @@
 """Weights of a round's contributions, by the rule in the setting ``weights``.
 
-The default is that of the paper, w = tokens x (tokens / steps) (arXiv 2604.21428, Algorithm 2). A custom rule may keep
+The default is that of the paper, w = tokens x (tokens / steps) (arXiv 2604.21428, Section 3.2). A custom rule may keep
 a state for each fragment and learner.
 """
 

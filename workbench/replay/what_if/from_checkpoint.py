@@ -15,7 +15,7 @@ import msgspec
 import numpy as np
 
 from workbench.algorithms.digest import digest
-from workbench.algorithms.syncer_arithmetic import DecodedContribution
+from workbench.algorithms.merge_orders import DecodedContribution
 from workbench.config import RunConfig
 from workbench.protocol import events as ev
 from workbench.protocol.actions import Adopt, Merge, WriteCheckpoint
