@@ -29,7 +29,7 @@ _NONE = b"\xc0"
 _EMPTY_TEXT = b"\xa0"
 _MINUS_ONE = b"\xff"
 _ZERO = b"\x00"
-_ONE = b"\x01"
+_PLUS_ONE = b"\x01"
 _TYPE_BYTE_BY_DTYPE = {"int64": 0xD3, "uint32": 0xCE, "float64": 0xCB}
 
 
@@ -135,7 +135,7 @@ class StepColumns(NamedTuple):
             self.clock.astype(np.uint32),
             _NONE + 5 * _MINUS_ONE,  # cause; peer, fragment, round, version, base_version
             columns["step"],
-            _MINUS_ONE + _ONE,  # global_step, steps
+            _MINUS_ONE + _PLUS_ONE,  # global_step, steps
             columns["tokens"],
             columns["value"],
             _EMPTY_TEXT + _ZERO + _MINUS_ONE + _ZERO,  # reason, digest, setting, epoch
