@@ -110,7 +110,7 @@ def tidy_syncer(state: SyncerState) -> None:
                 setattr(round_, name, NOW)
         for pull in round_.pulls.values():
             pull.sent_at = NOW
-        round_.here = dict(sorted(round_.here.items()))
+        round_.contributions = dict(sorted(round_.contributions.items()))
         round_.pulls = dict(sorted(round_.pulls.items()))
     _rank_times(state)
     if state.wake_at != UNSET:

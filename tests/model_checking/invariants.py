@@ -124,7 +124,7 @@ def _pulls(after: SyncerState, action: act.Send) -> None:
     need(fits, "3: pulled without being clean", member.learner, p, member.base, member.c_steps, after.versions)
     heard = member.g >= round_.t or member.metadata_at >= round_.first_ready_at
     need(heard, "3: pulled without being admitted", member.learner, round_.t, member.g)
-    need(member.learner not in round_.here, "2: pulled though its fragment is here", member.learner, round_.t)
+    need(member.learner not in round_.contributions, "2: pulled though its fragment is here", member.learner, round_.t)
 
 
 def _syncer_records(before: SyncerState | None, after: SyncerState, record: Record) -> None:
@@ -134,11 +134,11 @@ def _syncer_records(before: SyncerState | None, after: SyncerState, record: Reco
         need(round_ is not None and round_.state < RoundState.MERGING, "a fragment of a closed round is used", record)
         assert round_ is not None
         learner = learner_of(record.peer)
-        need(learner not in round_.here, "2: two fragments of one learner in a round", record.round, learner)
+        need(learner not in round_.contributions, "2: two fragments of one learner in a round", record.round, learner)
     elif record.kind == Kind.QUORUM_REACHED:
         quorum = after.book.policy.quorum
         able = [m for m in after.members.values() if m.connected and m.healed and m.g >= record.round]
-        here = after.rounds[record.round].here if record.round in after.rounds else {}
+        here = after.rounds[record.round].contributions if record.round in after.rounds else {}
         count = len({m.learner for m in able} | set(here))
         need(count >= quorum, "quorum without K ready learners", record.round, count, quorum)
 
@@ -152,7 +152,9 @@ def _effect_after_record(before: SyncerState, message: Any, after: SyncerState) 
         return
     old = before.members[message.learner]
     same = (member.n, member.g, member.base, member.c_steps) == (old.n, old.g, old.base, old.c_steps)
-    held = {t: sorted(r.here) for t, r in after.rounds.items()} == {t: sorted(r.here) for t, r in before.rounds.items()}
+    held = {t: sorted(r.contributions) for t, r in after.rounds.items()} == {
+        t: sorted(r.contributions) for t, r in before.rounds.items()
+    }
     need(same and held, "6: an effect before its record", message, member.known_seq)
 
 
@@ -211,7 +213,7 @@ def journalled_view(state: SyncerState) -> dict[str, Any]:
     for round_ in committing:
         versions[round_.p] += 1
         for learner in round_.merging:
-            merged[learner, round_.p] = (versions[round_.p], round_.here[learner].step)
+            merged[learner, round_.p] = (versions[round_.p], round_.contributions[learner].step)
     return {
         "versions": versions,
         "rounds": sorted(t for t, r in state.rounds.items() if r not in committing),

@@ -134,7 +134,7 @@ def test_planted_bug_is_found_and_its_path_replays(name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_second_pull_is_found_thirty_moves_deep() -> None:
-    line = "    if member.learner in round_.here or has_been_pulled(round_, member):\n"
+    line = "    if member.learner in round_.contributions or has_been_pulled(round_, member):\n"
     instead = "    if has_been_pulled(round_, member):\n"
     with planted(rounds, line, instead), pytest.raises(Violation, match="2: pulled though its fragment is here"):
         search.search([MERGING])

@@ -189,7 +189,7 @@ def test_policy_acts_at_once_on_waiting_rounds_too() -> None:
     assert talk.round(T).pull_until == until + SECOND, "its pull limit"
     talk.give(ev.SettingsRequested({"guard_nonfinite": False}, "page"))
     talk.answer(0, T, finite=False)
-    assert list(talk.round(T).here) == [0], "its guards"
+    assert list(talk.round(T).contributions) == [0], "its guards"
 
 
 def test_arithmetic_acts_on_rounds_opened_later() -> None:

@@ -770,6 +770,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "step_ended": "on_step_ended",
         "welcomed_again": "protocol.learner.adoption.on_welcome_again",
     },
+    "protocol.learner.due_copies": {"step_ended": "note_due_copy"},
     "protocol.learner.folding": {
         "answer_deferred": "protocol.learner.pulls.answer_deferred_pulls",
         "captured": "protocol.learner.pulls.on_captured",
@@ -835,6 +836,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     },
     "protocol.syncer.early_pulls": {"classify": "mark_lagging_learners", "expected_until": "answer_deadline_ns"},
     "protocol.syncer.guards": {
+        "POISON": "BAD_CONTENT_REASONS",
         "COSINE_LEAST": "OPPOSED_COSINE",
         "ROUNDS_RUNNING": "OPPOSED_ROUNDS_TO_FLAG",
         "FOREIGN": "WRONG_FRAGMENT_COUNT",

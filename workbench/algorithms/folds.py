@@ -27,6 +27,8 @@ def overwrite(
 def blend(local: np.ndarray, update: np.ndarray, reference: np.ndarray | None = None, alpha: float = 0.0) -> np.ndarray:
     """Return alpha theta + (1 - alpha) Theta (Streaming DiLoCo, arXiv 2501.18512, with alpha = 0.5).
 
+    Decoupled DiLoCo finds alpha = 0 best with more learners (arXiv 2604.21428, Appendix D.1, Eq. 5).
+
     Parameters
     ----------
     local, update : ndarray, float32 (size,)

@@ -243,7 +243,7 @@ def _find_unmixed_spans(layout: FragmentLayout, layers: str) -> list[slice]:
 def _average_packed_states(weights: np.ndarray, memories: Sequence[bytes]) -> bytes:
     """Return the weighted mean of packed states of an outer optimiser, such as one of optax. The weights sum to 1."""
     contributors = np.flatnonzero(weights)
-    memories = [memories[index] for index in contributors]
+    memories = [memories[index] for index in contributors.tolist()]
     if len(set(memories)) == 1:  # also if none has a state
         return memories[0]
 

@@ -26,7 +26,7 @@ from workbench.health.changes import Changes, allowed, longer_interval
 from workbench.health.window import LearnerWork, MeasuredWindow
 from workbench.protocol.syncer.admission import FAR_STEPS
 from workbench.protocol.syncer.early_pulls import SLOW_FACTOR
-from workbench.protocol.syncer.guards import POISON
+from workbench.protocol.syncer.guards import BAD_CONTENT_REASONS
 from workbench.protocol.syncer_status import LongRounds, LostWork
 
 NARROW_LINK = "narrow_link"
@@ -134,7 +134,7 @@ def _cause(work: LearnerWork, load: LinkLoad, round_trip_steps: float, slowdown:
     period = load.values["period"]
     transfer_steps = load.exchange_share * period
     misses_merges = work.missed_share > MISSED_SHARE_MAX
-    if work.missed_because in (*POISON, "quarantined") and misses_merges:
+    if work.missed_because in (*BAD_CONTENT_REASONS, "quarantined") and misses_merges:
         return REFUSED
     if work.has_rejoined or not work.is_steady:
         return INTERRUPTED

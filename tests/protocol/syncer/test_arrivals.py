@@ -112,7 +112,7 @@ def test_a_fragment_that_fits_is_used() -> None:
     assert (arrived.round, arrived.fragment, arrived.base_version, arrived.step) == (T, 0, 0, puppet.n)
     assert (arrived.steps, arrived.tokens, arrived.reason) == (2, 200, "f32")
     assert arrived.cause == (process_of(0), puppet.seq)
-    assert arrived.detail["bytes"] == 400 and list(talk.round(T).here) == [0]
+    assert arrived.detail["bytes"] == 400 and list(talk.round(T).contributions) == [0]
 
 
 @pytest.mark.parametrize(
@@ -136,14 +136,14 @@ def test_an_invalid_fragment_is_dropped_with_the_reason(
     fragment = puppet.fragment(T, p=1, **changes) if "fragment" not in changes else puppet.fragment(T, p=0)
     talk.says(0, fragment, **seen)
     assert dropped(talk) == [(0, reason)]
-    assert not talk.round(T).here
+    assert not talk.round(T).contributions
     assert [o.handle for o in talk.orders if isinstance(o, Release)] == [fragment.handle], "its payload is let go"
 
 
 def test_guard_off_takes_what_is_not_finite() -> None:
     talk = pulled(guard_nonfinite=False)
     talk.answer(0, T, finite=False)
-    assert list(talk.round(T).here) == [0]
+    assert list(talk.round(T).contributions) == [0]
 
 
 def test_a_quarantined_learners_answer_is_dropped() -> None:
@@ -205,7 +205,7 @@ def test_an_incomplete_fragment_may_be_asked_for_again() -> None:
     puppet.unsent = [*lost, *puppet.unsent]
     talk.step(0, MS, g=3)
     talk.answer(0, T)
-    assert list(talk.round(T).here) == [0]
+    assert list(talk.round(T).contributions) == [0]
 
 
 def test_bad_numbers_are_asked_to_be_folded_anew_and_never_pulled_in_this_round_again() -> None:

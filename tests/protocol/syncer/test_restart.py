@@ -62,7 +62,7 @@ def test_an_open_round_starts_again_from_open_at_the_same_t_recorded() -> None:
     before.answer(0, T)
     talk = before.restarted()
     assert [(r.round, r.fragment) for r in talk.of(Kind.ROUND_RESTARTED)] == [(T, 0)]
-    assert talk.state_of(T) == "OPEN" and not talk.round(T).here and not talk.round(T).pulls, (
+    assert talk.state_of(T) == "OPEN" and not talk.round(T).contributions and not talk.round(T).pulls, (
         "its fragments are forgotten"
     )
     rejoin(talk, 0, 1)
@@ -80,7 +80,7 @@ def test_a_fragment_of_the_first_attempt_that_still_fits_is_used() -> None:
     rejoin(talk, 0)
     assert talk.state_of(T) == "READY" and not talk.round(T).pulls
     talk.answer(0, T)
-    assert list(talk.round(T).here) == [0]
+    assert list(talk.round(T).contributions) == [0]
     rejoin(talk, 1)
     assert [learner_of(r.peer) for r in talk.of(Kind.PULL_SENT)][-1] == 1
     talk.answer(1, T)

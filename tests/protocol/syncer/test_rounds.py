@@ -91,7 +91,7 @@ def test_pulls_that_stay_out_still_count_when_they_come() -> None:
     talk.answer(0, T)
     talk.pass_time(0.3, alive=(0, 1, 2))
     assert talk.state_of(T) == "READY"
-    assert list(talk.round(T).here) == [0]
+    assert list(talk.round(T).contributions) == [0]
     talk.step(0, MS, g=3)
     assert len(talk.to(0, msg.Pull)) == 1, "one whose fragment is here is not pulled again"
     talk.step(1, MS, g=3)

@@ -98,7 +98,7 @@ def test_syncer_state_is_plain_data() -> None:
     stored = msgspec.msgpack.encode(talk.state)
     again = msgspec.msgpack.decode(stored, type=SyncerState)
     assert msgspec.msgpack.encode(again) == stored
-    assert sorted(again.rounds) == [1, 2] and list(again.rounds[1].here) == [0]
+    assert sorted(again.rounds) == [1, 2] and list(again.rounds[1].contributions) == [0]
 
 
 def test_members_and_rounds_are_looked_at_in_order() -> None:

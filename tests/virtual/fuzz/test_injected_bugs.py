@@ -156,8 +156,8 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "a refused contribution merged all the same": (
         guards,
-        "    contribution = round_.here.pop(learner)\n",
-        "    contribution = round_.here[learner]\n",
+        "    contribution = round_.contributions.pop(learner)\n",
+        "    contribution = round_.contributions[learner]\n",
     ),
     "a refused contribution's learner pulled again before it is healed": (
         guards,

@@ -14,7 +14,7 @@ def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, GeometrySums]:
     """Write the weighted mean of the outer gradients v to ``inputs.out``: Delta = sum w v / sum w.
 
     This is the merge of DiLoCo (arXiv 2311.08105) and FedAvg (arXiv 1602.05629). The divisor is the sum of the
-    contributors' weights, not the number of learners.
+    contributors' weights, not the number of learners, as in Decoupled DiLoCo (arXiv 2604.21428, Appendix D.2).
     """
     anchors, values, shares, low, high, out, _row = inputs
     squared_norms, dots_with_mean, squared_norm_of_mean = average_geometry(anchors, values, shares, low, high, out)

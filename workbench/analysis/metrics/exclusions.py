@@ -9,7 +9,7 @@ import numpy as np
 
 from workbench.analysis.tables import Tables
 from workbench.protocol.records import Kind, label_of
-from workbench.protocol.syncer.guards import GUARD, POISON
+from workbench.protocol.syncer.guards import BAD_CONTENT_REASONS, GUARD
 from workbench.utils.caveat import Caveat
 
 CHECKS = {"nonfinite": "the guard against NaN and infinity", "shape": "the guard against wrong shapes"}
@@ -19,7 +19,7 @@ NAMED_MAX = 4
 
 def describe_exclusion(kind: int, peer: int, reason: str, detail: Mapping[str, Any]) -> str | None:
     """Return what a guard did to a learner, given the columns of a record; None for any other record."""
-    if kind == Kind.FRAGMENT_DROPPED and reason in POISON:
+    if kind == Kind.FRAGMENT_DROPPED and reason in BAD_CONTENT_REASONS:
         guard = f"guard_{detail['guard']}" if "guard" in detail else CHECKS.get(reason, "a guard")
         return f"{guard} refused contributions of {label_of(peer)}"
     if kind == Kind.SETTING_CHANGED and detail.get("who") == GUARD and detail["values"].get("quarantined"):
@@ -30,7 +30,7 @@ def describe_exclusion(kind: int, peer: int, reason: str, detail: Mapping[str, A
 def list_exclusions(tables: Tables) -> list[str]:
     """Return what the guards of a run did, once for each guard and learner."""
     events = tables.events
-    if not np.isin(events["reason"][tables.events_of(Kind.FRAGMENT_DROPPED)], POISON).any():
+    if not np.isin(events["reason"][tables.events_of(Kind.FRAGMENT_DROPPED)], BAD_CONTENT_REASONS).any():
         return []  # it saves reading the details
     lines = set()
     for kind in (Kind.FRAGMENT_DROPPED, Kind.SETTING_CHANGED):

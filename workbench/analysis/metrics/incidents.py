@@ -17,7 +17,7 @@ from workbench.config.registry import own_names
 from workbench.protocol.details import Detail, PassedOverCheckpoint
 from workbench.protocol.records import FOLD_ERROR, RENEWED, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.checkpoint_notices import fallback_line, why_given_up, why_without
-from workbench.protocol.syncer.guards import POISON
+from workbench.protocol.syncer.guards import BAD_CONTENT_REASONS
 from workbench.tape.causality.rollbacks import is_undone
 
 DEADLY = ("kill", "exit", "kill_syncer")
@@ -257,7 +257,7 @@ def refused(tables: Tables) -> list[dict[str, Any]]:
     reasons = dict[int, Counter[str]]()
     dropped = tables.events_of(Kind.FRAGMENT_DROPPED)
     for peer, reason in zip(events["peer"][dropped].tolist(), events["reason"][dropped].tolist(), strict=True):
-        if reason in POISON:
+        if reason in BAD_CONTENT_REASONS:
             reasons.setdefault(learner_of(peer), Counter())[reason] += 1
     flagged = Counter(m for _, learners in tables.details_with(Kind.MERGED, "flagged") for m in learners)
     return [

@@ -26,7 +26,7 @@ def on_step_ended(core: LearnerCore, event: StepEnded) -> None:
     state.stepping = False
     _count_step(core, event)
     _record_step(core, event)
-    due_copies.step_ended(state)
+    due_copies.note_due_copy(state)
     state.waited_ns = 0
 
     # Before METADATA, because a PULL that METADATA causes is answered from this host copy.

@@ -21,7 +21,7 @@ def step_starts(state: LearnerState) -> None:
     state.due.pop(_due_at(state, state.g + 1), None)
 
 
-def step_ended(state: LearnerState) -> None:
+def note_due_copy(state: LearnerState) -> None:
     """Note the copy of the fragment that is due now."""
     if (p := _due_at(state, state.g)) >= 0:
         state.due[p] = DueCopy(state.g, state.n, state.total_tokens)

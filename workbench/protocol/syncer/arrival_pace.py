@@ -72,11 +72,11 @@ def advance(core: SyncerCore, round_: Round) -> bool:
         return False
     round_.quorum_at = round_.grace_ended_at = core.now
     late_contributions.move_into_round(core, round_, [core.state.members[learner] for _, learner in buffered[:quorum]])
-    training = (m.learner for m in core.available_members() if m.healed and m.learner not in round_.here)
+    training = (m.learner for m in core.available_members() if m.healed and m.learner not in round_.contributions)
     round_.left_out = dict.fromkeys(training, "not_its_turn")
     # The records of an ordinary round, so that metrics and figures read both kinds alike.
     core.record(Kind.QUORUM_REACHED, round=t, fragment=p)
-    detail: Detail = {"admitted": sorted(round_.here), "left_out": dict(round_.left_out)}
+    detail: Detail = {"admitted": sorted(round_.contributions), "left_out": dict(round_.left_out)}
     core.record(Kind.GRACE_ENDED, round=t, fragment=p, reason="all_admitted", detail=detail)
     merging.start_merge(core, round_)
     return True

@@ -324,7 +324,7 @@ def _find_drop_reason(
     # The round must still be waiting for it.
     if round_ is None or round_.p != message.fragment:
         return "late"
-    if member.learner in round_.here or member.learner in round_.guarded:
+    if member.learner in round_.contributions or member.learner in round_.guarded:
         return "duplicate"
     if round_.state >= RoundState.MERGING:
         pull = round_.pulls.get(member.learner)

@@ -199,7 +199,7 @@ def send(core: SyncerCore, member: Member, p: int, t: int, min_steps: int = 1) -
 
 
 def _counts_without_reservation(state: SyncerState, member: Member, round_: Round, now: int) -> bool:
-    if member.learner in round_.here or member.learner in round_.guarded:
+    if member.learner in round_.contributions or member.learner in round_.guarded:
         return True
     if round_.p in member.reserved or not is_active(member):
         return False

@@ -43,7 +43,7 @@ RELAPSES_MAX = 16
 QUORUM_REPORT_DELAY_NS = 3 * SECOND // 4
 """Delay before a missing quorum is recorded while learners are still starting."""
 
-POISON = ("nonfinite", "guard", "shape")
+BAD_CONTENT_REASONS = ("nonfinite", "guard", "shape")
 """Reasons of drops that are due to a contribution's content, and so count toward a quarantine."""
 REFUSED = ("nonfinite", "guard")
 """Reasons of drops after which the learner must fold the fragment anew, which overwrites its bad values."""
@@ -86,7 +86,7 @@ def on_fragment_dropped(core: SyncerCore, member: Member, round_: Round | None, 
     if has_bad_values:
         _require_new_fold(core.state, member, fragment)
         updates.enqueue_update(core, member, fragment)
-    if reason in POISON:
+    if reason in BAD_CONTENT_REASONS:
         member.poisonings += 1
         member.suspect = True
         quarantine_if_due(core, member, fragment, reason)
@@ -101,11 +101,11 @@ def _require_new_fold(state: SyncerState, member: Member, fragment: int) -> None
 def refuse_large_norms(core: SyncerCore, round_: Round) -> None:
     """Remove the contributions from a round whose norms are more than ``guard_norm`` times the usual ones."""
     factor = core.state.book.policy.guard_norm
-    if not factor or len(round_.here) < 2:  # the guard is off, or has nothing to compare with
+    if not factor or len(round_.contributions) < 2:  # the guard is off, or has nothing to compare with
         return
 
     # This is a copy, so that a refusal does not change what the remaining contributions are compared with.
-    contributions = dict(sorted(round_.here.items()))
+    contributions = dict(sorted(round_.contributions.items()))
     smallest_norm = min(contribution.norm for contribution in contributions.values())
     for learner, contribution in contributions.items():
         if contribution.norm <= factor * smallest_norm:  # a shortcut, with which a healthy round computes no medians
@@ -203,7 +203,7 @@ def _find_opposed(learners: Sequence[int], cosines: Sequence[float]) -> dict[int
 
 def _refuse_contribution(core: SyncerCore, round_: Round, learner: int, evidence: Detail) -> None:
     """Take a contribution out of its round, record what the guard has measured, and free the payload."""
-    contribution = round_.here.pop(learner)
+    contribution = round_.contributions.pop(learner)
     core.record(
         Kind.FRAGMENT_DROPPED,
         peer=process_of(learner),
@@ -271,7 +271,7 @@ def count_merge(
 
 def count_refusal(member: Member, reason: str, detail: Detail) -> None:
     """Restore a learner's counts of refusals from the ``reason`` and ``detail`` of a journalled FRAGMENT_DROPPED."""
-    if reason in POISON:
+    if reason in BAD_CONTENT_REASONS:
         member.poisonings += 1
         member.suspect = True
     if detail.get("guard") == "cosine":

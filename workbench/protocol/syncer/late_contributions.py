@@ -66,7 +66,7 @@ def move_into_round(core: SyncerCore, round_: Round, members: list[Member]) -> N
         reservation = member.reserved[round_.p]
         assert reservation.contribution is not None
         reservation.taken = True
-        round_.here[member.learner] = reservation.contribution
+        round_.contributions[member.learner] = reservation.contribution
         round_.left_out.pop(member.learner, None)
         _record(core, Kind.FRAGMENT_ARRIVED, member, round_.p, round_.t, reservation.codec)
 
@@ -127,7 +127,7 @@ def cancel_all(core: SyncerCore, member: Member, reason: str) -> None:
 
 def payload_handles(state: SyncerState) -> list[int]:
     """Return the handles of all contributions that the syncer holds, in rounds and buffered."""
-    contributions = [c for round_ in state.rounds.values() for c in round_.here.values()]
+    contributions = [c for round_ in state.rounds.values() for c in round_.contributions.values()]
     for member in state.members.values():
         contributions += [r.contribution for r in member.reserved.values() if r.contribution and not r.taken]
     return [contribution.handle for contribution in contributions]

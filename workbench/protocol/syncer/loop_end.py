@@ -44,14 +44,16 @@ def required_quorum(state: SyncerState, round_: Round) -> int:
     """Return the contributions that a round needs: K, less the learners with no work left, and at least one."""
     if not isinstance(state.loop_end, int):
         return state.book.policy.quorum
-    silent = (m for m in state.members.values() if m.learner not in round_.here and m.learner not in round_.guarded)
+    silent = (
+        m for m in state.members.values() if m.learner not in round_.contributions and m.learner not in round_.guarded
+    )
     num_without_work = sum(has_no_work_left(state, member, round_.p) for member in silent)
     return max(state.book.policy.quorum - num_without_work, 1)
 
 
 def is_round_needless(state: SyncerState, round_: Round) -> bool:
     """Return whether K learners have reached a round, and no learner that has reached it has work left."""
-    if not isinstance(state.loop_end, int) or round_.state > RoundState.READY or round_.here or round_.guarded:
+    if not isinstance(state.loop_end, int) or round_.state > RoundState.READY or round_.contributions or round_.guarded:
         return False
     due = due_step(state, round_) if state.fixed.pace == "steps" else 0
     reached = [member for member in state.members.values() if member.connected and member.g >= due]

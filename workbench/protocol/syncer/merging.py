@@ -62,7 +62,7 @@ def _request_merge(core: SyncerCore, round_: Round) -> None:
     The round keeps the contributors, weights and options for its record. A part that fails raises `RuleFailed`.
     """
     state = core.state
-    if not round_.here:  # the quorum arrived, but all of it was refused
+    if not round_.contributions:  # the quorum arrived, but all of it was refused
         skip_round(core, round_, reason=_find_last_refusal(round_))
         return
 
@@ -75,9 +75,9 @@ def _request_merge(core: SyncerCore, round_: Round) -> None:
 
     if round_.state != RoundState.MERGING:  # it is already if the guard on cosines has the merge repeated
         _enter_merging_state(core, round_)
-    round_.merging = sorted(round_.here)  # a float sum depends on its order, which must not be that of arrival
+    round_.merging = sorted(round_.contributions)  # a float sum depends on its order, which must not be that of arrival
     round_.weights = weights
-    contributions = [round_.here[learner] for learner in round_.merging]
+    contributions = [round_.contributions[learner] for learner in round_.merging]
 
     round_.options = _collect_merge_options(core, round_, contributions)
     if state.fixed.topology != STAR:
@@ -232,7 +232,7 @@ def _call_topology(core: SyncerCore, round_: Round) -> tuple[Detail, dict[str, b
     contributors = []
     for learner, weight in zip(round_.merging, round_.weights, strict=True):
         instance = current_assignment(state, learner).instance
-        contributors.append((learner, weight, instance, round_.here[learner].nbytes))
+        contributors.append((learner, weight, instance, round_.contributions[learner].nbytes))
     round_context = part_contexts.build_round_context(core, round_, slot="topology")
     ctx = TopologyContext.of(contributors, round_context)
 
@@ -352,7 +352,7 @@ def _build_merge_detail(core: SyncerCore, round_: Round, result: MergeDone) -> D
         detail["pulled_for"] = [reservation.round if reservation else round_.t for reservation in reservations]
 
     settings = round_.settings
-    contributions = [round_.here[learner] for learner in round_.merging]
+    contributions = [round_.contributions[learner] for learner in round_.merging]
     detail |= {
         "learners": list(round_.merging),
         "steps_captured": [contribution.step for contribution in contributions],
@@ -419,7 +419,7 @@ def _credit_contributors(state: SyncerState, round_: Round, version: int) -> Non
     for learner in round_.merging:
         member = state.members[learner]
         member.last_merged[fragment] = version
-        member.last_merged_step[fragment] = round_.here[learner].step
+        member.last_merged_step[fragment] = round_.contributions[learner].step
         # After a buffered contribution, a learner may keep the steps that it has made since. A far one may not: if it
         # alone kept the steps of its round trip, it would outweigh the others with older work.
         was_buffered = fragment in member.reserved
@@ -509,7 +509,7 @@ def abort_round(core: SyncerCore, round_: Round, reason: str) -> None:
 
 def _close_round(core: SyncerCore, round_: Round) -> None:
     """Free the payloads of a round's contributions, and remove it from the rounds in flight."""
-    for contribution in round_.here.values():
+    for contribution in round_.contributions.values():
         has_payload = contribution.handle >= 0
         if has_payload:
             core.out.append(Release(contribution.handle))

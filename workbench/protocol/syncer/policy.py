@@ -47,7 +47,7 @@ def ask_after_merge(core: SyncerCore, round_: Round, done: MergeDone) -> PolicyD
     state = core.state
     if not _is_asked(state):
         return NO_CHANGE
-    contributions = [round_.here[learner] for learner in round_.merging]
+    contributions = [round_.contributions[learner] for learner in round_.merging]
     last_merge = LastMerge.of(
         learners=round_.merging,
         weights=round_.weights,

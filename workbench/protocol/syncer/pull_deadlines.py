@@ -39,7 +39,7 @@ def _straggler_deadline_ns(core: SyncerCore, round_: Round) -> int:
     Even if the grace policy allows no wait, they get a multiple of the longest round trip among the learners that have
     answered. So learners with equally fast links are not left out.
     """
-    round_trips_ns = [core.state.members[learner].pull_ema for learner in round_.here]
+    round_trips_ns = [core.state.members[learner].pull_ema for learner in round_.contributions]
     longest_ns = max(round_trips_ns, default=NOT_MEASURED)
     link_deadline_ns = round_.enough_at + int(admission.PULL_LIMIT_FACTOR * longest_ns)
     return max(_grace_deadline_ns(core, round_), link_deadline_ns)

@@ -280,7 +280,7 @@ def _apply(restoring: RecoveryState, record: Record) -> None:
     elif kind in (Kind.ROUND_SKIPPED, Kind.ROUND_ABORTED):
         state.rounds.pop(record.round, None)
         state.declined += record.reason == DECLINED
-    elif kind == Kind.FRAGMENT_DROPPED and record.reason in guards.POISON:
+    elif kind == Kind.FRAGMENT_DROPPED and record.reason in guards.BAD_CONTENT_REASONS:
         _refused(state, record)
     elif kind in (Kind.QUORUM_LOST, Kind.QUORUM_REGAINED):
         state.quorum_lost = kind == Kind.QUORUM_LOST

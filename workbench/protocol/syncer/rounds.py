@@ -221,7 +221,7 @@ def _advance_from_pulling(core: SyncerCore, round_: Round) -> bool:
     If fewer than K contributions have arrived by then, the round returns to READY instead.
     """
     state = core.state
-    num_arrived = len(round_.here) + len(round_.guarded)  # those that a guard has refused count too
+    num_arrived = len(round_.contributions) + len(round_.guarded)  # those that a guard has refused count too
     has_enough = num_arrived >= loop_end.required_quorum(state, round_)
     had_enough = round_.enough_at != UNSET
     if has_enough != had_enough and state.flags.limits_wait_for_stragglers:
@@ -282,7 +282,7 @@ def find_ready_learner(core: SyncerCore, round_: Round) -> int | None:
     ready_learners = core.roster.groups(_is_ready, round_, core.now)[True]
     if ready_learners:
         return min(ready_learners)
-    return next(iter(round_.here), None)
+    return next(iter(round_.contributions), None)
 
 
 def _is_ready(state: SyncerState, member: Member, round_: Round, now_ns: int) -> bool:
@@ -306,7 +306,7 @@ def _has_quorum(core: SyncerCore, round_: Round) -> bool:
     """
     state = core.state
     standings = _group_by_standing(core, round_)
-    num_arrived = len(round_.here) + len(round_.guarded)
+    num_arrived = len(round_.contributions) + len(round_.guarded)
     num_missing = loop_end.required_quorum(state, round_) - num_arrived - len(standings[READY])
     if num_missing <= 0:
         return True
@@ -324,7 +324,7 @@ def _group_by_standing(core: SyncerCore, round_: Round) -> Mapping[int, set[int]
 
 def _classify_learner(state: SyncerState, member: Member, round_: Round, now_ns: int) -> int | None:
     """Return a learner's standing in a round; None if it was pulled already, or is neither clean nor awaited."""
-    if member.learner in round_.here or has_been_pulled(round_, member):
+    if member.learner in round_.contributions or has_been_pulled(round_, member):
         return None
 
     if not admission.is_clean(state, member, round_.p, now_ns):
@@ -385,7 +385,7 @@ def _explain_left_out(core: SyncerCore, round_: Round, admitted_learners: set[in
     """Return the learners that a round leaves out at the end of its grace window, each with the reason."""
     reasons = {}
     for learner, member in core.state.members.items():
-        if learner in admitted_learners or learner in round_.here:
+        if learner in admitted_learners or learner in round_.contributions:
             continue
         is_training = member.connected and member.healed
         if not is_training or has_been_pulled(round_, member):
@@ -397,7 +397,7 @@ def _explain_left_out(core: SyncerCore, round_: Round, admitted_learners: set[in
 
     # A round that returned to READY may have pulled before. Those learners keep their reason, unless pulled again.
     for learner, earlier_reason in round_.left_out.items():
-        was_pulled_in_vain = learner in round_.pulls and learner not in round_.here
+        was_pulled_in_vain = learner in round_.pulls and learner not in round_.contributions
         if was_pulled_in_vain and learner not in admitted_learners:
             reasons[learner] = earlier_reason
     return reasons
@@ -433,7 +433,7 @@ def _needs_slow_link(core: SyncerCore, round_: Round) -> bool:
     if slow_link_ns == math.inf:  # no link counts as slow
         return False
 
-    num_arrived = len(round_.here) + len(round_.guarded)
+    num_arrived = len(round_.contributions) + len(round_.guarded)
     num_expected_soon = bisect_right(outstanding, (slow_link_ns, math.inf))
     return num_arrived + num_expected_soon < loop_end.required_quorum(core.state, round_)
 
@@ -495,7 +495,7 @@ def add_contribution(core: SyncerCore, round_: Round, learner: int, contribution
     contribution
         It has passed the checks at its arrival. The round frees its payload when it closes.
     """
-    round_.here[learner] = contribution
+    round_.contributions[learner] = contribution
     pull = round_.pulls.get(learner)
     if pull is not None:
         pull.state = PullState.ARRIVED

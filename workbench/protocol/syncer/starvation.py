@@ -74,7 +74,7 @@ def count_missed_round(core: SyncerCore, round_: Round) -> None:
 
 def _explain_miss(state: SyncerState, round_: Round, learner: int) -> str:
     """Return the cause for which a round has not merged a learner's work."""
-    if learner in round_.here:  # its contribution arrived, but there was no merge
+    if learner in round_.contributions:  # its contribution arrived, but there was no merge
         return "round_skipped"
     if learner in round_.left_out:
         return classify_reason(round_.left_out[learner])

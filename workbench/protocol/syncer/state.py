@@ -139,7 +139,8 @@ class Round(msgspec.Struct):
     pull_until: int = UNSET  # deadline for the answers to its PULLs
     merge_at: int = UNSET  # when it first asked the driver for the merge
     pulls: dict[int, PullRecord] = {}  # by learner
-    here: dict[int, Contribution] = {}  # the contributions that have arrived and were not refused, by learner
+    # those that have arrived and were not refused, by learner; stored states call them "here"
+    contributions: dict[int, Contribution] = msgspec.field(default_factory=dict, name="here")
     guarded: list[int] = []  # learners refused by a guard or a codec: they count toward K, and are not pulled again
     left_out: dict[int, str] = {}  # by learner, the reason for which it is not merged, such as pull_limit
     merging: list[int] = []  # ids of the contributors in ascending order, from MERGING on

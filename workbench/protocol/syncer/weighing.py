@@ -37,8 +37,8 @@ def compute_weights(core: SyncerCore, round_: Round) -> RoundWeights:
 
     weights = []
     rule_states = {}
-    for learner in sorted(round_.here):
-        staleness = version - round_.here[learner].base_version
+    for learner in sorted(round_.contributions):
+        staleness = version - round_.contributions[learner].base_version
         with separate_call(learner):  # what the rule logs belongs to this learner
             weight, rule_state = _call_weight_rule(core, round_, learner, staleness)
         weights.append(weight)
@@ -52,7 +52,7 @@ def compute_fresh_weights(core: SyncerCore, round_: Round) -> list[float]:
     """Return the weights that a round's contributions would have if none were stale; the rule's state stays."""
     weights = []
     with LogCollector():  # discards what the rule logs
-        for learner in sorted(round_.here):
+        for learner in sorted(round_.contributions):
             weight, _rule_state = _call_weight_rule(core, round_, learner, staleness=0)
             weights.append(weight)
     return weights
@@ -61,7 +61,7 @@ def compute_fresh_weights(core: SyncerCore, round_: Round) -> list[float]:
 def _call_weight_rule(core: SyncerCore, round_: Round, learner: int, staleness: int) -> tuple[float, bytes]:
     """Return the weight of a learner's contribution at some staleness [versions], and the rule's next packed state."""
     setting = round_.settings.weights
-    contribution = round_.here[learner]
+    contribution = round_.contributions[learner]
     counts = (contribution.steps, contribution.tokens, staleness)
     if weighs_by_counts(setting):  # it needs neither a context nor a state
         rule = weight_rule(setting)

@@ -153,7 +153,9 @@ def last_ns(schedule: Schedule) -> int:
 def stuck(world: World) -> str:
     """Return the state of a run that does not end."""
     state = world.syncer.machine.state
-    rounds = [(r.t, r.p, RoundState(r.state).name, sorted(r.here), sorted(r.pulls)) for r in state.rounds.values()]
+    rounds = [
+        (r.t, r.p, RoundState(r.state).name, sorted(r.contributions), sorted(r.pulls)) for r in state.rounds.values()
+    ]
     members = [
         (m.learner, "connected" if m.connected else "lost", f"g={m.g}", f"base={m.base}", f"c={m.c_steps}")
         for m in state.members.values()

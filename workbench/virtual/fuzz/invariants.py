@@ -168,7 +168,7 @@ class InvariantChecker:
         round_ = state.rounds[order.round]
         if order.learners != sorted(set(order.learners)):
             broken("2: a learner twice in a merge", order.learners)
-        if len(round_.here) + len(round_.guarded) < loop_end.required_quorum(state, round_):
+        if len(round_.contributions) + len(round_.guarded) < loop_end.required_quorum(state, round_):
             broken("a merge of fewer than K", order.learners)
         expected = self.journal.opened_at[order.round]
         if any(
@@ -186,7 +186,7 @@ class InvariantChecker:
     def _contribution(self, world: World, order: act.Merge, learner: int, handle: int, weight: float) -> None:
         work = self.ledger.payloads[handle]
         assert isinstance(work, SymbolicContribution)
-        counted = world.syncer.machine.state.rounds[order.round].here[learner]
+        counted = world.syncer.machine.state.rounds[order.round].contributions[learner]
         if work.learner != learner or work.fragment != order.fragment or work.foreign:
             broken("2: another learner's work", work)
         was_buffered = (order.round, learner) in self.journal.from_buffer
