@@ -68,7 +68,7 @@ def test_a_page_says_class_branch_and_what_was_drawn(
     page = " ".join(out.split())
     lines = out.split("what happened:")[0].splitlines()
     assert max(len(line) for line in lines if str(small_run) not in line) <= 80
-    assert_mentions(page, "class schedule:", "without kill of L1", "fault injected of L1")
+    assert_mentions(page, "class schedule:", "without kill of L1", "fault injected into L1")
     drawn = page.split(" sampled ")[1]
     counts = re.findall(r"[\d,]+ of [\d,]+ ([a-z ]+)", drawn.split("times count")[0])
     assert {"steps", "messages"} <= {count.strip() for count in counts} and len(set(counts)) == len(counts)

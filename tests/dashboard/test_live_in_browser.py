@@ -221,7 +221,7 @@ def test_a_lasting_fault_is_undone_by_healing(watched: tuple[Tab, Run]) -> None:
     until(lambda: buttons.all_inner_texts() == ["kill L0", "delay L0", "heal L0"], "healing replaces slowing")
     tab.page.get_by_role("button", name="heal L0:").click()
     tab.cell(0, "training")
-    clicks(tab, "heal L0").get_by_text("its fault is over").wait_for()
+    clicks(tab, "heal L0").get_by_text("healed: slow").wait_for()
 
 
 def test_a_storm_injects_faults_at_the_rate_of_its_slider_and_calms_down(watched: tuple[Tab, Run]) -> None:

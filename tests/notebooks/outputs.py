@@ -13,7 +13,7 @@ ANSWERS = {
     "04_stale_work": ("max_staleness 2 is ahead of 0", "staleness_all"),
     "05_custom_parts": ("✓ bit-exact", "Inconclusive"),
     "06_methods": ("Finding: slow links: muloco* ends lowest",),
-    "07_million_chips": ("Take 8 learners: 89%",),
+    "07_million_chips": (" 8 learners: 89%",),
     "08_pretraining": ("Finding: the validation loss went from 6.", "model.safetensors", " bits per byte"),
     "09_convex_methods": ("LoCoDL, k = 2 is within 0.005 after 0.01 MB", "tau = 0.1 is within 0.005 never"),
     "10_paper_studies": ("parity within 1 %", "goodput 84 %, score 54.4"),

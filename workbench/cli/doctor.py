@@ -178,7 +178,7 @@ def fingerprint(folder: Path) -> Iterator[Diagnostic]:
 
     for name, value in entries(device=False).items():
         if name not in (*PACKAGES, "device_kind", "plugin", "matmul_precision"):
-            yield Diagnostic(name, value or "not set", group="fingerprint")
+            yield Diagnostic(name, value or "not set", group="bits depend on")
 
 
 CHECKS: dict[str, Callable[[Path], Iterator[Diagnostic]]] = {

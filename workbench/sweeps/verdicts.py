@@ -164,7 +164,7 @@ def verdict(
     The number after ± is half the width of the 95 % interval of the mean paired difference, by Student's t.
     Configurations are paired on the seeds that both have. If they share fewer than two but have more, all seeds count,
     by Welch's t. Losses that differ by at most 0.002 % in every seed are identical, and seeds with one loss count
-    as one. For an inconclusive pair, "seeds needed" estimates how many seeds would resolve it with a power of 80 %,
+    as one. For an inconclusive pair, "seeds to decide" estimates how many seeds would resolve it with a power of 80 %,
     up to 1,000. That takes the measured difference and spread as exact, so it is very rough with few seeds.
 
     The table compares each value with the best one. It shows the share of merged tokens if that differs by 5 points or

@@ -238,7 +238,8 @@ def have_equal_weights(parent: xr.DataTree, child: xr.DataTree) -> bool:
 def words_of(record: Record, event: int, began_ns: int) -> str:
     """Return an event in words, with its time from the start of training."""
     where = "".join(f", {k} {v}" for k, v in (("round", record.round), ("fragment", record.fragment)) if v >= 0)
-    peer = f" of {label_of(record.peer)}" if record.peer >= 0 else ""
+    preposition = "into" if record.kind == Kind.FAULT_INJECTED else "of"
+    peer = f" {preposition} {label_of(record.peer)}" if record.peer >= 0 else ""
     name = Kind(record.kind).name.lower().replace("_", " ")
     time_s = (record.time_ns - began_ns) / 1e9
     at = f"at {time_s:.2f} s" if time_s >= 0 else "before training began"
