@@ -87,7 +87,8 @@ class SmallWorld:
         members = ""
         if node.syncer != DEAD:
             state = self.machines.tables.syncers.get(node.syncer)
-            rounds = f"rounds {[(r.t, r.p, RoundState(r.state).name, sorted(r.contributions)) for r in state.rounds.values()]}"
+            in_flight = [(r.t, r.p, RoundState(r.state).name, sorted(r.contributions)) for r in state.rounds.values()]
+            rounds = f"rounds {in_flight}"
             members = f", members {[(m.learner, m.connected, m.g, m.base, m.c_steps) for m in state.members.values()]}"
         incarnations = [
             self.incarnation(incarnation) if incarnation != DEAD else "down" for incarnation in node.incarnations

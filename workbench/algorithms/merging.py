@@ -329,6 +329,7 @@ def _merge_whole_fragment(job: MergeJob, shares: np.ndarray, totals: _MergeTotal
     """Correct, merge, discount and step a fragment, each stage on all of it at once, as plain functions need it."""
     merge_states, outer_state = split_states(job.memory)
     rule_state, correction_state = split_states(merge_states, WITH_CORRECTION)
+    del merge_states  # a copy, which may be as large as the contributions
 
     anchors, values, correction_state = _correct_outer_grads(job, correction_state)
     if job.settings.merge in AGGREGATORS:

@@ -814,7 +814,8 @@ def _identify_outer_optimizer(tag: int, memory: bytes) -> str | None:
     """
     _eval_params, training_memory = split_eval_params(memory)
     part_states, _codec_state = split_memory(training_memory)
-    _merge_rule_state, outer_state = split_states(part_states)
+    merge_rule_state, outer_state = split_states(part_states)
+    del merge_rule_state  # under gossip, a copy of every learner's params
     state_owner = read_state_owner(outer_state)
 
     for name in (*OUTER_OPTIMIZERS, state_owner):

@@ -186,7 +186,7 @@ class Member(msgspec.Struct):
     learner: int  # its id, from 0
     process_number: int  # rises with each new process of this learner; -1 before its first JOIN
     incarnation: int  # rises with each new process, and with each return after it was declared lost
-    connection: int  # the driver's number for its channels; UNSET before its first JOIN
+    connection: int  # the driver's number for its channels; UNSET without a connection
     connected: bool  # whether the connection counts as alive
     base: list[int]  # version that it has last folded, -1 for none
     c_steps: list[int]  # local steps of work that it holds on top of that version
