@@ -26,7 +26,7 @@ from workbench.tape.checkpoints.resume_point import checkpoint_numbers, passed_o
 from workbench.tape.journal import file as journal_file
 from workbench.tape.journal.file import iter_record_frames, read_journal
 from workbench.tape.ledger.incremental import Ledger
-from workbench.tape.run_folder import RunFolder
+from workbench.tape.run_folder import RunFolder, being_written
 from workbench.virtual.results import RunLost, TrainingProgress
 from workbench.virtual.resume import resume_virtual
 from workbench.virtual.train import train_virtual
@@ -147,6 +147,16 @@ def test_intact_slots_lose_no_merge(lost: Path) -> None:
     )
     with pytest.raises(ConfigError, match="nothing is left"):
         resume_virtual(run)
+
+
+def test_a_resume_that_cannot_open_the_tape_leaves_no_lock(lost: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(folder):
+        raise PermissionError
+
+    monkeypatch.setattr("workbench.virtual.tape_writer.Recorder", fail)
+    with pytest.raises(PermissionError):
+        resume_virtual(lost)
+    assert not being_written(RunFolder(lost))
 
 
 def test_a_run_that_was_ended_in_order_goes_on(corpus_path: Path, tmp_path: Path) -> None:

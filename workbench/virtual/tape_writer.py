@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from itertools import starmap
 from typing import Any
@@ -135,9 +136,13 @@ class TapeWriter:
 
     def __init__(self, folder: RunFolder, header: dict[str, Any], sound_bytes: int = 0) -> None:
         self.folder = folder
-        self.journal = JournalWriter(folder.journal, header, sound_bytes=sound_bytes)
-        self.recorder = Recorder(folder)
-        self.tensorboard = TensorBoardFollower(folder, header)
+        with ExitStack() as on_error:  # a lock that stayed would refuse the next resume in this process
+            self.journal = JournalWriter(folder.journal, header, sound_bytes=sound_bytes)
+            on_error.callback(self.journal.close)
+            self.recorder = Recorder(folder)
+            on_error.callback(self.recorder.release)
+            self.tensorboard = TensorBoardFollower(folder, header)
+            on_error.pop_all()
         self.monitor = RecordMonitor(has_script="script" in header)
         self.make_room: MakeRoom = lambda: False
 
