@@ -133,7 +133,7 @@ def allocate_slots(size: int, slots: int, vectors: int) -> FragmentSlots:
     Parameters
     ----------
     size : int
-        Parameters of the fragment.
+        Number of parameters in the fragment.
     slots : int
         Number of slots.
     vectors : int
@@ -180,7 +180,7 @@ class RuleMemory:
         self._states: dict[tuple[int, int], bytes] = {}  # by fragment and version, if there is no folder
 
     def get(self, fragment: int, version: int) -> bytes:
-        """Return the packed state after the merge that made ``version``; empty if there is none."""
+        """Return the bytes that `put` stored for the merge that made ``version``; empty if there is none."""
         if self._folder is None:
             return self._states.get((fragment, version), b"")
         if not self._folder.exists():  # the usual case, and faster than an error
@@ -281,7 +281,7 @@ def read_eval_params(
     if slots.version(slot) != version:  # a merge has taken the slot, so the tag may be another version's
         return None
 
-    if expected_tag:
+    if expected_tag:  # a checksum of the evaluation params; 0 if there are none
         eval_params, _training_memory = split_eval_params(memory.view(fragment, version))
         if eval_params is None or eval_tag(eval_params) != expected_tag:
             return None
@@ -320,7 +320,7 @@ def map_slots(path: Path, sizes: Sequence[int], slot_count: int, outer_vectors: 
     path : Path
         The file. A missing one is created with blank slots, and all its disk space is reserved at once.
     sizes : sequence of int
-        Parameters of each fragment.
+        Number of parameters in each fragment.
     slot_count : int
         Slots of each fragment.
     outer_vectors : int

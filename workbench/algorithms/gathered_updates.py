@@ -72,7 +72,7 @@ class _GatheredRow(NamedTuple):
     learner: int
     codec: int  # place in the recipe's codecs
     weight: float
-    steps: int
+    steps: int  # local steps in the contribution
     digest: int  # xxh3-64 of the payload
     nbytes: int  # of the payload; 0 if it is left out, since the addressee has sent it
 
@@ -100,7 +100,7 @@ def gather_contributions(
     if not _is_repeatable(job) or not has_all_payloads:
         return info, b""
     payload_data = [payloads[learner].data for learner in job.learners]
-    bytes_to_send = len(job.memory) + sum(map(len, payload_data))
+    bytes_to_send = len(job.memory) + sum(map(len, payload_data))  # the serialised states travel too
     if bytes_to_send >= job.theta.nbytes:
         return info, b""
 
@@ -135,14 +135,14 @@ def _is_repeatable(job: MergeJob) -> bool:
     A learner has neither the outer momentum nor older versions, and may lack what a custom part imports or reads.
     """
     parts = (job.settings.merge, job.settings.outer, job.settings.correct)
-    has_custom_part = any(read_part(part).digest for part in parts)
+    has_custom_part = any(read_part(part).digest for part in parts)  # only a user's function has a digest
     has_outer_momentum = len(job.state) > 0
-    has_stale_contribution = any(job.ages)
+    has_stale_contribution = any(job.ages)  # staleness [versions]
     return not (has_custom_part or has_outer_momentum or has_stale_contribution)
 
 
 def _pack_recipe(job: MergeJob, codec_names: list[str]) -> bytes:
-    """Serialise a merge's `_MergeRecipe`, with only the leading settings, which a learner needs."""
+    """Serialise what a learner needs to repeat a merge: the leading settings, the codecs, and the states before it."""
     sent_settings: tuple[Any, ...] = job.settings[:_SENT_SETTINGS]
     if job.tells_inner_step_time:
         # Settings travel by position, so those before the time are filled up with their defaults.
@@ -180,7 +180,7 @@ def build_update_payload(
 
 
 def _omit_payload(body: np.ndarray, learner: int) -> bytes:
-    """Return a difference's body without one learner's payload. Its row stays, with a length of 0."""
+    """Return a difference's body without one learner's payload. Its row of metadata stays, with a length of 0."""
     recipe, rows, payloads = _unpack_body(body)
     sent_rows = []
     sent_payloads = []
@@ -287,6 +287,7 @@ def _pack_body(recipe: bytes, rows: list[_GatheredRow], payloads: list[bytes] | 
 def _unpack_body(body: np.ndarray) -> tuple[bytes, list[_GatheredRow], list[np.ndarray]]:
     """Split the body of a gathered difference, uint8, into its packed recipe, its rows and views of their payloads.
 
+    The recipe has the merge's settings, and a row has the metadata of one contribution.
     Raises `ValueError` if it has no row, or if the lengths do not add up.
     """
     rows = []

@@ -112,7 +112,7 @@ class MergeSettings(NamedTuple):
     mixing: Sequence[Any] = ()  # fields of a `workbench.algorithms.topology.Mixing`, under gossip
     progress: Sequence[Any] = ()  # (learner, share of its step) for those that missed a deadline
     step: int | None = None  # global step, if it is known apart from the round; for custom parts
-    elapsed: float | None = None  # share of the run that is used; for custom parts
+    elapsed: float | None = None  # share of the run's rounds or budget that is used, 0 to 1; for custom parts
     keeps_eval_params: bool = True  # whether an averaging outer optimiser's are kept; false in old runs
     time_s: float | None = None  # since the start of training
     tells_row_learner: bool = True  # whether an outer optimiser gets ``ctx.learner`` under gossip; false in old runs
@@ -203,7 +203,7 @@ def merge_fragment(
     Raises
     ------
     RuleFailed
-        If a part that is a plain function fails, or its result cannot be merged.
+        If a merge rule, correction or optimiser that is not compiled fails, or its result cannot be merged.
     """
     anchors = addresses(job.anchors)
     values = addresses(job.values)
@@ -212,7 +212,7 @@ def merge_fragment(
 
     settings = job.settings
     is_compiled = settings.merge in AGGREGATORS and settings.outer in OUTER_OPTIMIZERS
-    adjusts_outer_grads = settings.correct != "none" or settings.scale != 1.0
+    adjusts_outer_grads = settings.correct != "none" or settings.scale != 1.0  # the scale discounts staleness
 
     with flush_to_zero(), np.errstate(all="ignore"):
         if not is_compiled or adjusts_outer_grads:
@@ -263,7 +263,7 @@ def _split_into_pieces(job: MergeJob) -> Iterator[tuple[int, int, int, Aggregato
 def _merge_piece(
     job: MergeJob, rule: Aggregator, inputs: AggregatorInputs, on_written: Callable[[int, int], None] | None = None
 ) -> GeometrySums:
-    """Merge one piece of a fragment and make its outer step, into the job's outputs; return its sums for the norms.
+    """Merge one range of a fragment and make its outer step, into the job's outputs; return its sums for the norms.
 
     ``on_written(start, end)`` is called for each finished range of the outputs, while that is still in the cache.
     """
@@ -315,7 +315,7 @@ def _apply_compiled_optimizer(job: MergeJob, low: int, high: int, gradient: Oute
     settings = job.settings
     step = OuterStep(
         rate=settings.outer_rate,
-        momentum=settings.outer_momentum,
+        momentum=settings.outer_momentum,  # the decay; the momentum itself is in `state`
         gradient=gradient,
         theta=job.theta[low:high],
         theta_out=job.theta_out[low:high],
@@ -327,7 +327,7 @@ def _apply_compiled_optimizer(job: MergeJob, low: int, high: int, gradient: Oute
 
 def _merge_whole_fragment(job: MergeJob, shares: np.ndarray, totals: _MergeTotals) -> MergeInfo:
     """Correct, merge, discount and step a fragment, each stage on all of it at once, as plain functions need it."""
-    merge_states, outer_state = split_states(job.memory)
+    merge_states, outer_state = split_states(job.memory)  # serialised by the previous merge
     rule_state, correction_state = split_states(merge_states, WITH_CORRECTION)
     del merge_states  # a copy, which may be as large as the contributions
 
@@ -337,7 +337,7 @@ def _merge_whole_fragment(job: MergeJob, shares: np.ndarray, totals: _MergeTotal
         rule_state = _NO_STATE
     else:
         delta, rule_state = _merge_by_function(job, anchors, values, shares, totals, rule_state)
-    if job.settings.scale != 1.0:
+    if job.settings.scale != 1.0:  # a discount for staleness
         delta = np.float32(job.settings.scale) * delta
 
     make_writable(job.theta_out, *job.state_out)
@@ -353,7 +353,7 @@ def _merge_whole_fragment(job: MergeJob, shares: np.ndarray, totals: _MergeTotal
 def _correct_outer_grads(
     job: MergeJob, packed_state: bytes
 ) -> tuple[Sequence[np.ndarray], Sequence[np.ndarray], bytes]:
-    """Apply the job's correction, if any; return anchors and values by learner, and the correction's next state.
+    """Apply the function ``correct``, if any, to each outer gradient; return anchors, values and its next state.
 
     The kernels merge anchor - value, so a corrected outer gradient is returned as an anchor whose value is zero.
     """
@@ -483,7 +483,7 @@ def make_merge_context(job: MergeJob, slot: str, index: int = _ALL_LEARNERS) -> 
     job : MergeJob
         The merge.
     slot : {"merge", "correct", "outer"}
-        The part's setting. Each gets another seed.
+        The name of the setting that selects the function. It only enters the seed.
     index : int, optional
         For a correction: the position of its contribution in ``job.learners``.
     """
@@ -492,18 +492,18 @@ def make_merge_context(job: MergeJob, slot: str, index: int = _ALL_LEARNERS) -> 
     if index != _ALL_LEARNERS:
         learner = job.learners[index]
     seed = sub_seed(settings.seed, slot, job.fragment, job.version, learner)
-    if job.row_learner is not None:  # under gossip; the seed does not depend on it
+    if job.row_learner is not None:  # gossip: the learner whose own params get this outer step; not in the seed
         learner = job.row_learner
 
     momentum = None
-    if len(job.state):
+    if len(job.state):  # the state vectors of a compiled outer optimiser, (vector, size)
         momentum = read_only(job.state[0])
 
     global_step = settings.step
     if global_step is None:
         global_step = settings.round
 
-    straggler_progress = dict(settings.progress)
+    straggler_progress = dict(settings.progress)  # by learner: the share of its last step done by the deadline
     progress = [straggler_progress.get(contributor, 1.0) for contributor in job.learners]
 
     return MergeContext(
@@ -512,10 +512,10 @@ def make_merge_context(job: MergeJob, slot: str, index: int = _ALL_LEARNERS) -> 
         kinds=job.layout.kinds,
         learners=read_only(np.array(job.learners)),
         weights=read_only(job.weights),
-        ages=read_only(np.array(job.ages)),
+        ages=read_only(np.array(job.ages)),  # staleness [versions]
         steps=read_only(np.array(job.local_steps)),
-        bases=job.anchors,
-        _values=job.values,
+        bases=job.anchors,  # the params from which each outer gradient is measured
+        _values=job.values,  # the decoded contributions
         params=job.theta,
         momentum=momentum,
         momentum_decay=settings.outer_momentum,
@@ -524,7 +524,7 @@ def make_merge_context(job: MergeJob, slot: str, index: int = _ALL_LEARNERS) -> 
         round=settings.round,
         learner=learner,
         step=global_step,
-        elapsed=settings.elapsed,
+        elapsed=settings.elapsed,  # share of the run's rounds or budget that is used, 0 to 1
         time_s=settings.time_s,
         seed=seed,
         index=index,
@@ -571,7 +571,7 @@ class _MergeTotals:
         dots_with_mean = geometry.dots_with_mean.tolist()
         return MergeInfo(
             digest=self._params_hasher.intdigest(),
-            outer_digest=outer_digest(optimizer_name, job.steps + 1, state_digests),
+            outer_digest=outer_digest(optimizer_name, job.steps + 1, state_digests),  # outer steps, with this one
             norm=job.settings.scale * math.sqrt(geometry.squared_norm_of_delta),
             norms=tuple(map(math.sqrt, squared_norms)),
             cosines=cosines(job.weights.tolist(), squared_norms, dots_with_mean, geometry.squared_norm_of_mean),

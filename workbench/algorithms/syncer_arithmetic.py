@@ -8,8 +8,9 @@ A round computes (Decoupled DiLoCo, arXiv 2604.21428, Section 3.2, Algorithm 2):
 A driver calls `SyncerArithmetic.check_payload` for each contribution, `SyncerArithmetic.carry_out` when the state
 machine orders the merge, and `SyncerArithmetic.commit` once the journal has the merge's record.
 
-This module imports no model code. Only one thread may use an object at a time, but others may read the current slot
-while a merge writes another one.
+This module imports no model code. Merges and commits must run one at a time. Other threads may check contributions
+meanwhile, since a merge writes a spare slot. But a merge or commit must first wait for the checks of its fragment
+that have begun, which read the versions that it replaces.
 """
 
 from __future__ import annotations
@@ -109,7 +110,7 @@ def is_sound(values: np.ndarray) -> bool:
 
 
 class SyncerArithmetic:
-    """The params (Theta) and outer state of all fragments. Each fragment has several slots, of which one is current.
+    """The params (Theta) and outer state of all fragments, in slots: buffers that hold one version each.
 
     Parameters
     ----------
@@ -192,7 +193,8 @@ class SyncerArithmetic:
         Returns
         -------
         PayloadCheck
-            The findings. A bad payload raises no error.
+            ``fits`` is false if the payload is damaged or cannot be decoded, which raises no error. ``arrived`` is the
+            decoded contribution.
         """
         # An f32 payload has the same bytes as its values, which `check` hashes anyway.
         is_raw = codec == "f32"
@@ -243,13 +245,13 @@ class SyncerArithmetic:
         """
         layout = self._layouts[fragment]
         ctx = TensorContext(layout.names, layout.shapes, layout.kinds)
-        base = self.anchor(fragment, base_version)
+        base = self.anchor(fragment, base_version)  # the params of that version
         return codecs.decode(fragment, payload, self.origin(base), codec, ctx)
 
     def check(
         self, fragment: int, values: np.ndarray, base_version: int | None = None, learner: int | None = None
     ) -> ContributionCheck:
-        """Hash a decoded contribution and measure the norm of its outer gradient, for the guards.
+        """Hash a decoded contribution and measure the norm of its outer gradient, by which it may be refused.
 
         Parameters
         ----------
@@ -278,7 +280,8 @@ class SyncerArithmetic:
     def carry_out(self, order: MergeOrder, contributions: Sequence[DecodedContribution]) -> MergeOutcome:
         """Carry out the state machine's order to merge ``contributions``, one for each of ``order.learners``.
 
-        The new version is not current until `commit`. If a part fails, the result is `MergeOutcome.failed`.
+        The new version is not current until `commit`. If a merge rule, correction, outer optimiser or codec fails, the
+        result is `MergeOutcome.failed`.
         """
         fragment = order.fragment
         rows = _build_merge_rows(order, contributions)
@@ -286,6 +289,7 @@ class SyncerArithmetic:
         payloads = _select_payloads_to_gather(order, contributions)
         digests = [contribution.digest for contribution in contributions]
 
+        # Copy the versions that stale contributions trained from, now or in later merges, before slots are reused.
         bases_in_use = self._bases[fragment].keys() & order.base_versions
         self.keep_bases(fragment, {*order.kept_bases, *bases_in_use})
         if order.fresh_outer:
@@ -331,7 +335,7 @@ class SyncerArithmetic:
         rows : sequence of MergeRow
             The contributions, in any order.
         settings : MergeSettings
-            The parts and their hyperparameters. If the outer optimiser has changed, it starts with a fresh state.
+            Merge rule, outer optimiser and hyperparameters. A changed outer optimiser starts with a fresh state.
         payloads : mapping, optional
             The encoded contributions by learner, which an all-gather passes on if it can.
 
@@ -347,7 +351,7 @@ class SyncerArithmetic:
         LookupError
             ``anchor = base`` needs a version that is no longer kept.
         RuleFailed
-            A part has failed.
+            The merge rule, correction, outer optimiser or update codec has failed.
         """
         current_version = self.version(fragment)
         if new_version != current_version + 1:
@@ -358,7 +362,7 @@ class SyncerArithmetic:
         if not rows:
             return MergeInfo(digest=0, outer_digest=0, norm=0.0, norms=(), cosines=(), used=())
         if self._inner_step is not None:
-            settings = settings._replace(outer=INNER)
+            settings = settings._replace(outer=INNER)  # the learners send gradients
 
         slots = self._slots[fragment]
         free_slot = slots.choose_free(self._get_current_slot(fragment))
@@ -368,7 +372,7 @@ class SyncerArithmetic:
         slots.header[free_slot, VERSION] = UNPUBLISHED  # so that no reader trusts the slot while it is written
         fence()
         info = self._run_job(job)
-        if self.update_codec != WHOLE:
+        if self.update_codec != WHOLE:  # UPDATEs are compressed
             info = compress_update(job, info, self.update_codec, codec_state, self._coding_buffer)
         if self._gathered is not None:
             info, difference = gather_contributions(job, info, payloads or {})
@@ -387,7 +391,11 @@ class SyncerArithmetic:
         free_slot: int,
         part_states: bytes,
     ) -> MergeJob:
-        """Collect the inputs of a merge from the current slot, and point its outputs at ``free_slot``."""
+        """Collect the inputs of a merge from the current slot, and point its outputs at ``free_slot``.
+
+        ``rows`` are the contributions. ``part_states`` is the serialised state of the merge rule, the correction and
+        an outer optimiser that is not compiled.
+        """
         slots = self._slots[fragment]
         current_slot = self._get_current_slot(fragment)
         theta = self.theta(fragment)
@@ -402,9 +410,9 @@ class SyncerArithmetic:
             outer_steps = 0
             part_states, _dropped_outer_state = split_states(part_states)
 
-        if settings.anchor == "base":
+        if settings.anchor == "base":  # measure each outer gradient from the version that its learner trained from
             bases = [self._find_theta(fragment, row.base_version, excluded_slot=free_slot) for row in rows]
-        else:
+        else:  # from the current version
             bases = [self.params_for(fragment, row.learner) for row in rows]
 
         current_version = new_version - 1
@@ -430,7 +438,7 @@ class SyncerArithmetic:
 
     def _run_job(self, job: MergeJob) -> MergeInfo:
         """Write the job's outputs, by one outer step for all learners, or under gossip by one for each."""
-        if not self.has_rows:
+        if not self.has_rows:  # no gossip
             return merge_fragment(job, self._scratch, more_scratch=self._more_scratch)
         params_matrix, gradients_matrix, *options = job.settings.mixing
         mixing = Mixing(np.array(params_matrix), np.array(gradients_matrix), *options)
@@ -438,7 +446,8 @@ class SyncerArithmetic:
 
     def _add_replay_metrics(self, job: MergeJob, info: MergeInfo) -> MergeInfo:
         """Add what a replay needs to ``info``: the time that parts may have read, and the evaluation params' digest."""
-        # The state machine records the time only for the parts in its own settings, which these two are not.
+        # The state machine records the time only for the parts in its own settings, so not for the update codec or the
+        # inner optimiser. Only a custom part has a `digest`.
         time_s = job.settings.time_s
         custom_codec_saw_time = time_s is not None and bool(read_part(self.update_codec).digest)
         if job.tells_inner_step_time or custom_codec_saw_time:
@@ -475,7 +484,7 @@ class SyncerArithmetic:
 
     def reset_outer(self, fragment: int) -> None:
         """Make the fragment's next merge start the outer optimiser with a fresh state."""
-        if self._inner_step is not None:  # the setting ``outer`` has no effect then, so neither has its change
+        if self._inner_step is not None:  # the learners send gradients, so no outer optimiser runs
             return
         header = self._slots[fragment].header
         slot = self._get_current_slot(fragment)
@@ -566,7 +575,7 @@ class SyncerArithmetic:
         return self._zeros
 
     def keep_bases(self, fragment: int, versions: Iterable[int]) -> None:
-        """Keep copies of these versions as bases of stale contributions, and drop all other copies.
+        """Keep copies of these versions, from which stale contributions were trained, and drop all other copies.
 
         Raises `LookupError` if a version is already gone.
         """
@@ -581,7 +590,7 @@ class SyncerArithmetic:
         self._bases[fragment] = new_bases
 
     def add_base(self, fragment: int, version: int, theta: np.ndarray) -> None:
-        """Keep an earlier version from a checkpoint as a base, until `keep_bases` leaves it out.
+        """Keep an earlier version from a checkpoint for stale contributions, until `keep_bases` leaves it out.
 
         Parameters
         ----------
@@ -637,7 +646,7 @@ class SyncerArithmetic:
 
         slot = 0
         slots.theta[slot] = self._require_vector(fragment, theta)
-        if outer is not None and outer.rule:
+        if outer is not None and outer.rule:  # the optimiser's name, which is empty for a fresh state
             slots.outer[slot, : len(outer.vectors)] = outer.vectors
             slots.header[slot, RULE] = rule_tag(outer.rule)
             slots.header[slot, STEPS] = outer.steps
@@ -678,7 +687,7 @@ class SyncerArithmetic:
         return True
 
     def _restart_from_slot(self, fragment: int, slot: int) -> None:
-        """Make a slot current, and forget the kept bases and cached rows, which may belong to discarded versions."""
+        """Make a slot current, and drop the copies of old versions and of gossip params, which may now be wrong."""
         self._current_slots[fragment] = slot
         self._bases[fragment] = {}
         self._cached_rows.pop(fragment, None)
@@ -737,7 +746,7 @@ class SyncerArithmetic:
         return slot
 
     def _view_training_memory(self, fragment: int, version: int) -> bytes | memoryview:
-        """Return a view of a version's packed states, without the evaluation params, which no merge reads."""
+        """Return a view of a version's serialised states, without the evaluation params, which no merge reads."""
         memory = self._memory.view(fragment, version)
         _eval_params, training_memory = split_eval_params(memory)
         return training_memory

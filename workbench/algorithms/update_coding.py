@@ -48,7 +48,7 @@ NextVersion = Callable[[np.ndarray, int, np.ndarray], np.ndarray]
 
 
 def frame_difference(version: int, theta_digest: int, body: bytes) -> bytes:
-    """Put the head in front of a difference's body.
+    """Return a difference, the encoded step from one version to the next: a header, then ``body``.
 
     Parameters
     ----------
@@ -61,9 +61,10 @@ def frame_difference(version: int, theta_digest: int, body: bytes) -> bytes:
 
 
 def split_memory(memory: bytes | memoryview) -> tuple[bytes, memoryview]:
-    """Split a fragment's packed memory into the states of the merge's parts, and a view of the update codec's state.
+    """Split a fragment's serialised state into that of merge and outer step, and a view of the update codec's.
 
-    The latter is the remainder followed by the newest difference. It is empty unless updates are compressed.
+    The latter is the remainder (the residual of error feedback), followed by the newest difference (the compressed step
+    to this version). It is empty unless updates are compressed.
     """
     if memory[:1] != _WITH_CODING:
         return bytes(memory), memoryview(b"")
@@ -76,18 +77,18 @@ def split_memory(memory: bytes | memoryview) -> tuple[bytes, memoryview]:
 
 
 def read_newest_difference(memory: bytes | memoryview, size: int) -> np.ndarray:
-    """Copy the difference, uint8, out of the packed memory of a fragment of ``size`` parameters; empty if none."""
+    """Copy the last compressed step, uint8, from the serialised state of ``size`` parameters; empty if none."""
     _part_states, codec_state = split_memory(memory)
-    remainder_bytes = _FLOAT32_BYTES * size
+    remainder_bytes = _FLOAT32_BYTES * size  # the residual of error feedback comes first
     difference = bytes(codec_state[remainder_bytes:])
     return np.frombuffer(difference, np.uint8)
 
 
 class _PackedMemory(NamedTuple):
-    """A fragment's next packed memory, and views of its sections, which are filled in place."""
+    """A fragment's next serialised state, and views of its sections, which are filled in place."""
 
     data: np.ndarray  # uint8: all of it
-    remainder: np.ndarray  # float32 (size,)
+    remainder: np.ndarray  # float32 (size,): the residual of error feedback
     difference: np.ndarray  # uint8: head, batch statistics and payload
     payload: np.ndarray  # uint8: the codec's output, at the end of the difference
 
@@ -105,14 +106,14 @@ class CodingBuffer:
     def lay_out(
         self, part_states: bytes | memoryview, size: int, statistics: bytes, payload_bytes: int
     ) -> _PackedMemory:
-        """Begin a packed memory in this buffer. The caller fills in the remainder, the difference's head and payload.
+        """Lay out a fragment's serialised state here. The caller fills in remainder, difference head and payload.
 
         Parameters
         ----------
         part_states : bytes or memoryview
             The packed states of the merge's parts, which are copied in.
         size : int
-            Parameters of the fragment.
+            Number of parameters in the fragment.
         statistics : bytes
             Its batch statistics as float32, which are copied in.
         payload_bytes : int
@@ -285,7 +286,7 @@ def apply_differences(
 def follow_differences(
     fragment: int, base: np.ndarray, base_version: int, payload: np.ndarray, next_version: NextVersion
 ) -> tuple[np.ndarray, int]:
-    """Apply consecutive differences to a base. Return the params (size,) of the last version, and that version.
+    """Apply differences, the encoded steps between versions. Return the last version's params (size,) and number.
 
     Parameters
     ----------

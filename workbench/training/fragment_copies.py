@@ -15,9 +15,9 @@ NO_STEP = -1
 
 
 class HostCopy:
-    """Tensors of each fragment at its last publication, with their local step (docs/design/protocol.md, "Pulls").
+    """References to the tensors that pulls read, with their local step (docs/design/protocol.md, "Pulls").
 
-    Publishing costs a reference for each tensor. Only a fragment that is pulled is copied, while the next step runs.
+    Publishing copies nothing, and the tensors may stay on a device. Only `fetch` and `read` copy a fragment.
     """
 
     def __init__(self, fragments: int) -> None:
@@ -77,7 +77,7 @@ class CapturedPayload(NamedTuple):
     payload: Any  # the array that the codec has made
     digest: int  # xxh3-64 of the payload, before any fault that acts after the codec
     nbytes: int
-    sound: bool  # whether the learner's own values are finite; a fault may have changed the encoded ones
+    sound: bool  # whether the learner's own values are finite and below 2^63; a fault may have changed the encoded ones
     error: float = 0.0  # relative error of the codec
     logged: tuple[LogEntry, ...] = ()  # by the codec
 

@@ -84,7 +84,7 @@ class JaxTrainer:
         self.in_host_memory = self._devices.in_host_memory
 
         self.params: dict[str, Any] = {}
-        self.descent: Mapping[str, Any] = {}
+        self.descent: Mapping[str, Any] = {}  # the last step's negative grads, if the learner sends gradients
         self._opt_state: Any = None
         self._lender = Lender(program.to_host)  # of arrays that another thread reads for a checkpoint or a peer
 
@@ -120,7 +120,7 @@ class JaxTrainer:
         n, g, rate_scale, sequences, accumulation, time_s
             The arguments with which `step` will be called next; ``n`` is the local step, and ``g`` the global one.
         """
-        if self._gradient_faults:  # the host makes a part of such a step, so nothing would run beside it
+        if self._gradient_faults:  # injected faults corrupt the grads on the host, so such a step cannot run ahead
             return
 
         arguments = (n, g, rate_scale, sequences, accumulation, time_s)
@@ -142,7 +142,7 @@ class JaxTrainer:
     ) -> StepResult:
         """Make one inner step, or end the one that `begin_step` has started, and replace params and opt_state.
 
-        With ``inner.payload = gradient`` the params stay, and `descent` is replaced.
+        With ``inner.payload = gradient`` the params stay, and `descent` gets the negative grads, perhaps scaled.
 
         Parameters
         ----------
@@ -230,7 +230,8 @@ class JaxTrainer:
         with LogCollector() as collector:  # a custom schedule may log values
             learning_rate = np.float32(self._schedule(global_step) * rate_scale)
 
-        # Lent arrays go to the host first: the step may donate them, and the device may have no room for two states.
+        # Arrays that a checkpoint or a peer still needs go to the host first: the step may donate them, and the device
+        # may have no room for two states.
         self._lender.recall()
         if not self.in_host_memory:  # on one CPU, the step takes numpy arrays faster than `jax.device_put` does
             self._put_params()
@@ -242,7 +243,10 @@ class JaxTrainer:
         return DispatchedStep(learning_rate=learning_rate, tokens=tokens, outputs=outputs, logged=logged)
 
     def _call_step(self, batch: Any, inputs: Any) -> StepOutput | PackedOutput:
-        """Call the form of the step that applies: in halves for a fault, packed for a tiny model, or the usual one."""
+        """Start the jitted step, with ``inputs`` from `TrainStep.make_inputs`.
+
+        An injected fault needs grads and update as separate calls. A tiny model has its state packed in two vectors.
+        """
         if self._gradient_faults:
             return self._call_poisoned_step(self.params, self._unpack_opt_state(), batch, inputs)
         devices = self._devices
@@ -268,7 +272,7 @@ class JaxTrainer:
 
     def drain(self) -> None:
         """Apply the grads that the stages of a pipeline still delay (``inner.delay_per = stage``)."""
-        self._lender.recall()  # lent arrays go to the host before the opt_state is donated
+        self._lender.recall()  # what a checkpoint or a peer still needs goes to the host before it is donated
         self.params, self._opt_state = self._devices.train_step.drain(self.params, self._opt_state)
 
     # Params
@@ -363,7 +367,7 @@ class JaxTrainer:
     # Numeric faults
 
     def poison_opt_state(self, layout: FragmentLayout, poison: Corruption) -> None:
-        """Corrupt the opt_state of a fragment's tensors, as one vector in the order of the leaves."""
+        """Inject a fault into the opt_state of a fragment's tensors, as one vector in the order of the leaves."""
         indices = self._find_opt_state_leaves(layout)
         if not indices:
             return
@@ -383,7 +387,7 @@ class JaxTrainer:
         """Return the indices of the opt_state's float32 leaves that belong to a fragment's tensors."""
         # Such a leaf has a tensor's name in its path. A custom optimiser may see the params as another tree, and then
         # the leaf's path ends with the tensor's path in that tree.
-        tensor_names = {whole_name(name) for name in layout.names}
+        tensor_names = {whole_name(name) for name in layout.names}  # also for a block of a tensor's rows
         tensor_paths: list[Any] = []
         if self._traits is not None:
             tensor_paths = self._traits.paths_of(tensor_names)

@@ -1,6 +1,7 @@
 """The arrays behind a learner's state machine: its steps, captures and folds, and the copies that these need.
 
 Fragments are passed as flat float32 arrays (size,). A fragment's *base* is the syncer's version that was folded last.
+A *capture* is a fragment's copy that answers a pull. A *trigger* decides whether a fragment is merged.
 A *part* is a codec, a fold or a trigger. Its state from call to call is packed in bytes, which are empty for no state.
 """
 
@@ -127,7 +128,7 @@ class LearnerArithmetic:
     # Steps
 
     def make_step(self, order: StartStep, meanwhile: Callable[[], object] = lambda: None) -> StepResult:
-        """Make one inner step, and prepare the fragment whose round is due after it.
+        """Make one inner step, and prepare for the pull of the fragment whose round is at the next global step.
 
         Parameters
         ----------
@@ -156,7 +157,7 @@ class LearnerArithmetic:
 
         # The last changes to the params, before anything copies them.
         if fragment is not None and self.config.inner.has_stages:
-            self.trainer.drain()
+            self.trainer.drain()  # applies the grads that a pipeline still delays
         while self._result_faults:
             faulty_fragment, poison = self._result_faults.pop(0)
             self._poison_result(faulty_fragment, poison)
@@ -249,9 +250,9 @@ class LearnerArithmetic:
         return fragment if fragment >= 0 else None
 
     def keep_due(self, global_step: int) -> None:
-        """With ``capture_at = due``, copy the fragment that is due after the step that began at ``global_step``.
+        """With ``capture_at = due``, copy the params of the fragment whose round is at ``global_step + 1``.
 
-        `capture` can read the copy until the fragment is replaced or due again.
+        A later pull can read the copy, until the fragment is replaced or its next round comes.
         """
         if not self._captures_when_due:
             return
@@ -260,7 +261,7 @@ class LearnerArithmetic:
             self._due_copies[fragment] = {self._local_step: self._read_fragment(fragment)}
 
     def _summarize_drift(self, fragment: int, order: StartStep) -> dict[str, Any]:
-        """Let the trigger summarise a fragment's drift, its params minus its base, after the step of ``order``.
+        """Let the trigger summarise a fragment's drift: its params minus the syncer's version that was folded last.
 
         The result is metrics for the step's record, by which the syncer decides whether to merge. A summary that is not
         finite is left out, and an error of the trigger takes its place. The call advances the trigger's state.
@@ -329,12 +330,12 @@ class LearnerArithmetic:
         return self.trainer.params
 
     def publish(self) -> None:
-        """Let all fragments be captured as they are now, also during the next step."""
+        """Let pulls read all fragments as they are now, also during the next step. This copies no values."""
         for fragment in range(len(self._layouts)):
             self.publish_fragment(fragment)
 
     def publish_fragment(self, fragment: int) -> None:
-        """Let a fragment be captured as it is now, also during the next step. This copies no values."""
+        """Let pulls read a fragment as it is now, also during the next step. This copies no values."""
         tensors_by_name = self._outgoing_tensors
         if not tensors_by_name:  # no gradient is pending
             self._published.publish(fragment, tensors=(), step=self._local_step)
@@ -349,7 +350,7 @@ class LearnerArithmetic:
         self._published.fetch(fragment)
 
     def copy_to_host(self, fragments: Iterable[int]) -> None:
-        """Copy fragments out of a script between two steps, so that `capture` can read them during the next one."""
+        """Copy fragments out of a user's training script between two steps, for pulls during the next one."""
         tensor_names: list[str] = []
         for fragment in fragments:
             tensor_names += self._layouts[fragment].names
@@ -358,7 +359,7 @@ class LearnerArithmetic:
     def capture(
         self, fragment: int, local_step: int, codec: str, poison: Corruption | None = None, time_s: float | None = None
     ) -> CapturedPayload:
-        """Encode a fragment for the syncer, and keep its values until `forget`, as a fold may count from them.
+        """Encode a fragment for the syncer, and keep its values until `forget`, for a fold that keeps later progress.
 
         Parameters
         ----------
@@ -386,7 +387,7 @@ class LearnerArithmetic:
         if self._sends_gradient:  # a gradient is sent as its difference to zero
             base = np.zeros_like(values)
         ctx = None
-        if codec not in CODECS:  # those take no context
+        if codec not in CODECS:  # the compiled codecs take no context
             layout = self._layouts[fragment]
             base_version = self.base_versions[fragment]
             ctx = encode_context(
@@ -398,7 +399,7 @@ class LearnerArithmetic:
                 encoded = EncodedContribution(values)
             else:
                 encoded = encode_contribution(fragment, values, base, codec, codec_state, ctx)
-        self._part_states[fragment][local_step] = encoded.memory
+        self._part_states[fragment][local_step] = encoded.memory  # the codec's next state, such as error feedback
 
         if poison is None:
             payload = encoded.payload
@@ -421,7 +422,7 @@ class LearnerArithmetic:
         return captured
 
     def _read_published(self, fragment: int, local_step: int) -> np.ndarray:
-        """Return a fragment (size,) after a local step: from the host copy, or else from the copy of `keep_due`."""
+        """Return a fragment (size,) after a local step: from the published tensors, or else `keep_due`'s copy."""
         due_copies = self._due_copies[fragment]  # read once, since the training thread may replace the dict
         if local_step in due_copies and local_step != self._published.get_step(fragment):
             return due_copies[local_step]
@@ -529,8 +530,8 @@ class LearnerArithmetic:
         alpha
             The share that a blend keeps. For a custom fold, 0 means to overwrite without calling it.
         reference_step
-            Local step of the capture that is the reference; `LookupError` is raised if that is needed and not kept.
-            With None the reference is the base, or ``local`` before the first fold.
+            Local step of the contribution that is the reference; `LookupError` if that is needed and not kept.
+            With None the reference is the version folded last, or ``local`` before the first fold.
         global_step, time_s
             The learner's global step and the run's time [s], for a custom fold.
         """
@@ -565,7 +566,10 @@ class LearnerArithmetic:
         self.publish_fragment(fragment)
 
     def _get_reference(self, fragment: int, local: np.ndarray, reference_step: int | None) -> np.ndarray:
-        """Return the values (size,) from which a fold counts the learner's progress to its params ``local``."""
+        """Return the values (size,) from which a fold counts the learner's progress to its params ``local``.
+
+        They are the params that it contributed after local step ``reference_step``, or else the version folded last.
+        """
         if reference_step is not None:
             return self._get_captured(fragment, reference_step)
         base = self._bases[fragment]
@@ -586,8 +590,8 @@ class LearnerArithmetic:
     def _make_fold_context(
         self, fragment: int, global_step: int, version: int, reference_step: int | None, time_s: float | None
     ) -> FoldContext:
-        """Return the ``ctx`` of a custom fold. ``reference_step`` is that of the merged contribution, if any."""
-        base = self._bases[fragment]
+        """Return the ``ctx`` of a custom fold. ``reference_step`` is the merged contribution's local step, if any."""
+        base = self._bases[fragment]  # the syncer's version that was folded last
         if base is None:
             raise LookupError(f"fragment {fragment} has no base; a process takes in its first update by an overwrite")
 
@@ -621,6 +625,7 @@ class LearnerArithmetic:
     ) -> tuple[np.ndarray, bytes]:
         """Return the folded fragment (size,) and the fold's next packed state.
 
+        ``update`` is the syncer's params, not a difference.
         If the function fails, the result is the update and the old state, and the next step records the error. But
         `RuleFailed` is raised if it cannot be loaded or takes too long, since a replay would not fail in the same way.
         """
@@ -636,7 +641,7 @@ class LearnerArithmetic:
         return copy_aligned(folded), next_state
 
     def _remember_last_update(self, fragment: int, new_base: np.ndarray, new_version: int) -> None:
-        """Keep the outer step that leads to a new base, for the trigger's ``ctx.last_update``.
+        """Keep the syncer's new params minus its previous ones, for the trigger's ``ctx.last_update``.
 
         A learner that has skipped a version keeps none, so that all learners that have one have the same.
         """
@@ -650,13 +655,16 @@ class LearnerArithmetic:
     # Whole states
 
     def load(self, flat_fragments: list[np.ndarray]) -> None:
-        """Set all params to copies of fragments (size,), with a fresh opt_state. No fragment has a base afterwards."""
+        """Set all params to copies of fragments (size,), with a fresh opt_state. None counts as the syncer's."""
         for fragment, values in enumerate(flat_fragments):
             self.adopt(fragment, values)
         self.reset_opt_state()
 
     def adopt(self, fragment: int, values: np.ndarray) -> None:
-        """Set a fragment to a copy of values (size,) that are not from the syncer, and forget its base and its past."""
+        """Set a fragment to a copy of values (size,) that are not from the syncer.
+
+        This drops the version that was folded last, the copies for pulls, and the states of codec, fold and trigger.
+        """
         self._last_received[fragment] = copy_aligned(values)
         self._write_fragment(fragment, self._last_received[fragment])
         self.trainer.remember_fold(self._layouts[fragment].names)
@@ -671,7 +679,7 @@ class LearnerArithmetic:
         self._pending_gradient.clear()
 
     def adopt_peer(self, state: StateArrays, fragments: list[int]) -> None:
-        """Take a peer's opt_state, and its params of these fragments, which then have no base.
+        """Take a peer's opt_state, and its params of these fragments, which count as no version of the syncer.
 
         The state of another model or optimiser raises `ValueError`.
         """
@@ -702,7 +710,10 @@ class LearnerArithmetic:
         self.trainer.set_opt_state(leaves)
 
     def is_sound(self, state: StateArrays) -> bool:
-        """Return whether a state, this learner's or a peer's, is free of NaN and infinity, and stays so in a step."""
+        """Return whether a state, this learner's or a peer's, is finite, below 2^63, and accepted by the trainer.
+
+        ``state.moments`` is all leaves of the opt_state. The built-in trainer refuses a negative second moment.
+        """
         for array in (*state.parameters, *state.moments):
             if not is_sound(array):
                 return False
@@ -715,8 +726,9 @@ class LearnerArithmetic:
         ----------
         captured
             None for a peer, which gets only params and opt_state. For a checkpoint, the (fragment, local step) of the
-            captures that belong to it; `LookupError` is raised if one is not kept. A checkpoint also gets the bases,
-            the copies of `keep_due`, the states of parts, and any pending gradient.
+            contributions that belong to it; `LookupError` is raised if one is not kept. A checkpoint also gets the
+            versions folded last, the copies of `keep_due`, the states of codec, fold and trigger, and any pending
+            gradient.
         """
         params = self.trainer.held_params()
         opt_state = self.trainer.opt_state()
@@ -756,7 +768,7 @@ class LearnerArithmetic:
         local_step
             The step after which they were taken.
         base_versions
-            The version of each fragment's base at that time, -1 for none.
+            The version of each fragment that had been folded last, -1 for none.
         """
         # All arrays are copied, since a view would keep the checkpoint's file on the disk after its removal.
         self.load(state.parameters)
@@ -775,7 +787,7 @@ class LearnerArithmetic:
             self._captured[fragment][step] = values
             if self._captures_when_due:  # only the machine knows which of them a PULL may still ask for
                 self._due_copies[fragment][step] = values
-        for (fragment, key), part_state in state.coded.items():
+        for (fragment, key), part_state in state.coded.items():  # the states of codec, fold and trigger
             self._part_states[fragment][key] = part_state.tobytes()
 
         self.publish()
@@ -783,7 +795,7 @@ class LearnerArithmetic:
     # Numeric faults
 
     def poison(self, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
-        """Let a numeric fault corrupt the learner itself. Its host copy stays as it was published.
+        """Inject a numeric fault into the learner itself. Pulls read the old values until it publishes again.
 
         Parameters
         ----------

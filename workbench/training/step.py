@@ -92,7 +92,7 @@ class TrainStep:
         self._loss_fn_by_kernel = {XLA: self._build_loss_fn(XLA)}
         self._step_fn_by_kernel: dict[str, Callable[..., Any]] = {}
         self._statistic_names = {whole_name(spec.name) for spec in tensors if spec.kind == STATISTIC}
-        self._cached_refusals: list[LogEntry] = []  # of values that the optimiser logs; kept from trace to trace
+        self._cached_refusals: list[LogEntry] = []  # errors of the optimiser's log calls; kept from trace to trace
         self._numerics = numerics_of(model)
         self.traits = traits_of(model, inner, tensors)  # of a custom optimiser, unless older numerics ignore them
         self._optimizer = self._build_optimizer()
@@ -101,7 +101,7 @@ class TrainStep:
         """Return the inner optimiser, wrapped so that it applies grads ``inner.gradient_delay`` steps late."""
         inner = self._inner
         tensor_kinds = None
-        if self._numerics.passes_tensor_kinds:
+        if self._numerics.passes_tensor_kinds:  # `_numerics` has the flags by which older runs keep their bits
             tensor_kinds = {spec.name: spec.kind for spec in manifest(self._model)}
         if self._numerics.clips_in_step:  # `_update` clips, so the optimiser must not
             inner = replace(inner, clip=0.0)
@@ -204,7 +204,12 @@ class TrainStep:
         return OptimizerInputs(learning_rate, position)
 
     def put_batch(self, batch: Any) -> Any:
-        """Start the transfer of a batch to the devices, and return the batch there."""
+        """Start the transfer of a batch to the devices, and return the batch there.
+
+        A batch is tokens (batch, context + 1) or (accumulation, batch, context + 1), or a `CustomBatch`. On a mesh,
+        each array is sharded by examples over the axis ``data`` if they divide evenly, and else replicated. A
+        `CustomBatch` without a random key is always replicated.
+        """
         mesh = self.mesh
         if mesh is None:
             return jax.device_put(batch)
@@ -212,7 +217,7 @@ class TrainStep:
 
     @cached_property
     def init(self) -> Callable[..., Any]:
-        """Jitted function from params, and perhaps a position, to the opt_state before the first step."""
+        """Jitted function from params, and perhaps a ``position`` as in `make_inputs`, to the initial opt_state."""
         _, opt_state_shardings = self.shardings
         return jit_for_call(self._init, out_shardings=opt_state_shardings)
 
@@ -229,7 +234,7 @@ class TrainStep:
         def step(params: Parameters, opt_state: Any, batch: Any, inputs: Any, frozen: Parameters | None = None) -> Any:
             if is_sharded:
                 batch = self.put_batch(batch)
-                # A fold leaves a fragment on the host, and JAX would compile the step anew for each such mixture.
+                # Params from the syncer are still on the host, and JAX would compile anew for each such mixture.
                 params, opt_state = jax.tree.map(_put_if_on_host, (params, opt_state), self.shardings)
             if frozen is None:
                 frozen = {}
@@ -339,7 +344,7 @@ class TrainStep:
         return jax.tree.map(jnp.copy, opt_state)  # it may hold the params themselves, which must not be donated
 
     def _select_trainable(self, tensors: Parameters) -> Parameters:
-        """Return params or grads as the optimiser sees them: with blocks of rows joined, and without statistics."""
+        """Return params or grads as the optimiser sees them: with split tensors joined, without batch statistics."""
         whole_tensors = join_blocks(tensors, jnp.concatenate)
         return {name: tensor for name, tensor in whole_tensors.items() if name not in self._statistic_names}
 
@@ -364,7 +369,7 @@ class TrainStep:
         """Return whether the shards of the axis ``data`` may average their grads once a step, not once a micro-batch.
 
         That gives the same grads only if the loss is a mean over sequences that do not interact. Experts share their
-        capacity among a micro-batch, and custom models and data may do anything.
+        capacity among a micro-batch, and custom models (``own``) and data may do anything.
         """
         if self._model.own or self._model.kind == "moe" or isinstance(batch, CustomBatch):
             return False
@@ -381,7 +386,7 @@ class TrainStep:
         """Return ((loss, metrics), grads), averaged over the micro-batches of a batch. Grads are whole tensors."""
 
         def compute_loss(params: Parameters, data: Any, key: jax.Array | None) -> tuple[jax.Array, Metrics]:
-            model_tensors = without_companions(params) | frozen
+            model_tensors = without_companions(params) | frozen  # companions are synced, but not the model's
             return loss_fn(model_tensors, data, key)
 
         def compute_gradient(params: Parameters, micro_batch: CustomBatch) -> Any:
@@ -389,7 +394,7 @@ class TrainStep:
             with matmul_precision(self._model):  # around the backward pass too
                 return value_and_grad(params, micro_batch.data, micro_batch.key)
 
-        params = join_blocks(params, jnp.concatenate)
+        params = join_blocks(params, jnp.concatenate)  # a large tensor may come as several blocks of rows
         if isinstance(batch, CustomBatch):
             has_micro_batches = batch.accumulated
         else:
@@ -410,6 +415,7 @@ class TrainStep:
     ) -> Any:
         """Clip the grads and apply the optimiser. Return the next params, the next opt_state and the metrics.
 
+        ``inputs`` has the learning rate. ``params`` may hold a large tensor as blocks of rows, while grads are whole.
         With ``inner.payload = gradient`` no optimiser runs, and the descent direction takes the place of the params.
         """
         grads = self._select_trainable(grads)
@@ -473,7 +479,7 @@ class TrainStep:
         return jax.tree.map(jnp.negative, grads)
 
     def _compute_statistic_changes(self, params: Parameters, written: Parameters) -> Parameters:
-        """Return each statistic's change in the forward pass, which a learner sends beside its descent direction."""
+        """Return how the forward pass changed each batch statistic, given the new values that it has ``written``."""
         changes = {}
         for name in self._statistic_names:
             source = name.removeprefix(WRITE)  # with this prefix, it carries the change to a trained param

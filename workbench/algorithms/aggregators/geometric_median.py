@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-QUORUM = 3
+QUORUM = 3  # the fewest contributions that this rule can merge
 PIECE = 65536
 """Number of parameters at a time, so that float64 copies are small."""
 ITERATIONS_MAX = 200

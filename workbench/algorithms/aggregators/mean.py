@@ -16,6 +16,7 @@ def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, GeometrySums]:
     This is the merge of DiLoCo (arXiv 2311.08105) and FedAvg (arXiv 1602.05629). The divisor is the sum of the
     contributors' weights, not the number of learners, as in Decoupled DiLoCo (arXiv 2604.21428, Appendix D.2).
     """
+    # v = anchor - value on the elements [low, high). Both are given as addresses, and the shares are w / sum w.
     anchors, values, shares, low, high, out, _row = inputs
     squared_norms, dots_with_mean, squared_norm_of_mean = average_geometry(anchors, values, shares, low, high, out)
     geometry = GeometrySums(

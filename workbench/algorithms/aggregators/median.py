@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-QUORUM = 3
+QUORUM = 3  # the fewest contributions that this rule can merge
 
 
 def median(v: np.ndarray, w: np.ndarray, state: Any) -> np.ndarray:

@@ -57,6 +57,7 @@ def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, GeometrySums]:
     statistics: 1 if all directions are equal, about 1/sqrt(M) if they are orthogonal. Delta is about 1/R times as long
     as the weighted mean, so a small R means that Delta is mostly noise.
     """
+    # The tensor is the elements [low, high). Anchors and values are addresses, and the shares are w / sum w.
     anchors, values, shares, low, high, out, _row = inputs
     if len(shares) == 1:
         return MEAN.apply(inputs)
@@ -92,7 +93,7 @@ def apply(inputs: AggregatorInputs) -> tuple[OuterGradient, GeometrySums]:
         merged=squared_norm_of_delta,
         resultant=resultant,
     )
-    return OuterGradient(out, factor), geometry
+    return OuterGradient(out, factor), geometry  # Delta = factor * out
 
 
 RDA = Aggregator(apply, elementwise=False, others={"embedding": "mean"})

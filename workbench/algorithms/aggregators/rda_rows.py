@@ -46,7 +46,7 @@ def _sum_geometries(rows: list[GeometrySums]) -> GeometrySums:
     return GeometrySums(
         squares=np.sum([row.squares for row in rows], axis=0),
         dots=np.sum([row.dots for row in rows], axis=0),
-        average=math.fsum(row.average for row in rows),
+        average=math.fsum(row.average for row in rows),  # the squared norm of the weighted mean
         merged=squared_norm_of_delta,
         resultant=resultant,
     )
