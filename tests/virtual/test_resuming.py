@@ -156,7 +156,7 @@ def test_a_resume_that_cannot_open_the_tape_leaves_no_lock(lost: Path, monkeypat
     monkeypatch.setattr("workbench.virtual.tape_writer.Recorder", fail)
     with pytest.raises(PermissionError):
         resume_virtual(lost)
-    assert not being_written(RunFolder(lost))
+    assert not being_written(lost)
 
 
 def test_a_run_that_was_ended_in_order_goes_on(corpus_path: Path, tmp_path: Path) -> None:

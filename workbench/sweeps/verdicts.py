@@ -171,7 +171,7 @@ def verdict(
     more, and the training time if that differs by 5 %. If a caveat such as ``too_short`` or ``confounded`` concerns the
     best two values, ``finding.proviso`` has its code, but ``Verdict.better`` still names the value that is ahead.
 
-    The tokens to reach a loss are those that the learners processed, interpolated between evaluations. The target loss
+    The tokens to target are those that the learners processed, interpolated between evaluations. The target loss
     is the highest final loss among the runs of both values, rounded up a little so that every run reaches it. These
     tokens are left out if the interval includes 0, if the curves cross, or if the two evaluations
     around the target loss lie more than 40 % of the tokens apart.

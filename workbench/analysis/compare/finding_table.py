@@ -101,7 +101,7 @@ def tabulate(standings: Sequence[Standing], wording: Wording, margin: float = 0.
         name_head=wording.setting.lower(),
         value_head=f"{wording.figure} [{wording.unit}]" if wording.unit else wording.figure,
         difference_head=f"difference to {reference.name}",
-        heads=("tokens to reach a loss", parity_head, MERGED_HEAD, TIME_HEAD, TOKENS_HEAD, "seeds to decide"),
+        heads=("tokens to target", parity_head, MERGED_HEAD, TIME_HEAD, TOKENS_HEAD, "seeds to decide"),
     )
 
 
