@@ -19,7 +19,7 @@ _AWAITED_SOURCES = ("peer", "snapshot")
 
 
 def begin_incarnation(core: LearnerCore, message: Welcome) -> None:
-    """Handle a process's first WELCOME: number steps and records from the journal's end, and adopt a first state."""
+    """Handle a process's first WELCOME: number steps and records from the journal's end, and load a first state."""
     state = core.state
     resumes_own_checkpoint = message.source == "own" and state.restored == message.snapshot
     if resumes_own_checkpoint:
@@ -34,10 +34,10 @@ def begin_incarnation(core: LearnerCore, message: Welcome) -> None:
     # An earlier process may have made more steps and records, but those reached no journal and so had no effect.
     state.seq = message.first_seq - 1
     state.outbox.acked = state.seq
-    state.outbox.rewind()
+    state.outbox.rewind()  # sending resumes after that record
 
     state.needs_fragments = _needs_syncer_weights(state, message)
-    state.awaiting = message.source in _AWAITED_SOURCES
+    state.awaiting = message.source in _AWAITED_SOURCES  # no step until a peer's or a checkpoint's opt_state comes
     if message.source == "snapshot":  # the checkpoint's opt_state is adopted next
         state.offered = _convert_to_begin(message)
     boundary.start_adoption(core, order, cause=(SYNCER, message.origin))
@@ -55,11 +55,11 @@ def _needs_syncer_weights(state: LearnerState, message: Welcome) -> bool:
 
 
 def _reset_counters(state: LearnerState) -> None:
-    """Reset the counters and bases, including any from a checkpoint: a new process has nothing to merge."""
+    """Reset the counters and folded versions, including any from a checkpoint: a new process has nothing to merge."""
     state.restored = UNSET
     state.g = 0
     state.total_tokens = 0
-    state.healed = False
+    state.healed = False  # not fit to be merged before a step with all of the syncer's fragments
 
     # UPDATEs in the inbox have overtaken the WELCOME, and their global step counts as seen. Under ``pace = any_step``
     # their rounds do not tell that step, so the value that was noted at their arrival stays.
@@ -94,10 +94,10 @@ def on_welcome_again(core: LearnerCore, message: Welcome) -> None:
 def on_begin(core: LearnerCore, message: Begin) -> None:
     """Start with a checkpoint's opt_state or a fresh one, because the syncer has no peer's state to send."""
     state = core.state
-    if not state.awaiting:
+    if not state.awaiting:  # it needs no opt_state any more
         return
 
-    if state.adopting is not None:
+    if state.adopting is not None:  # the driver is still loading another state
         _queue_offer(core, message)
     elif message.source == "snapshot":
         order = Adopt(source="snapshot", snapshot=message.snapshot)
@@ -108,16 +108,16 @@ def on_begin(core: LearnerCore, message: Begin) -> None:
 
 
 def on_peer_state(core: LearnerCore, message: PeerState) -> None:
-    """Adopt a peer's opt_state, and its params of those fragments that the learner lacks from the syncer."""
+    """Have a peer's opt_state loaded, and its params of those fragments that the learner lacks from the syncer."""
     state = core.state
-    if not state.awaiting:
+    if not state.awaiting:  # it needs no opt_state any more
         core.out.append(Release(message.handle))
         return
-    if state.adopting is not None:
+    if state.adopting is not None:  # the driver is still loading another state
         _queue_offer(core, message)
         return
 
-    # A fragment from the syncer stays: it is a base, while the peer's holds that peer's unmerged work.
+    # A fragment from the syncer stays: it is a merged version, while the peer's holds that peer's unmerged work.
     missing_fragments = [fragment for fragment, base in enumerate(state.base) if base < 0]
     order = Adopt(
         source="peer",
@@ -126,18 +126,18 @@ def on_peer_state(core: LearnerCore, message: PeerState) -> None:
         snapshot=message.number,  # for a peer, this field holds the number of the request
         digest=message.digest,
     )
-    state.adopting_from = (message.donor, message.copied)
+    state.adopting_from = (message.donor, message.copied)  # the peer's process, and the seq of its record of the copy
     boundary.start_adoption(core, order, cause=(SYNCER, message.origin))
 
 
 def _queue_offer(core: LearnerCore, message: PeerState | Begin) -> None:
-    """Keep the offer of a state until the adoption in progress is over. It replaces an earlier offer."""
+    """Keep the offer of a state until the driver has finished loading another. It replaces an earlier offer."""
     _drop_queued_offer(core)
     core.state.offered = message
 
 
 def _drop_queued_offer(core: LearnerCore) -> None:
-    """Drop the state that was offered during an adoption, if any, and free its payload."""
+    """Drop the state that was offered while another was being loaded, if any, and free its payload."""
     offer = core.state.offered
     core.state.offered = None
     if isinstance(offer, PeerState):
@@ -145,7 +145,7 @@ def _drop_queued_offer(core: LearnerCore) -> None:
 
 
 def _handle_queued_offer(core: LearnerCore) -> None:
-    """Handle the state that was offered during the last adoption, if any, as if its message arrived now."""
+    """Handle the state that was offered while another was being loaded, if any, as if its message arrived now."""
     offer = core.state.offered
     core.state.offered = None
     if isinstance(offer, PeerState):
@@ -155,7 +155,7 @@ def _handle_queued_offer(core: LearnerCore) -> None:
 
 
 def on_adopted(core: LearnerCore, event: Adopted) -> None:
-    """Handle the driver's answer to an `Adopt`, successful or not, and resume the boundary."""
+    """Handle the driver's answer to an order to load a state, successful or not, and go on toward the next step."""
     state = core.state
     order = state.adopting
     if order is None:
@@ -166,7 +166,7 @@ def on_adopted(core: LearnerCore, event: Adopted) -> None:
     if order.handle >= 0:  # the payload of a peer's state
         core.out.append(Release(order.handle))
 
-    if event.whole:
+    if event.whole:  # the state was usable, and is loaded
         core.out.append(Publish(boundary.ALL_FRAGMENTS))
         _complete_adoption(core, order, cause, event)
         if order.source in _AWAITED_SOURCES:
@@ -183,7 +183,7 @@ def _handle_unusable_state(core: LearnerCore, order: Adopt, event: Adopted) -> N
     """Report a damaged or missing state, so that the syncer names the next peer or checkpoint, or a fresh opt_state."""
     if order.source == "peer":
         core.send(StateUnusable, number=order.snapshot)  # the number of the request
-    elif order.source == "snapshot":
+    elif order.source == "snapshot":  # a checkpoint
         if core.state.flags.tries_older_checkpoints:
             core.send(StateUnusable, number=order.snapshot, snapshot=True, absent=event.absent)
         else:  # under older rules this was the last resort, so the learner starts with its fresh opt_state

@@ -21,19 +21,23 @@ ALL_FRAGMENTS = -1
 
 
 def on_step_ended(core: LearnerCore, event: StepEnded) -> None:
-    """Begin a boundary: count and record the step, publish the host copy and send METADATA. Then do the rest of it."""
+    """Count and record a finished step, publish its params for PULLs, and send METADATA.
+
+    Publishing copies no params: it names the values that PULLs get from now on. `finish_boundary` then leaves the run,
+    or folds updates and starts the next step unless that has to wait.
+    """
     state = core.state
     state.stepping = False
     _count_step(core, event)
     _record_step(core, event)
-    due_copies.note_due_copy(state)
+    due_copies.note_due_copy(state)  # only with capture_at = due: the fragment kept for this step's round
     state.waited_ns = 0
 
-    # Before METADATA, because a PULL that METADATA causes is answered from this host copy.
+    # Before METADATA, because a PULL that METADATA causes is answered from what is published here.
     publish_counters(state)
     core.out.append(Publish(ALL_FRAGMENTS))
 
-    pending_leave = state.parting
+    pending_leave = state.parting  # a request to leave the run once its work is merged
     if not state.ending and pending_leave is not None and _is_leave_due(core, pending_leave):
         state.ending = pending_leave.reason
     core.send_metadata(leaving=bool(state.ending))
@@ -65,7 +69,7 @@ def _count_step(core: LearnerCore, event: StepEnded) -> None:
     is_empty_step = state.has_ended_loop is True and event.tokens == 0
     if not is_empty_step and not math.isfinite(event.loss):
         state_copy.note_unsound(core, sound=False)
-    if state.spoilt:
+    if state.spoilt:  # it holds NaN or infinity, or the syncer has asked for its replacement
         state.healed = False  # so that the syncer does not pull a corrupt state
 
 
@@ -78,13 +82,13 @@ def _record_step(core: LearnerCore, event: StepEnded) -> None:
         "start_ns": event.start_ns,
         "end_ns": core.now,
         "injected_ns": event.injected_ns,
-        "waited_ns": state.waited_ns,
+        "waited_ns": state.waited_ns,  # before the step
     }
 
     # These keys are left out at their defaults. Older tapes lack them, and a replay must reproduce those records.
     if event.measures:
         detail["measures"] = event.measures
-    if event.progress < 1.0:
+    if event.progress < 1.0:  # share of the step that was done by its deadline
         detail["progress"] = event.progress
     if event.time_factor != 1.0:
         detail["time_factor"] = event.time_factor
@@ -103,7 +107,7 @@ def _record_step(core: LearnerCore, event: StepEnded) -> None:
 
 
 def finish_boundary(core: LearnerCore) -> None:
-    """Do the part of a boundary after METADATA, which ends with leaving, with waiting, or with the next step.
+    """Between two steps: leave the run, or apply new settings and updates and then start the next step or wait.
 
     While a learner waits, this is called again for each message from the syncer.
     """
@@ -115,7 +119,7 @@ def finish_boundary(core: LearnerCore) -> None:
     if pending_leave is not None and _is_leave_due(core, pending_leave):  # it became due while the learner waited
         leave_after_step(core, pending_leave.reason)
         return
-    if state.adopting is not None:  # `adoption.on_adopted` will resume this boundary
+    if state.adopting is not None:  # a state is being loaded; `adoption.on_adopted` will resume this boundary
         return
     if state.spoilt:  # the corrupt state is replaced first
         start_adoption(core, Adopt(source=RENEWED), cause=None)
@@ -124,7 +128,7 @@ def finish_boundary(core: LearnerCore) -> None:
     num_updates_before = len(state.inbox)
     _apply_settings_and_updates(core)
     state_copy.serve(core)  # copies the state for joining peers and for a checkpoint
-    # Messages behind a MARKER belong after the checkpoint that has just been taken, so they get a second pass.
+    # Messages that followed a checkpoint's MARKER were held back until it was taken, so they get a second pass.
     if state_copy.release_what_is_behind(core):
         _apply_settings_and_updates(core)
     if state.awaiting:  # for the state of a peer or a checkpoint
@@ -132,7 +136,7 @@ def finish_boundary(core: LearnerCore) -> None:
 
     if state.deferred:
         pulls.answer_deferred_pulls(core)
-    if state.has_ended_loop is True and len(state.inbox) < num_updates_before:
+    if state.has_ended_loop is True and len(state.inbox) < num_updates_before:  # a user's script is past its last step
         core.send_metadata()  # no further step will report these folds
 
     if not must_wait(state):
@@ -142,9 +146,9 @@ def finish_boundary(core: LearnerCore) -> None:
 
 
 def _apply_settings_and_updates(core: LearnerCore) -> None:
-    """Apply what the syncer has sent: changed settings, then acknowledgements, then the updates that are due."""
+    """Apply what the syncer has sent: changed settings, then which contributions it merged, then new versions."""
     state = core.state
-    if state.asked is not None:
+    if state.asked is not None:  # settings that have waited for the end of a step
         state.settings = state.asked
         state.revision = state.asked_revision
         state.asked = None
@@ -180,14 +184,17 @@ def start_adoption(core: LearnerCore, order: Adopt, cause: tuple[int, int] | Non
 
 
 def must_wait(state: LearnerState) -> bool:
-    """Return whether the next step has to wait: for the end of the run, for the run's weights, or for a round."""
+    """Return whether the next step has to wait: for the end of the run, for the run's weights, or for a round.
+
+    ``needs_fragments`` says that the learner's initial weights may not be the run's.
+    """
     if state.stopping or state.has_ended_loop is True:
         return True
 
     # A negative base means that the syncer's version of a fragment has not been folded yet.
     if state.needs_fragments and min(state.base) < 0:
         return True
-    lead = state.settings.lead
+    lead = state.settings.lead  # global steps that it may run ahead of the oldest open round
     if lead is None:
         return False
     if min(state.base) < 0:
@@ -198,7 +205,8 @@ def must_wait(state: LearnerState) -> bool:
 def _must_wait_for_rounds(state: LearnerState, last_round: int) -> bool:
     """Return whether a round up to ``last_round`` is not closed yet, and none of those needs this learner's next step.
 
-    The learner has a base for every fragment. See docs/design/protocol.md, "Lead".
+    Rounds below ``closed_below`` and those in ``closed`` are known to be over. The learner has folded some version of
+    every fragment. See docs/design/protocol.md, "Lead".
     """
     has_open_round = False
     round_number, fragment = state.fixed.round_after(state.closed_below - 1)
@@ -218,8 +226,8 @@ def _start_step(core: LearnerCore) -> None:
         state.waited_ns += core.now - state.waiting_since
         state.waiting_since = UNSET
 
-    due_copies.step_starts(state)
-    host_copies.copy_before_step(core)
+    due_copies.step_starts(state)  # only with capture_at = due: forgets the copy that this step replaces
+    host_copies.copy_before_step(core)  # only for a user's script, which changes its tensors in place
 
     state.stepping = True
     settings = state.settings
@@ -228,7 +236,7 @@ def _start_step(core: LearnerCore) -> None:
         global_step=state.g,
         batch=settings.batch,
         accumulation=_count_micro_batches(state),
-        rate_scale=settings.rate_scale,
+        rate_scale=settings.rate_scale,  # factor on the learning rate
         deadline_ns=settings.deadline_ns,
         slowdown=settings.slowdown,
         schedule_offset=settings.steps_ahead,
@@ -270,12 +278,12 @@ def leave_when_merged(core: LearnerCore, reason: str, for_ns: int) -> None:
         Time from now within which the learner has to leave, merged or not [ns].
     """
     state = core.state
-    if state.parting is not None:
+    if state.parting is not None:  # an earlier request
         return
 
     unmerged_fragments = []
     for fragment, steps in enumerate(state.c_steps):
-        has_base = state.base[fragment] >= 0  # steps without one can never be merged
+        has_base = state.base[fragment] >= 0  # steps made before the fragment's first fold can never be merged
         if steps > 0 and has_base:
             unmerged_fragments.append(fragment)
 

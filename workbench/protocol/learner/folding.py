@@ -29,7 +29,7 @@ def on_update(core: LearnerCore, message: Update) -> None:
 
     pending_leave = state.parting
     if pending_leave is not None:  # the learner stays only until its work is merged
-        is_work_merged = message.last_merged_step >= pending_leave.step
+        is_work_merged = message.last_merged_step >= pending_leave.step  # its local step when asked to leave
         if is_work_merged and fragment in pending_leave.left:
             pending_leave.left.remove(fragment)
 
@@ -49,7 +49,7 @@ def on_update(core: LearnerCore, message: Update) -> None:
 
     if message.renewal > state.renewal:  # a new request of the syncer to replace the whole state
         state.renewal = message.renewal
-        state_copy.note_unsound(core, sound=False)
+        state_copy.note_unsound(core, sound=False)  # so it is replaced before the next step
 
     _put_in_inbox(core, message, is_behind_marker)
 
@@ -64,7 +64,7 @@ def _put_in_inbox(core: LearnerCore, message: Update, is_behind_marker: bool) ->
     fragment = message.fragment
     waiting = state.inbox.get(fragment)
 
-    known_version = state.base[fragment]
+    known_version = state.base[fragment]  # the version that was folded last
     known_anew = state.anew_seen[fragment]
     if waiting is not None:
         known_version = max(known_version, waiting.version)
@@ -92,8 +92,8 @@ def _put_in_inbox(core: LearnerCore, message: Update, is_behind_marker: bool) ->
         handle=message.handle,
         origin=message.origin,
         clock=message.clock,
-        behind=is_behind_marker,
-        carry=message.carry,
+        behind=is_behind_marker,  # held back until a checkpoint is taken
+        carry=message.carry,  # whether the fold is to keep the steps made since the merged contribution
     )
 
 
@@ -110,7 +110,7 @@ def acknowledge_contributions(core: LearnerCore) -> None:
         core.merge_clock(update.clock)
 
         for capture in state.captures.get(fragment, ()):
-            if capture.decided or not capture.sent:
+            if capture.decided or not capture.sent:  # its fate is recorded already, or it is still being encoded
                 continue
             was_merged = capture.step == update.last_merged_step and update.last_merged > capture.base_version
             if not was_merged and _can_still_be_merged(state.fixed, capture, update):
@@ -135,13 +135,17 @@ def _can_still_be_merged(fixed: FixedSettings, capture: CapturedCopy, update: Pe
         return False
 
     staleness_versions = update.version - capture.base_version
-    if fixed.anchor == "current":
+    if fixed.anchor == "current":  # the syncer merges only work on its current version
         return staleness_versions <= 0
     return staleness_versions <= fixed.anchors_kept  # the syncer keeps so many older bases
 
 
 def fold_due_updates(core: LearnerCore) -> None:
-    """Fold the updates that are due, in order of arrival. Then raise the global step to the highest one seen."""
+    """Fold the due updates in order of arrival. Then raise the global step to the highest that an UPDATE has told.
+
+    By default an update is due as soon as it has arrived. With ``fold_at = due`` it waits until the global step reaches
+    its round plus ``overlap``. `_is_fold_due` has the exceptions.
+    """
     state = core.state
     for fragment in list(state.inbox):
         update = state.inbox[fragment]
@@ -159,21 +163,21 @@ def _is_fold_due(state: LearnerState, fragment: int, update: PendingUpdate) -> b
     """
     if update.behind:  # a MARKER came first, so the checkpoint must be taken first
         return False
-    if state.fixed.fold_at == "receipt":
+    if state.fixed.fold_at == "receipt":  # the default
         return True
-    if state.base[fragment] < 0 or update.anew:  # the learner cannot contribute to this fragment before the fold
+    if state.base[fragment] < 0 or update.anew:  # its first version, or one that replaces refused values
         return True
     if state.has_ended_loop is True:  # a script makes no further step
         return True
 
-    global_step = max(state.g, state.g_seen)
+    global_step = max(state.g, state.g_seen)  # its own, or the highest that an UPDATE has told
     return global_step >= update.round + state.fixed.overlap
 
 
 def _fold_update(core: LearnerCore, fragment: int, update: PendingUpdate) -> None:
-    """Have an update folded, make it the fragment's base, and renew the fragment's counters and host copy."""
+    """Order a fold, note its version, reset the fragment's counters to the work kept, and publish it for PULLs."""
     state = core.state
-    reference = _find_reference(state, fragment, update)
+    reference = _find_reference(state, fragment, update)  # the learner's own contribution in the update, if any
     order = _order_fold(core, fragment, update, reference)
 
     since_reference = None
@@ -191,7 +195,7 @@ def _fold_update(core: LearnerCore, fragment: int, update: PendingUpdate) -> Non
 
     state.base[fragment] = update.version
     state.anew_seen[fragment] = max(state.anew_seen[fragment], update.anew)
-    state.due.pop(fragment, None)
+    state.due.pop(fragment, None)  # a copy kept under capture_at = due is outdated now
     if state.settings.lead is not None and update.round >= state.closed_below:
         state.closed.append(update.round)  # the learner need not wait for this round any longer
 
@@ -203,14 +207,14 @@ def _fold_update(core: LearnerCore, fragment: int, update: PendingUpdate) -> Non
         core.out.append(Release(update.handle))
     # Only after the fold, which may need one of these captures as its reference.
     for capture in list(state.captures.get(fragment, ())):
-        if capture.decided:
+        if capture.decided:  # it was merged, or never will be
             pulls.forget_capture(core, fragment, capture)
 
 
 def _find_reference(state: LearnerState, fragment: int, update: PendingUpdate) -> CapturedCopy | None:
     """Return the learner's own contribution that an update contains; a delay-corrected fold keeps the steps after it.
 
-    None if nothing was merged since the fragment's base, or if no such capture of the learner's present state is kept.
+    None if none was merged after the version folded last, or if its capture is gone or is of a state since replaced.
     """
     if update.last_merged <= state.base[fragment]:
         return None
@@ -221,7 +225,10 @@ def _find_reference(state: LearnerState, fragment: int, update: PendingUpdate) -
 
 
 def _order_fold(core: LearnerCore, fragment: int, update: PendingUpdate, reference: CapturedCopy | None) -> Fold:
-    """Choose a fold's rule, order the driver to compute it, and record it with the old counters. Return the order."""
+    """Choose a fold's rule, order the driver to compute it, and record it with the old counters. Return the order.
+
+    ``reference`` is the learner's own contribution that the update contains, if it is still kept.
+    """
     state = core.state
     base_version = state.base[fragment]
     reference_step = NO_REFERENCE if reference is None else reference.step
@@ -287,12 +294,12 @@ def choose_fold_rule(
     base
         Version of the fragment that was folded last, -1 for none.
     anew
-        Number of the syncer's request to fold the fragment anew, 0 for none.
+        Number of the syncer's request to overwrite values that it has refused, 0 for none.
     marks
         Detail of the fold's record. ``reference`` is the local step of the learner's merged contribution. ``carry``
         says that the syncer had buffered it, and ``rebased`` that the learner has folded another version since.
     counts_kept_steps
-        The flag of this name in the run's rules.
+        False in runs under older rules, where unmerged steps count as lost after any custom fold.
 
     Returns
     -------
@@ -329,7 +336,7 @@ def _choose_custom_alpha(rule: str, marks: Detail) -> float:
     0, the learner overwrites the fragment without calling the fold.
     """
     kept_steps = find_kept_steps(rule)
-    has_reference = marks.get("reference", NO_REFERENCE) >= 0
+    has_reference = marks.get("reference", NO_REFERENCE) >= 0  # the update holds a kept contribution of its own
     keeps_unmerged_steps = kept_steps.since_sent if has_reference else kept_steps.since_base
 
     if not keeps_unmerged_steps:

@@ -17,7 +17,7 @@ from workbench.protocol.records import CODEC, SYNCER, Kind
 
 
 def on_pull(core: LearnerCore, message: Pull) -> None:
-    """Answer or refuse a PULL now, or defer it to a boundary."""
+    """Answer or refuse a PULL now, or defer it until the end of this step or a later one."""
     state = core.state
     state.deferred.pop(message.fragment, None)  # the syncer has given up any earlier PULL of this fragment
 
@@ -32,7 +32,7 @@ def on_pull(core: LearnerCore, message: Pull) -> None:
 
 
 def answer_deferred_pulls(core: LearnerCore) -> None:
-    """Answer or refuse the deferred PULLs that need not wait any longer. A boundary calls this after its folds."""
+    """Answer or refuse the deferred PULLs that need not wait any longer. This runs between steps, after folds."""
     state = core.state
     if not state.welcomed:  # there is no syncer to answer
         return
@@ -43,10 +43,10 @@ def answer_deferred_pulls(core: LearnerCore) -> None:
 
 
 def _must_defer(state: LearnerState, pull: Pull) -> bool:
-    """Return whether a PULL has to wait for a boundary.
+    """Return whether a PULL has to wait for the end of this step or a later one.
 
-    It waits if the answer needs tensors that a script is changing. An early PULL, which has ``min_steps``, also waits
-    until the learner has the requested base and has made that many steps on it.
+    It waits if the answer needs tensors that a script is changing. A PULL sent ahead of its round has ``min_steps``,
+    and also waits until the learner has folded the requested version and has made that many steps on it.
     """
     fragment = pull.fragment
     is_readable = host_copies.is_readable(state, fragment) or due_copies.asked_for(state, pull) is not None
@@ -71,9 +71,9 @@ def _find_refusal_reason(state: LearnerState, pull: Pull) -> str | None:
         return "no_steps"
     if fragment in state.inbox:
         return "update_unfolded"
-    if state.base[fragment] != pull.base_version:
+    if state.base[fragment] != pull.base_version:  # it trains on another version than the syncer assumes
         return "base_differs"
-    if state.published.c_steps[fragment] < 1:
+    if state.published.c_steps[fragment] < 1:  # no finished, unmerged step on that version
         return "no_steps"
     if state.has_ended_loop is True and state.published.c_tokens[fragment] == 0:  # only a script's empty last step
         return "no_steps"
@@ -81,10 +81,10 @@ def _find_refusal_reason(state: LearnerState, pull: Pull) -> str | None:
 
 
 def _answer_pull(core: LearnerCore, pull: Pull, deferred_ns: int) -> None:
-    """Order the capture of the pulled fragment, or refuse the PULL. It has waited here for ``deferred_ns``."""
+    """Order the driver to copy and encode the pulled fragment, or refuse the PULL. It has waited ``deferred_ns``."""
     state = core.state
     fragment = pull.fragment
-    published = state.published  # a step may be in progress, so the counters must be those of the host copy
+    published = state.published  # a step may be in progress, so the counters must be those of the published params
     capture = CapturedCopy(
         round=pull.round,
         step=published.n,
@@ -94,7 +94,7 @@ def _answer_pull(core: LearnerCore, pull: Pull, deferred_ns: int) -> None:
         total_tokens=published.total_tokens,
         codec=pull.codec,
         cause=(SYNCER, pull.origin),
-        early=pull.min_steps > 0,
+        early=pull.min_steps > 0,  # the PULL was sent ahead of its round
         deferred_ns=deferred_ns,
     )
 
@@ -103,7 +103,7 @@ def _answer_pull(core: LearnerCore, pull: Pull, deferred_ns: int) -> None:
         _refuse_pull(core, fragment, capture, refusal_reason)
         return
 
-    due_copy = due_copies.asked_for(state, pull)
+    due_copy = due_copies.asked_for(state, pull)  # None unless capture_at = due
     if due_copy is not None:
         # The answer is the copy from the step at which the round was due. No fold has reset the counters since then,
         # so the later steps can be subtracted.
@@ -157,7 +157,7 @@ def on_captured(core: LearnerCore, event: Captured) -> None:
     It is dropped if the learner has lost its syncer or forgotten the PULL. If the codec failed, the PULL is refused.
     """
     state = core.state
-    state_copy.note_unsound(core, event.sound)
+    state_copy.note_unsound(core, event.sound)  # a state with NaN or infinity is replaced before the next step
 
     capture = _find_unsent_capture(state, event.fragment, event.round)
     codec_error = event.trouble
@@ -170,7 +170,7 @@ def on_captured(core: LearnerCore, event: Captured) -> None:
     if capture is None:
         return
     forget_capture(core, event.fragment, capture)
-    if state.welcomed:
+    if state.welcomed:  # it still has its syncer, so the codec has failed
         _refuse_pull(core, event.fragment, capture, reason=CODEC, codec_error=codec_error)
 
 
@@ -200,8 +200,8 @@ def _send_contribution(core: LearnerCore, capture: CapturedCopy, event: Captured
         fragment=event.fragment,
         round=capture.round,
         base_version=capture.base_version,
-        step=capture.step,
-        steps=capture.steps,
+        step=capture.step,  # local step after which it was captured
+        steps=capture.steps,  # local steps of work in it
         tokens=capture.tokens,
         reason=capture.codec,
         digest=event.digest,
@@ -245,6 +245,6 @@ def forget_capture(core: LearnerCore, fragment: int, capture: CapturedCopy) -> N
 
     is_shared = any(other.step == capture.step for other in captures)
     if not is_shared:
-        core.out.append(ForgetCapture(fragment=fragment, step=capture.step, taken=capture.taken))
+        core.out.append(ForgetCapture(fragment=fragment, step=capture.step, taken=capture.taken))  # taken: merged
     if not captures:
         del core.state.captures[fragment]

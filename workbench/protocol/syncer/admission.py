@@ -26,6 +26,8 @@ FAR_STEPS = 0.5
 def is_clean(state: SyncerState, member: Member, fragment: int, now_ns: int) -> bool:
     """Return whether a learner has work on a fragment that may be pulled and merged now.
 
+    A ``healed`` learner has made a step with all of the syncer's fragments, and its state is not corrupt.
+
     Parameters
     ----------
     member
@@ -39,7 +41,7 @@ def is_clean(state: SyncerState, member: Member, fragment: int, now_ns: int) -> 
         member.connected
         and member.healed
         and not member.quarantined
-        and member.c_steps[fragment] >= 1  # it has made a step on top of its base
+        and member.c_steps[fragment] >= 1  # it has made a step on top of its base, the version that it folded last
         and not member.blocked[fragment]  # no PULL has failed since that METADATA
         and not member.anew[fragment]  # it need not overwrite values that a guard has refused
         and fragment not in member.reserved  # no early or late contribution is under way
@@ -75,9 +77,9 @@ def is_base_mergeable(state: SyncerState, member: Member, fragment: int, base_ve
 
 
 def is_awaited(state: SyncerState, member: Member) -> bool:
-    """Return whether the run is in lock step, and its rounds wait for this learner even before it is clean.
+    """Return whether the run is in lock step, and its rounds wait for this learner even before it can contribute.
 
-    With a sync interval of 1 a learner is clean only at the end of its step, so without this wait the fastest one would
+    With a sync interval of 1 a learner has work only at the end of its step, so without this wait the fastest one would
     be merged alone. No round waits for a joiner before its first step, except at the start of the run.
     """
     is_lock_step = state.book.policy.grace == "all" and state.book.learner.lead == 0
@@ -86,13 +88,13 @@ def is_awaited(state: SyncerState, member: Member) -> bool:
     if not member.connected or member.quarantined:
         return False
 
-    is_training = member.healed and not member.stalled
-    is_in_first_step_of_run = state.rounds_done == 0 and member.n == 0
+    is_training = member.healed and not member.stalled  # fit to be merged, and its METADATA is recent
+    is_in_first_step_of_run = state.rounds_done == 0 and member.n == 0  # n counts its finished steps
     return is_training or is_in_first_step_of_run
 
 
 def has_reached(state: SyncerState, member: Member, round_: Round) -> bool:
-    """Return whether the learner ``member`` has made the step at which ``round_`` is due."""
+    """Return whether the global step of ``member``, which UPDATEs raise too, has reached that of ``round_``."""
     return any_step_pace.reached_round(state, member) >= loop_end.due_step(state, round_)
 
 
@@ -119,9 +121,9 @@ ELIGIBILITY: dict[str, Callable[[SyncerState, Member, Round], bool]] = {
 
 
 def pulls_all_clean(state: SyncerState) -> bool:
-    """Return whether the end of a grace window also admits the clean learners that ended no step within it.
+    """Return whether the end of a grace window also admits learners with work to merge that ended no step within it.
 
-    Long rounds shrink an adaptive window below one step. Such a learner can answer from its host copy at once, whereas
+    Long rounds shrink an adaptive window below one step. Such a learner can answer at once, even in mid-step, whereas
     the next fold would erase its work.
     """
     policy = state.book.policy
@@ -139,7 +141,7 @@ def explain_exclusion(state: SyncerState, member: Member, round_: Round, now_ns:
     Parameters
     ----------
     member
-        A connected and healed learner that ``round_`` has not admitted.
+        A learner that is connected and training, but that ``round_`` will not pull.
     now_ns
         Not used: METADATA that is too old has no code of its own.
     """
@@ -152,13 +154,13 @@ def explain_exclusion(state: SyncerState, member: Member, round_: Round, now_ns:
         return "base_behind"
     if not is_base_mergeable(state, member, fragment, member.base[fragment]):
         return "base_behind"
-    if member.c_steps[fragment] < 1:
+    if member.c_steps[fragment] < 1:  # no unmerged step on the version that it folded last
         return "no_steps"
     if member.blocked[fragment]:
         return member.blocked[fragment]  # the reason for which its last PULL failed
     if state.book.policy.eligibility == "step":
-        return "not_ready"
-    return "not_fresh"
+        return "not_ready"  # it has not reached the round's step
+    return "not_fresh"  # it has not reported a step recently enough
 
 
 # The pace of the learners
@@ -168,7 +170,7 @@ def pace_step(state: SyncerState, roster: Roster | None = None) -> int:
     """Return the highest global step that K healthy learners have reached; with fewer, UNSET, which is below any step.
 
     The result is capped at the step up to which the near learners, which a round pulls itself, can make a round ready.
-    Otherwise a faster learner with a reservation would leave them ever more steps to make for each round.
+    Otherwise a faster learner that is pulled early or answers late would leave them ever more steps for each round.
     """
     if roster is None:
         roster = Roster(state)
@@ -188,7 +190,10 @@ def pace_step(state: SyncerState, roster: Roster | None = None) -> int:
 
 
 def _healthy_learner_step(state: SyncerState, member: Member) -> int | None:
-    """Return the step that a learner has reached, for the roster's ranking; None if it may not set the pace."""
+    """Return the step that a learner has reached, for the roster's ranking; None if it may not set the pace.
+
+    It must be ``healed``: it has made a step with all of the syncer's fragments, and its state is not corrupt.
+    """
     if member.healed and member.connected and not member.quarantined:
         return any_step_pace.reached_round(state, member)
     return None
@@ -196,7 +201,7 @@ def _healthy_learner_step(state: SyncerState, member: Member) -> int | None:
 
 def _near_learner_step(state: SyncerState, member: Member) -> int | None:
     """Return the step that a healthy learner has reached; None if it is pulled early, or its answer is late."""
-    if member.lagging or member.reserved:
+    if member.lagging or member.reserved:  # it has a slow link or slow steps, or an early or late PULL
         return None
     return _healthy_learner_step(state, member)
 
@@ -271,7 +276,7 @@ def adaptive_grace_ns(state: SyncerState, roster: Roster | None = None) -> int:
 
 
 def _adaptive_room_ns(state: SyncerState, roster: Roster | None = None) -> int:
-    """Return the adaptive wait for contributions that are on their way, which only the overlap caps."""
+    """Return the adaptive wait for contributions that are on their way, which is at most ``overlap`` steps."""
     return _adaptive_window_ns(state, roster, cap_steps=state.fixed.overlap)
 
 

@@ -1,7 +1,8 @@
 """Messages from learners, and records from the supervisor and the evaluator.
 
-A message carries its sender's new records. These enter the journal first, and only then does the syncer act on the
-message (docs/design/protocol.md, "Log before effect"). Start reading at `on_message`.
+A message carries its sender's new records. The syncer's state changes at once, but the action that journals them is
+queued ahead of those that the message causes, so no other process sees an effect before its record is written
+(docs/design/protocol.md, "Log before effect"). Start reading at `on_message`.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ ASK_AGAIN_NS = 500_000_000
 
 
 def on_message(core: SyncerCore, event: Received) -> None:
-    """Check who sent a message, write its records into the journal, and then act on it."""
+    """Check who sent a message, queue its records for the journal, and then handle it."""
     message = event.message
     if guards.refuse_wrong_fragment_count(core, event.connection, message):
         return
@@ -111,7 +112,7 @@ def _on_join(core: SyncerCore, connection: int, message: msg.Join) -> None:
     A process that has ended or was replaced is only sent away: neither its records nor its clock count.
     """
     member = core.state.members.get(message.learner)
-    if member is None:
+    if member is None:  # a learner that has never joined
         core.merge_clock(message.clock)
     elif not member.supersedes(message.process_number):
         is_reconnecting = member.process_number == message.process_number
@@ -124,7 +125,10 @@ def _on_join(core: SyncerCore, connection: int, message: msg.Join) -> None:
 
 
 def _is_from_live_incarnation(member: Member, connection: int, message: msg.FromMember) -> bool:
-    """Return whether a message comes from the learner's current incarnation, on a connection that counts as alive."""
+    """Return whether a message comes from the learner's current incarnation, on a connection that counts as alive.
+
+    An incarnation begins with each new process, and with each return after the learner was declared lost.
+    """
     if not member.connected or member.connection != connection:
         return False
     return member.incarnation == message.incarnation
@@ -142,14 +146,14 @@ def _refuse_message(core: SyncerCore, connection: int, message: msg.FromMember) 
     elif isinstance(message, msg.StateCopy):
         core.out.append(Release(message.handle))
 
-    membership.on_refused_message(core, connection, message.learner)
+    membership.on_refused_message(core, connection, message.learner)  # a lost process that still lives rejoins
 
 
 def _on_missing_records(core: SyncerCore, member: Member, message: msg.LearnerMessage) -> None:
     """Discard a message whose preceding records were lost, and ask the learner to send those records again."""
     if isinstance(message, msg.Fragment):
         _drop_fragment(core, message, reason="records")
-        if late_contributions.find_reservation(member, message) is not None:
+        if late_contributions.find_reservation(member, message) is not None:  # an early or late answer
             late_contributions.cancel_reservation(core, member, message.fragment, reason="records")
             member.asked_early.pop(message.fragment, None)
         round_ = _find_answered_round(core, message)
@@ -166,12 +170,12 @@ def _on_missing_records(core: SyncerCore, member: Member, message: msg.LearnerMe
 
 
 def journal_learner_records(core: SyncerCore, member: Member, records: list[Record]) -> None:
-    """Write a learner's new records into the journal, and update the syncer's state from them.
+    """Queue a learner's new records for the journal, and update the syncer's state from them.
 
     Parameters
     ----------
     member
-        The learner that made the records. Its ``known_seq`` advances.
+        The learner that made the records. Its ``known_seq``, the number of its last accepted record, advances.
     records
         As they came with a message. Duplicates, and records behind a gap, are ignored.
     """
@@ -189,15 +193,15 @@ def journal_learner_records(core: SyncerCore, member: Member, records: list[Reco
         elif record.kind == Kind.UPDATE_FOLDED:
             note_fold(member, record)
         elif record.kind == Kind.STATE_ADOPTED:
-            if record.reason == RENEWED:
+            if record.reason == RENEWED:  # it has replaced a corrupt state
                 guards.note_renewal(member)
                 state_transfers.on_state_renewed(core, member)
-            elif record.reason != "initial":
+            elif record.reason != "initial":  # from a peer or a checkpoint
                 state_transfers.on_state_adopted(core, member)
         elif record.kind == Kind.STATE_COPIED:
             request_number = int(record.value)
             state_transfers.on_state_copied(core, member, request_number)
-        elif record.kind == Kind.STATE_LEFT and record.peer != SYNCER:  # for a joiner, not for a checkpoint
+        elif record.kind == Kind.STATE_LEFT and record.peer != SYNCER:  # sent for a joiner, not for a checkpoint
             request_number = int(record.value)
             state_transfers.on_state_left(core, request_number)
 
@@ -232,7 +236,7 @@ def note_step(state: SyncerState, member: Member, record: Record) -> None:
 
 
 def note_fold(member: Member, record: Record) -> None:
-    """Clear the request to fold a fragment anew, if this UPDATE_FOLDED answers that request or a later one."""
+    """Clear the request to overwrite a refused fragment, if this UPDATE_FOLDED answers that request or a later one."""
     answered_request = record.detail.get("anew", 0)
     if answered_request >= member.anew[record.fragment]:
         member.anew[record.fragment] = 0  # requests are numbered from 1
@@ -250,7 +254,7 @@ def on_auxiliary_records(core: SyncerCore, process: int, records: list[Record]) 
 
 
 def journal_auxiliary_records(core: SyncerCore, process: int, records: list[Record]) -> list[Record]:
-    """Write new records of the supervisor or the evaluator into the journal, even after the end of the run.
+    """Queue new records of the supervisor or the evaluator for the journal, even after the end of the run.
 
     Parameters
     ----------
@@ -262,7 +266,7 @@ def journal_auxiliary_records(core: SyncerCore, process: int, records: list[Reco
     Returns
     -------
     list of Record
-        The records that were written.
+        The records that were queued.
     """
     known_seq = core.state.known_seq.get(process, 0)
     new_records = _select_new_records(records, known_seq)
@@ -283,7 +287,8 @@ def journal_auxiliary_records(core: SyncerCore, process: int, records: list[Reco
 def _on_fragment(core: SyncerCore, member: Member, message: msg.Fragment, event: Received) -> None:
     """Add a FRAGMENT to its round, buffer it for the next merge, or drop it.
 
-    ``event`` brought the message, and has the driver's findings about its payload.
+    ``event`` brought the message, and has the driver's findings about its payload. A reservation is a PULL that was
+    sent ahead of its round, or whose round went on without the answer.
     """
     _sample_round_trip(core, member, message)
 
@@ -307,7 +312,7 @@ def _on_fragment(core: SyncerCore, member: Member, message: msg.Fragment, event:
 
 def _find_answered_round(core: SyncerCore, answer: msg.Fragment | msg.Refused) -> Round | None:
     """Return the round that sent the PULL for this answer; None if that round is closed, or the PULL was early."""
-    if answer.early:
+    if answer.early:  # the PULL was sent ahead of its round
         return None
     return core.state.rounds.get(answer.round)
 
@@ -316,7 +321,7 @@ def _find_drop_reason(
     state: SyncerState, member: Member, round_: Round | None, message: msg.Fragment, event: Received
 ) -> str | None:
     """Return why a FRAGMENT without a reservation cannot enter the merge of ``round_``, or None if it can."""
-    if message.early:
+    if message.early:  # pulled ahead of its round
         staleness = state.versions[message.fragment] - message.base_version
         if staleness > late_contributions.max_age(state):
             return "stale"
@@ -324,11 +329,11 @@ def _find_drop_reason(
     # The round must still be waiting for it.
     if round_ is None or round_.p != message.fragment:
         return "late"
-    if member.learner in round_.contributions or member.learner in round_.guarded:
+    if member.learner in round_.contributions or member.learner in round_.guarded:  # accepted or refused before
         return "duplicate"
     if round_.state >= RoundState.MERGING:
         pull = round_.pulls.get(member.learner)
-        if pull is not None and pull.state == PullState.LIMIT:
+        if pull is not None and pull.state == PullState.LIMIT:  # the round gave up waiting for it
             return "pull_limit"
         return "late"
 
@@ -353,7 +358,10 @@ def _find_drop_reason(
 def _buffer_fragment(
     core: SyncerCore, member: Member, reservation: Reservation, message: msg.Fragment, event: Received
 ) -> None:
-    """Store an early or late FRAGMENT in its reservation until the next merge; an unusable one ends the reservation."""
+    """Store an early or late FRAGMENT in its reservation until the next merge; an unusable one ends the reservation.
+
+    The reservation stands for a PULL that was sent ahead of its round, or whose round went on without the answer.
+    """
     reason = _find_buffer_drop_reason(core.state, reservation, message, event)
     if reason is not None:
         late_contributions.cancel_reservation(core, member, message.fragment, reason)
@@ -363,7 +371,7 @@ def _buffer_fragment(
 
     reservation.arrived_seq = _record_fragment(core, message, Kind.FRAGMENT_BUFFERED, reason=message.codec)
     reservation.contribution = _build_contribution(message, event.norm)
-    reservation.cause = (process_of(member.learner), message.origin)
+    reservation.cause = (process_of(member.learner), message.origin)  # the learner's record of the capture
     reservation.detail = _build_arrival_detail(message)
     reservation.detail["buffered_ns"] = core.now
 
@@ -371,7 +379,7 @@ def _buffer_fragment(
 def _find_buffer_drop_reason(
     state: SyncerState, reservation: Reservation, message: msg.Fragment, event: Received
 ) -> str | None:
-    """Return why the FRAGMENT that answers a reservation cannot be buffered, or None if it can."""
+    """Return why an early or late FRAGMENT cannot be kept for the next merge, or None if it can."""
     if message.codec != reservation.codec:
         return "late"  # it answers an older PULL, which the reservation's PULL has replaced
     if not event.fits:
@@ -387,11 +395,11 @@ def _build_contribution(message: msg.Fragment, norm: float) -> Contribution:
     """Return what the syncer keeps of a FRAGMENT, with the ``norm`` of its difference to the current version."""
     return Contribution(
         base_version=message.base_version,
-        step=message.step,
-        steps=message.steps,
+        step=message.step,  # local step after which it was captured
+        steps=message.steps,  # local steps of work in it
         tokens=message.tokens,
         digest=message.digest,
-        handle=message.handle,
+        handle=message.handle,  # the driver's number for the payload
         norm=norm,
         nbytes=message.nbytes,
     )
@@ -400,7 +408,7 @@ def _build_contribution(message: msg.Fragment, norm: float) -> Contribution:
 def _on_pull_refused(core: SyncerCore, member: Member, message: msg.Refused) -> None:
     """Record that a learner has refused a PULL, and ask it for that fragment no more until its next METADATA."""
     _sample_round_trip(core, member, message)
-    if late_contributions.find_reservation(member, message) is not None:
+    if late_contributions.find_reservation(member, message) is not None:  # an early or late answer
         late_contributions.cancel_reservation(core, member, message.fragment, message.reason)
 
     sender = process_of(member.learner)
@@ -433,7 +441,7 @@ def _sample_round_trip(core: SyncerCore, member: Member, answer: msg.Fragment | 
 
     Answers to closed rounds count too. Otherwise the time limits would never adapt to a learner that is always late.
     """
-    if not answer.early:
+    if not answer.early:  # an early PULL is one sent ahead of its round
         sent_at_ns = member.asked.pop(answer.round, None)
         if sent_at_ns is not None:
             member.sample_pull(core.now - sent_at_ns)
@@ -501,12 +509,12 @@ def _record_fragment(
     cause = None
     is_capture_in_journal = member is not None and message.origin <= member.known_seq
     if is_capture_in_journal and not is_sender_refused:
-        cause = (sender, message.origin)
+        cause = (sender, message.origin)  # process and seq of the learner's record of the capture
 
     detail = _build_arrival_detail(message)
     if kind == Kind.FRAGMENT_DROPPED:
         if reason in ("late", "stale") and state.flags.records_age_of_drops:
-            detail["age"] = state.versions[message.fragment] - message.base_version
+            detail["age"] = state.versions[message.fragment] - message.base_version  # staleness in versions
         if reason == CODEC and codec_error:
             detail["line"] = codec_error
 

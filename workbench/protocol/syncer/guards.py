@@ -87,19 +87,22 @@ def on_fragment_dropped(core: SyncerCore, member: Member, round_: Round | None, 
         _require_new_fold(core.state, member, fragment)
         updates.enqueue_update(core, member, fragment)
     if reason in BAD_CONTENT_REASONS:
-        member.poisonings += 1
-        member.suspect = True
+        member.poisonings += 1  # refusals in a row, which lead to a quarantine
+        member.suspect = True  # no peer gets its state until it is merged again
         quarantine_if_due(core, member, fragment, reason)
 
 
 def _require_new_fold(state: SyncerState, member: Member, fragment: int) -> None:
-    """Make a numbered request that a learner fold the fragment's next UPDATE, even if it has that version already."""
+    """Note a numbered request that a learner overwrite a fragment at its next UPDATE, even with a version it has."""
     state.anew_serial += 1
     member.anew[fragment] = state.anew_serial
 
 
 def refuse_large_norms(core: SyncerCore, round_: Round) -> None:
-    """Remove the contributions from a round whose norms are more than ``guard_norm`` times the usual ones."""
+    """Remove the contributions from a round whose norms are more than ``guard_norm`` times the usual ones.
+
+    A norm is that of the contribution's difference to the current version.
+    """
     factor = core.state.book.policy.guard_norm
     if not factor or len(round_.contributions) < 2:  # the guard is off, or has nothing to compare with
         return
@@ -250,9 +253,9 @@ def count_merge(
     flagged_learners = []
     for learner, num_steps, norm in zip(learners, steps, norms, strict=True):
         member = members[learner]
-        member.poisonings = 0
-        member.relapses = 0
-        member.suspect = False
+        member.poisonings = 0  # refusals in a row
+        member.relapses = 0  # quarantines by a guard since its last merge
+        member.suspect = False  # peers may get its state again
 
         if 0.0 < norm < math.inf:
             norm_history = [*member.norms.get(fragment, []), norm]
@@ -272,10 +275,10 @@ def count_merge(
 def count_refusal(member: Member, reason: str, detail: Detail) -> None:
     """Restore a learner's counts of refusals from the ``reason`` and ``detail`` of a journalled FRAGMENT_DROPPED."""
     if reason in BAD_CONTENT_REASONS:
-        member.poisonings += 1
-        member.suspect = True
+        member.poisonings += 1  # refusals in a row, which lead to a quarantine
+        member.suspect = True  # it may still be merged, but until then no peer gets its state
     if detail.get("guard") == "cosine":
-        member.opposed += 1
+        member.opposed += 1  # rounds in a row in which it pointed against the others
 
 
 # Messages of another run
@@ -321,7 +324,7 @@ def describe_fragment_mismatch(message: Join | Metadata, num_fragments: int) -> 
 
 
 def quarantine_if_due(core: SyncerCore, member: Member, fragment: int, reason: str) -> None:
-    """Quarantine a learner after ``quarantine_after`` refusals in a row, or after one if it has just left quarantine.
+    """Bar a learner from merges after ``quarantine_after`` refusals in a row, or after one if it has just returned.
 
     Parameters
     ----------
@@ -332,7 +335,7 @@ def quarantine_if_due(core: SyncerCore, member: Member, fragment: int, reason: s
     if not refusals_limit or member.quarantined:
         return
 
-    if member.relapses:
+    if member.relapses:  # a guard has quarantined it before, and it has not been merged since
         explanation = f"refused as {reason} after its return"
     elif member.poisonings >= refusals_limit:
         explanation = f"{member.poisonings} contributions in a row refused, the last as {reason}"
@@ -362,7 +365,7 @@ def require_state_renewal(
     """
     member.kept_since = local_step
     member.renewal = request_number
-    member.relapses += 1
+    member.relapses += 1  # counts the first quarantine too
     _require_new_fold(state, member, fragment)
 
 
@@ -376,14 +379,14 @@ def release_if_recovered(core: SyncerCore, member: Member) -> None:
     is_quarantined_by_guard = member.quarantined and member.kept_since != UNSET
     if not is_quarantined_by_guard:
         return
-    has_recovered = member.healed and not member.renewal
+    has_recovered = member.healed and not member.renewal  # it reports a sound state, and owes no replacement
     if not has_recovered:
         return
 
     # Exponential back-off for a learner that is refused again after each return: 0, 1, 3, 7 sync intervals.
     doublings = min(member.relapses - 1, RELAPSES_MAX)
     quarantine_steps = core.state.fixed.period * (2**doublings - 1)
-    if member.n >= member.kept_since + quarantine_steps:
+    if member.n >= member.kept_since + quarantine_steps:  # local steps, now and at the quarantine's start
         _change_quarantine(core, member, quarantined=False, who=GUARD, reason=HEALED)
 
 
@@ -420,8 +423,8 @@ def set_quarantined(member: Member, quarantined: bool, who: str) -> None:
         member.relapses = 0
     member.quarantined = quarantined
     member.poisonings = 0
-    member.kept_since = UNSET
-    member.renewal = 0
+    member.kept_since = UNSET  # local step at which a guard's quarantine began
+    member.renewal = 0  # withdraws any request to replace its state
 
 
 def _change_quarantine(
@@ -479,7 +482,7 @@ def check_quorum(core: SyncerCore, is_start_overdue: bool = False) -> None:
 
 
 def _record_lost_quorum(core: SyncerCore, available: list[Member]) -> None:
-    """Write the record QUORUM_LOST, which names the missing learners, and those of them that are quarantined."""
+    """Queue the record QUORUM_LOST, which names the missing learners, and those of them that are quarantined."""
     state = core.state
     available_learners = {member.learner for member in available}
     missing = [learner for learner in expected_learners(state) if learner not in available_learners]

@@ -3,7 +3,7 @@
 The machine holds no arrays, so it takes turns with its driver:
 
 1. `start_merge` weighs the contributions, and asks the driver for a `Merge`.
-2. `on_merge_done` writes the result into the journal. The machine then asks for a `Commit`.
+2. `on_merge_done` queues the result's record for the journal. The machine then asks for a `Commit`.
 3. `on_commit_done` makes the new version current, and sends it to the learners.
 
 In this order, a crash at any point loses no merge that a learner has seen.
@@ -59,7 +59,8 @@ def _request_merge_or_skip(core: SyncerCore, round_: Round) -> None:
 def _request_merge(core: SyncerCore, round_: Round) -> None:
     """Weigh a round's contributions and ask the driver to merge them; skip the round if none has any weight.
 
-    The round keeps the contributors, weights and options for its record. A part that fails raises `RuleFailed`.
+    The round keeps the contributors, weights and options for its record. A weight rule, learning rate schedule or
+    topology that fails raises `RuleFailed`.
     """
     state = core.state
     if not round_.contributions:  # the quorum arrived, but all of it was refused
@@ -97,9 +98,9 @@ def _request_merge(core: SyncerCore, round_: Round) -> None:
         weights=weights,
         base_versions=[contribution.base_version for contribution in contributions],
         settings=_build_merge_settings(core, round_),
-        fresh_outer=round_.fresh_outer,
+        fresh_outer=round_.fresh_outer,  # whether to reset the outer optimiser's state
         steps=[contribution.steps for contribution in contributions],
-        kept_bases=round_.kept_bases,
+        kept_bases=round_.kept_bases,  # old versions on which early or late contributions build
         gathers=updates.is_all_gather(state),
     )
     core.out.append(merge)
@@ -108,7 +109,7 @@ def _request_merge(core: SyncerCore, round_: Round) -> None:
 def _find_last_refusal(round_: Round) -> str:
     """Return the reason to skip a round without contributions: the last refusal that is due to a guard or a codec."""
     for reason in reversed(round_.left_out.values()):
-        if reason in guards.REFUSED or reason == CODEC:
+        if reason in guards.REFUSED or reason == CODEC:  # bad values, or a codec's failure
             return reason
     return "nonfinite"
 
@@ -123,15 +124,19 @@ def _enter_merging_state(core: SyncerCore, round_: Round) -> None:
 
 
 def _build_merge_settings(core: SyncerCore, round_: Round) -> dict[str, Any]:
-    """Return the settings for the arithmetic of a merge: those from the round's opening, overridden by its options."""
+    """Return the settings for the arithmetic of a merge.
+
+    ``round_.settings`` date from the round's opening. The weights, a scheduled learning rate and ``round_.options``
+    were computed for this merge. The options come from the syncer, not the user, and can override ``anchor``.
+    """
     state = core.state
     settings: dict[str, Any] = {
         "merge": round_.settings.merge,
         "outer": round_.settings.outer,
         "outer_rate": outer_rate.learning_rate(round_),
         "outer_momentum": round_.settings.outer_momentum,
-        "anchor": state.fixed.anchor,
-        "weights": round_.weights,
+        "anchor": state.fixed.anchor,  # whether outer gradients are taken from the current version or each base
+        "weights": round_.weights,  # a number for each contributor, not normalised
         "seed": state.fixed.seed,
         **round_.options,
     }
@@ -151,7 +156,7 @@ def _collect_merge_options(core: SyncerCore, round_: Round, contributions: list[
     state = core.state
     settings = round_.settings
     options: Detail = {}
-    if settings.correct != "none":
+    if settings.correct != "none":  # a correction of each contribution before the merge
         options["correct"] = settings.correct
     if not state.flags.passes_merge_options:  # a run under older rules
         return options
@@ -172,7 +177,7 @@ def _collect_merge_options(core: SyncerCore, round_: Round, contributions: list[
         cast("MergeDetail", options)["progress"] = unfinished_steps
 
     parts = (settings.merge, settings.correct, settings.outer)
-    has_custom_part = any(read_part(part).digest for part in parts)
+    has_custom_part = any(read_part(part).digest for part in parts)  # only a user's own code has a digest
     if has_custom_part:
         options |= _collect_custom_part_options(core, round_)
     return options
@@ -183,8 +188,8 @@ def _collect_staleness_options(core: SyncerCore, round_: Round) -> Detail:
     # Outer gradients are taken from each base: a difference to the current version would undo the outer steps since.
     options: Detail = {"anchor": "base"}
 
-    fresh_weights = weighing.compute_fresh_weights(core, round_)
-    if not weighs_by_counts(round_.settings.weights):  # then nobody else can compute them
+    fresh_weights = weighing.compute_fresh_weights(core, round_)  # as if none were stale
+    if not weighs_by_counts(round_.settings.weights):  # then they cannot be recomputed from steps and tokens
         options["fresh_weights"] = fresh_weights
 
     # Normalising the weights would cancel their discount for staleness, so it scales the merged outer gradient.
@@ -209,7 +214,7 @@ def _collect_custom_part_options(core: SyncerCore, round_: Round) -> Detail:
     options: Detail = {}
     if core.state.flags.records_progress:
         options["step"] = part_contexts.global_step(core, round_.t)
-        options["elapsed"] = part_contexts.elapsed_share(core, core.state.rounds_done)
+        options["elapsed"] = part_contexts.elapsed_share(core, core.state.rounds_done)  # share of the run, 0 to 1
 
     time_s = part_contexts.time_s(core)
     if time_s is not None:
@@ -258,7 +263,7 @@ def _call_topology(core: SyncerCore, round_: Round) -> tuple[Detail, dict[str, b
 
 
 def on_merge_done(core: SyncerCore, result: MergeDone) -> Round | None:
-    """Check the result of a merge, and write it into the journal.
+    """Check the result of a merge, and queue its record for the journal. The new version is not current yet.
 
     Returns
     -------
@@ -287,7 +292,7 @@ def on_merge_done(core: SyncerCore, result: MergeDone) -> Round | None:
 
 
 def _discard_merge(core: SyncerCore, round_: Round, result: MergeDone, reason: str) -> None:
-    """Skip a round whose computed merge is of no use. What its parts logged is recorded, since it may show why."""
+    """Skip a round whose computed merge is of no use. What its rules logged is recorded, since it may show why."""
     with logged_values.collect_in_round(round_):
         pass_on(get_entries(result.measures))
     skip_round(core, round_, reason, error=result.trouble)
@@ -306,7 +311,7 @@ def _scale_blocking_traffic(round_: Round, result: MergeDone) -> None:
 
 
 def _record_merge(core: SyncerCore, round_: Round, result: MergeDone) -> None:
-    """Write the record MERGED, and update what follows from it: the guards' history, part states and update sizes."""
+    """Queue the record MERGED, and update what follows from it: the guards' history, part states and update sizes."""
     state = core.state
     detail = _build_merge_detail(core, round_, result)
     flagged_learners = guards.count_merge(
@@ -317,7 +322,7 @@ def _record_merge(core: SyncerCore, round_: Round, result: MergeDone) -> None:
         norms=result.norms,
         cosines=result.cosines,
     )
-    if flagged_learners:
+    if flagged_learners:  # merged, although they have opposed the others in several rounds in a row
         detail["flagged"] = flagged_learners
 
     new_version = state.versions[round_.p] + 1
@@ -366,7 +371,7 @@ def _build_merge_detail(core: SyncerCore, round_: Round, result: MergeDone) -> D
         "norm": result.norm,
         "outer_digest": result.outer_digest,
         "weights_rule": settings.weights,
-        "fresh_outer": round_.fresh_outer,
+        "fresh_outer": round_.fresh_outer,  # whether the outer optimiser's state was reset
         "outer": settings.outer,
         "outer_rate": outer_rate.learning_rate(round_),
         "outer_momentum": settings.outer_momentum,
@@ -392,15 +397,15 @@ def on_commit_done(core: SyncerCore, commit: CommitDone) -> None:
     fragment = round_.p
     state.versions[fragment] = commit.version
     state.version_rounds[fragment] = round_.t
-    state.outer_revision[fragment] = round_.revision
+    state.outer_revision[fragment] = round_.revision  # of the settings that made the outer optimiser's state
     state.merged_at[fragment] = core.now
     state.merges += 1
     _credit_contributors(state, round_, commit.version)
     core.record(Kind.MERGE_COMMITTED, round=round_.t, fragment=fragment, version=commit.version)
 
     early_pulls.mark_lagging_learners(state, round_)
-    starvation.count_missed_round(core, round_)
-    _close_round(core, round_)  # before the UPDATEs: it ends the reservations for which they would be withheld
+    starvation.count_missed_round(core, round_)  # for the learners that it did not merge
+    _close_round(core, round_)  # before the UPDATEs: they are withheld from learners whose work is still buffered
 
     is_last_merge_of_script = state.fixed.scripted and state.rounds_done >= state.fixed.rounds
     if is_last_merge_of_script and state.flags.withholds_last_update:
@@ -422,8 +427,8 @@ def _credit_contributors(state: SyncerState, round_: Round, version: int) -> Non
         member.last_merged_step[fragment] = round_.contributions[learner].step
         # After a buffered contribution, a learner may keep the steps that it has made since. A far one may not: if it
         # alone kept the steps of its round trip, it would outweigh the others with older work.
-        was_buffered = fragment in member.reserved
-        if was_buffered and member.lagging != early_pulls.FAR:
+        was_buffered = fragment in member.reserved  # pulled ahead of the round, or late for an earlier one
+        if was_buffered and member.lagging != early_pulls.FAR:  # far: on a slow link
             member.merged_buffered[fragment] = version
 
     link_bytes = round_.options.get("link_bytes", ())  # only under an emulated topology
@@ -448,7 +453,7 @@ def skip_round(
     reason
         The code for the record, such as ``nonfinite``.
     error
-        The message of the part that has failed, if one has.
+        The message of the rule that has failed, such as a custom merge, if one has.
     next_states
         Packed states of parts that advance even without a merge, by their keys in `part_states`.
     """
@@ -466,7 +471,7 @@ def skip_round(
 
 
 def decline_round(core: SyncerCore, round_: Round) -> None:
-    """Close a round that needs no merge, because the trigger says so or a script's loop has ended.
+    """Close a round that needs no merge, because the rule ``trigger`` says so or a script's loop has ended.
 
     Unlike a skipped round, it counts toward the run's ``rounds``, and no learner counts as having missed it.
     """
@@ -480,7 +485,7 @@ def decline_round(core: SyncerCore, round_: Round) -> None:
 
 
 def _record_skip(core: SyncerCore, round_: Round, reason: str, detail: Detail) -> None:
-    """Write the record ROUND_SKIPPED, with the values that the round's parts have logged."""
+    """Queue the record ROUND_SKIPPED, with the values that the round's rules, such as its trigger, have logged."""
     core.record(
         Kind.ROUND_SKIPPED,
         round=round_.t,
@@ -516,4 +521,4 @@ def _close_round(core: SyncerCore, round_: Round) -> None:
 
     late_contributions.on_round_closed(core, round_)
     del core.state.rounds[round_.t]
-    core.state.renew_closed_below()
+    core.state.renew_closed_below()  # recomputes the oldest round that is not closed

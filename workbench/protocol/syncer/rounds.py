@@ -60,7 +60,10 @@ AWAITED = 3
 
 
 def open_rounds(core: SyncerCore) -> bool:
-    """Open as many rounds as may be in flight, in order and before they are due; return whether any was opened."""
+    """Open as many rounds as may be in flight, in order and before they are due; return whether any was opened.
+
+    A round's number ``t`` is by default the global step at which it is due, and ``p`` is its fragment.
+    """
     state = core.state
     if not state.began or state.ending:
         return False
@@ -73,7 +76,7 @@ def open_rounds(core: SyncerCore) -> bool:
         while state.version_rounds[state.next_p] >= state.next_t:  # a restored checkpoint has merged it already
             state.next_t, state.next_p = state.fixed.round_after(state.next_t)
 
-        fragments_previous_round = state.next_t - state.fixed.period
+        fragments_previous_round = state.next_t - state.fixed.period  # one sync interval earlier
         if loop_end.is_last_round(state, fragments_previous_round):  # the script's loop has ended
             state.renew_closed_below()
             break
@@ -85,7 +88,7 @@ def open_rounds(core: SyncerCore) -> bool:
         has_opened = True
 
     if has_opened:
-        state.renew_closed_below()
+        state.renew_closed_below()  # recomputes the oldest round that is not closed
     return has_opened
 
 
@@ -113,7 +116,7 @@ def skip_backlog(core: SyncerCore) -> None:
     """
     state = core.state
     sync_interval = state.fixed.period
-    pace_step = admission.pace_step(state, core.roster)
+    pace_step = admission.pace_step(state, core.roster)  # the global step that a quorum has reached
     reached_step = min(pace_step, loop_end.last_step(state))
     skipped_intervals = (reached_step - state.next_t) // sync_interval
     if skipped_intervals < 1 or state.fixed.pace != "steps":
@@ -138,7 +141,7 @@ def skip_backlog(core: SyncerCore) -> None:
 
 def advance(core: SyncerCore, round_: Round) -> bool:
     """Move a round to its next state, or close it, if that is due; return whether it has moved."""
-    if loop_end.is_round_needless(core.state, round_):
+    if loop_end.is_round_needless(core.state, round_):  # only at the end of a training script's loop
         merging.decline_round(core, round_)
         return True
 
@@ -149,7 +152,7 @@ def advance(core: SyncerCore, round_: Round) -> bool:
 
 
 def _advance_from_open(core: SyncerCore, round_: Round) -> bool:
-    """Move to READY once any learner is ready; return whether the round has moved."""
+    """Move to READY once any learner has reached the round's step with work to merge; return whether it has moved."""
     learner = find_ready_learner(core, round_)
     if learner is None:
         return False
@@ -181,7 +184,9 @@ def _advance_from_ready(core: SyncerCore, round_: Round) -> bool:
 def _advance_from_grace(core: SyncerCore, round_: Round) -> bool:
     """Pull the admitted learners once the grace window ends; return whether the round has moved.
 
-    The window ends early if there is nobody left to wait for. The trigger may then close the round without a merge.
+    The window ends early if there is nobody left to wait for. NOT_ADMITTED learners have work to merge but do not meet
+    the setting ``eligibility``, and AWAITED ones, in lock step, cannot contribute yet. At the window's end the trigger,
+    a rule that decides whether to sync, may close the round without a merge.
     """
     if not _has_quorum(core, round_):
         _return_to_ready(core, round_)
@@ -193,11 +198,11 @@ def _advance_from_grace(core: SyncerCore, round_: Round) -> bool:
         return False
 
     reason = "all_admitted"
-    admitted_groups = [standings[READY], standings[BEHIND]]
+    admitted_groups = [standings[READY], standings[BEHIND]]  # at the round's step, and short of it
     if standings[NOT_ADMITTED]:
         reason = "over"
         if admission.pulls_all_clean(core.state):
-            round_.not_fresh = sorted(standings[NOT_ADMITTED])
+            round_.not_fresh = sorted(standings[NOT_ADMITTED])  # they ended no step in the window
             admitted_groups.append(standings[NOT_ADMITTED])
     admitted = core.roster.members(*admitted_groups)
 
@@ -218,7 +223,7 @@ def _advance_from_grace(core: SyncerCore, round_: Round) -> bool:
 def _advance_from_pulling(core: SyncerCore, round_: Round) -> bool:
     """Start the merge once no answer is worth waiting for; return whether the round has moved.
 
-    If fewer than K contributions have arrived by then, the round returns to READY instead.
+    If fewer than K (the quorum) contributions have arrived by then, the round returns to READY instead.
     """
     state = core.state
     num_arrived = len(round_.contributions) + len(round_.guarded)  # those that a guard has refused count too
@@ -237,7 +242,7 @@ def _advance_from_pulling(core: SyncerCore, round_: Round) -> bool:
         _return_to_ready(core, round_)
         return True
 
-    # Answers to early PULLs do not count toward K, so the round waits for them only now, and takes them last.
+    # Answers to PULLs sent ahead of the round do not count toward K, so it awaits them only now, and takes them last.
     early_deadline_ns = early_pulls.answer_deadline_ns(state, round_, core.roster)
     if core.now < early_deadline_ns:
         round_.pull_until = early_deadline_ns
@@ -278,7 +283,10 @@ def update_time_limit(core: SyncerCore, round_: Round) -> None:
 
 
 def find_ready_learner(core: SyncerCore, round_: Round) -> int | None:
-    """Return the ready learner with the lowest id, or else the first whose contribution has arrived, or else None."""
+    """Return the ready learner with the lowest id, or else the first whose contribution has arrived, or else None.
+
+    A learner is ready if it has reached the round's step, and has work on its fragment that may be merged.
+    """
     ready_learners = core.roster.groups(_is_ready, round_, core.now)[True]
     if ready_learners:
         return min(ready_learners)
@@ -295,7 +303,8 @@ def _is_ready(state: SyncerState, member: Member, round_: Round, now_ns: int) ->
 def _has_quorum(core: SyncerCore, round_: Round) -> bool:
     """Return whether at least K learners count toward a round's quorum.
 
-    A learner counts in any of these cases:
+    A learner with work to merge is *ready* once it has reached the round's step, and *admitted* if it meets the setting
+    ``eligibility``. It counts in any of these cases:
 
     - Its contribution has arrived, even if a guard has refused it.
     - It is ready and admitted. If it counted unadmitted, as it can be under ``eligibility = paced``, the grace window
@@ -318,12 +327,15 @@ def _has_quorum(core: SyncerCore, round_: Round) -> bool:
 
 
 def _group_by_standing(core: SyncerCore, round_: Round) -> Mapping[int, set[int]]:
-    """Return the ids of the learners that are READY, BEHIND, NOT_ADMITTED and AWAITED; the sets are read-only."""
+    """Return the ids of the learners not pulled yet, by the result of `_classify_learner`; the sets are read-only."""
     return core.roster.groups(_classify_learner, round_, core.now)
 
 
 def _classify_learner(state: SyncerState, member: Member, round_: Round, now_ns: int) -> int | None:
-    """Return a learner's standing in a round; None if it was pulled already, or is neither clean nor awaited."""
+    """Return a learner's standing in a round; None if it was pulled already, or is neither clean nor awaited.
+
+    A clean learner has work on the fragment that may be merged. In lock step, rounds also await those without any.
+    """
     if member.learner in round_.contributions or has_been_pulled(round_, member):
         return None
 
@@ -337,7 +349,7 @@ def _classify_learner(state: SyncerState, member: Member, round_: Round, now_ns:
         return NOT_ADMITTED
     if admission.has_reached(state, member, round_):
         return READY
-    return BEHIND
+    return BEHIND  # admitted, although short of the round's step
 
 
 # PULLs
@@ -347,7 +359,7 @@ def has_been_pulled(round_: Round, member: Member) -> bool:
     """Return whether a learner has had its PULL of this round, and so gets no other.
 
     Each incarnation gets one. A PULL that was refused, or whose answer was dropped, does not count: otherwise a round
-    that needs this learner would wait for ever. It is repeated once newer METADATA has made the learner clean again.
+    that needs this learner would wait for ever. It is repeated once newer METADATA shows work that may be merged.
     """
     if member.learner in round_.guarded:  # but a refusal by a guard, or the failure of a codec, is final
         return True
@@ -387,10 +399,10 @@ def _explain_left_out(core: SyncerCore, round_: Round, admitted_learners: set[in
     for learner, member in core.state.members.items():
         if learner in admitted_learners or learner in round_.contributions:
             continue
-        is_training = member.connected and member.healed
+        is_training = member.connected and member.healed  # healed: has stepped on all fragments, and is not corrupt
         if not is_training or has_been_pulled(round_, member):
             continue
-        reservation = member.reserved.get(round_.p)
+        reservation = member.reserved.get(round_.p)  # an early or late PULL, perhaps with its answer
         if reservation is not None and reservation.is_buffered:  # the merge will take it from the buffer
             continue
         reasons[learner] = admission.explain_exclusion(core.state, member, round_, core.now)
@@ -406,8 +418,8 @@ def _explain_left_out(core: SyncerCore, round_: Round, admitted_learners: set[in
 def _pull_further_learners(core: SyncerCore, round_: Round) -> None:
     """Pull learners that became ready after the grace window: they may answer before one on a slow link.
 
-    If the quorum depends on a slow link, admitted learners that are behind are pulled too. Otherwise a far learner
-    would set the pace, and one that is behind could never catch up.
+    If the quorum depends on a slow link, admitted learners short of the round's step are pulled too. Otherwise the slow
+    link would set the pace, and one that is behind could never catch up.
     """
     standings = _group_by_standing(core, round_)
     if not standings[READY] and not standings[BEHIND]:
@@ -433,14 +445,14 @@ def _needs_slow_link(core: SyncerCore, round_: Round) -> bool:
     if slow_link_ns == math.inf:  # no link counts as slow
         return False
 
-    num_arrived = len(round_.contributions) + len(round_.guarded)
+    num_arrived = len(round_.contributions) + len(round_.guarded)  # refused ones count too
     num_expected_soon = bisect_right(outstanding, (slow_link_ns, math.inf))
     return num_arrived + num_expected_soon < loop_end.required_quorum(core.state, round_)
 
 
 def _send_pull(core: SyncerCore, round_: Round, member: Member) -> None:
     """Ask a learner for its work on the round's fragment, on top of the base version that it has reported."""
-    base_version = member.base[round_.p]
+    base_version = member.base[round_.p]  # the version that it has folded last
     record_seq = core.record(
         Kind.PULL_SENT,
         peer=process_of(member.learner),
@@ -508,7 +520,7 @@ def _leave_out_stragglers(core: SyncerCore, round_: Round) -> None:
     for member in core.roster.members(stragglers):
         round_.pulls[member.learner].state = PullState.LIMIT
         round_.left_out[member.learner] = "pull_limit"
-        member.blocked[round_.p] = "pull_limit"
+        member.blocked[round_.p] = "pull_limit"  # only until its next METADATA
         late_contributions.reserve_late(core, round_, member)
 
 

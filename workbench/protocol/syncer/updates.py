@@ -53,7 +53,7 @@ def enqueue_update(core: SyncerCore, member: Member, fragment: int) -> None:
     member
         The recipient.
     fragment
-        Index of the fragment. An older version of it leaves the queue in either case.
+        Index of the fragment. An older version of it in the queue is dropped in either case.
     """
     state = core.state
     # The final version would move a script's global step beyond the end of its loop before it has made its steps.
@@ -69,14 +69,14 @@ def enqueue_update(core: SyncerCore, member: Member, fragment: int) -> None:
 
 def is_withheld(core: SyncerCore, member: Member, fragment: int) -> bool:
     """Return whether ``member`` must stay on an old version of ``fragment``, as its work on that may yet be merged."""
-    if fragment not in member.reserved:
+    if fragment not in member.reserved:  # it has no early or late contribution under way or buffered
         return False
     return member.reserved[fragment].base_version < core.state.versions[fragment]
 
 
 def send_next_update(core: SyncerCore, member: Member) -> None:
     """Hand the first UPDATE in a connected learner's queue to the transport, unless that is still busy with one."""
-    is_transport_busy = member.in_hand != UNSET
+    is_transport_busy = member.in_hand != UNSET  # in_hand is the fragment being sent
     if is_transport_busy or not member.pending or not member.connected:
         return
 
@@ -99,9 +99,9 @@ def _send_update(core: SyncerCore, member: Member, fragment: int, version: int) 
         base_version = member.base[fragment]
         detail["bytes"] = difference_bytes
 
-    # After a buffered contribution, the learner keeps the steps that it has made since. They were made before the
+    # After an early or late contribution, the learner keeps the steps that it has made since. They were made before the
     # versions that followed, so the bound on staleness holds for them too.
-    last_merged = member.last_merged[fragment]
+    last_merged = member.last_merged[fragment]  # the version that took in its last merged contribution
     was_buffered = member.merged_buffered.get(fragment) == last_merged
     keeps_steps = was_buffered and version - last_merged < state.book.policy.max_staleness
 
@@ -129,10 +129,10 @@ def _send_update(core: SyncerCore, member: Member, fragment: int, version: int) 
         round=state.version_rounds[fragment],
         last_merged=last_merged,
         last_merged_step=member.last_merged_step[fragment],
-        anew=member.anew[fragment],
+        anew=member.anew[fragment],  # number of a request to overwrite refused values; 0 for none
         origin=record_seq,
         global_step=state.global_step or 0,  # it is set only under pace = any_step
-        renewal=member.renewal,
+        renewal=member.renewal,  # number of a request to replace params and opt_state; 0 for none
         carry=keeps_steps,
         link_bytes=link_bytes,
         base_version=base_version,
@@ -142,7 +142,7 @@ def _send_update(core: SyncerCore, member: Member, fragment: int, version: int) 
 
 
 def on_handed_off(core: SyncerCore, connection: int, fragment: int, version: int) -> None:
-    """Note that the transport has taken an UPDATE, and send that learner its next one.
+    """Note that an UPDATE has left, though it may not have arrived, and send that learner its next one.
 
     Parameters
     ----------
@@ -180,7 +180,10 @@ def _get_connection(state: SyncerState, member: Member) -> int:
 
 
 def on_bases_reported(core: SyncerCore, member: Member) -> None:
-    """Confirm the UPDATEs whose versions a learner has just reported, and send it the versions that it still lacks."""
+    """Confirm the UPDATEs whose versions a learner has just reported, and send it the versions that it still lacks.
+
+    ``base`` is the version that it has folded last. While ``anew`` is set, it has yet to overwrite refused values.
+    """
     for fragment in list(member.sent):
         sent = member.sent[fragment]
         is_confirmed = member.base[fragment] >= sent.version and not member.anew[fragment]
@@ -216,7 +219,7 @@ def _is_update_under_way(core: SyncerCore, member: Member, fragment: int, versio
         usual_confirmation_ns = SECOND
     timeout_ns = 2 * usual_confirmation_ns
     if member.source == "snapshot" and state.flags.awaits_checkpoint_reader:
-        # It folds nothing while it reads a checkpoint, and would get the whole model every few seconds.
+        # It starts from a checkpoint, folds nothing while reading it, and would get the whole model every few seconds.
         timeout_ns = max(timeout_ns, state.fixed.state_limit_ns)
 
     waited_ns = core.now - max(sent.at, last_report_ns)
@@ -240,6 +243,8 @@ def is_all_gather(state: SyncerState) -> bool:
 
 def note_difference(state: SyncerState, fragment: int, version: int, metrics: Detail) -> None:
     """Store the size of the difference that leads to a new version, and forget those too old to be worth sending.
+
+    A difference is the encoded change from the previous version, which an UPDATE can carry instead of the fragment.
 
     Parameters
     ----------
@@ -276,7 +281,7 @@ def note_difference(state: SyncerState, fragment: int, version: int, metrics: De
 def _plan_differences(state: SyncerState, member: Member, fragment: int, version: int) -> tuple[int, int]:
     """Decide whether a learner gets ``version`` as differences, and return the two fields of its UPDATE that say so.
 
-    The differences start at the base that the learner has reported, and not at the last version that it was sent. So a
+    The differences start at the version that it has reported as folded, not at the last one that it was sent. So a
     lost UPDATE does not make them useless.
 
     Returns

@@ -49,7 +49,7 @@ def compute_weights(core: SyncerCore, round_: Round) -> RoundWeights:
 
 
 def compute_fresh_weights(core: SyncerCore, round_: Round) -> list[float]:
-    """Return the weights that a round's contributions would have if none were stale; the rule's state stays."""
+    """Return a round's weights as if all contributions built on the current version; the rule's state is unchanged."""
     weights = []
     with LogCollector():  # discards what the rule logs
         for learner in sorted(round_.contributions):
@@ -60,7 +60,7 @@ def compute_fresh_weights(core: SyncerCore, round_: Round) -> list[float]:
 
 def _call_weight_rule(core: SyncerCore, round_: Round, learner: int, staleness: int) -> tuple[float, bytes]:
     """Return the weight of a learner's contribution at some staleness [versions], and the rule's next packed state."""
-    setting = round_.settings.weights
+    setting = round_.settings.weights  # names the rule
     contribution = round_.contributions[learner]
     counts = (contribution.steps, contribution.tokens, staleness)
     if weighs_by_counts(setting):  # it needs neither a context nor a state
