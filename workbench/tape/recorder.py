@@ -58,8 +58,8 @@ COST_EMA_FACTOR = 0.125
 def drain_interval_s(elapsed_s: float, cost_s: float = 0.0) -> float:
     """Return the seconds between two drains of a run that is ``elapsed_s`` old: 1 in the first hour, then 10.
 
-    The interval is longer if one drain costs much processor time (``cost_s``): recording takes at most 1 % of the
-    cores.
+    A drain commits the journal's new records to the tape. The interval is longer if one costs much processor time
+    (``cost_s``): recording takes at most 1 % of the cores.
     """
     cores = os.cpu_count() or 1
     affordable_interval_s = cost_s / (SHARE_MAX * cores)
@@ -136,7 +136,7 @@ class Recorder:
         self._chain_head = ChainHead()
 
         # An imported log knows its size in advance, which saves rechunking at the end.
-        replicas = self.header.get("imported", {}).get("replicas", ())
+        replicas = self.header.get("imported", {}).get("replicas", ())  # the log's learners
         for name in ("events", "steps"):
             table = self._tables.tables[name]
             if self._expected_steps > table.chunk:
@@ -162,13 +162,13 @@ class Recorder:
 
             self.offset = int(attrs["journal_offset"])
             self.closed = bool(attrs["closed"])
-            if "journal_head" in attrs:
+            if "journal_head" in attrs:  # the hash of the journal up to the offset
                 self._chain_head = ChainHead(head=attrs["journal_head"], offset=self.offset)
             else:  # the next commit hashes the journal from its start
                 self._chain_head = ChainHead()
 
             columns = open_columns(store, attrs["rows"], self.folder.tape)
-            place = None
+            place = None  # says which old rows need not be read
             if PLACE in attrs:
                 place = msgspec.convert(attrs[PLACE], RecorderPlace, str_keys=True)
             self._tables = TapeTables(
@@ -193,7 +193,7 @@ class Recorder:
         return drain_interval_s(elapsed_s, self._drain_cost_s)
 
     def drain(self, last: bool = False, limit_bytes: int | None = None) -> int:
-        """Commit the journal's new records, and return their number.
+        """Commit the journal's new records to the tape, and return their number. The journal is not changed.
 
         On a full disk (`StorageFull`) the tape remains at its last commit, and another call continues.
 
@@ -268,7 +268,7 @@ class Recorder:
         except repository.ClockStepped:
             if self._lock is None:  # without the lock, the folder is not ours to change
                 raise
-            vacate(self.folder.tape, TAPE_LAYOUT)
+            vacate(self.folder.tape, TAPE_LAYOUT)  # deletes the tape's own files, and moves any others aside
             self._commit_times.clear()
             self._create_tape_folder()
             return True
@@ -298,14 +298,14 @@ class Recorder:
         """Write the changes to the tables, and the journal's offset and hash, in one transaction."""
         attrs = build_root_attributes(
             self._header_attributes,
-            words=self._tables.words.words,
+            words=self._tables.words.words,  # the texts that columns store as codes
             journal_offset=self.offset,
             rows=self._tables.rows,
             closed=self.closed,
         )
         self._chain_head = extend_chain(self.folder.journal, self._chain_head, self.offset)
         attrs["journal_head"] = self._chain_head.head
-        attrs[PLACE] = self._tables.settle_rows()
+        attrs[PLACE] = self._tables.settle_rows()  # what a later recorder needs to continue from here
 
         root_metadata = ("zarr.json", encode_group_metadata(attrs))
         metadata = [*self._unwritten_groups, root_metadata, *self._tables.encode_metadata()]
@@ -317,6 +317,7 @@ class Recorder:
         self._commit_times.append((time.monotonic(), repository.now()))
 
     def _commit_as_closed(self) -> None:
+        """Commit the tape marked as complete. This releases nothing."""
         self.closed = True
         # Columns of codes list the vocabulary in their metadata, and it may have grown since a table's last row.
         for table in self._tables.tables.values():

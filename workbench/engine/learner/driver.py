@@ -1,7 +1,7 @@
 """Driver of a learner's machine in real time: one thread trains, one serves the network, and a lock guards the machine.
 
 A thread that gives the machine an input carries out the returned actions, in order, before it releases the lock. So
-host copies and folds are always as the machine believes when a PULL is answered. Only these jobs have a fixed thread:
+the params are always as the state machine believes when a PULL is answered. Only these jobs have a fixed thread:
 
 - The *network thread* owns the sockets. It sends the heartbeats, so it never waits for a device. While it encodes or
   decodes a fragment, or waits for the lock, `BusyHeartbeats` stands in for it.
@@ -112,13 +112,13 @@ class LearnerDriver:
     Attributes
     ----------
     left
-        The reason for which the machine has left, and None until then.
+        The reason for which the learner has left the run, and None until then.
     has_stepped
         Whether this driver has made a step.
     links
         Faults that delay or drop received messages, slow the steps down, or shrink the batches.
     poisons
-        Numeric faults that wait for a step or a capture.
+        Injected faults that will corrupt the numbers of a step or of a contribution.
     """
 
     def __init__(
@@ -185,9 +185,9 @@ class LearnerDriver:
         return time.monotonic_ns() - self.origin_ns
 
     def begin(self) -> None:
-        """Start the other threads and the machine, which connects to the syncer."""
+        """Start the other threads and the state machine, which connects to the syncer."""
         self._training_thread.start()
-        fixed = self.machine.state.fixed
+        fixed = self.machine.state.fixed  # the settings that cannot change during a run
         self._busy_heartbeats.start(
             interval_s=fixed.heartbeat_ns / 1e9,
             limit_s=LIMITS_MAX * fixed.state_limit_ns / 1e9,
@@ -227,7 +227,7 @@ class LearnerDriver:
         self.wire.wake()
 
     def call_between_steps(self, job: Callable[[], None]) -> None:
-        """Let the training thread call a function when the device is free."""
+        """Queue a function for the training thread, which calls it after its earlier jobs. This does not wait."""
         self._training_jobs.put(job)
 
     def on_signal(self, number: int) -> None:
@@ -239,7 +239,7 @@ class LearnerDriver:
         self.wire.wake()
 
     def inject(self, acting: ActiveFault) -> None:
-        """Arm a numeric fault. One on gradients is armed later, when a thread has compiled the step that it needs."""
+        """Arm a fault that corrupts numbers. One on gradients is armed only when a thread has compiled its step."""
         if acting.fault.part == "gradient":
             threading.Thread(target=self._compile_and_inject, args=(acting,), name="compile", daemon=True).start()
         else:
@@ -264,7 +264,7 @@ class LearnerDriver:
         timeout_ms = wait_ms(self.now(), POLL_MAX_MS, *deadlines_ns)
         messages = self.wire.poll(timeout_ms)
 
-        with self._busy_heartbeats.covering():
+        with self._busy_heartbeats.covering():  # another thread sends the heartbeats if this takes long
             self._handle_signal()
             self._handle_arrivals(messages)
         self._flush_network_work()
@@ -276,7 +276,7 @@ class LearnerDriver:
         """Turn a pending signal into a request to leave, or keep it pending for a later turn.
 
         After Ctrl-C the learner leaves at the end of its step. Any other signal is a notice of preemption, which gives
-        it ``machine.notice_s`` to have its work merged.
+        it the time of the setting ``machine.notice_s`` to have its work merged.
         """
         if self._pending_signal is None:
             return
@@ -287,7 +287,7 @@ class LearnerDriver:
             return
 
         state = self.machine.state
-        if state.stopping and state.welcomed:
+        if state.stopping and state.welcomed:  # the last checkpoint has begun, and the syncer has accepted us
             return  # the syncer decides how long the run's last checkpoint waits for this learner
 
         # The syncer may have had the same notice, and be about to begin that checkpoint. Without this wait, a learner
@@ -336,7 +336,7 @@ class LearnerDriver:
         self._updates[message.handle] = IncomingFragment(theta)
 
     def _report_flows(self) -> None:
-        """Tell the machine at intervals of payloads that are still arriving, so that slow transfers do not time out."""
+        """Tell the state machine at intervals of payloads still arriving, so that slow transfers do not time out."""
         now_ns = self.now()
         if now_ns < self._next_flow_report_ns:
             return
@@ -352,7 +352,7 @@ class LearnerDriver:
         work = self._network_work
         if work.connect:
             work.connect = False
-            if not self.links.is_cut():  # a cut link reaches nobody; the machine will ask again
+            if not self.links.is_cut():  # an injected fault may cut the link; the state machine will ask again
                 self.wire.connect()
 
         while work.messages:
@@ -417,13 +417,13 @@ class LearnerDriver:
             self._on_thread_error(error)
 
     def _deliver_event(self, event: Any) -> None:
-        """Give the machine an event of the sockets, after decoding it if it is an UPDATE with differences."""
+        """Pass an event of the sockets to the state machine, after decoding it if it is an UPDATE with differences."""
         message = getattr(event, "message", None)
         if not isinstance(message, Update):
             self.give(event)
             return
 
-        if message.nbytes:
+        if message.nbytes:  # set only if it brings differences between versions instead of the whole fragment
             is_decoded = self._decode_update(message)
             if not is_decoded:  # it counts as lost, so the syncer will send it again
                 self._release_payload(message.handle)
@@ -431,7 +431,7 @@ class LearnerDriver:
         incoming = self._updates.get(message.handle)  # now, since the machine may release it at once
         self.give(event)
 
-        # If these values are the next thing that is written to a script, their transfer can be prepared already.
+        # If this is the only update that waits to be folded, prepare its transfer to the user's training script now.
         trainer = self.arithmetic.trainer
         if incoming is not None and isinstance(trainer, ScriptTrainer):
             state = self.machine.state
@@ -442,7 +442,7 @@ class LearnerDriver:
         """Rebuild an UPDATE's fragment from its differences, and keep it for the fold. Return whether that worked."""
         payload = self._encoded_updates.pop(message.handle, None)
         with self._lock:  # a fold replaces the base's values and its version one after the other
-            base = self.arithmetic.get_base(message.fragment)
+            base = self.arithmetic.get_base(message.fragment)  # values and number of the version folded last
         if payload is None or base is None:  # the learner has halted, or is still restoring its state
             return False
 
@@ -459,7 +459,7 @@ class LearnerDriver:
     # The machine and its actions, on any thread
 
     def give(self, event: Any) -> None:
-        """Pass an event to the machine and carry out its actions, under the lock, which the caller must not hold."""
+        """Pass an event to the state machine and carry out its actions. The caller must not hold the lock."""
         message = getattr(event, "message", None)
         if isinstance(message, Welcome | Change) and self._checkpoint_dir is not None:
             # New settings may name a custom fold, which the machine will need.
@@ -476,11 +476,11 @@ class LearnerDriver:
             return
         with self._lock:
             event = ev.StateCopied(
-                number=serialized.number,
+                number=serialized.number,  # of the checkpoint, or of the request for the state
                 digest=serialized.digest,
                 nbytes=serialized.nbytes,
                 handle=self._keep_outgoing_payload(serialized.payload),
-                sound=serialized.sound,
+                sound=serialized.sound,  # false if it holds NaN or infinity
             )
             actions = self.machine.handle(self.now(), event)
             self._execute_actions(actions)
@@ -502,9 +502,9 @@ class LearnerDriver:
         kind = type(action)
         if kind is act.Send:
             self._queue_message(action)
-        elif kind is act.StartStep or kind is act.Adopt:
+        elif kind is act.StartStep or kind is act.Adopt:  # to adopt is to load a starting state
             self._training_jobs.put(action)
-        elif kind is act.Publish:
+        elif kind is act.Publish:  # lets PULLs read the present params
             if action.fragment == ALL_FRAGMENTS:  # a single one has been published by its fold already
                 self.arithmetic.publish()
         elif kind is act.CopyToHost:
@@ -514,12 +514,12 @@ class LearnerDriver:
         elif kind is act.Fold:
             self._fold_update(action)
         elif kind is act.CopyState:
-            captured = action.captured if action.snapshot else None  # only a checkpoint needs them, a peer does not
+            captured = action.captured if action.snapshot else None
             self._copier.put(action.number, self.arithmetic.hold(captured))
         elif kind is act.CancelState:
             self._network_work.messages.append(action)  # behind the state that it cancels, which may still wait there
         elif kind is act.ForgetCapture:
-            self.arithmetic.forget(action.fragment, action.step, action.taken)
+            self.arithmetic.forget(action.fragment, action.step, action.taken)  # taken: the syncer has merged it
         elif kind is act.Release:
             self._release_payload(action.handle)
         elif kind is act.Connect:
@@ -562,15 +562,16 @@ class LearnerDriver:
             digest=captured.digest,
             nbytes=captured.nbytes,
             handle=self._keep_outgoing_payload(captured.payload),
-            sound=captured.sound,
-            error=captured.error,
+            sound=captured.sound,  # whether the learner's own values are valid
+            error=captured.error,  # the codec's relative error, a number
         )
-        if captured.logged:  # else it stays unset, and out of the journal
+        if captured.logged:  # values that the codec has logged; without any, the field stays out of the journal
             event.logged = captured.logged
         return [*fault_events, event]
 
     def _fold_update(self, order: act.Fold) -> None:
         """Fold the received fragment under the order's handle into the params. The machine orders it between steps."""
+        # The rule's reference is the copy kept after this local step, or with None the version folded last.
         reference_step = None if order.reference == NO_REFERENCE else order.reference
         self.arithmetic.fold(
             fragment=order.fragment,
@@ -601,7 +602,7 @@ class LearnerDriver:
     # The training thread
 
     def _run_training_thread(self) -> None:
-        """Do the jobs that need the device, in order and outside the lock: adoptions, steps, and queued functions."""
+        """Do the jobs that need the device, in order and outside the lock: load states, make steps, call functions."""
         child.stay_on(self._step_cores)
         try:
             while True:
@@ -638,25 +639,25 @@ class LearnerDriver:
             self.wire.wake()
 
     def _make_step(self, order: act.StartStep) -> None:
-        """Make one inner step under the faults that act now, and tell the machine, which then does the boundary."""
+        """Make one inner step under the injected faults, and tell the state machine, which decides what follows."""
         config = self.arithmetic.config
         num_fragments = self.machine.state.fixed.fragments
         for part, fragment, poison, fault_acted in self.poisons.before_step(num_fragments, order.step):
             self.give(fault_acted)
-            self.arithmetic.poison(fragment, poison, part)
+            self.arithmetic.poison(fragment, poison, part)  # corrupts numbers
 
         start_ns = self.now()
         if not config.data.own:  # a fault may shrink the batch, but a custom one has the size that its function gives
-            sequences = self.links.sequences(order.batch, order.step)
+            sequences = self.links.sequences(order.batch, order.step)  # in each micro-batch
             order = msgspec.structs.replace(order, batch=sequences)
-        result = self.arithmetic.make_step(order, self._wake_network)
+        result = self.arithmetic.make_step(order, self._wake_network)  # called while the device computes
         self.has_stepped = True
 
         # This sleep counts as the step's own time, which a slowdown then multiplies.
         elapsed_s = (self.now() - start_ns) / 1e9
         if elapsed_s < config.machine.min_step_s:
             time.sleep(config.machine.min_step_s - elapsed_s)
-        timing = pace_step(
+        timing = pace_step(  # sleeps for as long as a slowdown demands
             order,
             began_ns=self.origin_ns + start_ns,
             slow_factor=self.links.slow_factor,
@@ -669,9 +670,9 @@ class LearnerDriver:
             batch=result.batch,
             accumulation=result.accumulation,
             start_ns=start_ns,
-            injected_ns=timing.injected_ns,
+            injected_ns=timing.injected_ns,  # time that faults have added
             measures=result.measures,
-            progress=timing.progress,
+            progress=timing.progress,  # share of the step that was done by its deadline
             time_factor=timing.time_factor,
         )
         self.give(step_ended)
@@ -683,7 +684,7 @@ class LearnerDriver:
 
 
 def _make_failed_capture(order: act.Capture, codec_error: RuleFailed) -> ev.Captured:
-    """Return the answer to a capture whose codec has failed, which has no payload."""
+    """Return the event that reports a codec's failure to encode a fragment. It has no payload, hence handle -1."""
     return ev.Captured(
         round=order.round, fragment=order.fragment, digest=0, nbytes=0, handle=-1, trouble=str(codec_error)
     )
@@ -697,7 +698,7 @@ def _is_bulk(message: Any) -> bool:
 
 
 def load_part_source(value: str, run: Path) -> None:
-    """Make sure that this process knows a custom part that was set while the run goes on.
+    """Make sure that this process knows a custom part, such as a user's codec, that was set during the run.
 
     On another machine the source may still be on its way, so this waits for up to `SOURCE_LIMIT_S`. It then returns
     without an error, and the use of the part fails.

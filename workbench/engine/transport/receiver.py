@@ -99,7 +99,7 @@ class ReceivedPayloads:
         return self._leases[handle].descriptor
 
     def get_file(self, handle: int) -> Path | None:
-        """Return the file of a state, if it has one. If writing it failed, raise that `OSError`."""
+        """Return the file of a payload that is a learner's state, if any. If writing it failed, raise that error."""
         file = self._leases[handle].file
         if isinstance(file, OSError):
             raise file
@@ -207,7 +207,7 @@ class Receiver:
         FrameError
             If the frame is invalid. It is dropped, and on the bulk channel an incomplete payload may be as well.
         """
-        if frame.stored > 0:
+        if frame.stored > 0:  # bytes that were read straight into their destination
             self._stored_bytes += frame.stored
         if channel != BULK:
             return self._take_message(kind, frame, channel)
@@ -228,7 +228,7 @@ class Receiver:
 
     def _take_message(self, kind: FrameKind, frame: ReceivedFrame, channel: int) -> Any:
         """Decode and check a message. Return it, or None if its payload has yet to arrive."""
-        if kind not in (FrameKind.MESSAGE, FrameKind.STATE) or frame.surplus:
+        if kind not in (FrameKind.MESSAGE, FrameKind.STATE) or frame.surplus:  # surplus: it came with too many parts
             raise FrameError("garbled")
         message = decoded(self._decode, frame.head[PREFIX_BYTES:])
         self._check(message)
@@ -247,7 +247,7 @@ class Receiver:
         message.handle = NO_HANDLE
         if channel != BULK or frame.body is None or len(frame.body) > REFERENCE_BYTES_MAX:
             raise FrameError("reference")
-        reference = decoded(decode_reference, frame.body)
+        reference = decoded(decode_reference, frame.body)  # the payload's place in a file, or notice of its chunks
         return self._attach_payload(message, reference)
 
     def _attach_payload(self, message: Any, reference: PayloadReference) -> Any:
@@ -293,7 +293,7 @@ class Receiver:
         incoming = self._incoming_payload
         chunk = self._accepted_chunk
         try:
-            if incoming is None or chunk is None or frame.surplus:
+            if incoming is None or chunk is None or frame.surplus:  # surplus: it came with too many parts
                 raise FrameError("chunk")
             is_complete = incoming.add_chunk(chunk, frame.stored)
         except FrameError:
@@ -314,7 +314,7 @@ class Receiver:
         return message
 
     def _begin_state(self, message: Any, frame: ReceivedFrame, channel: int) -> None:
-        """Prepare for the pieces of the state that a message announces. It replaces any incomplete state."""
+        """Prepare for the pieces of the learner's state that a message announces. It replaces any incomplete state."""
         if not isinstance(message, StateCopy | PeerState):
             raise FrameError("garbled")
         if channel != BULK or frame.body is None:
@@ -328,10 +328,10 @@ class Receiver:
         self._incoming_state = IncomingState(message, reference, self._state_folder)
 
     def _take_piece(self, frame: ReceivedFrame) -> Any:
-        """Store a piece of the incoming state. Return the state's message after the last one, and None before."""
+        """Store a piece of a learner's state. Return the state's message after the last one, and None before."""
         incoming = self._incoming_state
         piece = self._accepted_chunk
-        if incoming is None or piece is None or frame.surplus:
+        if incoming is None or piece is None or frame.surplus:  # surplus: it came with too many parts
             raise FrameError("chunk")
         is_complete = incoming.add_chunk(piece, frame.stored)
         if not is_complete:
@@ -343,7 +343,7 @@ class Receiver:
         if incoming.error is None:
             message.handle = self._payloads.keep(state_bytes, on_release=incoming.discard, file=incoming.path)
         elif incoming.path is not None:
-            # Only the part of a checkpoint has a path. It keeps its error, so the checkpoint fails with the true cause.
+            # Only a state for a checkpoint has a path. It keeps its error, so the checkpoint fails with the true cause.
             message.handle = self._payloads.keep(state_bytes, on_release=incoming.discard, file=incoming.error)
         return message
 
@@ -357,7 +357,7 @@ class Receiver:
 
     @property
     def checkpoint_progress(self) -> tuple[int, int] | None:
-        """Number of the checkpoint whose part is arriving in pieces, and the bytes so far; None if no part is."""
+        """Number of the checkpoint for which a learner's state is arriving, and the bytes so far; else None."""
         incoming = self._incoming_state
         if incoming is None:
             return None
@@ -369,7 +369,7 @@ class Receiver:
 
     @property
     def is_receiving_state(self) -> bool:
-        """Whether a state for a joining learner is arriving. The part of a checkpoint does not count."""
+        """Whether a state for a joining learner is arriving. One for a checkpoint does not count."""
         return self._incoming_state is not None and self.checkpoint_progress is None
 
     def sample_flow(self) -> bool:

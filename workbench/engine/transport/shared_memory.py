@@ -38,7 +38,7 @@ class MappedCaptures:
     Parameters
     ----------
     path
-        The block file, which is created at first use. None if the syncer is on another machine.
+        The file of the slots (*block file*), created at first use. None if the syncer is on another machine.
     slot_count
         Most payloads in the file at a time.
     slot_bytes
@@ -107,7 +107,7 @@ class MappedCaptures:
             del self._generation_by_used_slot[freed.slot]
 
     def close(self) -> None:
-        """Remove the block file."""
+        """Remove the file of the slots."""
         if self._writer is not None:
             self._writer.close()
 
@@ -125,7 +125,7 @@ class MappedUpdates:
         Parameters
         ----------
         committed_path
-            The file that the syncer named when the connection opened. It is empty across machines.
+            The file that the syncer named when the connection opened; "" if the syncer is on another machine.
         fragment
             The fragment that the UPDATE names.
         descriptor
@@ -153,7 +153,7 @@ class MappedUpdates:
             raise FrameError("late")
 
         # A version is read only once, so its pages need not stay in this process's memory.
-        for slot in range(len(slots.header)):
+        for slot in range(len(slots.header)):  # the header has an entry for each slot
             slots.release_pages(slot)
 
 
@@ -249,7 +249,7 @@ def put_state(queue: SendQueue, message: StateCopy, payload: np.ndarray | BlockD
         return
 
     reference = Chunked(transfer=queue.allocate_transfer(), nbytes=payload.nbytes)
-    # Later messages may overtake the state, so its records go ahead in a message of their own.
+    # Later messages may overtake the state, so the journal records that it carries go ahead in a message of their own.
     records_message, state_message = records_ahead(message)
     queue.put(QueuedFrame(parts=(message_frame(records_message),)))
 

@@ -83,7 +83,7 @@ class StagingArea:
     def put(self, fragment: int, version: int, payload: np.ndarray) -> StagedBuffer:
         """Return the copy of a version that all peers share, and make it if there is none.
 
-        A copy is needed because a slow link may still be sending when later merges reuse the committed slot.
+        A copy is needed because a slow link may still be sending when later merges overwrite the syncer's array.
 
         Parameters
         ----------
@@ -190,9 +190,9 @@ class SendQueue:
         self._frames.append(queued)
 
     def put_state(self, state: QueuedState) -> None:
-        """Append a state to the lane for states.
+        """Append a learner's state to the separate queue for states.
 
-        The part of a checkpoint replaces that of an earlier one, for which nobody waits any more.
+        A state for a checkpoint replaces any for an earlier checkpoint, for which nobody waits any more.
         """
         if state.is_checkpoint:
             self._remove_states(lambda queued: queued.is_checkpoint)
@@ -200,7 +200,7 @@ class SendQueue:
         self._states.append(state)
 
     def cancel_state(self, number: int | None) -> None:
-        """Stop sending the state for request ``number``, or with None for any request. Parts of checkpoints stay.
+        """Stop sending the state for request ``number``, or with None for any request. States for checkpoints stay.
 
         If the receiver has the beginning of the state, a CANCEL frame tells it to drop that.
         """
@@ -222,7 +222,11 @@ class SendQueue:
         self._states = deque(state for state in self._states if not should_remove(state))
 
     def pump(self, send: Sender) -> list[tuple[int, int]]:
-        """Send as much as the channel takes. Return fragment and version of each UPDATE that this completed."""
+        """Send as much as the channel takes. Return fragment and version of each UPDATE that this completed.
+
+        Learners' states go last. But while one waits for a joining learner, each payload that is sent earns them
+        credit: as many bytes, which they may send ahead of the waiting frames.
+        """
         sent_updates = []
         try:
             while self._frames:
@@ -257,7 +261,7 @@ class SendQueue:
             send(queued.parts, COPY)
             self._frame_sent_bytes = 0
             self.progress += 1
-        if queued.staged is None:
+        if queued.staged is None:  # it has no chunks
             return
 
         payload = memoryview(queued.staged.buffer)
@@ -271,7 +275,7 @@ class SendQueue:
             self.progress += 1
 
     def _send_state_piece(self, send: Sender) -> int:
-        """Send the next piece of the first state, after its message if that is unsent. Return the piece's bytes."""
+        """Send the next piece of the first state, after its message if that is unsent. Return its size [bytes]."""
         state = self._states[0]
         if self._state_sent_bytes is None:
             send(state.parts, COPY)
@@ -352,7 +356,7 @@ def stage_without_copy(payload: np.ndarray, queue: SendQueue) -> tuple[BlockDesc
 class UpdatePublisher:
     """The syncer's choice of how the payload of an UPDATE reaches a learner.
 
-    ``committed_path`` is the file of the committed fragments, as learners are told it. It is empty across machines.
+    ``committed_path`` names the file with the fragments' current versions for learners. It is "" across machines.
     """
 
     def __init__(self, fragment_sizes: Sequence[int], committed_path: str) -> None:
@@ -393,7 +397,7 @@ class UpdatePublisher:
 
         if not is_shared:
             return stage_without_copy(payload, queue)
-        if self.committed_path:
+        if self.committed_path:  # the learner is on this machine, and reads the syncer's file
             descriptor = BlockDescriptor(file=COMMITTED, slot=fragment, generation=version, nbytes=payload.nbytes)
             return descriptor, None
 

@@ -76,7 +76,7 @@ class JournalContents(NamedTuple):
     inputs: list[Input]
     positions: list[int]  # for each input, how many of the records precede it
     offset: int  # end of the last whole frame, where the next read starts [bytes]
-    dropped_bytes: int  # length of the torn tail after that
+    dropped_bytes: int  # length of the incomplete last write (the torn tail) after that; reading removes nothing
 
 
 _RECORDS_DECODER = msgspec.msgpack.Decoder(list[Record])
@@ -158,7 +158,7 @@ def _decode_block(block: memoryview, start: int, header: dict[str, Any], path: P
         elif kind == INPUTS:
             new_inputs = _decode_payload(_INPUTS_DECODER, payload, path)
             inputs.extend(new_inputs)
-            positions.extend([len(records)] * len(new_inputs))
+            positions.extend([len(records)] * len(new_inputs))  # how many of the block's records precede each input
 
     return JournalContents(
         header=header, records=records, inputs=inputs, positions=positions, offset=start + parsed_bytes, dropped_bytes=0
@@ -168,7 +168,7 @@ def _decode_block(block: memoryview, start: int, header: dict[str, Any], path: P
 def iter_record_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Record]]]:
     """Yield the end [bytes] and the records of each whole frame from ``offset`` on, with one frame in memory.
 
-    A frame of inputs is checked but not decoded, and yields no records. Damage is refused as in `read_journal`.
+    A frame of state machines' inputs is checked, but yields an empty list. Damage is refused as in `read_journal`.
     """
     for end, kind, payload in _iter_frames(path, offset):
         if kind == RECORDS:
@@ -314,7 +314,10 @@ class JournalWriter:
         self._write_frames(pack_frame(HEADER, payload))
 
     def _continue_existing(self, fd: int, run_id: str | None, sound_bytes: int) -> None:
-        """Find the last whole frame from ``sound_bytes`` on, and cut off what follows. Refuse another run's journal."""
+        """Find the last whole frame from ``sound_bytes`` on, and cut off what follows. Refuse another run's journal.
+
+        ``sound_bytes`` is 0, or the end of a frame up to which the caller has already read the journal.
+        """
         stored_run_id = read_header(self.path).get("run_id")
         self.offset = max(sound_bytes, find_header_end(self.path))
         for end, _records in iter_record_frames(self.path, self.offset):
@@ -342,7 +345,7 @@ class JournalWriter:
             os.close(tail_fd)
 
     def append(self, items: Sequence[Record | Input]) -> int:
-        """Append records and inputs, all or none of them, in one write. Return the journal's length [bytes].
+        """Append records and state machines' inputs in one write. Return the journal's length [bytes].
 
         Raises
         ------
@@ -489,9 +492,9 @@ def _check_record(record: Record) -> None:
             record.setting,
             record.epoch,
         )
-        if record.cause is not None:
+        if record.cause is not None:  # process and sequence number of the record that caused this one
             _CAUSE_LAYOUT.pack(record.cause[0], record.cause[1])
-        clock_entries = len(record.clock)
+        clock_entries = len(record.clock)  # a vector clock, with an entry for each process
         _get_clock_layout(clock_entries).pack(*record.clock)
     except (struct.error, TypeError) as error:
         raise TapeError(f"{record} cannot be recorded: {error}") from error

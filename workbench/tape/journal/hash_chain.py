@@ -18,14 +18,14 @@ BLOCK_BYTES = 1 << 18
 
 
 class ChainHead(NamedTuple):
-    """The ``head`` (64 hex digits) of a journal's first ``offset`` bytes."""
+    """The chain's hash (``head``, 64 hex digits) after a journal's first ``offset`` bytes."""
 
     head: str = "00" * 32
     offset: int = 0
 
 
 def iter_chain_heads(journal: Path, start: ChainHead, end: int) -> Iterator[ChainHead]:
-    """Yield the head of the hash chain after each whole frame.
+    """Yield the head of the hash chain, which is the hash of all frames so far, after each whole frame.
 
     Parameters
     ----------
@@ -49,7 +49,7 @@ def extend_chain(journal: Path, start: ChainHead, end: int) -> ChainHead:
     """Return the head of the hash chain after the last whole frame, or ``start`` if there is no further frame.
 
     Unlike `iter_chain_heads` it builds no `ChainHead` on the way, which would take longer than the hashing. That
-    matters to a branch, which hashes its parent's whole past.
+    matters to a run that branches from another, since it hashes its parent's whole past.
 
     Parameters
     ----------
@@ -122,7 +122,7 @@ class ChainReport(NamedTuple):
 
 
 def verify_chain(journal: Path, end: int, recorded: str | None, expected: str | None = None) -> ChainReport:
-    """Hash a journal from its start, and compare the chain with heads that are known.
+    """Hash a journal from its start, and compare it with known heads, each the hash of all frames up to some point.
 
     Parameters
     ----------

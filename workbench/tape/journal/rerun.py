@@ -111,8 +111,8 @@ class LearnerRerun:
         An input without its record is skipped: the syncer died while writing, and both follow again.
         """
         label = label_of(process_of(self.learner))
-        entry = decode_input(stored, item.data, f"an input of {label}")
-        if isinstance(entry, Begun):
+        entry = decode_input(stored, item.data, f"an input of {label}")  # `stored` is the decoder
+        if isinstance(entry, Begun):  # the first input of each process
             return self._start_machine(entry, item)
 
         next_index = self._cursor + len(self.recomputed)
@@ -122,19 +122,20 @@ class LearnerRerun:
         # A stored input omits what the next record or the syncer's message already holds.
         event = read(entry, self._recorded[next_index], self._get_message)
         actions = self.machine.handle(item.time_ns, event)
-        self.recomputed += self.machine.made
+        self.recomputed += self.machine.made  # the records that this input has produced
         return actions
 
     def _start_machine(self, begun: Begun, item: Input) -> list[Action]:
         """Start the machine of a new process of the learner. The unsent records of the previous one are lost."""
         self.recomputed.clear()
-        while self._cursor < len(self._recorded):
+        while self._cursor < len(self._recorded):  # skip the records of the learner's earlier lives
             if self._recorded[self._cursor].incarnation >= item.incarnation:
                 break
             self._cursor += 1
 
         fixed_settings = fixed_settings_of(self.config)
         learner_settings = learner_settings_of(self.config)
+        # ``begun.number`` tells the learner's processes apart.
         state = new_state(self.learner, begun.number, fixed_settings, learner_settings)
         checkpoint = begun.snapshot  # stored as -1 if the process did not start from one
         if checkpoint >= 0:
@@ -156,12 +157,12 @@ class LearnerRerun:
             recomputed = _round_trip_record(self.recomputed.popleft())
             recorded = self._recorded[self._cursor]
             self._cursor += 1
-            if first_unlike(recorded, recomputed):
+            if first_unlike(recorded, recomputed):  # the name of the first field that differs, or ""
                 return recorded, recomputed
         return None
 
     def forget_compared(self) -> None:
-        """Compare the tape's records so far, and empty their list.
+        """Compare the tape's records so far with those of the rerun, and empty the list of the former.
 
         A machine that has not reproduced all of them is given up, until the learner's next process starts.
         """

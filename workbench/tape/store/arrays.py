@@ -184,9 +184,10 @@ class TableBuffer:
         return bool(value == fill)
 
     def view_unsettled(self, name: str) -> np.ndarray[Any, Any]:
-        """Return a variable from row ``settled`` on, which is row 0 in all tables but /contributions and /merges.
+        """Return a view of a column from the first row that may still change (``settled``) to the end.
 
-        The table must be mutable, or never have been committed.
+        That is the whole column in all tables but /contributions and /merges. The table must be mutable, or never have
+        been committed.
         """
         return self.columns[name].view_rows(self.settled, self.rows)
 
@@ -196,7 +197,7 @@ class TableBuffer:
             return
         last_chunk = max(0, self.rows - 1) // self.chunk
         for column in self.columns.values():
-            if column.variable.axis:
+            if column.variable.axis:  # it has a second axis
                 column.widen(width)
                 column.dirty_chunks.add(last_chunk)
         self.width = width
@@ -246,7 +247,7 @@ class TableBuffer:
         return first_writable_row // self.chunk * self.chunk
 
     def encode_metadata(self, words: list[str]) -> Iterator[StoreItem]:
-        """Yield the metadata of each array, if it has changed. ``words`` is the tape's vocabulary.
+        """Yield the metadata of each array, if it has changed. ``words`` are the texts that columns store as codes.
 
         Consume this before `encode_chunks`, because it chooses the width of the chunks when the first rows are stored.
         """

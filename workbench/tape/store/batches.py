@@ -54,7 +54,7 @@ def convert_to_columns(records: Sequence[Record], width: int, words: StringTable
     records
         At least one record.
     width
-        The least number of processes in the column ``clock``, which is (event, process).
+        The least number of processes in the column of vector clocks, which is (event, process).
     words
         The vocabulary, to which new reasons are added.
     """
@@ -68,7 +68,7 @@ def convert_to_columns(records: Sequence[Record], width: int, words: StringTable
     columns["reason"] = np.array(words.encode_texts(values_by_field["reason"]), np.int32)
     columns["clock"] = _stack_clocks(values_by_field["clock"], width)
 
-    all_causes = values_by_field["cause"]
+    all_causes = values_by_field["cause"]  # process and sequence number of each record's causing record, or None
     caused = [index for index, cause in enumerate(all_causes) if cause is not None]
     causes = [all_causes[index] for index in caused]
     return EventColumns(
@@ -96,8 +96,8 @@ def _stack_clocks(clocks: Sequence[tuple[int, ...]], width_min: int) -> Array:
 class StepColumns(NamedTuple):
     """Steps of learners as columns (step,) of their STEP_ENDED records.
 
-    These are process, incarnation, seq, time_ns (the end of the step), step, tokens, value and start_ns; ``clock`` is
-    (step, process).
+    These are process, incarnation, seq, time_ns (the end of the step), step, tokens, value (the loss) and start_ns;
+    ``clock`` holds the vector clocks, (step, process).
     """
 
     columns: dict[str, Array]
@@ -303,7 +303,10 @@ class RecordBatch(NamedTuple):
     caused: Array  # indices of the records that name a cause
 
     def find_incomplete_rows(self) -> list[int]:
-        """Return the indices of the records whose reason is not in the vocabulary, or whose cause was not found."""
+        """Return the indices of the records whose reason is not in the vocabulary, or whose cause was not found.
+
+        The cause is the earlier record that one names. In both cases /events alone cannot restore the record.
+        """
         is_incomplete = self.columns["reason"] == NO_WORD
         is_incomplete[self.caused] |= self.columns["cause"][self.caused] < 0
         return np.flatnonzero(is_incomplete).tolist()
@@ -312,10 +315,10 @@ class RecordBatch(NamedTuple):
         """Return the cause and the reason of a record, each only if the columns cannot hold it, and otherwise None."""
         record = self.records[index]
         cause = None
-        if record.cause is not None and self.columns["cause"][index] < 0:
+        if record.cause is not None and self.columns["cause"][index] < 0:  # the causing record was not found
             cause = record.cause
         reason = None
-        if self.columns["reason"][index] == NO_WORD:
+        if self.columns["reason"][index] == NO_WORD:  # the text has no code in the vocabulary
             reason = record.reason
         return cause, reason
 

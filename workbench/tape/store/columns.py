@@ -325,7 +325,7 @@ def open_columns(
     for name, document in zip(wanted, documents, strict=True):
         group, variable, row_count = wanted[name]
         if document is None:
-            can_be_newer_than_tape = variable.added or (group.added and row_count == 0)
+            can_be_newer_than_tape = variable.added or (group.added and row_count == 0)  # added by a later release
             if not can_be_newer_than_tape:
                 raise damaged(path, f"/{name} is missing")
             document = _encode_placeholder_metadata(group, variable, row_count)

@@ -51,7 +51,7 @@ class IncarnationRows:
         highest_process = max(
             int(batch.columns["process"].max()),
             int(batch.columns["peer"].max()),
-            batch.columns["clock"].shape[1] - 1,
+            batch.columns["clock"].shape[1] - 1,  # a vector clock has an entry for each process
         )
         for process in range(self.processes.rows, highest_process + 1):
             label = label_of(process)
@@ -62,7 +62,10 @@ class IncarnationRows:
         return self.processes.rows
 
     def add_incarnations(self, batch: RecordBatch) -> None:
-        """Apply a batch's lifecycle records. An incarnation that none announces begins with its own first record."""
+        """Apply a batch's lifecycle records. An incarnation that none announces begins with its own first record.
+
+        An incarnation is one life of a process. A new one begins at each start, and when a lost learner rejoins.
+        """
         first_indices = _find_first_records(batch)
         is_lifecycle = np.isin(batch.columns["kind"], np.array(LIFECYCLE_KINDS, np.int16))
         lifecycle_indices = set(np.flatnonzero(is_lifecycle).tolist())
@@ -99,7 +102,7 @@ class IncarnationRows:
         elif record.kind == Kind.STATE_ADOPTED:
             row = self._find_or_add_row(record.process, record.incarnation, record, event)
             if self.incarnations.is_unset(row, "state_from"):
-                self.incarnations.put(row, "state_from", record.reason)
+                self.incarnations.put(row, "state_from", record.reason)  # where its first state came from
             self._store_identity(row, record)
 
         elif record.kind == Kind.LEARNER_LOST:
@@ -112,9 +115,10 @@ class IncarnationRows:
                 self._end_incarnation(row, record, event)
 
     def _find_or_add_row(self, process: int, number: int, record: Record, event: int, start_number: int = UNSET) -> int:
-        """Return the row of a process's incarnation ``number``.
+        """Return the row of a process's incarnation ``number``. Each start or rejoin begins an incarnation.
 
-        A new incarnation takes the row of a start that has no number yet. Without one, it begins with this record.
+        A new one takes the row of a process start that has no incarnation number yet, or else begins with this record.
+        ``start_number`` counts only the starts, and ``event`` is the record's row in /events.
         """
         row = self._numbered_rows.get((process, number))
         if row is not None:
@@ -148,8 +152,8 @@ class IncarnationRows:
         )
 
     def _find_rows(self, process: int, start_number: int) -> list[int]:
-        """Return the rows of all incarnations that belong to one start of a process."""
-        is_process = self.incarnations.view_unsettled("process") == process
+        """Return the rows of all incarnations that belong to one start of a process: each rejoin adds one."""
+        is_process = self.incarnations.view_unsettled("process") == process  # in this table, the whole column
         is_start = self.incarnations.view_unsettled("start_number") == start_number
         return np.flatnonzero(is_process & is_start).tolist()
 
@@ -172,7 +176,7 @@ class IncarnationRows:
         if isinstance(pid, int) and 0 <= pid < 2**63:
             self.incarnations.put(row, "pid", pid)
 
-        fingerprint = record.detail.get("fingerprint")
+        fingerprint = record.detail.get("fingerprint")  # software versions and device
         if fingerprint:
             self.incarnations.put(row, "fingerprint", encode_json(fingerprint))
 

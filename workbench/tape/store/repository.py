@@ -230,7 +230,7 @@ def rechunk(repository: Any, words: list[str], tables: list[str]) -> None:
 
 
 def choose_final_chunk_rows(rows: int, live_chunk_rows: int, width: int = 1) -> int:
-    """Return the rows of a chunk for a table that no longer grows. The aim is `FINAL_CHUNKS` chunks in a column.
+    """Return the number of rows per chunk for a table that no longer grows, aiming at `FINAL_CHUNKS` chunks.
 
     Parameters
     ----------

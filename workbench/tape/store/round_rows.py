@@ -80,7 +80,7 @@ class RoundRows:
     def settle(self) -> None:
         """Set ``settled`` of both tables to the first row that a later record can still change.
 
-        Only open contributions, and the newest merge of each fragment, can change.
+        Only contributions whose outcome is undecided (open), and the newest merge of each fragment, can change.
         """
         self._open_rows = {key: rows for key, rows in self._open_rows.items() if rows}
         first_open_rows = [min(rows.values()) for rows in self._open_rows.values()]
@@ -97,7 +97,7 @@ class RoundRows:
         rows_by_learner[learner] = row
 
     def _append_contribution(self, record: Record, event: int) -> tuple[int, dict[str, Any]]:
-        """Append an open contribution. Return its row, and the part of the record's detail that it does not hold."""
+        """Append a still undecided contribution. Return its row, and the part of the record's detail that it lacks."""
         cells, leftover = split_detail(self.contributions, record.detail, ARRIVAL_COLUMNS)
         learner = learner_of(record.peer)
         # A buffered contribution arrived before a round took it.
@@ -110,12 +110,12 @@ class RoundRows:
             incarnation=self.incarnation_by_learner.get(learner, UNSET),
             base_version=record.base_version,
             step=record.step,
-            c_steps=record.steps,
+            c_steps=record.steps,  # inner steps in the contribution
             c_tokens=record.tokens,
             arrival_ns=arrival_ns,
             digest=record.digest,
             fate=OPEN,
-            epoch=record.epoch,
+            epoch=record.epoch,  # rises when the run goes back to a checkpoint
             **cells,
         )
         return row, leftover
@@ -127,14 +127,14 @@ class RoundRows:
         self.contributions.put(row, "reason", reason_code)
 
     def _add_arrival(self, record: Record, event: int, reason_code: int) -> ExtraDetails:
-        """Append a contribution that has arrived. Return the rest of the record's detail, and no absent keys."""
+        """Append a contribution that has arrived. Return the rest of its detail, and no keys for readers to omit."""
         row, leftover = self._append_contribution(record, event)
         self.contributions.put(row, "codec", reason_code)  # the reason of this kind of record is the codec
         self._track_open_row(row, record.round, record.fragment, learner_of(record.peer))
         return leftover, []
 
     def _add_drop(self, record: Record, event: int, reason_code: int) -> ExtraDetails:
-        """Mark a contribution as dropped, in a new row if it has no open one. Return what /details must hold."""
+        """Mark a contribution as dropped, in a new row if it has no undecided one. Return what /details must hold."""
         learner = learner_of(record.peer)
         rows_by_learner = self._open_rows.get((record.round, record.fragment), {})
         row = rows_by_learner.get(learner)
@@ -186,10 +186,10 @@ class RoundRows:
             fragment=record.fragment,
             version=record.version,
             base_version=record.base_version,
-            setting=record.setting,
+            setting=record.setting,  # the revision of the settings
             tokens=record.tokens,
             digest=record.digest,
-            epoch=record.epoch,
+            epoch=record.epoch,  # rises when the run goes back to a checkpoint
             **cells,
         )
         self._newest_merge_by_fragment[record.fragment] = merge_row
@@ -229,7 +229,7 @@ class RoundRows:
         self.contributions.put(row, "merge", merge_row)
 
         self.merges.widen(learner + 1)
-        included = self.merges.get(merge_row, "included")
+        included = self.merges.get(merge_row, "included")  # a view, so the next line changes the table
         included[learner] = 1
         return row
 
@@ -257,14 +257,14 @@ class RoundRows:
         return is_equal
 
     def _end_round_without_merge(self, record: Record, event: int, reason_code: int) -> None:
-        """Set the fate of all open contributions to a round that was skipped, aborted or restarted."""
+        """Store the outcome of all undecided contributions to a round that was skipped, aborted or restarted."""
         fate = _FATE_BY_ROUND_END[Kind(record.kind)]
         rows_by_learner = self._open_rows.pop((record.round, record.fragment), {})
         for row in rows_by_learner.values():
             self._set_fate(row, fate, event, reason_code)
 
     def _note_merge_time(self, record: Record, event: int, reason_code: int) -> None:
-        """Store when a fragment's newest merge was committed, or first sent. Other versions are ignored."""
+        """Store when a fragment's newest merge became current, or was first sent. Other versions are ignored."""
         row = self._newest_merge_by_fragment.get(record.fragment)
         if row is None or self.merges.get(row, "version") != record.version:
             return

@@ -131,7 +131,7 @@ def add_steps(table: TableBuffer, batch: RecordBatch) -> Leftover:
         "g": events["global_step"][indices],
         "tokens": events["tokens"][indices],
         "loss": events["value"][indices],
-        "epoch": events["epoch"][indices],
+        "epoch": events["epoch"][indices],  # rises when the run goes back to a checkpoint; not a pass over the data
     }
 
     leftover_by_step: Leftover = {}
@@ -222,7 +222,7 @@ def _transpose_uniform_details(details: list[Mapping[str, Any]]) -> dict[str, An
 
 
 def add_fold(table: TableBuffer, record: Record, event: int, reason_code: int) -> ExtraDetails:
-    """Append a row for an UPDATE_FOLDED record. Return the rest of its detail, and no absent keys.
+    """Append a row for an UPDATE_FOLDED record. Return the rest of its detail, and no keys for readers to omit.
 
     Parameters
     ----------
@@ -239,7 +239,7 @@ def add_fold(table: TableBuffer, record: Record, event: int, reason_code: int) -
 
 
 def add_eval(table: TableBuffer, record: Record, event: int, reason_code: int) -> ExtraDetails:
-    """Append a row for an EVALUATED record. Return the rest of its detail, and no absent keys.
+    """Append a row for an EVALUATED record. Return the rest of its detail, and no keys for readers to omit.
 
     Parameters
     ----------
@@ -276,7 +276,7 @@ def _store_versions(table: TableBuffer, row: int, versions: Any) -> bool:
         return False
 
     table.widen(len(versions))
-    cells = table.get(row, "versions")
+    cells = table.get(row, "versions")  # a view, so the next line changes the table
     cells[: len(versions)] = versions
     return True
 
@@ -308,7 +308,7 @@ def add_setting(table: TableBuffer, record: Record, event: int, reason_code: int
             who=str(record.detail.get("who", "")),
             event=event,
             time_ns=record.time_ns,
-            epoch=record.epoch,
+            epoch=record.epoch,  # rises when the run goes back to a checkpoint
         )
 
 
@@ -323,7 +323,7 @@ def _note_setting_applied(table: TableBuffer, record: Record) -> None:
     if value < 0:  # the record names none
         return
 
-    is_revision = table.view_unsettled("revision") == record.setting
+    is_revision = table.view_unsettled("revision") == record.setting  # all rows; ``setting`` is a revision number
     for row in np.flatnonzero(is_revision).tolist():
         if table.is_unset(row, name):
             table.put(row, name, value)
@@ -344,7 +344,7 @@ def add_checkpoint(table: TableBuffer, record: Record, event: int, reason_code: 
     checkpoint = convert_to_int(record.value)
     if record.kind == Kind.SNAPSHOT_RECORDED:
         _append_checkpoint_part(table, record, event, checkpoint)
-    elif record.kind == Kind.STATE_LEFT:
+    elif record.kind == Kind.STATE_LEFT:  # a learner has sent a copy of its state
         if record.peer == SYNCER:  # otherwise the state is for a joining learner, and not for a checkpoint
             _note_part_sent(table, record, checkpoint)
     else:
@@ -352,7 +352,7 @@ def add_checkpoint(table: TableBuffer, record: Record, event: int, reason_code: 
 
 
 def _append_checkpoint_part(table: TableBuffer, record: Record, event: int, checkpoint: int) -> None:
-    """Append the part that a process has just taken, with the versions of the fragments that it holds."""
+    """Append a row for the state that a process has just copied for a checkpoint, with its fragments' versions."""
     learner = UNSET
     if record.process >= FIRST_LEARNER:
         learner = learner_of(record.process)
@@ -364,11 +364,11 @@ def _append_checkpoint_part(table: TableBuffer, record: Record, event: int, chec
         step=record.step,
         seq=record.seq,
         time_ns=record.time_ns,
-        epoch=record.epoch,
-        fate=TAKEN,
+        epoch=record.epoch,  # rises when the run goes back to a checkpoint
+        fate=TAKEN,  # neither complete nor abandoned yet
     )
 
-    versions_key = "versions" if record.process == SYNCER else "base"
+    versions_key = "versions" if record.process == SYNCER else "base"  # base: the versions that a learner folded last
     _store_versions(table, row, record.detail.get(versions_key))
 
 
@@ -378,7 +378,7 @@ def _note_part_sent(table: TableBuffer, record: Record, checkpoint: int) -> None
     if not isinstance(nbytes, int) or not 0 <= nbytes < 2**62:
         nbytes = UNSET
 
-    is_checkpoint = table.view_unsettled("snapshot") == checkpoint
+    is_checkpoint = table.view_unsettled("snapshot") == checkpoint  # in this table, the whole column
     is_sender = table.view_unsettled("process") == record.process
     for row in np.flatnonzero(is_checkpoint & is_sender).tolist():
         table.put(row, "digest", record.digest)
@@ -386,8 +386,8 @@ def _note_part_sent(table: TableBuffer, record: Record, checkpoint: int) -> None
 
 
 def _set_checkpoint_fate(table: TableBuffer, record: Record, checkpoint: int) -> None:
-    """Mark each part of a checkpoint as complete or abandoned, given the record that ends the checkpoint."""
-    is_checkpoint = table.view_unsettled("snapshot") == checkpoint
+    """Mark each process's part of a checkpoint as complete or abandoned, given the record that ends the checkpoint."""
+    is_checkpoint = table.view_unsettled("snapshot") == checkpoint  # in this table, the whole column
     for row in np.flatnonzero(is_checkpoint).tolist():
         process = int(table.get(row, "process"))
         fate = COMPLETE if _is_part_complete(record, process) else ABANDONED

@@ -1,4 +1,4 @@
-"""Search for the event of a (process, seq), as records name their causes."""
+"""Search for a record's row in /events by its process and sequence number (seq), as records name their causes."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ class SeqIndex:
             segments[:] = [segment for segment in segments if segment.seqs]
 
     def find(self, processes: Ints, seqs: Ints, before: Ints) -> Ints:
-        """Return the newest event with each process and seq, int64 (query,); -1 where there is none.
+        """Return the last row of /events with each process and sequence number, int64 (query,); -1 if there is none.
 
         Parameters
         ----------
@@ -138,7 +138,7 @@ class SeqIndex:
         return highest is not None and seq <= highest
 
     def _find_in_memory(self, processes: Ints, seqs: Ints, before: Ints) -> Ints:
-        """Return the newest event in memory that has each process and seq and precedes ``before``, or -1."""
+        """Return the last row of /events in memory with each process and seq that precedes row ``before``, or -1."""
         events = np.full(len(seqs), -1, np.int64)
         for process in np.unique(processes).tolist():
             pending = np.flatnonzero(processes == process)

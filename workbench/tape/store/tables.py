@@ -173,7 +173,7 @@ class TapeTables:
             if extra is None:  # the whole detail is kept
                 extra = (record.detail, [])
 
-            leftover, absent_keys = extra
+            leftover, absent_keys = extra  # values without a column; keys that a reader would wrongly add
             if leftover or absent_keys:
                 extras[index] = extra
         return extras
@@ -184,6 +184,7 @@ class TapeTables:
         no_extra: ExtraDetails = ({}, [])
         blobs = []
         for index in indices:
+            # Values without a column, and keys that a reader would wrongly add from the columns.
             leftover, absent_keys = extras.get(index, no_extra)
             cause, reason = batch.get_unstored_fields(index)
             blobs.append(msgspec.msgpack.encode([leftover, absent_keys, cause, reason]))
@@ -198,7 +199,7 @@ class TapeTables:
             "process": [item.process for item in inputs],
             "incarnation": [item.incarnation for item in inputs],
             "time_ns": [item.time_ns for item in inputs],
-            "event": [first_event + position for position in contents.positions],
+            "event": [first_event + position for position in contents.positions],  # number of events before each input
         }
         blobs = [item.data for item in inputs]
         _append_blobs(self.tables["inputs"], self.tables["input_bytes"], columns, blobs)

@@ -53,6 +53,7 @@ class _EventRange:
 
         dataset = self.tree[table].dataset
         rows = find_rows_between(dataset["event"], self.first, self.stop)
+        # ``fate_event`` is the event that decided what became of a contribution.
         if table == "contributions":  # one that arrived before the range may be merged or dropped in it
             decided_rows = find_rows_where(dataset["fate_event"], lambda events: events >= self.first)
             first_row = int(decided_rows.min(initial=rows.start))
@@ -103,7 +104,7 @@ def read_records(tree: xr.DataTree, first: int = 0, stop: int | None = None) -> 
     detail_rows = _read_detail_rows(event_range)
     values_by_column = {name: column.tolist() for name, column in columns.items()}
     causes = _read_causes(tree, columns["cause"])
-    words = tree.attrs["words"]
+    words = tree.attrs["words"]  # the texts that columns store as codes
 
     records = []
     for row, reason_code in enumerate(values_by_column["reason"]):
@@ -115,7 +116,7 @@ def read_records(tree: xr.DataTree, first: int = 0, stop: int | None = None) -> 
         # A row of /details corrects and completes what the other tables give.
         if event in detail_rows:
             leftover, absent_keys, unstored_cause, unstored_reason = detail_rows[event]
-            for key in absent_keys:
+            for key in absent_keys:  # keys that the tables supply, but the original record did not have
                 detail.pop(key, None)
             if "learners" in leftover:  # this merge has kept its own lists, so the rebuilt ones do not apply
                 for key in LIST_COLUMNS:
@@ -133,7 +134,11 @@ def read_records(tree: xr.DataTree, first: int = 0, stop: int | None = None) -> 
 def _build_record(
     values_by_column: dict[str, list[Any]], row: int, cause: tuple[int, int] | None, reason: str, detail: Detail
 ) -> Record:
-    """Return the record of one row of /events. The padding of the row's clock is removed in place."""
+    """Return the record of one row of /events. The padding of the row's vector clock is removed in place.
+
+    ``cause`` is the process and sequence number (``seq``) of the record that caused this one, if any. ``detail`` holds
+    the data that only this kind of record has.
+    """
     clock = values_by_column["clock"][row]
     while clock and clock[-1] < 0:
         clock.pop()
@@ -150,7 +155,10 @@ def _read_detail_rows(event_range: _EventRange) -> dict[int, DetailRow]:
 
 
 def _read_causes(tree: xr.DataTree, cause_column: Array) -> dict[int, tuple[int, int]]:
-    """Translate a part of /events/cause from events to (process, seq), by row. Rows without a cause are left out."""
+    """Return, by position in a part of /events/cause, the process and sequence number of the causing record.
+
+    The column holds that record's row in /events, or -1. Positions with -1 are left out.
+    """
     events = tree["events"].dataset
     rows = np.flatnonzero(cause_column >= 0)
     if len(rows) == 0:
@@ -231,6 +239,7 @@ def _copy_arrivals(details: DetailsByEvent, event_range: _EventRange, kinds: Arr
 
     ``kinds`` is the range's part of /events/kind.
     """
+    # ``event`` is the event that made a contribution's row, and ``fate_event`` the one that decided what became of it.
     kind_by_event_column = {"event": Kind.FRAGMENT_ARRIVED, "fate_event": Kind.FRAGMENT_DROPPED}
     for event_column, kind in kind_by_event_column.items():
         positions = event_range.read_column("contributions", event_column) - event_range.first
@@ -379,7 +388,7 @@ class LazyDetails:
         return self.read(self.events[rows])
 
     def read_long_reasons(self, events: Array) -> dict[int, str]:
-        """Return those reasons of some ascending events that the vocabulary lacks, such as an error's text."""
+        """Return those reasons of some ascending events that have no code: too long, or the vocabulary was full."""
         reasons = {}
         for event, (_detail, _absent_keys, _cause, reason) in self._decode_events(events):
             if reason is not None:
