@@ -1,4 +1,13 @@
-"""Driver of the syncer's machine in real time: sockets, journal, merges and mapped slots, without protocol logic."""
+"""Driver of the syncer's machine in real time: sockets, journal, merges and mapped slots, without protocol logic.
+
+A contribution takes this way through `SyncerDriver`:
+
+1. `turn` receives it, and the `Inbox` holds it until the mergers have checked its payload.
+2. `give` passes it to the machine, which orders a `Merge` once the round has its contributions.
+3. The mergers compute the new version, and `turn` passes their `MergeDone` to the machine.
+4. The machine's record of the merge is journalled, and then `_commit` makes the version current.
+5. On `CommitDone` the machine orders the UPDATEs, to which `_send_update` attaches the payload.
+"""
 
 from __future__ import annotations
 
@@ -39,8 +48,11 @@ from workbench.protocol.syncer.status import StatusTracker
 from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import Input, JournalWriter
 
-PLAIN = PayloadCheck(True, True, 0.0, None)
-"""Facts about a message without a payload."""
+PLAIN = PayloadCheck(finite=True, fits=True, norm=0.0, arrived=None)
+"""Stands in for the check of a message that is not a contribution."""
+
+_UNFIT = PayloadCheck.unfit()
+_UNKNOWN_LEARNER = -1
 
 
 @dataclass
@@ -60,29 +72,42 @@ class Inbox:
 
     def __init__(self, pass_on: Callable[[int, Any, PayloadCheck], None]) -> None:
         self._pass_on = pass_on
-        self._queues: dict[int, deque[_InboxEntry]] = {}
-        self._pending: dict[int, _InboxEntry] = {}
+        self._queues: dict[int, deque[_InboxEntry]] = {}  # by connection
+        self._unchecked: dict[int, _InboxEntry] = {}  # by the handle of the payload
 
     def put(self, connection: int, message: Any, check: PayloadCheck | None = PLAIN) -> None:
-        """Take a message; with ``check`` None its payload is still being checked, and `checked` follows."""
+        """Queue a message, and pass it on at once unless it has to wait for a check.
+
+        Parameters
+        ----------
+        connection : int
+            Number of the connection on which it arrived.
+        message : Any
+            The message, or None for the end of the connection.
+        check : PayloadCheck or None
+            None while its payload is being checked; `checked` then delivers the result.
+        """
         entry = _InboxEntry(connection, message, check)
         if check is None:
-            self._pending[message.handle] = entry
+            self._unchecked[message.handle] = entry
         self._queues.setdefault(connection, deque()).append(entry)
         self._flush(connection)
 
     def checked(self, handle: int, check: PayloadCheck) -> None:
-        """Take the result of the check of a payload."""
-        entry = self._pending.pop(handle)
+        """Take the result for the payload with this ``handle``, and pass on the messages that waited for it."""
+        entry = self._unchecked.pop(handle)
         entry.check = check
         self._flush(entry.connection)
 
     def _flush(self, connection: int) -> None:
+        """Pass on a connection's messages, up to the first whose payload is still being checked."""
         queue = self._queues[connection]
-        while queue and (check := queue[0].check) is not None:
+        while queue:
+            check = queue[0].check
+            if check is None:
+                return
             self._pass_on(connection, queue.popleft().message, check)
-        if not queue:
-            del self._queues[connection]
+        del self._queues[connection]
 
 
 STORAGE_RETRY_S = 0.5
@@ -98,13 +123,37 @@ class FatalSyncerError(RuntimeError):
 class SyncerDriver:
     """Driver that passes events to the machine and carries out its actions in order.
 
-    ``mergers`` check and merge contributions with this arithmetic. The run began at the monotonic time ``origin_ns``.
-    ``no_room`` is called with the reason while the journal cannot be written; it raises `FatalSyncerError` to end the
-    run. ``states`` is for the parts of a checkpoint.
+    Parameters
+    ----------
+    machine : SyncerMachine
+        Makes the decisions of the protocol.
+    wire : Any
+        The syncer's end of the connections. It holds each received payload under an integer handle.
+    arithmetic : SyncerArithmetic
+        Holds the global params of every fragment.
+    mergers : MergeThread or MergeProcesses
+        Check and merge contributions with that arithmetic.
+    journal : JournalWriter
+        Takes the machines' inputs and records.
+    book : StatusTracker
+        Derives the run's live status from the records.
+    origin_ns : int
+        Monotonic time at which the run began.
+    no_room : callable
+        Called with the reason while the journal cannot be written; it may raise `FatalSyncerError` to end the run.
+    states : StateFolder
+        Folder for the learners' parts of a checkpoint.
 
-    ``links`` applies link faults to received messages. ``finished`` says why the run is over, empty while it goes on.
-    ``committed`` lists commits (fragment, version) since they were last taken. ``on_journalled`` is called with
-    records once they are in the journal.
+    Attributes
+    ----------
+    links : LinkFilter
+        Applies injected link faults to received messages.
+    finished : str
+        Why the run is over; empty while it goes on.
+    committed : list of (int, int)
+        Fragment and version of each commit since the caller last emptied the list.
+    on_journalled : callable or None
+        Called with records once they are in the journal.
     """
 
     def __init__(
@@ -126,20 +175,26 @@ class SyncerDriver:
         self.book = book
         self.origin_ns = origin_ns
         self.no_room = no_room
+
         self.links = LinkFilter(TO_SYNCER, wire)
         self._pacer = SendPacer(self.links.faults)
         self._differences = RecentDifferences()
-        self._bytes_in_hand: dict[int, int] = {}  # of the differences that the wire has, by connection
+        self._difference_bytes: dict[int, int] = {}  # size of the differences being sent, by connection
+
         self.mergers = mergers
         mergers.begin(wire)
-        self.inbox = Inbox(self._passed)
+        self.inbox = Inbox(self._deliver_message)
         self.checkpoints = CheckpointCollector(arithmetic, wire, states, wire.wake)
-        self.events: deque[Any] = deque()
-        self.inputs: list[Input] = []
-        self.noted: list[LoggedInput] = []
-        self.sent = 0
-        self._arriving_parts: dict[int, tuple[int, int]] = {}
-        self._parts_checked_at = self._flows_due_at = 0
+
+        self.events: deque[Any] = deque()  # waiting for the machine
+        self.inputs: list[Input] = []  # waiting for the next write of the journal
+        self.noted: list[LoggedInput] = []  # inputs of a learner's machine that came with the current event
+        self.sent = 0  # messages that this process has sent
+
+        self._arriving_parts: dict[int, tuple[int, int]] = {}  # checkpoint and bytes so far, by connection
+        self._parts_checked_ns = 0
+        self._next_flow_report_ns = 0
+
         self.finished = ""
         self.divergence = DivergenceDetector()
         self.same_data = SameDataDetector()
@@ -157,130 +212,159 @@ class SyncerDriver:
         cut: CheckpointCut | None = None,
         aborted: Sequence[tuple[int, int]] = (),
     ) -> None:
-        """Carry out the first actions of this process."""
-        ceiling = staleness_ceiling(len(expected_learners(self.machine.state)), self.machine.num_params)
-        self._do_all(self.machine.start(self.now(), reason, uncommitted, cut, aborted, ceiling))
-        self._drain()
+        """Start the machine and carry out its first actions; the arguments are those of `SyncerMachine.start`."""
+        num_learners = len(expected_learners(self.machine.state))
+        ceiling = staleness_ceiling(num_learners, self.machine.num_params)
+        actions = self.machine.start(self.now(), reason, uncommitted, cut, aborted, staleness_ceiling=ceiling)
+        self._execute_actions(actions)
+        self._handle_queued_events()
 
     def turn(self, most_ms: float = POLL_MAX_MS) -> None:
-        """Wait until something happens or is due, at most ``most_ms``, and handle it."""
+        """Run the event loop once: wait at most ``most_ms`` for a message, a result or a deadline, and handle it."""
         # Inputs that led to neither a record nor a message are still buffered: write them before the wait.
         self._journal_inputs()
-        most = math.ceil(min(most_ms, POLL_MAX_MS))
-        if self.machine.state.snapshot is not None:
-            most = min(most, math.ceil(self.machine.state.fixed.state_limit_ns / PROGRESS_REPORTS / 1e6))
-        due_at = (self.machine.wake_at, self.links.next_at, self._pacer.next_at, self._flows_due_at)
-        messages = self.wire.poll(wait_ms(self.now(), most, *due_at))
+
+        state = self.machine.state
+        max_wait_ms = math.ceil(min(most_ms, POLL_MAX_MS))
+        if state.snapshot is not None:  # a checkpoint is being collected, and its progress must be reported in time
+            report_interval_ms = math.ceil(state.fixed.state_limit_ns / PROGRESS_REPORTS / 1e6)
+            max_wait_ms = min(max_wait_ms, report_interval_ms)
+        deadlines_ns = (self.machine.wake_at, self.links.next_at, self._pacer.next_at, self._next_flow_report_ns)
+        timeout_ms = wait_ms(self.now(), max_wait_ms, *deadlines_ns)
+        messages = self.wire.poll(timeout_ms)
+
         self._report_flows()
-        for connection, message in self.links.passing(self.now(), messages):
+        for connection, message in self.links.passing(self.now(), messages):  # link faults delay or drop some
             self.inbox.put(connection, message, self._check_payload(message))
-        # Through the inbox, so that a disconnect cannot overtake a payload that is still being checked.
+
         for connection in self.wire.closed():
-            self._bytes_in_hand.pop(connection, None)
+            self._difference_bytes.pop(connection, None)
             self.links.cancel_state(self.now(), connection)
-            self.inbox.put(connection, None)
-        for done in self.mergers.take():
-            if isinstance(done, ev.MergeDone):
-                self.give(done)
-            else:
-                self.inbox.checked(*done)
-        self._report_handed()
+            # Through the inbox, so that a disconnect cannot overtake a payload that is still being checked.
+            self.inbox.put(connection, message=None)
+
+        for result in self.mergers.take():
+            if isinstance(result, ev.MergeDone):
+                self.give(result)
+            else:  # the handle of a payload, and its check
+                self.inbox.checked(*result)
+
+        self._report_sent_updates()
         self._report_arriving_parts()
-        for gone in self.checkpoints.failed():
-            self.give(gone)
-        wake = self.machine.wake_at
-        if 0 <= wake <= self.now():
+        for failure in self.checkpoints.failed():
+            self.give(failure)
+
+        wake_ns = self.machine.wake_at  # negative if the machine wants no wake-up
+        if 0 <= wake_ns <= self.now():
             self.give(ev.Woken())
-        if self.divergence.has_diverged(self.machine.state):
+
+        if self.divergence.has_diverged(state):
             self.give(ev.StopRequested(DIVERGED))
-        elif self.same_data.has_found and not self.machine.state.ending:
+        elif self.same_data.has_found and not state.ending:  # learners train on identical data
             self.give(ev.StopRequested(SAME_DATA))
 
-    def _report_handed(self) -> None:
-        """Tell the machine of the UPDATEs that have left, which takes time on a narrow link."""
+    def _report_sent_updates(self) -> None:
+        """Tell the machine of the UPDATEs that have left; the pacer delays that under an injected bandwidth limit."""
         for connection, fragment, version in self.wire.handed():
-            members = self.machine.state.members.values()
-            learner = next((member.learner for member in members if member.connection == connection), -1)
-            nbytes = self._bytes_in_hand.pop(connection, 0) or self.arithmetic.theta(fragment).nbytes
+            learner = self._find_learner(connection)
+            nbytes = self._difference_bytes.pop(connection, None)
+            if nbytes is None:  # it carried the whole fragment
+                nbytes = self.arithmetic.theta(fragment).nbytes
             self._pacer.put(self.now(), learner, nbytes, (connection, fragment, version))
-        for handed in self._pacer.left(self.now()):
-            self.give(ev.UpdateHandedOff(*handed))
+
+        for connection, fragment, version in self._pacer.left(self.now()):
+            self.give(ev.UpdateHandedOff(connection, fragment, version))
+
+    def _find_learner(self, connection: int) -> int:
+        for member in self.machine.state.members.values():
+            if member.connection == connection:
+                return member.learner
+        return _UNKNOWN_LEARNER
 
     def _report_flows(self) -> None:
-        """Tell the machine of the payloads that are still arriving, if that is due."""
-        state = self.machine.state
-        now = self.now()
-        if now < self._flows_due_at:
+        """Tell the machine at intervals which payloads are still arriving, so that it keeps waiting for them."""
+        now_ns = self.now()
+        if now_ns < self._next_flow_report_ns:
             return
-        self._flows_due_at = now + state.fixed.flow_report_ns
+
+        state = self.machine.state
+        self._next_flow_report_ns = now_ns + state.fixed.flow_report_ns
         if state.flags.waits_while_bytes_flow:
-            for flow in self.links.flows(now):
+            for flow in self.links.flows(now_ns):
                 self.give(flow)
 
     def _report_arriving_parts(self) -> None:
-        """Tell the machine whose part of the checkpoint has made progress since the last check."""
+        """While a checkpoint is collected, tell the machine at intervals which learners' parts have made progress."""
         state = self.machine.state
-        now = self.now()
+        now_ns = self.now()
         if state.snapshot is None or not state.flags.checkpoint_outlasts_late:
             return
-        if now - self._parts_checked_at < state.fixed.state_limit_ns // PROGRESS_REPORTS:
+        report_interval_ns = state.fixed.state_limit_ns // PROGRESS_REPORTS
+        if now_ns - self._parts_checked_ns < report_interval_ns:
             return
-        before = self._arriving_parts
-        self._parts_checked_at = now
-        self._arriving_parts = self.links.arriving_parts(now) | self.wire.arriving_parts()
-        for connection, (number, nbytes) in self._arriving_parts.items():
-            if (number, nbytes) != before.get(connection):
-                self.give(ev.CheckpointPartProgressed(connection, number))
+        self._parts_checked_ns = now_ns
+
+        previous_parts = self._arriving_parts
+        self._arriving_parts = self.links.arriving_parts(now_ns) | self.wire.arriving_parts()
+        for connection, (checkpoint, received_bytes) in self._arriving_parts.items():
+            if (checkpoint, received_bytes) != previous_parts.get(connection):
+                self.give(ev.CheckpointPartProgressed(connection, checkpoint))
 
     def give(self, event: Any) -> None:
-        """Pass an event to the machine, and the events that follow from it in this process."""
+        """Pass an event to the machine and carry out its actions; likewise for the events that those cause at once."""
         self.events.append(event)
-        self._drain()
+        self._handle_queued_events()
 
-    def _drain(self) -> None:
+    def _handle_queued_events(self) -> None:
+        """Run the machine until no event is left, and buffer each for the journal so that it can be replayed."""
         while self.events:
             event = self.events.popleft()
-            now = self.now()
+            now_ns = self.now()
+            # A message carries the inputs of its learner's machine. They are removed, and journalled separately.
             self.noted = input_log.taken_out(event)
-            self.inputs.append(Input(SYNCER, self.machine.state.incarnation, now, _encode(event)))
-            self._do_all(self.machine.handle(now, event))
+            self.inputs.append(Input(SYNCER, self.machine.state.incarnation, now_ns, _encode(event)))
+            self._execute_actions(self.machine.handle(now_ns, event))
 
     def _check_payload(self, message: Any) -> PayloadCheck | None:
-        """Check a payload for the machine, which holds no arrays: whether it is finite and fits, and its norm.
+        """Check a contribution for the machine, which holds no arrays: whether it is finite and intact, and its norm.
 
-        None if the mergers deliver them later.
+        Return None if the mergers deliver the result later. Every other kind of message passes.
         """
         if not isinstance(message, Fragment):
             return PLAIN
         if message.handle < 0:  # the wire found a payload of a wrong size, or none
-            return PayloadCheck(True, False, 0.0, None)
+            return _UNFIT
         if message.codec not in CODECS and message.codec != requested_codec(self.machine.state, message):
-            # a learner must not make the syncer execute a function that the run does not use
-            return PayloadCheck(True, False, 0.0, None)
+            # A learner must not make the syncer execute a custom codec that the run does not use.
+            return _UNFIT
         return self.mergers.check_payload(message, self.wire.payload(message.handle))
 
-    def _passed(self, connection: int, message: Any, check: PayloadCheck) -> None:
-        """Give a message to the machine, or the end of its connection."""
+    def _deliver_message(self, connection: int, message: Any, check: PayloadCheck) -> None:
+        """Give the machine a message that leaves the inbox; None stands for the end of its connection."""
         if message is None:
             self.give(ev.Disconnected(connection))
         else:
             self.give(ev.Received(connection, message, check.finite, check.fits, check.norm, check.trouble))
 
-    def _do_all(self, todo: list[act.Action]) -> None:
+    def _execute_actions(self, actions: list[act.Action]) -> None:
         """Carry out actions in order, after one write of all their records."""
         records = []
-        for action in todo:
+        for action in actions:
             if isinstance(action, act.Append):
-                self.inputs += [Input(*row) for row in input_log.rows_with(action.records, self.noted)]
+                # The inputs of a learner's machine go into the journal with the records that they led to.
+                for row in input_log.rows_with(action.records, self.noted):
+                    self.inputs.append(Input(*row))
                 records += action.records
+
         # Log before effect: no message leaves and no slot is committed before its record is in the journal. So a
         # SIGKILL at any point loses nothing that another process has seen.
         if records:
-            self._journal(records)
-        for action in todo:
-            self._do(action)
+            self._write_journal(records)
+        for action in actions:
+            self._execute_action(action)
 
-    def _do(self, action: Any) -> None:
+    def _execute_action(self, action: Any) -> None:
+        """Carry out one action. `Append` needs nothing here, since its records are in the journal already."""
         kind = type(action)
         if kind is act.Send:
             # An input can lead to a message without a record, and must be in the journal before that message too.
@@ -298,10 +382,10 @@ class SyncerDriver:
             self.checkpoints.write(action)
         elif kind is act.DropCheckpoint:
             self.checkpoints.drop(action.snapshot)
-        elif kind is act.Release:
+        elif kind is act.Release:  # a received payload is no longer needed
             self.mergers.release(action.handle)
             self.wire.release(action.handle)
-        elif kind is act.CancelState:
+        elif kind is act.CancelState:  # the transfer of a learner's state is given up
             self.wire.cancel_state(action.connection, action.number)
         elif kind is act.Finish:
             self.finished = action.reason
@@ -310,54 +394,73 @@ class SyncerDriver:
             raise FatalSyncerError(action.reason)
 
     def _commit(self, order: act.Commit) -> None:
-        p = order.fragment
-        arithmetic = self.arithmetic
-        self.mergers.commit(p, order.version)
-        if arithmetic.has_differences:
-            self._differences.add(p, order.version, arithmetic.difference(p), arithmetic.theta(p).nbytes)
-        self.committed.append((p, order.version))
-        self.events.append(ev.CommitDone(order.round, p, order.version))
+        """Make a merged and journalled version the fragment's current one, and queue `CommitDone` for the machine."""
+        fragment = order.fragment
+        self.mergers.commit(fragment, order.version)
+
+        if self.arithmetic.has_differences:  # UPDATEs may carry the encoded change in place of the params
+            difference = self.arithmetic.difference(fragment)
+            fragment_bytes = self.arithmetic.theta(fragment).nbytes
+            self._differences.add(fragment, order.version, difference, fragment_bytes)
+
+        self.committed.append((fragment, order.version))
+        self.events.append(ev.CommitDone(order.round, fragment, order.version))
 
     def _send(self, action: act.Send) -> None:
+        """Set a message's serial number and send it; close a connection that does not accept an UPDATE."""
         message: Any = action.message
         self.sent += 1
-        # A learner journals this number in place of the message. It is unique over all incarnations of the syncer.
+        # A learner journals this number in place of the message. It is unique over all restarts of the syncer.
         message.serial = input_log.first_number(self.machine.state.incarnation) + self.sent
-        if isinstance(message, CopyCancelled):
+
+        if isinstance(message, CopyCancelled):  # a link fault may still hold back the state that was asked for
             self.links.cancel_state(self.now(), action.connection, message.number)
         if not isinstance(message, Update):
             self.wire.send(action.connection, action.channel, message)
             return
-        if not self._send_update(action, message):
+
+        is_accepted = self._send_update(action, message)
+        if not is_accepted:
             # The send queue is full or the peer is gone. The learner reconnects, and missing versions are sent again.
             self.wire.disconnect(action.connection)
             self.events.append(ev.Disconnected(action.connection))
 
     def _send_update(self, action: act.Send, message: Update) -> bool:
-        """Send the committed version, its differences, or the addressee's own row; return whether the link took it."""
-        where = (action.connection, action.channel, message)
-        if message.nbytes:
-            versions = (message.base_version, message.version)
-            payload = build_update_payload(
-                self._differences, message.fragment, *versions, message.nbytes, message.without
+        """Send an UPDATE with its payload; return whether the wire accepted it."""
+        connection = action.connection
+        fragment = message.fragment
+
+        if message.nbytes:  # set only if the machine chose to send the differences from ``base_version``
+            differences = build_update_payload(
+                self._differences,
+                fragment,
+                base_version=message.base_version,
+                version=message.version,
+                nbytes=message.nbytes,
+                omitted_learner=message.without,
             )
-            if payload is None:
+            if differences is None:
                 raise FatalSyncerError(
-                    f"the difference to version {message.version} of fragment {message.fragment} is not in the run's "
+                    f"the difference to version {message.version} of fragment {fragment} is not in the run's "
                     "folder any more; resume the run"
                 )
-            self._bytes_in_hand[action.connection] = message.nbytes
-            return bool(self.wire.send(*where, payload))
-        for learner, row in self.arithmetic.rows(message.fragment).items():
-            member = self.machine.state.members.get(learner)
-            if member is not None and member.connection == action.connection:
-                return bool(self.wire.send(*where, row, is_shared=False))
-        return bool(self.wire.send(*where, self.arithmetic.theta(message.fragment)))
+            self._difference_bytes[connection] = message.nbytes
+            return bool(self.wire.send(connection, action.channel, message, differences))
 
-    def _journal(self, records: list[Record]) -> None:
-        """Append the buffered inputs and then their records, in one write; retry while the disk is full."""
+        # Only under gossip are there rows: each learner then gets params of its own.
+        for learner, learner_params in self.arithmetic.rows(fragment).items():
+            member = self.machine.state.members.get(learner)
+            if member is not None and member.connection == connection:
+                return bool(self.wire.send(connection, action.channel, message, learner_params, is_shared=False))
+
+        global_params = self.arithmetic.theta(fragment)
+        return bool(self.wire.send(connection, action.channel, message, global_params))
+
+    def _write_journal(self, records: list[Record]) -> None:
+        """Append the buffered inputs and then the records in one write, and show the records to their observers."""
         items: list[Record | Input] = [*self.inputs, *records]
         self.inputs = []
+
         # Nothing may be sent before this write, so a full disk pauses the whole syncer.
         while True:
             try:
@@ -365,22 +468,24 @@ class SyncerDriver:
                 break
             except StorageFull as error:
                 self.book.storage_full = str(error)
-                self.no_room(str(error))
+                self.no_room(str(error))  # may raise to end the run
                 time.sleep(STORAGE_RETRY_S)
         self.book.storage_full = ""
-        self.book.note(records)
+
+        self.book.note(records)  # for the live status
         self.divergence.observe(records)
-        if self.machine.state.fixed.scripted:
+        if self.machine.state.fixed.scripted:  # a user's training script might give all learners the same data
             self.same_data.observe(records)
         if self.on_journalled is not None:
             self.on_journalled(records)
 
     def _journal_inputs(self) -> None:
+        """Write the buffered inputs now, without waiting for a record."""
         if self.inputs:
-            self._journal([])
+            self._write_journal(records=[])
 
     def close(self) -> None:
-        """End the merging, release the journal."""
+        """Stop the mergers, write the buffered inputs and close the journal."""
         self.mergers.close()
         self._journal_inputs()
         self.journal.close()

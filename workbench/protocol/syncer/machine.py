@@ -3,6 +3,9 @@
 It consists of membership, arrivals, one round machine for each round in flight, updates and settings. Drivers
 call `SyncerMachine.handle` with each event and execute the returned actions in order. They call it with `Woken` at
 `SyncerMachine.wake_at`.
+
+Each event goes to its entry in `_HANDLERS`, and then `SyncerMachine._settle` advances the rounds. Both only change the
+state and queue actions in ``core.out``: even a record reaches the journal only through the driver.
 """
 
 from __future__ import annotations
@@ -52,20 +55,30 @@ from workbench.protocol.syncer.state import (
 
 
 def new_state(fixed: FixedSettings, book: VersionedSettings, rules: int = NEWEST) -> SyncerState:
-    """Return the state of a new syncer, in which version 0 of every fragment is the initial weights."""
-    count = fixed.fragments
+    """Return the state of a new syncer, in which version 0 of every fragment is the initial weights.
+
+    Parameters
+    ----------
+    fixed : FixedSettings
+        The settings that cannot change during the run.
+    book : VersionedSettings
+        The settings that can.
+    rules : int
+        Revision of the protocol's rules; an older one reproduces older runs.
+    """
+    num_fragments = fixed.fragments
     state = SyncerState(
         fixed=fixed,
         book=book,
         members={},
-        versions=[0] * count,
-        version_rounds=[0] * count,
-        merged_at=[NEVER] * count,
-        sync_since=[UNSET] * count,
-        outer_revision=[0] * count,
+        versions=[0] * num_fragments,
+        version_rounds=[0] * num_fragments,
+        merged_at=[NEVER] * num_fragments,
+        sync_since=[UNSET] * num_fragments,
+        outer_revision=[0] * num_fragments,
         rules=rules,
     )
-    state.next_t, state.next_p = fixed.round_after(0)
+    state.next_t, state.next_p = fixed.round_after(0)  # the first round and its fragment
     state.closed_below = state.next_t
     return state
 
@@ -86,12 +99,12 @@ class SyncerMachine:
 
     @property
     def wake_at(self) -> int:
-        """Latest time at which the machine wants `Woken` [ns]."""
+        """Latest time at which the machine wants `Woken` [ns]; `UNSET` if it wants none."""
         return self.core.state.wake_at
 
     @property
     def num_params(self) -> int:
-        """Parameters of all fragments; 0 in a simulation without a model."""
+        """Number of parameters in all fragments; 0 in a simulation without a model."""
         return sum(layout.size for layout in self.core.layouts)
 
     def start(
@@ -105,164 +118,225 @@ class SyncerMachine:
     ) -> list[Action]:
         """Return the first actions of a process.
 
-        ``reason`` is ``new``, ``restart`` (during the run) or ``resume`` (after its end or loss). ``uncommitted`` and
-        ``aborted`` are as in `restart.RecoveredSyncer`, ``cut`` is the checkpoint to which a resume returned, from
-        `restart.cut_of`. ``staleness_ceiling`` is the largest ``max_staleness`` that the host's memory allows. It is
-        recorded, so that a replay on another host refuses the same values of a policy.
+        Parameters
+        ----------
+        now : int
+            Time since the run began [ns].
+        reason : str
+            ``new``, ``restart`` (during the run) or ``resume`` (after its end or loss).
+        uncommitted : sequence of (int, int, int)
+            Round, fragment and version of the merges that are in the journal without their commit.
+        cut : CheckpointCut, optional
+            The checkpoint to which a resume returned.
+        aborted : sequence of (int, int)
+            Round and fragment of the open rounds that the return to ``cut`` gives up.
+        staleness_ceiling : int, optional
+            The largest ``max_staleness`` that the host's memory allows.
         """
-        core = self._begin(now)
+        core = self._begin_input(now)
         state = core.state
         core.roster.forget()
         state.incarnation += 1
-        detail = detail_of(state.rules)
-        if cut is not None:
-            detail["cut"] = cut
-        if staleness_ceiling is not None and state.fixed.work != FIXED and state.flags.policies_steer:
-            detail["staleness_ceiling"] = staleness_ceiling
-            state.staleness_ceiling = staleness_ceiling
-        core.record(Kind.SYNCER_STARTED, reason=reason, detail=detail)
+        _record_start(core, reason, cut, staleness_ceiling)
+
         if reason == "resume":
             state.finished = False  # it may have been shut down gracefully
             if cut is None:
-                state.resumed_from = -1
-        state.snapshot_at = now
+                state.resumed_from = -1  # no checkpoint
+        state.snapshot_at = now  # the interval to the next checkpoint starts again
+
         if cut is not None:
-            core.record(Kind.RESTORED, value=float(cut["snapshot"]), digest=cut["digest"])
-            for t, p in aborted:
-                core.record(Kind.ROUND_ABORTED, round=t, fragment=p, reason="rolled_back")
+            _record_rollback(core, cut, aborted)
             live_settings.fit_quorum(core)
         if reason != "new":
-            # A merge counts once it is in the journal, even if the old process died before its commit.
-            for t, p, version in uncommitted:
-                core.record(Kind.MERGE_COMMITTED, round=t, fragment=p, version=version, reason="recovered")
-            for round_ in state.rounds.values():
-                round_.opened_at = now
-                core.record(Kind.ROUND_RESTARTED, round=round_.t, fragment=round_.p, setting=round_.revision)
-            for member in state.members.values():
-                late_contributions.cancel_all(core, member, "restart")  # their payloads died with the old process
+            _recover_rounds(core, uncommitted)
             guards.check_quorum(core)
+
         if state.start_until == UNSET:
             state.start_until = now + state.fixed.start_limit_ns
         state.next_beat = now + state.fixed.heartbeat_ns
         return self._settle()
 
     def handle(self, now: int, event: ev.SyncerInput) -> list[Action]:
-        core = self._begin(now)
+        """Handle one event at time ``now`` [ns]; return the actions that the driver must carry out, in order."""
+        core = self._begin_input(now)
         state = core.state
         if state.finished:
-            if isinstance(event, ev.RecordsReceived):
+            if isinstance(event, ev.RecordsReceived):  # of a process other than a learner
                 arrivals.journal_auxiliary_records(core, event.process, event.records)
             return core.out
+
         if state.wake_at != UNSET and now > state.wake_at + LATE_WAKE_NS:
             # This process was suspended. Without the shift it would declare every learner lost for its own sleep.
             gap = now - state.wake_at
+            # Move all timers, and leave each learner at least LATE_WAKE_NS to be heard again.
             shift(state, gap, now - state.fixed.heartbeat_limit_ns + LATE_WAKE_NS)
             core.roster.forget()
             core.record(Kind.SELF_STOPPED, value=gap / SECOND)
+
         handler = _HANDLERS.get(type(event))
-        if handler is not None:
+        if handler is not None:  # `Woken` has none
             _dispatch(core, handler, event)
         return self._settle()
 
-    def _begin(self, now: int) -> SyncerCore:
+    def _begin_input(self, now: int) -> SyncerCore:
+        """Return the core with its time set to ``now`` [ns] and an empty list of actions."""
         core = self.core
         core.now = now
         core.out = []
         return core
 
     def _settle(self) -> list[Action]:
-        """Handle everything that is due by now, then set the next wake-up."""
+        """Make every transition that is possible by now, set the next wake-up, and return all queued actions."""
         core = self.core
-        _expire(core)
-        _beat(core)
-        advance = arrival_pace.advance if core.state.fixed.pace == "arrivals" else rounds.advance
+        state = core.state
+        _handle_timeouts(core)
+        _send_heartbeats(core)
+
+        advance_round: Callable[[SyncerCore, Round], bool] = rounds.advance
+        if state.fixed.pace == "arrivals":
+            advance_round = arrival_pace.advance
+
         # One transition can enable another: a closed round lets the next one open, which may be ready at once.
         progressed = True
         while progressed:
             progressed = False
             _update_reservations(core)
-            for round_ in list(core.state.rounds.values()):
-                while round_.t in core.state.rounds and advance(core, round_):
+            for round_ in list(state.rounds.values()):  # a copy, since a round is removed when it closes
+                while round_.t in state.rounds and advance_round(core, round_):
                     progressed = True
-                    if round_.state <= RoundState.PULLING and round_.t in core.state.rounds:
+                    # The roster caches facts about learners. Before its merge, a round outdates only its own.
+                    is_collecting = round_.state <= RoundState.PULLING and round_.t in state.rounds
+                    if is_collecting:
                         core.roster.forget_round(round_)
                     else:
                         core.roster.forget()
-            progressed = rounds.open_rounds(core) or progressed
+            if rounds.open_rounds(core):
+                progressed = True
+
         checkpoints.start_when_due(core)
         ending.advance(core)
-        core.state.wake_at = _next_wake(core)
+        state.wake_at = _find_next_wake_ns(core)
         return core.out
 
 
-def _dispatch(core: SyncerCore, handler: Callable[[SyncerCore, Any], None], event: ev.SyncerInput) -> None:
-    """Handle an event, and tell the roster what it may have changed.
+def _record_start(core: SyncerCore, reason: str, cut: CheckpointCut | None, staleness_ceiling: int | None) -> None:
+    """Record the start of this process, and adopt the ceiling on ``max_staleness`` if a policy steers the run."""
+    state = core.state
+    detail = detail_of(state.rules)  # names the revision of the protocol's rules
+    if cut is not None:
+        detail["cut"] = cut
+    if staleness_ceiling is not None and state.fixed.work != FIXED and state.flags.policies_steer:
+        # It depends on the host's memory. With the record, a replay elsewhere refuses the same values of a policy.
+        detail["staleness_ceiling"] = staleness_ceiling
+        state.staleness_ceiling = staleness_ceiling
+    core.record(Kind.SYNCER_STARTED, reason=reason, detail=detail)
 
-    Only the events that come once for each learner in a round keep the indexes. So a new kind of event is safe.
+
+def _record_rollback(core: SyncerCore, cut: CheckpointCut, aborted: Sequence[tuple[int, int]]) -> None:
+    """Record that the run has returned to the checkpoint ``cut``, and which open rounds it gave up."""
+    core.record(Kind.RESTORED, value=float(cut["snapshot"]), digest=cut["digest"])
+    for round_number, fragment in aborted:
+        core.record(Kind.ROUND_ABORTED, round=round_number, fragment=fragment, reason="rolled_back")
+
+
+def _recover_rounds(core: SyncerCore, uncommitted: Sequence[tuple[int, int, int]]) -> None:
+    """Take over the rounds that the previous syncer process left unfinished."""
+    # A merge counts once it is in the journal, even if the old process died before its commit.
+    for round_number, fragment, version in uncommitted:
+        core.record(Kind.MERGE_COMMITTED, round=round_number, fragment=fragment, version=version, reason="recovered")
+
+    for round_ in core.state.rounds.values():
+        round_.opened_at = core.now
+        core.record(Kind.ROUND_RESTARTED, round=round_.t, fragment=round_.p, setting=round_.revision)
+
+    for member in core.state.members.values():
+        late_contributions.cancel_all(core, member, "restart")  # their payloads died with the old process
+
+
+def _dispatch(core: SyncerCore, handler: Callable[[SyncerCore, Any], None], event: ev.SyncerInput) -> None:
+    """Call an event's handler, and invalidate what the roster has cached: for one learner (``touch``) or for all.
+
+    Only the events that come once for each learner in a round keep the cache. So a new kind of event is safe.
     """
     state = core.state
-    loop_end = core.state.loop_end
+    previous_loop_end = state.loop_end  # the step at which a script ended its training loop concerns every learner
     handler(core, event)
-    if isinstance(event, ev.UpdateHandedOff):  # it makes no rule due
+
+    if isinstance(event, ev.UpdateHandedOff):  # it outdates nothing in the cache
         return
-    message = event.message if isinstance(event, ev.Received) else None
-    if isinstance(message, FromMember) and message.learner in state.members and state.loop_end == loop_end:
-        core.roster.touch(state.members[message.learner])
+    if isinstance(event, ev.Received):
+        message = event.message
+        if isinstance(message, FromMember) and message.learner in state.members and state.loop_end == previous_loop_end:
+            core.roster.touch(state.members[message.learner])
+            return
     elif isinstance(event, ev.BytesArrived) and event.learner in state.members:
         core.roster.touch(state.members[event.learner])
-    else:
-        core.roster.forget()
+        return
+    core.roster.forget()
 
 
 def _has_reservations(state: SyncerState, member: Member) -> bool:
+    """Return whether a learner has early or late PULLs, or is so far away or slow that it is pulled early."""
     return bool(member.reserved or member.lagging)
 
 
 def _update_reservations(core: SyncerCore) -> None:
-    """End the reservations that cannot be merged, and make those that are due."""
+    """End the reservations (PULLs ahead of or behind their round) that cannot be merged, and send new ones."""
     if core.state.fixed.pace == "arrivals":
         late_contributions.expire(core)
         arrival_pace.send_pulls(core)
-    elif core.roster.groups(_has_reservations)[True]:
+        return
+
+    learners_with_reservations = core.roster.groups(_has_reservations)[True]
+    if learners_with_reservations:
         late_contributions.expire(core)
         early_pulls.free_for_quorum(core)
         early_pulls.send_due(core)
 
 
 DOUBLINGS_MAX = 10
-"""Losses in a row after which the limit of `_stuck_limit_ns` no longer doubles."""
+"""Connections closed in a row after which the limit of `_stuck_limit_ns` no longer doubles."""
 
 
 def _timeout_at(state: SyncerState, member: Member) -> int | None:
     """Return when a connected learner counts as lost or stalled, unless it sends something [ns]."""
     if not member.connected:
         return None
-    lost_at = member.last_heard + state.fixed.heartbeat_limit_ns
-    if member.stalled or not member.healed:
-        return lost_at
-    # + 1: a learner stalls only after this age, not at it.
-    return min(lost_at, member.metadata_at + admission.max_metadata_age_ns(member) + 1)
+
+    lost_ns = member.last_heard + state.fixed.heartbeat_limit_ns
+    if member.stalled or not member.healed:  # healed: it has a sound, complete model and has made a step on it
+        return lost_ns
+
+    # + 1: a learner stalls only after its last METADATA has this age, not at it.
+    stalled_ns = member.metadata_at + admission.max_metadata_age_ns(member) + 1
+    return min(lost_ns, stalled_ns)
 
 
-def _expire(core: SyncerCore) -> None:
-    """Handle all expired timeouts: heartbeats, stalls, unanswered pulls, the start limit."""
+def _handle_timeouts(core: SyncerCore) -> None:
+    """Handle the expired timeouts of heartbeats, stalls, PULLs, state transfers, checkpoints and the run's start."""
     state = core.state
-    now = core.now
-    for member in core.roster.due(_timeout_at, now):
-        if now - member.last_heard >= state.fixed.heartbeat_limit_ns:
+    now_ns = core.now
+    for member in core.roster.due(_timeout_at, now_ns):
+        silence_ns = now_ns - member.last_heard
+        if silence_ns >= state.fixed.heartbeat_limit_ns:
             membership.lose(core, member, "heartbeat")
-        else:
+        else:  # it is alive, but reports no steps
             member.stalled = True
-            core.roster.touch(member)  # its METADATA is too old now, so it is not clean any more
-            core.record(
-                Kind.LEARNER_STALLED, peer=process_of(member.learner), value=(now - member.metadata_at) / SECOND
-            )
+            core.roster.touch(member)  # its METADATA is too old now, which outdates its cached eligibility
+            metadata_age_s = (now_ns - member.metadata_at) / SECOND
+            core.record(Kind.LEARNER_STALLED, peer=process_of(member.learner), value=metadata_age_s)
+
     for round_ in list(state.rounds.values()):
-        if round_.state == RoundState.READY and round_.stuck_since != UNSET:
-            _break_silent(core, round_)
+        has_lost_quorum = round_.state == RoundState.READY and round_.stuck_since != UNSET
+        if has_lost_quorum:
+            _drop_unanswering_learners(core, round_)
+
     state_transfers.expire(core)
     checkpoints.expire(core)
-    if not state.began and state.start_until != UNSET and now >= state.start_until and state.members:
+
+    is_start_overdue = not state.began and state.start_until != UNSET and now_ns >= state.start_until
+    if is_start_overdue and state.members:  # rounds begin with the learners that have joined
         membership.begin(core, "start_limit")
     guards.check_quorum_before_start(core)
 
@@ -270,68 +344,88 @@ def _expire(core: SyncerCore) -> None:
 def _stuck_limit_ns(core: SyncerCore, member: Member) -> int:
     """Return the time limit of a pull in a round without a quorum, after which the connection counts as broken.
 
-    The limit doubles after every loss until an answer arrives. A link on which a fragment takes longer is slow, not
-    broken, and another incarnation would only send the fragment again.
+    The limit doubles each time it expires, until an answer arrives. A link on which a fragment takes longer is slow,
+    not broken, and after reconnecting the learner would only send the fragment again.
     """
-    least = max(2 * core.state.fixed.heartbeat_limit_ns, int(8 * member.pull_ema))
-    return least << min(member.unanswered, DOUBLINGS_MAX)
+    mean_round_trip_ns = member.pull_ema
+    first_limit_ns = max(2 * core.state.fixed.heartbeat_limit_ns, int(8 * mean_round_trip_ns))
+    doublings = min(member.unanswered, DOUBLINGS_MAX)
+    return first_limit_ns << doublings
 
 
-def _break_silent(core: SyncerCore, round_: Round) -> None:
-    """Close a living connection that lost a PULL or its answer: the PULL can only be repeated on a new one."""
+def _drop_unanswering_learners(core: SyncerCore, round_: Round) -> None:
+    """Declare the learners lost whose answer is overdue in a round that has lost its quorum.
+
+    A living connection may have lost the PULL or its answer, and the PULL can only be repeated on a new one.
+    """
     for learner, pull in round_.pulls.items():
         member = core.state.members[learner]
-        if (
-            member.connected
-            and pull.incarnation == member.incarnation
-            and pull.state == PullState.OUTSTANDING
-            and core.now - max(round_.stuck_since, member.uploaded_at) >= _stuck_limit_ns(core, member)
-        ):
+        is_same_connection = member.connected and pull.incarnation == member.incarnation
+        if not is_same_connection or pull.state != PullState.OUTSTANDING:
+            continue
+
+        waiting_since_ns = max(round_.stuck_since, member.uploaded_at)  # arriving bytes restart the wait
+        if core.now - waiting_since_ns >= _stuck_limit_ns(core, member):
             member.unanswered += 1
             membership.lose(core, member, "unanswered")
 
 
-def _beat(core: SyncerCore) -> None:
-    """Send a heartbeat, which also acknowledges records."""
+def _send_heartbeats(core: SyncerCore) -> None:
+    """Queue a heartbeat for every connected learner, if it is time. It also acknowledges the learner's records."""
     state = core.state
     if core.now < state.next_beat:
         return
+
     state.next_beat = core.now + state.fixed.heartbeat_ns
     for member in state.members.values():
         if member.connected:
             core.send(member, Beat)
 
 
-def _next_wake(core: SyncerCore) -> int:
-    """Return the earliest time at which something may be due."""
+def _find_next_wake_ns(core: SyncerCore) -> int:
+    """Return the earliest time at which a timer may expire [ns]; `UNSET` once the run has finished."""
     state = core.state
     if state.finished:
         return UNSET
-    wake = min(state.next_beat, checkpoints.wake_at(core), state_transfers.wake_at(core))
+
+    wake_ns = min(state.next_beat, checkpoints.wake_at(core), state_transfers.wake_at(core))
     if state.ending:
-        wake = min(wake, ending.wake_at(state))
-    elif (spent_at := budget.wake_at(state)) is not None:
-        wake = min(wake, spent_at)
-    if not state.began and state.start_until > core.now:
-        wake = min(wake, state.start_until)
-    if state.short_since != UNSET and not (state.quorum_lost or state.began or state.ending):
-        wake = min(wake, state.short_since + guards.QUORUM_REPORT_DELAY_NS)
-    if timeouts := core.roster.ranking(_timeout_at):
-        wake = min(wake, timeouts[0][0])
+        wake_ns = min(wake_ns, ending.wake_at(state))
+    else:
+        budget_spent_ns = budget.wake_at(state)
+        if budget_spent_ns is not None:
+            wake_ns = min(wake_ns, budget_spent_ns)
+
+    if not state.began:  # the first round still waits for learners to join
+        if state.start_until > core.now:
+            wake_ns = min(wake_ns, state.start_until)
+        is_short_of_quorum = state.short_since != UNSET
+        if is_short_of_quorum and not state.quorum_lost and not state.ending:
+            wake_ns = min(wake_ns, state.short_since + guards.QUORUM_REPORT_DELAY_NS)
+
+    timeouts = core.roster.ranking(_timeout_at)
+    if timeouts:
+        first_timeout_ns, _learner = timeouts[0]
+        wake_ns = min(wake_ns, first_timeout_ns)
+
     for round_ in state.rounds.values():
         if round_.state == RoundState.GRACE:
-            wake = min(wake, round_.quorum_at + round_.window_ns)
+            wake_ns = min(wake_ns, round_.quorum_at + round_.window_ns)
         elif round_.state == RoundState.PULLING:
-            wake = min(wake, round_.pull_until)
-    return max(wake, core.now + 1)  # a wake-up at the present time could keep virtual time from advancing
+            wake_ns = min(wake_ns, round_.pull_until)
+
+    return max(wake_ns, core.now + 1)  # a wake-up at the present time could keep virtual time from advancing
 
 
-def _merge_done(core: SyncerCore, done: ev.MergeDone) -> None:
-    """Journal a computed merge and the changes of settings that follow from it; then order its commit."""
-    if (round_ := merging.on_merge_done(core, done)) is not None:
-        work.on_merge(core, round_, done)
-        token_schedule.follow_tokens(core, round_)
-        core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p] + 1))
+def _on_merge_done(core: SyncerCore, result: ev.MergeDone) -> None:
+    """Queue the records of a computed merge and of the settings that change with it, and then its commit."""
+    round_ = merging.on_merge_done(core, result)
+    if round_ is None:  # the result was not accepted, so there is no version to commit
+        return
+
+    work.on_merge(core, round_, result)
+    token_schedule.follow_tokens(core, round_)
+    core.out.append(Commit(round_.t, round_.p, core.state.versions[round_.p] + 1))
 
 
 _HANDLERS: dict[type, Any] = {
@@ -339,7 +433,7 @@ _HANDLERS: dict[type, Any] = {
     ev.BytesArrived: link_flow.on_upload,
     ev.Disconnected: lambda core, event: membership.on_disconnect(core, event.connection),
     ev.RecordsReceived: lambda core, event: arrivals.on_auxiliary_records(core, event.process, event.records),
-    ev.MergeDone: _merge_done,
+    ev.MergeDone: _on_merge_done,
     ev.CommitDone: merging.on_commit_done,
     ev.UpdateHandedOff: lambda core, event: updates.on_handed_off(
         core, event.connection, event.fragment, event.version
