@@ -72,6 +72,7 @@ def test_bad_wording_gets_its_finding_code(check, text, code):
         "x = {'found': 'struck'}  # one snapshot",
         "x = (a if b else c), (d if e else f)",
         "x = '# fmt: skip'",
+        '"""The weight of arXiv 2604.21428, Section 3.2."""',
     ],
 )
 def test_good_wording_has_no_findings(check, text):

@@ -16,6 +16,8 @@ RIDDLE = re.compile(
     r"Nobody|Somebody|Anybody|Everybody|Those|They)\b"
 )
 OUTSIDE = re.compile(r"\b(DESIGN|PROTOCOL|ALGORITHM|REPORTED|REDESIGN)\b(?!_)|\b[Ss]ections? \d")
+PAPER_SECTION = re.compile(r"arXiv\s+\d{4}\.\d{5},\s+Section \d")
+"""A section of a named paper, which any reader can look up."""
 
 
 def check(source: SourceFile) -> Iterator[Finding]:
@@ -24,7 +26,7 @@ def check(source: SourceFile) -> Iterator[Finding]:
         if RIDDLE.match(text):
             message = f"begins with {text.split()[0]!r}; say what it does (a verb) or is (a noun)"
             yield Finding(source.path, line, "riddle", message)
-        if match := OUTSIDE.search(text):
+        if match := OUTSIDE.search(PAPER_SECTION.sub("", text)):
             message = f"cites {match[0]!r}, which is not in the repository; cite a page of docs/, or say it here"
             yield Finding(source.path, line, "outside-citation", message)
 

@@ -182,7 +182,7 @@ def merge_fragment(
 ) -> MergeInfo:
     """Merge the contributions to a fragment and make the outer step, into ``job.theta_out`` and ``job.state_out``.
 
-    This is the arithmetic of Section 3.2 in Decoupled DiLoCo (arXiv 2604.21428), where each anchor is the syncer's
+    This is the arithmetic of Decoupled DiLoCo (arXiv 2604.21428, Section 3.2), where each anchor is the syncer's
     params Theta. For the params theta_m and the weight w_m of each learner m::
 
         v_m = anchor_m - theta_m

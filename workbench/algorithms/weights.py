@@ -11,8 +11,8 @@ WeightRule = Callable[[int, int, int], float]
 def tokens2_per_step(c_steps: int, c_tokens: int, age: int) -> float:
     """Return the token count times the tokens per step, w = c_tokens (c_tokens / c_steps) (arXiv 2604.21428).
 
-    This is the weight in Section 3.2 of Decoupled DiLoCo. It is linear in the steps at a constant batch, and quadratic
-    in the batch size. It is 0.0 without a step or a token.
+    This is the weight of Decoupled DiLoCo (arXiv 2604.21428, Section 3.2). It is linear in the steps at a constant
+    batch, and quadratic in the batch size. It is 0.0 without a step or a token.
 
     Parameters
     ----------

@@ -102,7 +102,7 @@ class Adopt(msgspec.Struct, tag="adopt", gc=False):
 
 
 class Publish(msgspec.Struct, tag="publish", gc=False):
-    """Learner: publish a fragment, or all (-1), to the host copy."""
+    """Learner: publish the params of a fragment, or of all (-1), so that PULLs get these values."""
 
     fragment: int
 

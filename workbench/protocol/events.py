@@ -79,7 +79,7 @@ class StepEnded(msgspec.Struct, tag="step_ended", gc=False):
 
 
 class Captured(msgspec.Struct, tag="captured", gc=False):
-    """A host copy of a fragment was encoded for a PULL; ``sound`` says whether the learner's own values are."""
+    """A published fragment was encoded for a PULL; ``sound`` says whether the learner's own values are."""
 
     round: int
     fragment: int

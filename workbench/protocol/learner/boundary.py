@@ -48,7 +48,7 @@ def on_step_ended(core: LearnerCore, event: StepEnded) -> None:
 def _count_step(core: LearnerCore, event: StepEnded) -> None:
     """Add a finished step to the counters, and update whether the learner is healed, that is, fit to be merged.
 
-    For every fragment p, ``c_steps[p] += 1`` and ``c_tokens[p] += tokens`` (the paper, Section 3.1).
+    For every fragment p, ``c_steps[p] += 1`` and ``c_tokens[p] += tokens`` (arXiv 2604.21428, Section 3.1).
     """
     state = core.state
     state.n += 1  # the local step

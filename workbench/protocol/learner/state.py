@@ -125,7 +125,7 @@ class PendingLeave(msgspec.Struct):
 
 
 class PublishedCounters(msgspec.Struct, gc=False):
-    """The counters of these names in `LearnerState`, as of the last host copy."""
+    """The counters of these names in `LearnerState`, as of the last published params."""
 
     n: int
     c_steps: list[int]

@@ -30,7 +30,7 @@ class RoundWeights(NamedTuple):
 def compute_weights(core: SyncerCore, round_: Round) -> RoundWeights:
     """Call the weight rule for each contribution that has arrived; raise `RuleFailed` if it fails.
 
-    The rule's next states are only returned. They take effect with the record that closes the round.
+    The rule's next states are only returned. They take effect with the record MERGED, or with a skip for zero weights.
     """
     version = core.state.versions[round_.p]
     has_stored_states = core.state.part_states is not msgspec.UNSET
