@@ -118,7 +118,7 @@ class LearnerArithmetic:
 
         # For the next step and its record
         self._result_faults: list[tuple[int, Corruption]] = []  # each with its fragment
-        self._fold_error: str | None = None  # of a custom fold
+        self._fold_error_message: str | None = None  # of a custom fold
         self.logged: list[LogEntry] = []  # by folds and the trigger
 
     def close(self) -> None:
@@ -141,16 +141,16 @@ class LearnerArithmetic:
         Returns
         -------
         StepResult
-            The trainer's result. Its metrics also hold what folds and the trigger have reported since the last step.
+            The trainer's result. Its ``measures`` also hold what folds and the trigger reported since the last step.
         """
         time_s = order.time_s if self._optimizer_takes_context else None
         result = self.trainer.step(*self._make_trainer_arguments(order), meanwhile, time_s)
         if time_s is not None:
-            result.measures[PART_TIME] = time_s
+            result.measures[PART_TIME] = time_s  # so that a replay tells a custom optimiser the same time
         self._local_step = order.step
 
         if self._sends_gradient:
-            self._pending_gradient.add(self.trainer.descent, result.tokens)
+            self._pending_gradient.add(self.trainer.descent, result.tokens)  # descent is the negative grads
             fragment = None
         else:
             fragment = self._find_due_fragment(order.global_step + 1)
@@ -165,7 +165,9 @@ class LearnerArithmetic:
         # The due fragment will be pulled soon. For a script, the machine orders such copies itself.
         if fragment is not None and not self.trainer.in_host_memory and not self._is_scripted:
             self.trainer.copy_to_host(self._layouts[fragment].names)
-        self.keep_due(order.global_step)
+        self.keep_due(order.global_step)  # acts only with capture_at = due
+
+        # From this summary, the syncer's trigger decides whether the round merges.
         if fragment is not None and self._has_trigger:
             with LogCollector() as collector:
                 result.measures.update(self._summarize_drift(fragment, order))
@@ -174,9 +176,9 @@ class LearnerArithmetic:
         if self.logged:
             result.measures.update(with_entries(result.measures, self.logged))
             self.logged = []
-        if self._fold_error:
-            result.measures[FOLD_ERROR] = self._fold_error
-            self._fold_error = None
+        if self._fold_error_message:
+            result.measures[FOLD_ERROR] = self._fold_error_message
+            self._fold_error_message = None
         if self._is_audited_step(order.step):
             result.measures[TENSORS] = self.digest_tensors()
         return result
@@ -313,7 +315,10 @@ class LearnerArithmetic:
         return draw % audit_every == 0
 
     def digest_tensors(self) -> list[int]:
-        """Return a digest of each tensor that the learner would send, in the order of their names."""
+        """Return a digest of every tensor of the params, or of the pending gradient, in the order of their names.
+
+        An audit compares them to find the tensors that were computed wrongly.
+        """
         digests = []
         for _name, tensor in sorted(self._outgoing_tensors.items()):
             digest_64_bits = digest(np.asarray(tensor))
@@ -634,7 +639,7 @@ class LearnerArithmetic:
         except RuleFailed as error:
             if isinstance(error.__cause__, ConfigError | TimeLimitExceeded):
                 raise
-            self._fold_error = str(error)
+            self._fold_error_message = str(error)
             return update, fold_state
 
         # A copy, since a device may use the array in place, and the function may write its own again.

@@ -126,7 +126,7 @@ class TrainStep:
 
     @property
     def mesh(self) -> Mesh | None:
-        """The learner's devices; None if it has only one."""
+        """The learner's devices: the constructor's mesh, else that of ``inner.mesh``; None for one device."""
         if self._mesh is not None:
             return self._mesh
         return mesh_of(self._inner.mesh)

@@ -20,8 +20,9 @@ from workbench.protocol.details import ScoresDetail
 class StepResult(NamedTuple):
     """Result of one inner step: loss before it, mean over its batch [nat], and the tokens in that batch.
 
-    ``batch`` counts sequences in a micro-batch, ``accumulation`` micro-batches. ``measures`` are plain numbers:
-    learning rate, gradient norm, and those of the model as means over the micro-batches.
+    ``batch`` counts sequences in a micro-batch, ``accumulation`` micro-batches. ``measures`` hold the learning rate,
+    the gradient norm, and the model's metrics as means over the micro-batches. The learner adds logged values, digests
+    and errors of parts, for the step's record.
     """
 
     loss: float

@@ -208,7 +208,7 @@ class StateBlocks:
         path.unlink(missing_ok=True)
 
     def free(self, name: str) -> None:
-        """Remove a state file that is no longer needed; an unknown name is ignored."""
+        """Remove the file of a learner's state, sent for a peer or a checkpoint; an unknown name is ignored."""
         with self._lock:
             path = self._files.pop(name, None)
         if path is not None:

@@ -158,7 +158,10 @@ class IncarnationRows:
         return np.flatnonzero(is_process & is_start).tolist()
 
     def _inherit_identity(self, row: int, process: int, start_number: int) -> None:
-        """Copy host, pid and fingerprint from the previous incarnation of the same start, if there is one."""
+        """Copy host, pid and fingerprint from the previous incarnation of the same start, if there is one.
+
+        A start is one launch of a process. Rejoining without a restart adds an incarnation, here ``row``.
+        """
         earlier_rows = [other for other in self._find_rows(process, start_number) if other != row]
         if not earlier_rows:
             return

@@ -86,7 +86,11 @@ class SeqIndex:
         segments[-1].events.frombytes(events.tobytes())
 
     def forget_old(self, stored_events: int) -> None:
-        """Note that all events so far, ``stored_events`` in number, are stored; keep the last `WINDOW_EVENTS`."""
+        """Note that all events so far, ``stored_events`` in number, are stored; keep the last `WINDOW_EVENTS`.
+
+        Older events leave each process's segments of rising seqs, and ``read_stored`` gets them from the tape when they
+        are needed. Without that function, all stay.
+        """
         self._highest_stored_seqs = dict(self.highest_seqs)
         window_start = stored_events - WINDOW_EVENTS
         if self._read_stored is None or window_start <= self.first_event:
