@@ -1138,7 +1138,9 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "header_end": "find_header_end",
         "item_frames": "iter_item_frames",
         "next_frame": "parse_frame",
+        "re": "tape.journal.frames.re",
         "record_frames": "iter_record_frames",
+        "xxhash": "tape.journal.frames.xxhash",
     },
     "tape.journal.hash_chain": {
         "Link": "ChainHead",
@@ -1201,6 +1203,9 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "rows_where": "find_rows_where",
     },
     "tape.store.repository": {
+        "array_metadata": "tape.store.arrays.encode_array_metadata",
+        "attributes_of": "tape.store.columns.read_group_attributes",
+        "encode": "tape.store.arrays.encode_chunk",
         "final_chunk": "choose_final_chunk_rows",
         "root_attributes": "read_root_attributes",
         "writing": "translate_write_errors",
