@@ -16,6 +16,7 @@ import os
 import shutil
 import tarfile
 import tempfile
+from functools import partial
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -114,6 +115,51 @@ def logged_mean(v, w, ctx):
     wb.log(elapsed=ctx.elapsed, norms=np.linalg.norm(v, axis=1).mean(keepdims=True))
     return w @ v
 """
+BEFORE_THE_TRIAL = """
+import jax
+import jax.numpy as jnp
+import numpy as np
+from flax import nnx
+
+
+class FixedNorm(nnx.Module):
+    def __init__(self, rngs):
+        self.trunk = nnx.Linear(3, 4, use_bias=False, rngs=rngs)
+        self.norm = nnx.BatchNorm(4, momentum=0.9, use_running_average=True, rngs=rngs)
+        self.head = nnx.Linear(4, 1, rngs=rngs)
+        self.is_ready = False
+
+    def __call__(self, x):
+        scale = 1.0 if self.is_ready else 2.0
+        self.is_ready = True
+        return scale * self.head(jax.nn.tanh(self.norm(self.trunk(x))))[..., 0]
+
+
+def fixed_norm(rngs):
+    def loss(model, batch):
+        return jnp.mean((model(batch["x"]) - batch["y"]) ** 2) / batch["level"][0]
+
+    return FixedNorm(rngs), loss
+
+
+def bare_state():
+    def init(key):
+        params = {"w": jax.random.normal(key, (3,)), "b": jnp.zeros(1), "gain": jnp.ones(3), "shift": jnp.zeros(3)}
+        return {"params": params, "batch_stats": {"mean": jnp.ones(3)}}
+
+    def loss(variables, batch):
+        params, mean = variables["params"], variables["batch_stats"]["mean"]
+        x = (batch["x"] - mean) * params["gain"] + params["shift"]
+        error = jnp.mean((x @ params["w"] + params["b"] - batch["y"]) ** 2)
+        return error, {"mean": (mean + batch["x"].mean(0)) / 2}
+
+    return init, loss
+
+
+def levels(seed, learner, n):
+    x = np.random.default_rng([seed, learner + 1, n]).standard_normal((4, 3), np.float32)
+    return {"x": x, "y": 5 * np.sin(x.sum(-1)), "level": np.full(4, 1 + n % 3, np.float32)}
+"""
 BEFORE_EQUAL_PARTS = """
 import workbench as wb
 
@@ -141,6 +187,7 @@ RESUMED = (
     "script",
     "long_rounds",
     "numerics_3",
+    "numerics_4",
     "gossip_parts",
     "eval_params",
 )
@@ -228,12 +275,45 @@ def train_token_budget(small):
     wb.train_virtual(config.ending_at(tokens=14 * step_tokens), "token_budget")
 
 
+def train_measured_budget(small):
+    """End at a budget with last rounds, and with a schedule that follows the tokens spent, as from revision 23 on."""
+    import workbench as wb
+
+    config = wb.RunConfig().set(small).set({"virtual.slow": (1, 3)}, quorum=1)
+    step_tokens = config.learners * config.inner.batch * config.model.context
+    kill = {"kind": "kill", "learner": 0, "at_merge": 3, "down_s": 0.2}
+    wb.train_virtual(config.ending_at(tokens=14 * step_tokens), "measured_budget", faults=[kill])
+
+
+def train_numerics_4(small, out="numerics_4", model="fixed_norm"):
+    """Train a custom model with what is particular to ``model.numerics=4``.
+
+    A finished optimiser is clipped. In ``fixed_norm`` a fixed BatchNorm trains, a flag is forgotten at every step, and
+    a scalar divisor weights the micro-batches. ``bare_state`` loses the state that its loss returns.
+    """
+    import optax
+
+    import workbench as wb
+    from workbench.config import load
+
+    parts = custom_parts(BEFORE_THE_TRIAL, cell=4)
+    settings = {key: value for key, value in small.items() if not key.startswith("model.")}
+    settings |= {"learners": 2, "quorum": 1, "snapshot_every": 4, "eval_batches": 3, "inner.accumulation": 2}
+    config = load(**settings, model=parts[model], data=parts["levels"])
+    config = config.set({"inner.optimizer": optax.sgd(0.02, momentum=0.9)})
+    assert config.model.numerics == 4
+    wb.train_virtual(config, out, faults=[{"kind": "kill", "learner": 1, "at_merge": 5, "down_s": 0.1}])
+
+
 SCENARIOS = {
     "optax_switch": train_optax_switch,
     "long_rounds": train_long_rounds,
     "numerics_3": train_numerics_3,
     "gossip_parts": train_gossip_parts,
     "token_budget": train_token_budget,
+    "measured_budget": train_measured_budget,
+    "numerics_4": train_numerics_4,
+    "bare_state": partial(train_numerics_4, out="bare_state", model="bare_state"),
 }
 """Runs that need more than a configuration."""
 
