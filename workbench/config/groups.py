@@ -21,7 +21,9 @@ EVALUATED = ("eval_every",)
 BUILT_IN_OPTIMIZERS = ("adamw", "sgd", "muon")
 NUMERICS_WITH_METRICS = 3
 """The first ``model.numerics`` that records the metrics of a custom loss."""
-CUSTOM_NUMERICS = 4
+NUMERICS_WITH_STATE = 4
+"""The first ``model.numerics`` that keeps what the forward pass of a custom model writes."""
+CUSTOM_NUMERICS = 5
 """The ``model.numerics`` that comes with a custom model, or with an inner optimiser that is not built in."""
 
 
@@ -100,7 +102,7 @@ class ModelConfig:
     )
     numerics: int = setting(
         2,
-        "revision of the inner step, which a stored run keeps; a custom model or inner optimiser brings 4",
+        "revision of the inner step, which a stored run keeps; a custom model or inner optimiser brings 5",
         1,
         CUSTOM_NUMERICS,
         earlier=Earlier(value=1, beside="model.vocab"),

@@ -6,7 +6,7 @@ import functools
 from typing import Final
 
 from workbench.config import ModelConfig
-from workbench.config.groups import CUSTOM_NUMERICS, NUMERICS_WITH_METRICS
+from workbench.config.groups import CUSTOM_NUMERICS, NUMERICS_WITH_METRICS, NUMERICS_WITH_STATE
 
 
 class NumericsFlags:
@@ -53,7 +53,7 @@ class NumericsFlags:
         self.records_loss_metrics: Final = revision >= NUMERICS_WITH_METRICS
         """The metrics that a custom loss returns are outputs of the step, which may change how XLA fuses it."""
 
-        is_fourth = revision >= CUSTOM_NUMERICS
+        is_fourth = revision >= NUMERICS_WITH_STATE
         self.keeps_written_variables: Final = is_fourth
         """The writes of a forward pass are kept, from micro-batch to micro-batch too, and constants are stored."""
         self.weighs_batches: Final = is_fourth
@@ -64,6 +64,10 @@ class NumericsFlags:
         """A schedule inside an inner optimiser follows the global step, and no unused learning rate is recorded."""
         self.evaluates_averages: Final = is_fourth
         """The evaluation params of an averaging inner optimiser travel with the fragments, and are evaluated."""
+
+        is_fifth = revision >= CUSTOM_NUMERICS
+        self.keeps_fixed_modes: Final = is_fifth
+        """A layer whose author fixed its mode, such as a BatchNorm on its running average, keeps it in training."""
 
 
 _flags_of = functools.cache(NumericsFlags)

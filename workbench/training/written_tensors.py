@@ -11,7 +11,7 @@ import numpy as np
 
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.config import RunConfig
-from workbench.config.groups import CUSTOM_NUMERICS
+from workbench.config.groups import CUSTOM_NUMERICS, NUMERICS_WITH_STATE
 from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 from workbench.models.adapters import Tensors
@@ -50,7 +50,7 @@ def written_names(config: RunConfig) -> frozenset[str]:
 
 def check_kept(config: RunConfig) -> None:
     """Raise `ConfigError` if a new run would lose a part of its custom model."""
-    if config.model.numerics < CUSTOM_NUMERICS:
+    if config.model.numerics < NUMERICS_WITH_STATE:
         _check_nothing_written(config)
         return
     model = custom_model(config.model)
