@@ -30,7 +30,7 @@ def small(**inner):
 
 
 @pytest.mark.parametrize(
-    ("inner", "reference"),
+    ("inner", "optimizer"),
     [
         ({"optimizer": "lion"}, optax.lion(0.03)),
         ({"optimizer": "sgd(momentum=0.9)"}, optax.sgd(0.03, 0.9)),
@@ -40,10 +40,9 @@ def small(**inner):
         ({"optimizer": optax.adamw(COSINE)}, optax.adamw(COSINE)),
     ],
 )
-def test_steps_and_gradient_norms_are_those_of_a_plain_loop(inner, reference):
+def test_steps_and_gradient_norms_are_those_of_a_plain_loop(inner, optimizer):
     learner, _ = learner_of(from_toml(to_toml(small(**inner))))
     init, loss = linear()
-    optimizer = optax.chain(optax.clip_by_global_norm(1.0), reference)
     params = init(None)
     opt_state = optimizer.init(params)
     for g in range(5):

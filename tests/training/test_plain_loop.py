@@ -93,7 +93,6 @@ def test_one_learner_equals_the_plain_loop(seed, model, optimizer, data, accumul
         "optimizer": OPTIMIZERS[optimizer],
         "learning_rate": LEARNING_RATE,
         "lr_schedule": "constant",
-        "max_grad_norm": 0,
         "gradient_accumulation_steps": accumulation,
     }
     settings = {"model": model, "data": data, "inner": inner, "sync_interval": SYNC_INTERVAL, "seed": seed}

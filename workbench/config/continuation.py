@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from workbench.config.aliases import documented_key
+from workbench.config.clipping import MAX_GRAD_NORM, has_chosen_clipping
 from workbench.config.custom_code.sources import own_names
 from workbench.config.hf.pretrained import INHERITED, parent_settings
 from workbench.config.keys import METHOD, SETTINGS
@@ -62,7 +63,12 @@ def restoring_flags(config: RunConfig, parent: RunConfig) -> list[str]:
         with suppress(ConfigError):  # the method's settings are then listed one by one
             config = replace(config, {METHOD: parent.method})
             flags += ["--method", parent.method]
-    for key, (_, value) in diff(config, parent).items():
+    missing = {key: value for key, (_, value) in diff(config, parent).items()}
+    if "inner.optimizer" in missing:  # another optimiser brings its own default
+        missing.pop(MAX_GRAD_NORM, None)
+        if has_chosen_clipping(parent.inner) and not has_chosen_clipping(config.inner):
+            missing[MAX_GRAD_NORM] = parent.inner.clip
+    for key, value in missing.items():
         if key in _RECIPE and key not in chosen:
             flags += ["--set", f"{documented_key(key)}={_as_typed(value)}"]
     return flags

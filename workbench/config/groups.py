@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from workbench.config.clipping import BUILT_IN_MAX_GRAD_NORM, ClippingOrigin, noting_given_clip
+from workbench.config.clipping import BUILT_IN_OPTIMIZERS as BUILT_IN_OPTIMIZERS
 from workbench.config.declaration import LEARNER, Earlier, setting, with_documented_names
 
 DECODER = ("model.kind", "decoder", "moe")
@@ -18,7 +20,6 @@ ADAMW = ("inner.optimizer", "adamw", "muon")
 SCRIPTED = ("script.command",)
 EVALUATED = ("eval_every",)
 """Settings with which others have an effect (`Setting.acts_with`)."""
-BUILT_IN_OPTIMIZERS = ("adamw", "sgd", "muon")
 NUMERICS_WITH_METRICS = 3
 """The first ``model.numerics`` that records the metrics of a custom loss."""
 NUMERICS_WITH_STATE = 4
@@ -283,8 +284,9 @@ class DataConfig:
 
 
 @with_documented_names
+@noting_given_clip
 @dataclass(frozen=True)
-class InnerConfig:
+class InnerConfig(ClippingOrigin):
     """Inner optimiser of a learner; its schedule follows the global step."""
 
     optimizer: str = setting(
@@ -328,7 +330,12 @@ class InnerConfig:
     eps: float = setting(1e-8, "AdamW: epsilon", 0, 1, acts_with=ADAMW)
     decay: float = setting(0.1, "AdamW: weight decay of matrices", 0, 100, name="weight_decay", acts_with=ADAMW)
     clip: float = setting(
-        1.0, "largest global norm of a gradient; 0: no clipping", 0, 1e9, name="max_grad_norm", aliases=("grad_clip",)
+        BUILT_IN_MAX_GRAD_NORM,
+        "largest global norm of a gradient; 0: no clipping, the default for a custom optimiser or one of optax",
+        0,
+        1e9,
+        name="max_grad_norm",
+        aliases=("grad_clip",),
     )
     batch: int = setting(
         8, "sequences per micro-batch", 1, 10**6, name="batch_size", aliases=("micro_batch_size",), live="learner"

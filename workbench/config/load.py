@@ -18,6 +18,7 @@ from workbench.config.aliases import documented_key, each_setting, known_key, wi
 from workbench.config.attention import XLA, depends_on_device
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
 from workbench.config.chosen_method import ChosenMethod
+from workbench.config.clipping import MAX_GRAD_NORM, default_max_grad_norm, has_chosen_clipping, settle_clipping
 from workbench.config.custom_code.named_files import announce_code, named_code
 from workbench.config.data_paths import missing_paths
 from workbench.config.derived import (
@@ -112,11 +113,14 @@ def load(
         file = _beside_a_script(file, typed)
     base = _base_of({**file, **typed})
     layers = _complete_layers(layers_of(base, file, typed))
+    is_clipping_chosen = _chooses_clipping(layers.changes, otherwise=_chooses_clipping(layers.described))
     if METHOD not in layers.changes and not layers.described:
         config = _build({**base, **layers.changes}, ChosenMethod())
+        settle_clipping(config.inner, is_clipping_chosen)
         return _with_length(config, layers.changes, base["rounds"])
     before, stored = described_settings(base, layers.described)
     config = _build(*apply_changes(before, stored, _replacing_stored_tokens(layers)))
+    settle_clipping(config.inner, is_clipping_chosen)
     if toml is not None:
         log_notes(logger, _method_notes(toml, file, layers, before, config))
         log_notes(logger, _schedule_notes(toml, layers, config))
@@ -131,6 +135,19 @@ def _replacing_stored_tokens(layers: SettingLayers) -> Mapping[str, Any]:
     if is_whole(layers.described) and layers.changes.get("until.epochs"):
         return {"until.tokens": 0, **layers.changes}
     return layers.changes
+
+
+def _chooses_clipping(values: Mapping[str, Any], otherwise: bool = False) -> bool:
+    """Return whether some values choose ``inner.max_grad_norm``; ``otherwise`` if they lack it.
+
+    A stored configuration spells out every key, so there only another value than the default is a choice.
+    """
+    if MAX_GRAD_NORM not in values:
+        return otherwise
+    if not is_whole(values):
+        return True
+    optimizer = values.get("inner.optimizer", SETTINGS["inner.optimizer"].default)
+    return bool(values[MAX_GRAD_NORM] != default_max_grad_norm(optimizer))
 
 
 def _with_length(config: RunConfig, changes: Mapping[str, Any], preset_rounds: int) -> RunConfig:
@@ -353,7 +370,9 @@ def parse_sets(texts: Iterable[str]) -> dict[str, Any]:
 def replace(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
     """Return a copy of ``config`` with changed keys or another method, after the usual checks."""
     changes = _typed(changes)
-    return _with_length(_replace(config, changes), changes, _preset_rounds_of(config))
+    changed = _replace(config, changes)
+    settle_clipping(changed.inner, _chooses_clipping(changes, otherwise=has_chosen_clipping(config.inner)))
+    return _with_length(changed, changes, _preset_rounds_of(config))
 
 
 def _replace(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
@@ -410,7 +429,11 @@ def settings_toml(config: RunConfig) -> str:
 def from_toml(text: str) -> RunConfig:
     """Return the configuration in ``text``; a preset in it is only recorded, not looked up."""
     flat = _with_earlier_values(_typed(read_toml(text)))
-    return replace(RunConfig(), flat) if METHOD in flat else _build(*split_chosen_method(flat))
+    if METHOD in flat:
+        return replace(RunConfig(), flat)
+    config = _build(*split_chosen_method(flat))
+    settle_clipping(config.inner, _chooses_clipping(flat))
+    return config
 
 
 def _with_earlier_values(stored: dict[str, Any]) -> dict[str, Any]:
@@ -458,6 +481,8 @@ def starting_point(config: RunConfig) -> RunConfig:
         changes[CHECKPOINT_EVERY] = 0  # as in the presets of earlier releases, and in sweeps
     if not config.script.checkpoints:
         changes.pop(SCRIPT_CHECKPOINTS, None)  # likewise
+    if (max_grad_norm := default_max_grad_norm(config.inner.optimizer)) != base.inner.clip:
+        changes[MAX_GRAD_NORM] = max_grad_norm
     return replace(base, changes) if changes else base
 
 

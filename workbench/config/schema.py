@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any
 
 from workbench.config.chosen_method import ChosenMethod
+from workbench.config.clipping import complete_clipping
 from workbench.config.declaration import (
     LEARNER,
     MERGE,
@@ -403,6 +404,7 @@ class RunConfig(_RoundsOrigin):
             of, _, name = key.rpartition(".")
             owner = getattr(self, of) if of else self
             object.__setattr__(owner, name, convert(key, getattr(owner, name)))
+        complete_clipping(self.inner)
         if self.script.command:  # a replay or a resume may start in any folder
             object.__setattr__(self.script, "cwd", os.path.abspath(self.script.cwd))
         check(self)

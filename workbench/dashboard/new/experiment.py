@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from workbench.config import PRESETS, RunConfig, diff
 from workbench.config.aliases import documented_key
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints, preset_interval
+from workbench.config.clipping import MAX_GRAD_NORM, has_chosen_clipping
 from workbench.config.keys import (
     CHOICES,
     COMMAND,
@@ -119,6 +120,10 @@ class Experiment(NamedTuple):
         notes = {}
         if typed({"rounds": texts["rounds"]})[0]["rounds"] != self.config.rounds == NO_LIMIT:
             notes["rounds"] = "the budget replaces it; type another number to keep both"
+        if typed({MAX_GRAD_NORM: texts[MAX_GRAD_NORM]})[0][MAX_GRAD_NORM] != self.config.inner.clip:
+            notes[MAX_GRAD_NORM] = (
+                f"this optimiser's default is {self.config.inner.clip:g}; type a number to replace it"
+            )
         if method not in METHODS:
             return notes
         shown = typed({key: texts[key] for key in (*METHODS[method].values, "rounds", "eval_every")})[0]
@@ -143,6 +148,8 @@ class Experiment(NamedTuple):
         if self.is_sweep and has_preset_checkpoints(self.config):
             changes.pop(CHECKPOINT_EVERY, None)  # converted by a method; a sweep would take it as asked for
         values = {key: value for key, (_, value) in changes.items() if key != "preset"}
+        if has_chosen_clipping(self.config.inner):  # also the default, which a swept optimiser would change
+            values[MAX_GRAD_NORM] = self.config.inner.clip
         length = RunLength.of(self.config)
         if length.has_budget or self.varied.keys() & BUDGET_KEYS:
             values.pop("rounds", None)  # a budget replaces them, unless they are given beside it
