@@ -4,7 +4,8 @@
 `layers` and `blocks`. `pretrained` loads published weights, and `freezing` keeps tensors out of training.
 `numerics` has the flags of a stored revision.
 
-A `custom` model is wrapped by `adapters`, `nnx_adapter` or `linen_adapter`. `recognition` classifies its tensors,
-`variables` holds its state as float32, and `logical_axes` gives it a mesh. `dataflow` reads its traces, as
-`batch_weights` does for the count that divides its loss.
+A `custom` model gets the interface of `adapters` from `pure_adapter`, `linen_adapter` or `nnx_adapter`, or for a stored
+run from `released_adapters`. `custom_manifest` lists its tensors, with the kinds of `recognition`, and `custom_loss`
+calls it. `variables` holds its state as float32, `returned_state` finds that in the result of a loss, and
+`logical_axes` gives it a mesh. `dataflow` reads its traces, as `batch_weights` does for the divisor of its loss.
 """

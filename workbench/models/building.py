@@ -12,7 +12,8 @@ from flax import nnx
 
 from workbench.algorithms.fragments import TensorSpec
 from workbench.config import ModelConfig
-from workbench.models.custom import custom_loss, custom_model, custom_values
+from workbench.models.custom import custom_model, custom_values
+from workbench.models.custom_loss import custom_loss
 from workbench.models.gpt2 import GPT2, token_loss
 from workbench.models.layers import Metrics, declared_values
 from workbench.models.pretrained import pretrained_values

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import fnmatch
 import re
 from collections.abc import Iterable, Sequence
-from fnmatch import fnmatchcase
 
 from workbench.algorithms.fragments import STATISTIC, TensorSpec
 from workbench.errors import ConfigError
@@ -33,11 +33,17 @@ def select_frozen(tensors: Sequence[TensorSpec], patterns: Sequence[str]) -> tup
     """
     names = [tensor.name for tensor in tensors]
     frozen: set[str] = set()
+    unmatched = []
     for pattern in patterns:
-        matches = {name for name in names if fnmatchcase(name, pattern.removeprefix("!"))}
+        matches = set(fnmatch.filter(names, pattern.removeprefix("!")))
+        if pattern.startswith("!"):
+            frozen -= matches
+        else:
+            frozen |= matches
         if not matches:
-            raise _refusal(f"{pattern!r:.80} matches no tensor", names)
-        frozen = frozen - matches if pattern.startswith("!") else frozen | matches
+            unmatched.append(f"{pattern!r:.80}")
+    if unmatched:
+        raise _refusal(f"{' and '.join(unmatched)} {'match' if unmatched[1:] else 'matches'} no tensor", names)
     text = ",".join(patterns)
     if patterns and not frozen:
         raise _refusal(f"{text!r:.200} freezes nothing (to freeze all but GLOB, write *,!GLOB)", names)

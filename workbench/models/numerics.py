@@ -12,7 +12,7 @@ from workbench.config.groups import CUSTOM_NUMERICS, NUMERICS_WITH_METRICS, NUME
 class NumericsFlags:
     """Arithmetic and data handling under one revision. All flags that apply to its model are true in a new run."""
 
-    def __init__(self, revision: int) -> None:
+    def __init__(self, revision: int) -> None:  # noqa: PLR0915 - one statement for each flag
         is_second = revision >= 2
 
         self.flattens_matmuls: Final = is_second
@@ -68,6 +68,8 @@ class NumericsFlags:
         is_fifth = revision >= CUSTOM_NUMERICS
         self.keeps_fixed_modes: Final = is_fifth
         """A layer whose author fixed its mode, such as a BatchNorm on its running average, keeps it in training."""
+        self.keeps_returned_state: Final = is_fifth
+        """State that a custom loss returns is kept in any pytree, with or without the name of its collection."""
 
 
 _flags_of = functools.cache(NumericsFlags)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 import numpy as np
 
-from workbench.errors import ConfigError
+from workbench.models.freezing import summarise_names
+from workbench.models.refusals import ModelProblems, model_refusal
 
 EXACT_INTEGER_MAX = 1 << 24
 """Largest integer up to which float32 holds every one."""
@@ -20,6 +22,11 @@ def is_key(variable: Any) -> bool:
     if jnp.issubdtype(variable.dtype, jax.dtypes.prng_key):
         return True
     return bool(variable.dtype == jnp.uint32 and variable.shape[-1:] == (2,))
+
+
+def is_short_float(variable: Any) -> bool:
+    """Return whether an array, or its shape and dtype, has floats of 16 bits."""
+    return variable.dtype in (jnp.bfloat16, jnp.float16)
 
 
 def to_tensor(variable: Any) -> jax.Array:
@@ -47,18 +54,25 @@ def from_tensor(tensor: Any, like: Any) -> jax.Array:
     return jnp.round(tensor).astype(like.dtype)
 
 
-def check_exact(name: str, tensor: np.ndarray, like: Any) -> None:
-    """Raise `ConfigError` if the tensor of an integer variable may have lost digits."""
-    if jnp.issubdtype(like.dtype, jnp.integer) and np.abs(tensor).max() >= EXACT_INTEGER_MAX:
-        raise ConfigError(
-            f"{name} holds integers of {EXACT_INTEGER_MAX:,} or more, which a run's float32 tensors would round; "
-            "keep smaller ones in it, and compute these from them in the forward pass"
+def check_exact(tensors: Mapping[str, np.ndarray], variables: Mapping[str, Any]) -> None:
+    """Raise `ConfigError` if tensors may have lost digits of the integer variables with their names."""
+    integers = [name for name in tensors if jnp.issubdtype(variables[name].dtype, jnp.integer)]
+    if rounded := [name for name in integers if np.abs(tensors[name]).max() >= EXACT_INTEGER_MAX]:
+        raise model_refusal(
+            f"{summarise_names(rounded)} holds integers of {EXACT_INTEGER_MAX:,} or more, which a run's float32 "
+            "tensors would round; keep smaller ones in it, and compute these from them in the forward pass"
         )
 
 
-def check_stays_integer(name: str, before: Any, after: Any) -> None:
-    """Raise `ConfigError` if a step makes a float of an integer variable, which `from_tensor` would round."""
-    dtype = jnp.result_type(before)
-    if jnp.issubdtype(dtype, jnp.integer) and jnp.issubdtype(jnp.result_type(after), jnp.inexact):
-        line = f"{name} begins as {dtype} and becomes a float, which a run cannot keep; begin with a float, as 0.0"
-        raise ConfigError(line, code="conflict", key="model")
+def check_stay_integers(before: Mapping[str, Any], after: Mapping[str, Any]) -> None:
+    """Raise `ConfigError` if a step makes floats of integer variables, which `from_tensor` would round.
+
+    Both arguments have variables by name; ``after`` has those that the step has written.
+    """
+    problems = ModelProblems()
+    for name, variable in after.items():
+        dtype = jnp.result_type(before[name])
+        if jnp.issubdtype(dtype, jnp.integer) and jnp.issubdtype(jnp.result_type(variable), jnp.inexact):
+            problem = f"{name} begins as {dtype} and becomes a float, which a run cannot keep"
+            problems.add(f"{problem}; begin with a float, as 0.0")
+    problems.raise_if_any()

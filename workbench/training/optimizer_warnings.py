@@ -13,6 +13,7 @@ from workbench.config.inner_optimizers import has_own_learning_rate, optimizer_n
 from workbench.config.registry import read_part
 from workbench.models.batch_weights import LossCount, read_count
 from workbench.models.building import manifest, measured_loss
+from workbench.models.custom import custom_model
 from workbench.models.numerics import numerics_of
 from workbench.training.custom_data import count_tokens
 from workbench.training.optimizer_traits import FLAT, MODEL, TREE_KEY, OptimizerTraits
@@ -31,6 +32,9 @@ def optimizer_warnings(program: Program) -> list[str]:
         return []
     config = program.config
     warnings = [_muon_head_warning(program), _batch_weights_warning(program)]
+    if config.model.own:
+        model_name = read_part(config.model.own).name
+        warnings += [f"{model_name}: {note}" for note in sorted(custom_model(config.model).adapter.notes)]
     if config.inner.optimizer not in INNER_OPTIMIZERS:
         traits = read_traits(config.model, config.inner, program.fragmentation.tensors)
         name = optimizer_name(config.inner.optimizer)

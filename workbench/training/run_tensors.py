@@ -14,6 +14,7 @@ from workbench.models.building import manifest
 from workbench.models.custom import custom_model
 from workbench.models.freezing import select_frozen, split_patterns
 from workbench.models.numerics import numerics_of
+from workbench.models.refusals import model_refusal
 from workbench.training.custom_parts import naming_the_part
 from workbench.training.optimizers import traits_of
 from workbench.training.written_tensors import written_names
@@ -30,21 +31,22 @@ def frozen_tensors(model: ModelConfig, written: Collection[str] = ()) -> tuple[T
 
 def trained_tensors(model: ModelConfig, written: Collection[str] = ()) -> tuple[TensorSpec, ...]:
     """Return the params and statistics that are not frozen, in the order of their names; see `frozen_tensors`."""
-    specs = {spec.name: spec for spec in manifest(model)}
-    patterns = split_patterns(model.frozen)
-    constants: Collection[str] = ()
-    if model.own:
-        custom = custom_model(model)
-        patterns = (*custom.frozen, *patterns)
-        constants = custom.variables.keys() - set(written)
-        for name in written:
-            if name in custom.variables:
-                specs[name] = custom.variables[name]
-            elif IN_COLLECTION in custom.adapter.metadata.get(name, ()):
-                specs[name] = specs[name]._replace(kind=STATISTIC)
-    tensors = sorted(specs.values())
-    frozen = set(select_frozen(tensors, patterns))
-    return tuple(spec for spec in tensors if spec not in frozen and spec.name not in constants)
+    if not model.own:
+        tensors = manifest(model)
+        frozen = set(select_frozen(tensors, split_patterns(model.frozen)))
+        return tuple(spec for spec in tensors if spec not in frozen)
+
+    custom = custom_model(model)
+    specs = {spec.name: spec for spec in custom.tensors if spec.name not in custom.variables}
+    for name in written:
+        if name in custom.variables:
+            specs[name] = custom.variables[name]
+        elif IN_COLLECTION in custom.adapter.metadata.get(name, ()):
+            specs[name] = specs[name]._replace(kind=STATISTIC)
+    trained = tuple(spec for spec in sorted(specs.values()) if spec.name not in custom.frozen)
+    if custom.frozen and all(spec.kind == STATISTIC for spec in trained):
+        raise model_refusal("every tensor of the model is frozen or is state that its loss returns; thaw a param")
+    return trained
 
 
 def frozen_tensors_of(config: RunConfig) -> tuple[TensorSpec, ...]:
