@@ -88,10 +88,11 @@ class _ExpressionBuilder:
         self.makers[id(function)] = f"def {name}():"  # reserves the number before the parts of the function take theirs
         text, _ = _text(function)
         if function.__name__ == "<lambda>":
-            node = copy.deepcopy(lambda_node(function))
+            node = lambda_node(function)
+            arguments = copy.copy(node.args)
             defaults = (self.expression(value, "a lambda") for value in function.__defaults__ or ())
-            node.args.defaults = [ast.parse(default, mode="eval").body for default in defaults]
-            text = f"def made({ast.unparse(node.args)}):\n    return {ast.unparse(node.body)}"
+            arguments.defaults = [ast.parse(default, mode="eval").body for default in defaults]
+            text = f"def made({ast.unparse(arguments)}):\n    return {ast.unparse(node.body)}"
         held = [f"{used} = {self.expression(value, function.__name__)}" for used, value in _used(function, text)]
         body = [*held, text, f"return {function.__name__.replace('<lambda>', 'made')}"]
         return f"def {name}():\n{textwrap.indent(chr(10).join(body), '    ')}"

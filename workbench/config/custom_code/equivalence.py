@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import copy
 import dataclasses
 import random
 import re
@@ -139,16 +138,30 @@ def _label(value: Any) -> str:
     return repr(value) if isinstance(value, SCALARS) else str(getattr(value, "__name__", ""))
 
 
-def _statements(function: FunctionType) -> list[str]:
-    """Return a function's body without docstrings, whose indentation may differ; its arguments if it has no source."""
-    node = copy.deepcopy(definition_of(function))
+def _statements(function: FunctionType) -> list[Any]:
+    """Return the `_syntax` of a function's body; its arguments if it has no source."""
+    node = definition_of(function)
     if node is None:
         code = function.__code__
         return list(code.co_varnames[: code.co_argcount])
-    for inner in ast.walk(node):
-        if isinstance(inner, ast.Expr) and isinstance(inner.value, ast.Constant):
-            inner.value = ast.Constant(None)
-    return [ast.dump(ast.Return(node.body))] if isinstance(node, ast.Lambda) else list(map(ast.dump, node.body))
+    if isinstance(node, ast.Lambda):
+        return [_syntax(ast.Return(node.body))]
+    return [_syntax(statement) for statement in node.body]
+
+
+def _syntax(node: Any) -> Any:
+    """Return a syntax tree as nested lists of texts, without docstrings, whose indentation may differ.
+
+    Only the fields of a node are read. All trees share nodes such as ``ast.Load``, and a traceback in IPython gives
+    these a ``parent``, through which a deep copy would reach the tree of a whole library file.
+    """
+    if isinstance(node, list):
+        return [_syntax(member) for member in node]
+    if not isinstance(node, ast.AST):
+        return repr(node)
+    if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
+        return "docstring"
+    return [type(node).__name__, *(_syntax(value) for _, value in ast.iter_fields(node))]
 
 
 def _members(value: Any, with_globals: bool) -> dict[Any, Any]:
