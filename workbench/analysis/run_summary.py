@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import xarray as xr
 
+from workbench.algorithms.logged.entries import VALIDATION_PREFIX
 from workbench.analysis.epochs import epochs
 from workbench.analysis.metrics.availability import gaps
 from workbench.analysis.metrics.exchanges import declined_rounds
@@ -16,7 +17,7 @@ from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.metrics.ledger import ledger_of, merged_share
 from workbench.analysis.metrics.participation import participation_of
 from workbench.analysis.metrics.staleness import contribution_means, staleness_of
-from workbench.analysis.metrics.validation import evaluated_s, merges_behind
+from workbench.analysis.metrics.validation import evaluated_s, merges_behind, read_last_metrics
 from workbench.analysis.presence import faults, presences
 from workbench.analysis.statistics import SummaryStatistics, spread
 from workbench.analysis.tables import (
@@ -178,11 +179,13 @@ def summary(source: TableSource, config: RunConfig | None = None, sizes: Sequenc
         ``time_s`` from the start of training to the close of the run [s]. ``epochs`` are passes over the training set.
         ``ended_by`` names the limit that ended the run: ``rounds``, ``tokens`` (also for epochs), ``seconds``,
         ``loss``, or ``script`` for the end of its loop; None if it has reached none.
+        ``validation_NAME`` is the last value of each scalar metric of a custom loss or a script.
         A value is None if it is unknown, for example because an imported log lacks it.
     """
     tables = tables_of(source, config, sizes)
     reason = tables.end_reason
-    return {**_compute_numbers(source, tables), "ended_by": reason if reason in REACHED else None}
+    metrics = {VALIDATION_PREFIX + name: value for name, value in read_last_metrics(tables).items()}
+    return {**_compute_numbers(source, tables), **metrics, "ended_by": reason if reason in REACHED else None}
 
 
 def summary_numbers(source: TableSource) -> dict[str, Any]:

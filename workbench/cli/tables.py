@@ -392,6 +392,8 @@ def validation(report: Report, width: int) -> Iterator[Any]:
     yield Text(f"validation loss {losses}{best}", style="bold")
     if report["accuracy"] is not None:
         yield f"accuracy {report['accuracy']:.1f} % of the validation images"
+    if report["metrics"]:
+        yield Text(tape_text.format_metrics(report["metrics"]))
     yield Text(f"measured on {tape_text.validation_set_text(report['yardstick'])}", style="dim")
     yield from (Text(f"evaluations: {note}", style="yellow") for note in tape_text.evaluation_notes(report))
     first = 1 if report["first"] is not None else 0

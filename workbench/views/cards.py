@@ -45,7 +45,14 @@ from workbench.views.palette import GREEN, ORANGE, SKY, VERMILLION
 from workbench.views.result import caveat_html, result_html
 from workbench.views.staleness_text import STALENESS_HEADS, STALENESS_NOTE, format_staleness_cells
 from workbench.views.summary_table import HEADLINE_KEYS, Quantity, comparison_row, quantity
-from workbench.views.tape_text import describe_end, describe_progress, evaluation_notes, first_settings, setting_text
+from workbench.views.tape_text import (
+    describe_end,
+    describe_progress,
+    evaluation_notes,
+    first_settings,
+    format_metrics,
+    setting_text,
+)
 
 if TYPE_CHECKING:  # these load JAX
     from workbench.replay.report import ReplayReport
@@ -290,6 +297,7 @@ def _lines(tape: xr.DataTree, run: dict[str, Any]) -> list[tuple[str, str]]:
         ("initial settings", first_settings(run)),
         ("emulated", "; ".join(emulated(flatten(tables_of(tape).config)))),
         ("validation loss", f"{' → '.join(losses)} {evaluated['unit']}" if losses else "no evaluation"),
+        ("validation metrics", format_metrics(evaluated["metrics"])),
         ("evaluations", "; ".join(evaluation_notes(evaluated))),
         ("faults", ", ".join(faults[:FAULTS_NAMED]) + more),
         ("events", f"{events:,}, numbered 0 to {events - 1:,}" if events else "0"),

@@ -57,6 +57,7 @@ QUANTITIES = {
     "val_loss_first": Quantity("validation loss, first", spec=".4f", unit="{loss}"),
     "val_loss_last": Quantity("validation loss, last", spec=".4f", unit="{loss}"),
     "accuracy": Quantity("accuracy", spec=".1f", unit="%"),
+    "validation_metrics": Quantity("validation metrics", "Metrics of a custom loss or script at the last evaluation."),
     "epochs": Quantity("epochs", spec=",.3f"),
     "merges": Quantity("merges", "Completed merges, and the length of the run."),
     "merged_share": Quantity(
@@ -218,6 +219,8 @@ def _training(report: Report) -> Iterator[SummaryRow]:
     yield SummaryRow("val_loss", value, formatting.short_unit(validation["unit"]))
     if accuracy is not None:
         yield SummaryRow("accuracy", f"{accuracy:.1f} %", "of the validation images")
+    if metrics := validation["metrics"]:
+        yield SummaryRow("validation_metrics", tape_text.format_metrics(metrics))
     if epochs := report.get("epochs"):
         yield SummaryRow("epochs", f"{epochs:,.0f}" if epochs >= 100 else f"{epochs:.3g}")
 

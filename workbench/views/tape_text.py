@@ -10,7 +10,10 @@ from workbench.config.keys import as_typed
 from workbench.config.length import RunLength, RunProgress
 from workbench.config.length_text import end_text, merges_and_progress_text
 from workbench.config.script_trust import value_as_text
+from workbench.utils.formatting import figure_text
 
+METRICS_MAX = 8
+"""Validation metrics that a summary names."""
 REASONS = {
     # why a contribution is not merged, or a learner is left out
     "not_ready": "it had not reached the round's step",
@@ -165,10 +168,25 @@ def change(detail: Mapping[str, Any]) -> str:
     return values(detail.get("values") or {}) or "no shares of the global batch"
 
 
+def format_metrics(metrics: Mapping[str, float | None]) -> str:
+    """Return the validation metrics of a custom loss or a script as one line; of many, only the first.
+
+    >>> format_metrics({"accuracy": 0.97222, "top5": None})
+    'accuracy 0.9722, top5 none'
+    """
+    texts = [f"{name} {figure_text(value, '.4g')}" for name, value in metrics.items()]
+    line = ", ".join(texts[:METRICS_MAX])
+    if len(texts) > METRICS_MAX:
+        line += f" and {len(texts) - METRICS_MAX} more"
+    return line
+
+
 def validation_set_text(validation_set: Mapping[str, Any] | None) -> str:
     if validation_set is None:
         return "an unknown validation set"
     sequences, context, digest = (validation_set[key] for key in ("sequences", "context", "digest"))
     if not sequences:  # only a script knows its data
         return f"the validation set of its script (hash {digest[:8]})"
+    if not context:
+        return f"{sequences:,} examples of its validation split (hash {digest[:8]})"
     return f"{sequences:,} validation sequences of {context} tokens (hash {digest[:8]})"

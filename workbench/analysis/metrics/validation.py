@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import xarray as xr
 
+from workbench.algorithms.logged.entries import VALIDATION_PREFIX, LogChecker, get_entries, read_value
 from workbench.analysis.interpolation import Reach, first_reach
 from workbench.analysis.metrics.exchanges import bytes_at_merges, declined_rounds, has_payloads
 from workbench.analysis.reach_costs import TokenCurve, read_costs
@@ -362,7 +363,8 @@ def report(source: TableSource, *, losses: Sequence[float] = ()) -> dict[str, An
     By default these are the lowest `ASKED_MAX` of `LADDER` that the run passed. ``first`` is the loss of the untrained
     model (None without that), ``accuracy`` that of the last weights [%], None of a model that tells no classes.
     ``time_s`` counts to the newest merge in the evaluated weights. ``yardstick`` is the validation set
-    (`workbench.datasets.ValidationSet`), None if it is not known. ``skipped`` is of `skipped_evaluations`.
+    (`workbench.datasets.ValidationSet`), None if it is not known. ``skipped`` is of `skipped_evaluations`, and
+    ``metrics`` of `read_last_metrics`.
     """
     tables = tables_of(source)
     measured_on = yardstick(source)
@@ -375,6 +377,7 @@ def report(source: TableSource, *, losses: Sequence[float] = ()) -> dict[str, An
         **approximation_mark(source),
         "unit": unit_of(source),
         "accuracy": curve["accuracy"].tolist()[-1] if "accuracy" in curve else None,
+        "metrics": read_last_metrics(tables),
         "first": val_losses[0] if val_losses and curve["merges"][0] == 0 else None,
         "last": val_losses[-1] if val_losses else None,
         "best": min(val_losses, default=None),
@@ -382,6 +385,28 @@ def report(source: TableSource, *, losses: Sequence[float] = ()) -> dict[str, An
         "reached": reached(curve, asked),
         "yardstick": None if measured_on is None else measured_on._asdict(),
     }
+
+
+def read_last_metrics(tables: Tables) -> dict[str, float | None]:
+    """Return the scalars that a custom loss or a script gave in the last evaluation, by their own names.
+
+    One that is not finite is None. A script's ``accuracy`` is left out, since `accuracies` has it.
+    """
+    evals = tables["evals"]
+    order = np.argsort(evals["merges"], kind="stable")
+    events = evals["event"][order[has_kept_weights(evals, tables)[order]]]
+    if not len(events):
+        return {}
+
+    detail = tables.details_of(Kind.EVALUATED).get(int(events[-1]), {})
+    metrics = {}
+    for entry in LogChecker().accept_entries(get_entries(detail)):
+        value = read_value(entry)
+        if isinstance(value, float):
+            metrics[entry["name"].removeprefix(VALIDATION_PREFIX)] = value if math.isfinite(value) else None
+    if "accuracy" in detail:
+        metrics.pop("accuracy", None)
+    return metrics
 
 
 def _passed(ladder: Sequence[float], losses: Sequence[float]) -> list[float]:
