@@ -17,7 +17,7 @@ from workbench.config.script_limits import refuse_ignored
 from workbench.config.script_trust import admit_command
 from workbench.config.smallest_budget import check_token_budget
 from workbench.config.sync_interval import with_rare_hand_overs
-from workbench.config.validate import idle_in
+from workbench.config.validate import check_split, idle_in
 from workbench.datasets import corpus_of
 from workbench.datasets.prepare import store_data_files
 from workbench.faults.counts import check_fault_counts, needs_counted_tokens
@@ -110,6 +110,7 @@ def build_run_config(
     if config.script.command and not is_whole(settings):
         refuse_ignored(with_known_keys(settings, TYPED))
     admit_command(config.script, trust)
+    check_split(config.data)  # before a corpus is searched for the split
     return config
 
 
@@ -171,6 +172,7 @@ def plan_run(
         A fault is impossible in this run, the cluster does not fit it, or its pace needs another end.
     """
     check_length(config)
+    check_split(config.data)
     if clock == REAL and has_nominal_tokens(config):  # any other run is checked once its program is built
         check_token_budget(config, step_tokens(config))
 

@@ -28,7 +28,7 @@ for cell in json.load(sys.stdin):
 def test_classes_of_other_cells_are_stored_with_the_run(tmp_path, monkeypatch):
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
     texts = [block.text for block in blocks(ROOT / "docs" / "extend" / "custom-models.md")]
-    cells = [re.sub(r"fragments=\d", r"\g<0>, rounds=24", cell) for text in texts for cell in text.split("\n\n\n")]
+    cells = [re.sub(r'out="runs/\w+"', r"\g<0>, rounds=24", cell) for text in texts for cell in text.split("\n\n\n")]
     subprocess.run([sys.executable, "-c", NOTEBOOK], input=json.dumps(cells), text=True, cwd=tmp_path, check=True)
     for name in ("bigram", "classifier"):
         tape = wb.open_tape(tmp_path / "runs" / name)

@@ -355,6 +355,8 @@ def run_bench(arguments: argparse.Namespace) -> int:
     learners reaches the same, communication and merging cost it nothing. Measure
     while nothing else is running.
     """
+    from workbench.training.default_fragments import fit_fragments
+
     if not (math.isfinite(arguments.seconds) and 0 < arguments.seconds <= SECONDS_MAX):
         raise ConfigError(f"--seconds {arguments.seconds:g} is not possible; allowed: up to {SECONDS_MAX:g}")
     if arguments.out is not None and os.path.lexists(arguments.out):
@@ -362,7 +364,7 @@ def run_bench(arguments: argparse.Namespace) -> int:
     config = options.config_of(arguments)
     if not steps_in_process(config):
         raise ConfigError("bench measures the built-in trainer, not a script", code="conflict", key="script.command")
-    benchmark = measure(config, arguments.seconds)
+    benchmark = measure(fit_fragments(config), arguments.seconds)
     if arguments.out is not None:
         with arguments.out.open("x", encoding="utf-8") as file:
             file.write(json.dumps(benchmark, indent=2) + "\n")

@@ -100,6 +100,7 @@ def run_train(arguments: argparse.Namespace) -> int:
     tape.
     """
     from workbench.tape.run_folder import check_free, reserved_folder, stem_of
+    from workbench.training.default_fragments import fit_fragments
     from workbench.training.devices.process_setup import stay_on_cpu
 
     if arguments.clock != "virtual":
@@ -111,6 +112,7 @@ def run_train(arguments: argparse.Namespace) -> int:
     admit_command(config.script, arguments.trust)
     if arguments.out is not None:
         check_free(arguments.out)
+    config = fit_fragments(config)
     config = resolve_script_length(config, on_this_host=not arguments.on)  # random faults are spread over that length
     faults = options.faults_of(arguments, config)
     given = typed_keys(arguments.config, options.sets_of(arguments))

@@ -1,11 +1,14 @@
 """Examples in memory as the value of ``data``: arrays with a row for each example, or a random-access data set.
 
-They are stored as a part whose function returns them. `workbench.training.example_batches` makes the batches.
+They are stored as a part whose function returns them, and so is their validation split, the value of
+``data.validation``. `workbench.training.example_batches` makes the batches.
 """
 
 from __future__ import annotations
 
+import math
 import os
+import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
@@ -16,15 +19,39 @@ from workbench.config.custom_code.sources import keep_source
 from workbench.errors import ConfigError
 
 KEY = "data.own"
+SPLIT_KEY = "data.validation"
 NAME = "examples_in_memory"
 """Name of the part."""
 PROBES = 64
 """Examples of a data set that are read when it is passed."""
+_SPLIT = re.compile(rf"{NAME}\(count=([1-9]\d*)\)@[0-9a-f]{{16}}")
+_SPLIT_ADVICE = "pass the training examples alone as data, and a validation split as data.validation"
 
 
 def names_examples(value: str) -> bool:
     """Return whether a value of ``data.custom`` stands for examples, and not for a function that makes batches."""
     return value.startswith(f"{NAME}@")
+
+
+def names_split(value: str) -> bool:
+    """Return whether a value of ``data.validation`` stands for examples, and not for files."""
+    return count_split(value) is not None
+
+
+def count_split(value: str) -> int | None:
+    """Return the examples in a value of ``data.validation``, without executing its part; None if it names files.
+
+    >>> count_split("examples_in_memory(count=360)@3f2a90bc12345678"), count_split("val*.txt")
+    (360, None)
+    """
+    match = _SPLIT.fullmatch(value)
+    return None if match is None else int(match[1])
+
+
+def count_split_batches(value: str, batch_size: int) -> int | None:
+    """Return the batches that hold all of `count_split`; None for files."""
+    count = count_split(value)
+    return None if count is None else math.ceil(count / batch_size)
 
 
 def is_examples(value: Any) -> bool:
@@ -55,6 +82,21 @@ def complete(data: Any) -> str:
         source = capture_data(data, NAME)
         _check_copy(data, execute(NAME, source)())
     return f"{NAME}@{keep_source(source)}"
+
+
+def complete_split(split: Any) -> str:
+    """Keep a validation split as it is now; return the value of ``data.validation`` for it."""
+    if not is_examples(split):
+        line = f"{SPLIT_KEY} = {split!r:.60} holds no examples; allowed: examples in the form of data, or a glob"
+        raise ConfigError(line, code="wrong_type", key=SPLIT_KEY)
+    try:
+        _, _, digest = complete(split).partition("@")
+    except ConfigError as error:
+        raise ConfigError(f"in {SPLIT_KEY}, {error}", code=error.code, key=SPLIT_KEY) from error
+    count = count_examples(split)
+    if not count:
+        raise ConfigError(f"{SPLIT_KEY} has no examples", code="wrong_type", key=SPLIT_KEY)
+    return f"{NAME}(count={count})@{digest}"
 
 
 def is_columns(data: Any) -> bool:
@@ -138,7 +180,7 @@ def _checked_columns(data: Any) -> Any:
 
     def column(path: str, value: Any) -> Any:
         if not _is_array(value) and not isinstance(value, list) and _is_data_set(value) and not isinstance(value, str):
-            raise _refusal(f"data{path} is a data set of its own; pass it alone, and the run holds out a part of it")
+            raise _refusal(f"data{path} is a data set of its own; {_SPLIT_ADVICE}")
         array = _numbers(value, f"data{path}")
         if not array.ndim:
             raise _refusal(f"data{path} is one number; give an array with a row for each example")
@@ -148,7 +190,10 @@ def _checked_columns(data: Any) -> Any:
     lengths = {f"data{path}": len(array) for path, array in _fields(columns).items()}
     if len(set(lengths.values())) > 1:
         listed = ", ".join(f"{place} has {length:,}" for place, length in lengths.items())
-        raise _refusal(f"the arrays of data need one row for each example, but {listed:.200}")
+        line = f"the arrays of data need one row for each example, but {listed:.200}"
+        if isinstance(data, Mapping) and "train" in data:
+            line += f"; {_SPLIT_ADVICE}"
+        raise _refusal(line)
     return columns
 
 

@@ -238,8 +238,9 @@ class DataConfig:
     text_field: str = setting("text", "field or column that holds a document's text", acts_with=CUSTOM_DATA)
     validation: str = setting(
         "",
-        "glob for the validation files among those of data.path; empty: by names such as val; none: no such files",
-        acts_with=CUSTOM_DATA,
+        "the validation split of examples in memory, also as FILE.py:NAME; or a glob for the validation files among "
+        "those of data.path; empty: by names such as val; none: no such files",
+        aliases=("validation", "validation_data"),
     )
     format: str = setting(
         "auto",

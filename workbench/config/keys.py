@@ -240,6 +240,8 @@ def convert(key: str, value: Any) -> Any:
         value = ",".join(value)
     if key == examples.KEY and examples.is_examples(value):
         return examples.complete(value)
+    if key == examples.SPLIT_KEY:
+        return _validation_of(value)
     if key == outer_schedule.KEY:
         if outer_schedule.is_schedule(value):
             return outer_schedule.complete(value)
@@ -276,6 +278,16 @@ def live_value(key: str, value: Any) -> Any:
     """Return ``value`` in the type of a live setting; raise `ConfigError` if no run could accept it."""
     require_live(key)
     return convert(key, value)
+
+
+def _validation_of(value: Any) -> str:
+    """Return the value of ``data.validation`` for a glob, for examples, or for None."""
+    if value is None:
+        return ""
+    if not isinstance(value, str):
+        return examples.complete_split(value)
+    registry.refuse_file_name(examples.SPLIT_KEY, value)
+    return value
 
 
 def _command_of(value: Any) -> tuple[str, ...]:
@@ -333,6 +345,8 @@ def parse(key: str, text: str) -> Any:
         return _literal(text)
     if setting.slot and (key != outer_schedule.KEY or outer_schedule.is_schedule(text)):
         return word_of(text, CHOICES.get(key, ()))
+    if key == examples.SPLIT_KEY:
+        return unquoted(text)
     return convert(key, text if key in CHOICES else unquoted(text))
 
 

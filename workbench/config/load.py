@@ -9,7 +9,7 @@ import dataclasses
 import logging
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ from workbench.config import examples
 from workbench.config.aliases import documented_key, each_setting, known_key, with_known_keys, word_of
 from workbench.config.attention import XLA, depends_on_device
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
+from workbench.config.chosen_keys import EVAL_BATCHES, chosen_keys, infer_chosen_keys, record_chosen_keys
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.clipping import MAX_GRAD_NORM, default_max_grad_norm, has_chosen_clipping, settle_clipping
 from workbench.config.custom_code.named_files import announce_code, named_code
@@ -115,9 +116,10 @@ def load(
     layers = _complete_layers(layers_of(base, file, typed))
     is_clipping_chosen = _chooses_clipping(layers.changes, otherwise=_chooses_clipping(layers.described))
     if METHOD not in layers.changes and not layers.described:
-        config = _build({**base, **layers.changes}, ChosenMethod())
+        values = {**base, **layers.changes}
+        config = _build(values | _implied_fragments(values, chosen=layers.changes), ChosenMethod())
         settle_clipping(config.inner, is_clipping_chosen)
-        return _with_length(config, layers.changes, base["rounds"])
+        return _with_adapted_defaults(config, layers.changes, base["rounds"], chosen={*file, *typed})
     before, stored = described_settings(base, layers.described)
     config = _build(*apply_changes(before, stored, _replacing_stored_tokens(layers)))
     settle_clipping(config.inner, is_clipping_chosen)
@@ -126,8 +128,10 @@ def load(
         log_notes(logger, _schedule_notes(toml, layers, config))
 
     if is_whole(layers.described):
-        return _with_length(config, layers.changes, _stored_preset_rounds(before, stored))
-    return _with_length(config, {**layers.described, **layers.changes}, base["rounds"])
+        chosen = infer_chosen_keys(before, stored).union(layers.changes)
+        return _with_adapted_defaults(config, layers.changes, _stored_preset_rounds(before, stored), chosen)
+    changes = {**layers.described, **layers.changes}
+    return _with_adapted_defaults(config, changes, base["rounds"], chosen={*file, *typed})
 
 
 def _replacing_stored_tokens(layers: SettingLayers) -> Mapping[str, Any]:
@@ -148,6 +152,31 @@ def _chooses_clipping(values: Mapping[str, Any], otherwise: bool = False) -> boo
         return True
     optimizer = values.get("inner.optimizer", SETTINGS["inner.optimizer"].default)
     return bool(values[MAX_GRAD_NORM] != default_max_grad_norm(optimizer))
+
+
+def _implied_fragments(values: Mapping[str, Any], chosen: Collection[str]) -> dict[str, int]:
+    """Return a custom model's default of ``fragments`` if a short sync interval lowers it.
+
+    Its tensors may lower it further, so no refusal could name the value to type.
+    """
+    if values["model.own"] and "fragments" not in chosen and values["period"] < values["fragments"]:
+        return {"fragments": values["period"]}
+    return {}
+
+
+def _with_adapted_defaults(
+    config: RunConfig, changes: Mapping[str, Any], preset_rounds: int, chosen: Collection[str]
+) -> RunConfig:
+    """Return `_with_length` of a configuration that evaluates all of its validation split, unless the user limits that.
+
+    ``chosen`` are the keys that the user has given, now or earlier.
+    """
+    split_batches = examples.count_split_batches(config.data.validation, config.eval_batch)
+    if split_batches is not None and EVAL_BATCHES not in chosen:
+        config = dataclasses.replace(config, eval_batches=split_batches)
+    config = _with_length(config, changes, preset_rounds)
+    record_chosen_keys(config, chosen)
+    return config
 
 
 def _with_length(config: RunConfig, changes: Mapping[str, Any], preset_rounds: int) -> RunConfig:
@@ -369,10 +398,18 @@ def parse_sets(texts: Iterable[str]) -> dict[str, Any]:
 
 def replace(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
     """Return a copy of ``config`` with changed keys or another method, after the usual checks."""
+    return _replace_with_implied(config, changes, implied_keys=())
+
+
+def _replace_with_implied(config: RunConfig, changes: Mapping[str, Any], implied_keys: Collection[str]) -> RunConfig:
+    """Return `replace` for changes of which some are not the user's, but follow from the others."""
     changes = _typed(changes)
     changed = _replace(config, changes)
     settle_clipping(changed.inner, _chooses_clipping(changes, otherwise=has_chosen_clipping(config.inner)))
-    return _with_length(changed, changes, _preset_rounds_of(config))
+    chosen = chosen_keys(config).union(key for key in changes if key not in implied_keys)
+    if is_whole(changes):  # a stored configuration names every key
+        chosen = chosen_keys(changed)
+    return _with_adapted_defaults(changed, changes, _preset_rounds_of(config), chosen)
 
 
 def _replace(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
@@ -389,13 +426,16 @@ def _replace(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
 
 def updated(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
     """Return `replace` with the settings that follow from a new model, corpus or tokenizer, as in `load`."""
-    changes = _by_key(changes)
+    changes = given = _by_key(changes)
     current = flatten(config)
     if needs_completing(changes, current):
         defaults = {key: setting.default for key, setting in SETTINGS.items()}
         defaults |= preset_values(config.preset) if config.preset in PRESETS else {}
         changes = implied_changes(changes, current, defaults)
-    return replace(config, {**implied_numerics(changes, current), **changes})
+    changes = {**implied_numerics(changes, current), **changes}
+    if METHOD not in changes:  # a method limits them itself
+        changes |= _implied_fragments(current | changes, chosen=chosen_keys(config).union(given))
+    return _replace_with_implied(config, changes, implied_keys=changes.keys() - given.keys())
 
 
 def diff(a: RunConfig, b: RunConfig) -> dict[str, tuple[Any, Any]]:
@@ -499,9 +539,12 @@ def asked(values: Mapping[str, Any]) -> dict[str, Any]:
     Only here ``merge = "rules.py:trimmed"`` runs a file. Never call it with values from a tape or a message.
     """
     typed = _as_asked(values)
-    return (
-        typed if typed.get(COMMAND) else add_implied_settings(typed)
-    )  # `updated` knows whether a limit has been chosen
+    if typed.get(COMMAND):  # `updated` knows whether a limit has been chosen
+        return typed
+    completed = add_implied_settings(typed)
+    if examples.names_split(typed.get(examples.SPLIT_KEY, "")) and EVAL_BATCHES not in typed:
+        completed.pop(EVAL_BATCHES, None)  # a published model's few batches would pass for the user's limit
+    return completed
 
 
 def _as_asked(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -525,10 +568,19 @@ def _by_key(values: Mapping[str, Any]) -> dict[str, Any]:
 
 def _kept_examples(key: str, value: Any) -> Any:
     """Replace examples in memory by their stored part, before a dict of arrays is read as a group of settings."""
-    if key == "data" and isinstance(value, Mapping) and value.keys() & {"own", "custom"}:
+    if key == "data" and _is_data_group(value):
         return {name: _kept_examples(f"data.{name}", member) for name, member in value.items()}
+    if isinstance(value, Mapping) and known_key(key, TYPED) == examples.SPLIT_KEY:
+        return examples.complete_split(value)
     is_data = key in ("data", "data.custom", examples.KEY)
     return examples.complete(value) if is_data and examples.is_examples(value) else value
+
+
+def _is_data_group(value: Any) -> bool:
+    """Return whether a value of ``data`` is a dict of settings that has examples among them."""
+    if not isinstance(value, Mapping):
+        return False
+    return bool(value.keys() & {"own", "custom"}) or value.keys() == {"validation"}
 
 
 def _with_typed_command(values: Mapping[str, Any]) -> Mapping[str, Any]:

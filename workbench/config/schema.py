@@ -64,20 +64,22 @@ def _budget_replaces_default_rounds(cls: type[ConfigT]) -> type[ConfigT]:
     return cls
 
 
-class _RoundsOrigin:
-    """The ``rounds`` that a configuration has from its preset, which a budget replaces; 0 if the user gave them.
+class _ValueOrigins:
+    """What the user chose, and what a configuration has from its preset.
 
-    It is a slot, because callers pass ``vars(config)`` and ``asdict(config)`` on as settings. A configuration that was
-    stored, copied or constructed lacks it, and then only the value of its ``rounds`` can tell.
+    ``_preset_rounds`` are the ``rounds`` from the preset, which a budget replaces; 0 if the user gave them.
+    ``_chosen_keys`` is of `workbench.config.chosen_keys`. They are slots, because callers pass ``vars(config)`` and
+    ``asdict(config)`` on as settings. A configuration that was stored, copied or constructed lacks them, and then only
+    its values can tell.
     """
 
-    __slots__ = ("_preset_rounds",)
+    __slots__ = ("_chosen_keys", "_preset_rounds")
 
 
 @_budget_replaces_default_rounds
 @with_documented_names
 @dataclass(frozen=True)
-class RunConfig(_RoundsOrigin):
+class RunConfig(_ValueOrigins):
     """Everything that defines a run; ``workbench train --keys`` lists the settings with their allowed values."""
 
     preset: str = setting("", "preset that the run began from", per_machine=True, in_baseline=False)
@@ -100,7 +102,12 @@ class RunConfig(_RoundsOrigin):
         why_not="the rounds of the tape would be due at other steps",
     )
     fragments: int = setting(
-        12, "parts of the model that are merged in turn (P)", 1, 10**6, aliases=("p",), why_not=OTHER_FRAGMENTS
+        12,
+        "parts of the model that are merged in turn (P); unless you set it, fewer for a model with fewer tensors",
+        1,
+        10**6,
+        aliases=("p",),
+        why_not=OTHER_FRAGMENTS,
     )
     overlap: int = setting(
         2,
@@ -273,7 +280,12 @@ class RunConfig(_RoundsOrigin):
         50, "merges between two evaluations, fewer where the loss falls fast; 0: never", 0, 10**9, per_machine=True
     )
     eval_batches: int = setting(
-        96, "validation batches in an evaluation", 1, 10**6, acts_with=EVALUATED, per_machine=True
+        96,
+        "validation batches in an evaluation; unless you set it, all of a validation split in memory",
+        1,
+        10**6,
+        acts_with=EVALUATED,
+        per_machine=True,
     )
     eval_batch: int = setting(
         8,

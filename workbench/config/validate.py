@@ -10,7 +10,8 @@ from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.combinations import check_combinations
 from workbench.config.declaration import holds
 from workbench.config.derived import DIGITS_SIDE
-from workbench.config.groups import ModelConfig
+from workbench.config.examples import SPLIT_KEY, names_examples, names_split
+from workbench.config.groups import DataConfig, ModelConfig
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.keys import SETTINGS, flatten
 from workbench.config.load import diff, starting_point
@@ -65,6 +66,16 @@ def check_merge(merge: str, quorum: int, learners: int) -> None:
             f"merge = {part.name} needs a quorum of {least} or more, since among fewer contributions none stands out; "
             f"quorum is {quorum} of {learners} learners (try merge={instead})",
         )
+
+
+def check_split(data: DataConfig) -> None:
+    """Refuse a new run with a validation split in memory beside other data. A configuration may get its data later."""
+    if not names_split(data.validation) or names_examples(data.own):
+        return
+    advice = "or let the data function return the split for learner = -1"
+    if not data.own:
+        advice = "or give data.validation a glob for files of the corpus"
+    raise _conflict(SPLIT_KEY, f"data.validation holds examples, but data does not; pass both as examples, {advice}")
 
 
 def source_of_staleness(values: Mapping[str, Any]) -> str:
@@ -337,8 +348,13 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
         return "method = data_parallel"
     if key == "inner.rate" and read_part(values["inner.schedule"]).digest:
         return "a custom inner.lr_schedule"
-    if key == "data.validation" and values["data.files"] == "pictures":
-        return "a folder of images"
+    if key == "data.holdout_every" and names_split(values.get(SPLIT_KEY, "")):
+        return "a validation split"
+    if key == SPLIT_KEY and not names_split(values[key]):  # a glob
+        if values["data.files"] == "pictures":
+            return "a folder of images"
+        if values["data.source"] != "path":
+            return f"data.source = {values['data.source']}"
     if holds(setting.acts_with, values):
         return ""
     other = setting.acts_with[0]

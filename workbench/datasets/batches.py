@@ -13,6 +13,7 @@ import xxhash
 from workbench.algorithms.rng import sub_seed
 from workbench.config import ModelConfig, RunConfig
 from workbench.config.derived import NO_PACKAGES, file_of
+from workbench.config.examples import count_split
 from workbench.datasets.corpus import Corpus
 from workbench.datasets.images import Images
 from workbench.errors import ConfigError
@@ -126,7 +127,8 @@ class ValidationSet(NamedTuple):
     """A validation set: its digest (hexadecimal), number of sequences, bytes that each predicts, and size of the
     split that they are drawn from [bytes].
 
-    Two runs with the same digest were evaluated on the same bytes, whatever their batch sizes, learners or methods.
+    Two runs with the same digest were evaluated on the same bytes, whatever their batch sizes, learners or methods. A
+    validation split in memory has its examples as ``sequences``, and 0 for the other two sizes.
     """
 
     digest: str
@@ -137,8 +139,13 @@ class ValidationSet(NamedTuple):
 
 def yardstick_of(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> ValidationSet:
     """Return the validation set of a run without reading its corpus, from the data manifest in the run's header."""
-    files = [(int(row["bytes"]), str(row["digest"])) for row in manifest if row["split"] == "heldout"]
     sequences = config.eval_batches * config.eval_batch
+    if (split_count := count_split(config.data.validation)) is not None:
+        examples = min(sequences, split_count)
+        identity = msgspec.msgpack.encode([config.data.validation, examples])
+        return ValidationSet(xxhash.xxh3_64_hexdigest(identity), sequences=examples, context=0, text_bytes=0)
+
+    files = [(int(row["bytes"]), str(row["digest"])) for row in manifest if row["split"] == "heldout"]
     context = config.model.context
     tokenizer = config.model.pretrained if tokenizes_in_step(config) else ""
     custom = [name for name in (config.data.own, tokenizer) if name]

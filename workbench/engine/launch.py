@@ -27,6 +27,7 @@ from workbench.run_plan import RunPlan, build_run_config, plan_run, predict_fold
 from workbench.tape.checkpoints.warm_start import resolve_pretrained
 from workbench.tape.outages import read_simulated
 from workbench.tape.run_folder import RunFolder, check_free
+from workbench.training.default_fragments import fit_fragments
 from workbench.training.devices.room import Demand, refuse_oversized
 from workbench.training.devices.scheduler import preview_run
 from workbench.training.token_counts import resolve_epochs
@@ -117,6 +118,7 @@ def launch(
         check_apart(mirror, predict_folder(config, out))
         mirroring = new_mirror(mirror, lease_s)
 
+    config = fit_fragments(config)
     config = resolve_pretrained(config)
     config, corpus_report = prepare_data(config)
     config = resolve_epochs(config)

@@ -11,7 +11,8 @@ import os
 import re
 import time
 import traceback
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -41,12 +42,13 @@ from workbench.config.aliases import documented_key, known_key
 from workbench.config.budgets import check_length
 from workbench.config.capabilities import opens_corpus, plans_tokens
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
+from workbench.config.chosen_keys import with_adapting
 from workbench.config.chosen_method import DEFAULT_METHOD
 from workbench.config.derived import SCRIPT_CHECKPOINTS
 from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
 from workbench.config.length import RunLength
 from workbench.config.load import TYPED, asked, settings_toml
-from workbench.config.methods import METHODS, is_whole, method_of
+from workbench.config.methods import COUNTED_KEYS, METHODS, is_whole, method_of
 from workbench.config.script_trust import command_digest
 from workbench.config.sizes import ModelSizes
 from workbench.errors import ConfigError
@@ -63,6 +65,7 @@ from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import read_header
 from workbench.tape.run_folder import RunFolder, being_written
 from workbench.tape.validity import CONFIG, DATA, changed_inputs
+from workbench.training.default_fragments import FragmentFitter
 from workbench.training.devices.room import DiskTooSmall
 from workbench.training.devices.scheduler import PLACED
 from workbench.training.script.errors import FilesAtRisk
@@ -199,7 +202,8 @@ def cells_of(
     # data_parallel is applied again, so that a swept batch is that of each learner, as on the command line
     joint = {METHOD: "data_parallel"} if asked_for.get(METHOD) == method_of(flatten(base)) == "data_parallel" else {}
 
-    def configured(chosen: dict[str, Any], counter: TokenCounter) -> tuple[RunConfig, Conditions]:
+    def configured(chosen: dict[str, Any], counter: TokenCounter) -> tuple[RunConfig, Conditions, set[str]]:
+        """Return a combination's run, its conditions, and the keys that the combination sets."""
         arm = arms[chosen.pop(ARM)] if ARM in chosen else SweepArm()
         own = conditions_of({**conditions, **arm.conditions})
         changes = arm_changes({**arm.settings, **chosen}, base, own.keep_global_batch)
@@ -214,24 +218,21 @@ def cells_of(
         config = counter.resolve_epochs(config)
         if config.learners * config.data.streams == 1:  # one process stands for the chips of all the sweep's learners
             own = own._replace(cluster_learners=base.learners * base.data.streams)
-        return with_length(config, own, {*asked_for, *chosen}, counter)
+        return config, own, set(chosen)
 
-    combinations = []
     errors = dict[str, ConfigError]()
+    drafts = []
     with counting_tokens() as counter:
         for place in itertools.product(*(range(len(axis.values)) for axis in axes)):
             chosen = {axis.key: axis.values[i] for axis, i in zip(axes, place, strict=True)}
             labels = {axis.key: axis.labels[i] for axis, i in zip(axes, place, strict=True)}
             name = ", ".join(f"{key} = {label}" for key, label in labels.items())
             chaos = str(chosen.pop(CHAOS, ""))
-            try:
-                config, own = configured(chosen, counter)
-            except ConfigError as error:
-                where = ", ".join(f"{documented_key(key)} = {label}" for key, label in labels.items())
-                named_error = ConfigError(f"{where}: {error}", code=error.code, key=error.key)
-                errors.setdefault(labels.get(ARM, ""), named_error)
-                continue
-            combinations.append(SweepCell(place, name, config, chaos, own))
+            with _noting_error(errors, labels):
+                config, own, own_keys = configured(chosen, counter)
+                drafts.append(_DraftCell(SweepCell(place, name, config, chaos, own), labels, own_keys))
+
+        combinations = _finish_cells(drafts, asked_for.keys(), counter, errors)
         step_sizes = count_step_sizes([cell.config for cell in combinations], counter)
     if errors:
         first = next(iter(errors.values()))
@@ -242,6 +243,41 @@ def cells_of(
         for index, seed in enumerate(seeds)
         for cell, step_size in zip(combinations, step_sizes, strict=True)
     ]
+
+
+class _DraftCell(NamedTuple):
+    """A combination without its fragments and length, with its ``labels`` by axis and the keys that it sets."""
+
+    cell: SweepCell
+    labels: Mapping[str, Any]
+    own_keys: set[str]
+
+
+def _finish_cells(
+    drafts: Sequence[_DraftCell], fixed_keys: Collection[str], counter: TokenCounter, errors: dict[str, ConfigError]
+) -> list[SweepCell]:
+    """Return the cells with their fragments and their length; one that is impossible goes into ``errors`` instead."""
+    fitter = FragmentFitter(counter.workers)
+    has_equal_fragments = len({fitter.count(draft.cell.config) for draft in drafts}) == 1
+    cells = []
+    for cell, labels, own_keys in drafts:
+        config = cell.config
+        if not has_equal_fragments:  # equally many merges would give the runs unequal steps
+            config = with_adapting(config, set(COUNTED_KEYS) - own_keys)
+        with _noting_error(errors, labels):
+            config, conditions = with_length(fitter.fit(config), cell.conditions, {*fixed_keys, *own_keys}, counter)
+            cells.append(cell._replace(config=config, conditions=conditions))
+    return cells
+
+
+@contextmanager
+def _noting_error(errors: dict[str, ConfigError], labels: Mapping[str, Any]) -> Iterator[None]:
+    """Catch the refusal of a combination, and keep it in ``errors`` if it is the first of its arm."""
+    try:
+        yield
+    except ConfigError as error:
+        where = ", ".join(f"{documented_key(key)} = {label}" for key, label in labels.items())
+        errors.setdefault(labels.get(ARM, ""), ConfigError(f"{where}: {error}", code=error.code, key=error.key))
 
 
 def _remaining_arms(names: Sequence[str]) -> list[str]:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from workbench.config import RunConfig, from_toml
 from workbench.config.capabilities import makes_batches
+from workbench.config.chosen_keys import with_adapting
 from workbench.config.load import flatten, has_chosen_length, load, method_keys
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault, FaultPlan
@@ -150,4 +151,5 @@ def as_long(simulated: SimulatedCluster, config: RunConfig) -> RunConfig:
     """Return a configuration whose learners make as many steps as those of the cluster, unless it has a length."""
     if has_chosen_length(config):
         return config
-    return config.set(rounds=max(1, round(simulated.steps * config.fragments / config.period)))
+    config = config.set(rounds=max(1, round(simulated.steps * config.fragments / config.period)))
+    return with_adapting(config, ["rounds"])  # they stand for steps, whatever the fragments will be

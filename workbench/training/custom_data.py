@@ -12,7 +12,7 @@ import numpy as np
 from workbench.algorithms.digest import digest
 from workbench.algorithms.logged.collector import separate_call
 from workbench.config import RunConfig
-from workbench.config.examples import names_examples
+from workbench.config.examples import names_examples, names_split
 from workbench.config.registry import function_of, read_part
 from workbench.datasets.sampling import FreshData, data_seed
 from workbench.errors import ConfigError
@@ -32,7 +32,9 @@ class CustomLoader:
         self._config = config
         self._part = read_part(config.data.own)
         self._source = partial(function_of("data", self._part), **self._part.options)
-        self.examples = ExampleBatches(config, self._source()) if names_examples(config.data.own) else None
+        self.examples: ExampleBatches | None = None
+        if names_examples(config.data.own):
+            self.examples = ExampleBatches(config, self._source(), _load_split(config.data.validation))
 
     def _function(self, seed: int, learner: int, n: int) -> Any:
         with separate_call():
@@ -152,6 +154,11 @@ class CustomLoader:
                     code="conflict",
                     key="model.vocab",
                 )
+
+
+def _load_split(validation: str) -> Any:
+    """Return the examples that a value of ``data.validation`` stands for; None if it stands for none."""
+    return function_of("data", read_part(validation))() if names_split(validation) else None
 
 
 def _uncommit_foreign(leaf: Any) -> Any:

@@ -9,24 +9,34 @@ import jax
 import numpy as np
 
 from workbench.config import RunConfig
-from workbench.config.examples import batch_of, count_examples
+from workbench.config.examples import KEY, SPLIT_KEY, batch_of, count_examples
 from workbench.datasets.sampling import EpochSampler, FreshData, permute, split_evenly
 from workbench.errors import ConfigError
 
-SPLIT_KEY = 0
-"""Key of the order whose first examples are held out. Examples are often sorted, so neither end would do."""
+HOLDOUT_KEY = 0
+"""Key of the order whose first examples are validated. Examples are often sorted, so neither end would do."""
+NUMBER_KINDS = {"b": "bool", "i": "int", "u": "int", "c": "complex"}
+"""Names of numpy's kinds of number, other than floats."""
 
 
 class ExampleBatches:
-    """Training and validation batches of arrays or a data set; `ConfigError` if they do not suit the run."""
+    """Training and validation batches of arrays or a data set; `ConfigError` if they do not suit the run.
 
-    def __init__(self, config: RunConfig, examples: Any) -> None:
+    Without a validation ``split``, a part of the examples is held out.
+    """
+
+    def __init__(self, config: RunConfig, examples: Any, split: Any = None) -> None:
         self._config = config
         self._examples = examples
+        self._split = split
         self._sampler = EpochSampler(config)
         self._count = count_examples(examples)
-        self._held_out = self._count // config.data.holdout_every
-        self._check()
+        self._held_out = self._count // config.data.holdout_every if split is None else 0
+        self._check_sampling()
+        if split is None:
+            self._check_held_out()
+        else:
+            self._check_split()
 
     @property
     def num_training_examples(self) -> int:
@@ -56,10 +66,22 @@ class ExampleBatches:
 
     def validation_batches(self) -> list[Any]:
         """Return ``eval_batches`` batches of ``eval_batch`` examples, which repeat only if too few are held out."""
+        if self._split is not None:
+            return self._split_batches()
         batches = self._config.eval_batches
         rows = self._config.eval_batch
         places = np.arange(batches * rows) % self._held_out
         return [self._at(batch_places) for batch_places in places.reshape(batches, rows)]
+
+    def _split_batches(self) -> list[Any]:
+        """Return each example of the validation split at most once, so the last batch may be short."""
+        count = count_examples(self._split)
+        rows = self._config.eval_batch
+        count_max = self._config.eval_batches * rows
+        indices = list(range(min(count, count_max)))
+        if count > count_max:
+            indices = [permute(place, count, HOLDOUT_KEY) for place in indices]
+        return [batch_of(self._split, indices[start : start + rows]) for start in range(0, len(indices), rows)]
 
     def _places(self, stream: int, n: int, rows: int, fresh_data: FreshData | None) -> np.ndarray:
         """Return places among the training examples, int64 (rows,)."""
@@ -70,15 +92,34 @@ class ExampleBatches:
         return self._sampler.indices(stream, n, rows, size)
 
     def _at(self, places: Iterable[int]) -> Any:
-        return batch_of(self._examples, [permute(int(place), self._count, SPLIT_KEY) for place in places])
+        return batch_of(self._examples, [permute(int(place), self._count, HOLDOUT_KEY) for place in places])
 
-    def _check(self) -> None:
+    def _check_sampling(self) -> None:
         config = self._config
-        count = self._count
         if config.data.shards != "iid" or config.data.sampling == "random":
             key = "data.sampling" if config.data.shards == "iid" else "data.shards"
             line = f"examples in memory are shuffled and dealt to all learners; leave out {key}"
             raise ConfigError(f"{line}, or pass a function (seed, learner, n) as data", code="conflict", key=key)
+
+    def _check_split(self) -> None:
+        learners = self._config.learners
+        if self._count < learners:
+            line = f"data has {self._count} examples, too few for {learners} learners; give more"
+            raise ConfigError(line, code="conflict", key=KEY)
+
+        expected = _describe_example(self._examples)
+        given = _describe_example(self._split)
+        if given != expected:
+            raise ConfigError(
+                f"an example of {SPLIT_KEY} is {given!s:.200}, and one of data is {expected!s:.200}; prepare both "
+                "alike",
+                code="conflict",
+                key=SPLIT_KEY,
+            )
+
+    def _check_held_out(self) -> None:
+        config = self._config
+        count = self._count
         if not self._held_out or count - self._held_out < config.learners:
             raise ConfigError(
                 f"data has {count} examples, too few for {config.learners} learners and a validation set of one in "
@@ -87,3 +128,19 @@ class ExampleBatches:
                 code="conflict",
                 key="data.holdout_every",
             )
+
+
+def _describe_example(examples: Any) -> Any:
+    """Return the tuples and dicts of an example, with the kind of number and the shape for each array.
+
+    The width of a number is left out, since JAX narrows it. Integers beside floats are as a rule unscaled pixels.
+
+    >>> _describe_example((np.zeros((9, 8, 8)), {"label": np.arange(9)}))
+    ('float[8, 8]', {'label': 'int[]'})
+    """
+
+    def describe(column: np.ndarray) -> str:
+        kind = NUMBER_KINDS.get(column.dtype.kind, "float")  # numpy has no kind for bfloat16
+        return f"{kind}{list(column.shape[1:])}"
+
+    return jax.tree.map(describe, batch_of(examples, [0]))

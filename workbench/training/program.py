@@ -24,6 +24,7 @@ from workbench.algorithms.logged.entries import LogEntry, average_validation_ent
 from workbench.algorithms.rng import sub_seed
 from workbench.config import InnerConfig, RunConfig, to_toml
 from workbench.config.budgets import has_guessed_horizon, horizon_of, step_tokens
+from workbench.config.examples import count_examples, names_split
 from workbench.config.load import settings_toml
 from workbench.datasets import Corpus, DataLoader, yardstick_of
 from workbench.datasets.sampling import FreshData, data_seed
@@ -284,7 +285,10 @@ class TrainingProgram:
         else:
             tensors = with_eval_offsets(tensors_by_name(self.fragmentation, weights))
             params = jax.device_put(tensors, places(mesh, tensors, ())[0]) | self._frozen_on_devices
-        return scores(self.config.model, params, batches, mesh, self.on_validation_batch)
+        sizes = None
+        if names_split(self.config.data.validation):
+            sizes = [count_examples(batch) for batch in batches]
+        return scores(self.config.model, params, batches, mesh, self.on_validation_batch, sizes)
 
     def warm_up(self, sequences: int | None = None) -> None:
         """Compile the step, or fetch it from the compile cache, by a step whose result is dropped."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import suppress
 from functools import lru_cache
 
 from workbench.algorithms.companions import EVAL_OFFSET, WRITE
 from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec, fragment_model, split_tables
 from workbench.algorithms.row_blocks import whole_name
 from workbench.config import ModelConfig, RunConfig
+from workbench.errors import ConfigError
 from workbench.models.adapters import IN_COLLECTION
 from workbench.models.building import manifest
 from workbench.models.custom import custom_model
@@ -65,6 +67,16 @@ def fragments_of(config: RunConfig) -> Fragmentation:
     if config.inner.payload == "gradient" and params & written:
         fragmentation = _with_companions(fragmentation, WRITE, params & written)
     return fragmentation
+
+
+def count_filled_fragments(config: RunConfig) -> int:
+    """Return the most fragments, up to ``config.fragments``, into which the run's rule can cut its model."""
+    written = _written_in(config)
+    trained_tensors(config.model, written)  # its errors are none of the cut
+    for fragments in range(config.fragments, 1, -1):
+        with suppress(ConfigError):
+            return _cut(config.model, written, fragments, config.fragmentation).fragments
+    return 1
 
 
 def _written_in(config: RunConfig) -> frozenset[str]:

@@ -1,30 +1,29 @@
 """The tokens of a step and of an epoch, for what must know them before a run starts.
 
 With built-in data and a built-in model the settings give them. Otherwise they are counted in real batches
-(`workbench.training.batch_tokens`). That executes the user's code, which may create JAX's backend. So it happens in a
-worker on the CPU, unless this process computes on the CPU already. Importing this module does not import JAX.
+(`workbench.training.batch_tokens`). That executes the user's code, so it happens through
+`workbench.training.cpu_worker`. Importing this module does not import JAX.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Hashable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Hashable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from typing import NamedTuple
 
-from workbench.config import RunConfig, from_toml, registry
+from workbench.config import RunConfig
 from workbench.config.budgets import joint_sequences
 from workbench.config.capabilities import is_built_in_model, makes_batches, plans_tokens
 from workbench.config.examples import names_examples
-from workbench.config.load import settings_toml
 from workbench.datasets.corpus import open_text
 from workbench.datasets.prepare import epoch_tokens, resolve
 from workbench.errors import ConfigError
 from workbench.faults.plan import horizon_s
 from workbench.host.worker_pool import WorkerDied, WorkerPool
-from workbench.training.devices.environment import PLATFORMS, device_used, holds_accelerator
+from workbench.training.cpu_worker import compute_on_cpu, new_cpu_workers
 
 logger = logging.getLogger(__name__)
 
@@ -48,7 +47,7 @@ class TokenCounter:
     """Counts for several configurations, which share one worker, and one sample if they have the same data."""
 
     def __init__(self, workers: WorkerPool) -> None:
-        self._workers = workers
+        self.workers = workers
         self._samples: dict[Hashable, TokenSample] = {}
 
     def count_step(self, config: RunConfig) -> float | None:
@@ -103,37 +102,23 @@ class TokenCounter:
         return self._samples[key]
 
     def _draw_sample(self, config: RunConfig) -> TokenSample:
-        if device_used() and not holds_accelerator():
-            from workbench.training.batch_tokens import sample_tokens  # loads JAX
-
-            return TokenSample(*sample_tokens(config))
-
-        toml = settings_toml(config)
-        sources = {digest: source for digest, source in registry.trusted().items() if digest in toml}
-        array_folders = registry.folders_with_arrays(sources.values())
         try:
-            sample: TokenSample = self._workers.run(_sample_in_worker, toml, sources, array_folders)
+            return compute_on_cpu(_sample_tokens, config, self.workers)
         except WorkerDied as error:
             raise ConfigError(f"the tokens in the batches of this run cannot be counted: {error}") from error
-        return sample
 
 
-def _sample_in_worker(toml: str, trusted_sources: Mapping[str, str], array_folders: Sequence[str]) -> TokenSample:
+def _sample_tokens(config: RunConfig) -> TokenSample:
     from workbench.training.batch_tokens import sample_tokens  # loads JAX
 
-    registry.trust(trusted_sources)
-    registry.look_in(array_folders)
-    return TokenSample(*sample_tokens(from_toml(toml)))
+    return TokenSample(*sample_tokens(config))
 
 
 @contextmanager
 def counting_tokens() -> Iterator[TokenCounter]:
     """Yield a counter. Its worker starts only if it is needed, and ends with the context."""
-    workers = WorkerPool({PLATFORMS: "cpu"})
-    try:
+    with closing(new_cpu_workers()) as workers:
         yield TokenCounter(workers)
-    finally:
-        workers.close()
 
 
 def has_nominal_tokens(config: RunConfig) -> bool:

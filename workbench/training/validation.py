@@ -62,11 +62,12 @@ def scores(
     batches: Any,
     mesh: Mesh | None = None,
     on_batch: Callable[[], object] | None = None,
+    sizes: Sequence[int] | None = None,
 ) -> ValidationScores:
     """Measure parameters on validation batches (batches, batch, context + 1), summed in their order.
 
-    All batches are of one size, so that one compiled form serves any number of them. Those of a custom model count by
-    their `workbench.models.batch_weights`. ``mesh`` is that of sharded parameters. ``on_batch`` is called whenever the
+    Batches count equally, or by their ``sizes`` [examples]. The loss of a custom model counts by its
+    `workbench.models.batch_weights`. ``mesh`` is that of sharded parameters. ``on_batch`` is called whenever the
     device has finished a batch.
     """
     measure = compiled_loss(model)
@@ -80,18 +81,22 @@ def scores(
                 jax.block_until_ready(outputs[-1])
                 on_batch()
     losses, all_metrics = zip(*outputs, strict=True)
-    weights = [1.0] * len(losses)
+    size_weights = _normalise(sizes or [1] * len(losses))
+    weights = size_weights
     token_means: Collection[str] = ()
     if model.own and numerics_of(model).weighs_batches and len(losses) > 1:
         counts, names = zip(*(_compiled_count(model)(parameters, batch) for batch in batches), strict=True)
         weights = _normalise([metrics.get(TOKENS, count) for metrics, count in zip(all_metrics, counts, strict=True)])
+        if min(weights) == 1:  # if a short batch has the count of the others, the loss shows none
+            weights = size_weights
         token_means = names[0]
     # A batch without tokens has the loss 0 / 0.
     loss = sum(weight * float(loss) for loss, weight in zip(losses, weights, strict=True) if weight) / sum(weights)
-    right = [float(metrics["accuracy"]) for metrics in all_metrics if "accuracy" in metrics]
-    return ValidationScores(
-        loss, sum(right) / len(right) if right else None, _mean_logged(all_metrics, weights, token_means)
-    )
+    accuracy = None
+    if "accuracy" in all_metrics[0]:
+        right = [size * float(metrics["accuracy"]) for metrics, size in zip(all_metrics, size_weights, strict=True)]
+        accuracy = sum(right) / sum(size_weights)
+    return ValidationScores(loss, accuracy, _mean_logged(all_metrics, size_weights, weights, token_means))
 
 
 def _normalise(counts: Sequence[Any]) -> list[float]:
@@ -101,14 +106,14 @@ def _normalise(counts: Sequence[Any]) -> list[float]:
 
 
 def _mean_logged(
-    all_metrics: Sequence[Metrics], weights: Sequence[float], token_means: Collection[str]
+    all_metrics: Sequence[Metrics], sizes: Sequence[float], weights: Sequence[float], token_means: Collection[str]
 ) -> tuple[LogEntry, ...]:
-    """Return the mean of each logged value over the batches; only the ``token_means`` take their weights."""
+    """Return the mean of each logged value by the batches' ``sizes``; the ``token_means`` take their ``weights``."""
     entries = []
     entry_weights = []
-    for metrics, batch_weight in zip(all_metrics, weights, strict=True):
+    for metrics, size, batch_weight in zip(all_metrics, sizes, weights, strict=True):
         for name, value in metrics.items():
-            if weight := batch_weight if name in token_means else 1.0:
+            if weight := batch_weight if name in token_means else size:
                 _, logged = split_outputs({name: value})
                 entries += logged
                 entry_weights += [weight] * len(logged)

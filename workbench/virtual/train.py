@@ -44,6 +44,7 @@ from workbench.tape.outages import read_simulated
 from workbench.tape.run_folder import RunFolder
 from workbench.training.attention import kernel_note
 from workbench.training.checkpoints.frozen_file import save_frozen
+from workbench.training.default_fragments import FragmentFitter, fit_fragments
 from workbench.training.devices.environment import fingerprint
 from workbench.training.devices.process_setup import VIRTUAL, prepare_process
 from workbench.training.devices.room import Demand, check_room, refuse_oversized
@@ -168,7 +169,7 @@ def train_under(
     may need ``--resimulate``.
     """
     simulated_cluster = read_simulated(cluster)
-    config = build_run_config(config, settings, clock="virtual", cluster=simulated_cluster)
+    config = fit_fragments(build_run_config(config, settings, clock="virtual", cluster=simulated_cluster))
     plan = plan_run(config, clock="virtual", cluster=simulated_cluster, keep_batch=keep_batch, like=like)
     return train_virtual(plan.config, out=out, faults=plan.faults, progress=progress)
 
@@ -204,17 +205,18 @@ def train_config(
     fault_plan = plan_of(faults, config)
     check_fault_counts(fault_plan.faults, config)
 
-    program = prepare_program(config)
+    program = prepare_program(config, fits_fragments=True)
     check_placeholders(program)
     _log_corpus_files(config, program)
     _log_start_warnings(program, fault_plan)
     return train_program(program, out, fault_plan, progress, started_s)
 
 
-def prepare_program(config: RunConfig) -> Program:
+def prepare_program(config: RunConfig, fits_fragments: bool = False) -> Program:
     """Set this process up for a new run, and return its program: the model or script, with its corpus.
 
     The program's ``config`` also has the values that follow from a pretrained model, the corpus and the script.
+    With ``fits_fragments``, so does a default of ``fragments``; a sweep has fitted that in its plan.
 
     Raises
     ------
@@ -228,6 +230,8 @@ def prepare_program(config: RunConfig) -> Program:
     load_parts(flatten(config))
     log_notes(logger, part_notes(flatten(config), VIRTUAL))
 
+    if fits_fragments:
+        config = FragmentFitter(workers=None).fit(config)
     config = resolve_pretrained(config)
     corpus = corpus_of(config)
     config = resolve_epochs(resolve(config, corpus))

@@ -146,6 +146,8 @@ def _inputs(tape: xr.DataTree, config: RunConfig) -> dict[str, str]:
     inputs["tokenizer"] = tokenizer or "none"
     if (validation_set := yardstick(tape)) is not None:
         size = f"{validation_set.sequences:,} sequences of {validation_set.context:,}"
+        if not validation_set.context:
+            size = f"{validation_set.sequences:,} examples"
         inputs["validation set"] = f"{validation_set.digest[:8]} ({size})"
     return inputs
 

@@ -21,12 +21,21 @@ from workbench.config.methods._catalog import METHODS, SYNONYMS, method_name, re
 from workbench.config.methods._infer import method_of
 from workbench.config.methods._layers import SettingLayers, changed_by_method, described_settings, is_whole, layers_of
 from workbench.config.methods._stored import chosen_method_toml, is_stored_key, split_chosen_method
-from workbench.config.methods._switch import apply_changes, changed, current_method, note_given, user_count
+from workbench.config.methods._switch import (
+    COUNTED_KEYS,
+    apply_changes,
+    changed,
+    convert_merges,
+    current_method,
+    note_given,
+    user_count,
+)
 from workbench.config.methods.data_parallel import is_joint, joint_settings
 from workbench.config.presets import LARGE_MODEL_TIMEOUTS, PRESETS
 
 __all__ = [
     "COORDINATION",
+    "COUNTED_KEYS",
     "METHOD",
     "METHODS",
     "SYNONYMS",
@@ -38,6 +47,7 @@ __all__ = [
     "changed",
     "changed_by_method",
     "chosen_method_toml",
+    "convert_merges",
     "current_method",
     "described_settings",
     "is_joint",

@@ -77,7 +77,7 @@ def apply_changes(
 
     counts = {key: user_count(key, before, old) for key in COUNTED_KEYS if key not in given}
     counts = {key: count for key, count in counts.items() if 0 < before[key] < NO_LIMIT}
-    after |= {key: _merges_for(key, count, after) for key, count in counts.items()}
+    after |= {key: convert_merges(key, count, after) for key, count in counts.items()}
 
     chosen = ChosenMethod(
         name,
@@ -147,7 +147,7 @@ def _outlasts(chosen: ChosenMethod, key: str, value: Any, plain: Any) -> bool:
 def user_count(key: str, values: Mapping[str, Any], chosen: ChosenMethod) -> MergeCount:
     """Return a number of merges as the user gave it, so that rounding errors do not add up over switches."""
     stored = chosen.counts.get(key)
-    if stored is not None and _merges_for(key, stored, values) == values[key]:
+    if stored is not None and convert_merges(key, stored, values) == values[key]:
         return stored
     merges = values[key]
     if key == "rounds" and values["first_round"]:  # its first period is short
@@ -155,7 +155,7 @@ def user_count(key: str, values: Mapping[str, Any], chosen: ChosenMethod) -> Mer
     return MergeCount(merges, merges_in_period(values), values["period"])
 
 
-def _merges_for(key: str, count: MergeCount, values: Mapping[str, Any]) -> int:
+def convert_merges(key: str, count: MergeCount, values: Mapping[str, Any]) -> int:
     """Return the number of merges that takes as many of a learner's steps under ``values`` as ``count`` did."""
     factor = count.period * merges_in_period(values) / (count.merges_in_period * values["period"])
     if key == "rounds":

@@ -1,0 +1,64 @@
+"""The settings of a run whose model cannot fill the default number of fragments."""
+
+from __future__ import annotations
+
+import dataclasses
+
+from workbench.config.aliases import documented_key
+from workbench.config.budgets import steps_of_rounds
+from workbench.config.chosen_keys import chosen_keys
+from workbench.config.keys import flatten
+from workbench.config.length import is_limit
+from workbench.config.methods import COUNTED_KEYS, convert_merges, current_method, user_count
+from workbench.config.schema import RunConfig
+
+LAYER_TENSORS_MIN = 9
+"""Tensors in a layer of every built-in model: two norms, four matrices of attention and three of the MLP."""
+
+
+def may_need_fewer_fragments(config: RunConfig) -> bool:
+    """Return whether ``fragments`` is a default that the model might not fill; only the built model can tell."""
+    if config.fragments == 1 or config.script.command or "fragments" in chosen_keys(config):
+        return False
+    if config.pace == "any_step" and "period" in chosen_keys(config):  # that pace needs as many fragments
+        return False
+
+    model = config.model
+    if model.own or model.frozen or config.fragmentation in ("layer", "strided"):
+        return True
+    outside_tensors = 2 if model.tie_embeddings else 3  # embedding, final norm and head
+    return model.layers * LAYER_TENSORS_MIN + outside_tensors < config.fragments
+
+
+def with_fewer_fragments(config: RunConfig, fragments: int) -> RunConfig:
+    """Return a configuration with so many fragments, in which each is still merged once in a sync interval.
+
+    Merges are rarer then. So the length and the intervals that count merges are converted to as many steps as before,
+    as for another method. Those that the user chose remain.
+    """
+    before = flatten(config)
+    chosen = chosen_keys(config)
+    changes = {"fragments": fragments}
+    if config.pace == "any_step":
+        changes["period"] = fragments
+        if "overlap" not in chosen:
+            changes["overlap"] = min(config.overlap, fragments - 1)
+
+    method = current_method(before, config.chosen_method)
+    converted_keys = [key for key in COUNTED_KEYS if key not in chosen and before[key] and is_limit(before[key])]
+    counts = {key: user_count(key, before, method) for key in converted_keys}
+    changes |= {key: convert_merges(key, count, before | changes) for key, count in counts.items()}
+
+    # With the counts, the stored run still tells that these values are its preset's.
+    method = dataclasses.replace(method, counts={**method.counts, **counts})
+    return dataclasses.replace(config, chosen_method=method, **changes)  # type: ignore[arg-type]
+
+
+def describe_fewer_fragments(before: RunConfig, after: RunConfig) -> str:
+    """Return the note for a result of `with_fewer_fragments`."""
+    note = f"the model has too few tensors for {before.fragments} fragments, so fragments = {after.fragments}"
+    if after.period != before.period:
+        return f"{note} and {documented_key('period')} = {after.period}"
+    if is_limit(after.rounds):
+        return f"{note}; rounds = {after.rounds} take {steps_of_rounds(after):,} steps"
+    return note
