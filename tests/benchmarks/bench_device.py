@@ -22,6 +22,7 @@ from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import spread_of
 from workbench.config import preset
 from workbench.training.devices.process_setup import process_variables
+from workbench.training.optimizer_context import OptimizerInputs
 
 ADDED_MAX = 1.0
 """Most that a learner may add to a step [%]."""
@@ -73,7 +74,7 @@ def _measure(results: Any) -> None:
 
     def alone() -> None:
         nonlocal parameters, state
-        parameters, state, loss, _ = program.step(parameters, state, drawn, rate)
+        parameters, state, loss, _ = program.step(parameters, state, drawn, OptimizerInputs(rate))
         float(loss)
 
     def learner() -> int:

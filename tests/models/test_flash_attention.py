@@ -18,6 +18,7 @@ from jax._src.cudnn import fused_attention_stablehlo
 import workbench as wb
 from workbench.models import flash_attention
 from workbench.models.layers import attend, grouped_attention
+from workbench.training.optimizer_context import ZERO_INPUTS
 from workbench.training.run_tensors import trained_tensors
 from workbench.training.step import TrainStep
 
@@ -86,7 +87,7 @@ def traced(kernel, **model):
     config = wb.RunConfig().set(model=SMALL | {"dtype": "bf16", "remat": True} | model)
     step = TrainStep(config.model, config.inner, trained_tensors(config.model))
     batch = jax.ShapeDtypeStruct((2, config.model.context + 1), np.int32)
-    return jax.jit(step.get_function(kernel)).trace(*step.shapes, batch, np.float32(0))
+    return jax.jit(step.get_function(kernel)).trace(*step.shapes, batch, ZERO_INPUTS)
 
 
 @pytest.mark.slow
@@ -148,7 +149,7 @@ def measure(step):
 report = {"kernels": {}, "errors": {}, "sums": {}}
 for mesh, reduction in (("data=4", "step"), ("data=2,model=2", "step"), ("data=2,model=2", "micro_batch")):
     step = step_of(mesh, "auto", reduction)
-    traced = step.jitted.trace(*step.shapes, step.put_batch(batch), np.float32(0), {})
+    traced = step.jitted.trace(*step.shapes, step.put_batch(batch), ZERO_INPUTS, {})
     text = traced.lower(lowering_platforms=("tpu",)).as_text()
     calls = [line for line in text.splitlines() if "@tpu_custom_call" in line]
     report["kernels"][f"{mesh} {reduction}"] = [re.search(r"tensor<(\\w+)x128x64xf32>", line)[1] for line in calls]

@@ -10,6 +10,7 @@ from tests.training.test_custom_models import DECODER, config_of
 from workbench.models.building import initial_values
 from workbench.training import cpu_options
 from workbench.training.cpu_options import IN_PLACE, LEAST_MEMORY, LEAST_MEMORY_BEFORE, memory_options
+from workbench.training.optimizer_context import OptimizerInputs
 from workbench.training.run_tensors import trained_tensors
 from workbench.training.step import TrainStep
 
@@ -38,10 +39,10 @@ def after_two_steps(config):
     step = TrainStep(config.model, config.inner, trained_tensors(config.model))
     params = initial_values(config.model, 0)
     opt_state = step.init(params)
-    learning_rate = np.float32(0.01)
-    compiled = step.jitted.lower(params, opt_state, BATCH, learning_rate, {}).compile()
+    inputs = OptimizerInputs(np.float32(0.01))
+    compiled = step.jitted.lower(params, opt_state, BATCH, inputs, {}).compile()
     for _ in range(2):
-        params, opt_state, *reported = compiled(params, opt_state, BATCH, learning_rate, {})
+        params, opt_state, *reported = compiled(params, opt_state, BATCH, inputs, {})
     results = [np.asarray(leaf).tobytes() for leaf in jax.tree.leaves((params, opt_state, reported))]
     return results, compiled.memory_analysis().temp_size_in_bytes
 

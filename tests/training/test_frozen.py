@@ -27,6 +27,7 @@ from workbench.tape.errors import TapeError
 from workbench.training.checkpoints.frozen_file import frozen_path, save_frozen
 from workbench.training.initial_weights import all_tensors, frozen_values, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
+from workbench.training.optimizer_context import OptimizerInputs
 from workbench.training.program import TrainingProgram
 from workbench.training.run_tensors import frozen_tensors
 
@@ -81,7 +82,9 @@ def test_a_step_equals_optax_with_frozen_tensors_masked(config):
     batch = program.batch(0, 1)
     inner = config.inner
     trained = all_tensors(initial_weights(config), program.fragmentation)
-    stepped, opt_state, *_ = program.step(trained, program.fresh_state(trained), batch, np.float32(0.01))
+    stepped, opt_state, *_ = program.step(
+        trained, program.fresh_state(trained), batch, OptimizerInputs(np.float32(0.01))
+    )
 
     def decays(tree):
         return jax.tree.map(lambda tensor: tensor.ndim > 1, tree)

@@ -14,6 +14,7 @@ from workbench.analysis.utilisation import flops_per_token
 from workbench.config.methods import PRESETS
 from workbench.models.gathers import sorted_scatter_add
 from workbench.training.initial_weights import fragmentation_of
+from workbench.training.optimizer_context import ZERO_INPUTS
 from workbench.training.step import get_train_step
 
 
@@ -21,7 +22,7 @@ def lowered(config, *platforms):
     step = get_train_step(config.model, config.inner, fragmentation_of(config).tensors)
     inner = config.inner
     shape = (inner.accumulation, inner.batch, config.model.context + 1)[inner.accumulation == 1 :]
-    arguments = (*step.shapes, jax.ShapeDtypeStruct(shape, np.int32), np.float32(0))
+    arguments = (*step.shapes, jax.ShapeDtypeStruct(shape, np.int32), ZERO_INPUTS)
     return jax.jit(step.function).trace(*arguments).lower(lowering_platforms=platforms)
 
 

@@ -20,6 +20,7 @@ from workbench.algorithms.corruption import Corruption
 from workbench.config import ConfigError
 from workbench.training.initial_weights import fragmentation_of
 from workbench.training.optimizer_context import OptimizerInputs, position_of
+from workbench.training.optimizer_traits import DEFAULT_TRAITS
 from workbench.training.optimizer_warnings import optimizer_warnings
 from workbench.training.optimizers import optimizer_of, traits_of
 
@@ -40,7 +41,8 @@ def moved_names(config):
         if spec.kind != "statistic"
     }
     optimizer = optimizer_of(config.inner, None, traits(config))
-    stepped, _ = jax.jit(lambda: optimizer.apply(params, optimizer.init(params), params, np.float32(0.1)))()
+    inputs = OptimizerInputs(np.float32(0.1))
+    stepped, _ = jax.jit(lambda: optimizer.apply(params, optimizer.init(params), params, inputs))()
     return {name for name in params if (stepped[name] != 1).any()}
 
 
@@ -115,7 +117,7 @@ def test_an_optimizer_that_finds_more_in_a_variant_of_the_tree_is_refused():
 
 
 def test_a_stored_run_keeps_the_flat_dict():
-    assert traits(config_with(kinds.frozen_trunk, **{"model.numerics": 3})) is None
+    assert traits(config_with(kinds.frozen_trunk, **{"model.numerics": 3})) == DEFAULT_TRAITS
 
 
 @pytest.mark.slow

@@ -21,7 +21,7 @@ from workbench.models.building import measured_loss
 from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
-from workbench.training.step import get_step_fn, init_opt_state
+from workbench.training.step import get_step_fn, get_train_step, init_opt_state
 
 REPOSITORY = Path(__file__).parents[2]
 
@@ -52,8 +52,8 @@ def test_accumulated_step_equals_one_with_the_joint_batch(config: RunConfig, pro
 
 def test_programs_that_differ_in_schedule_and_rate_share_one_compiled_step(config: RunConfig) -> None:
     other = replace(config.inner, rate=1.0, warmup=99, schedule="constant", horizon=5, accumulation=4)
-    assert get_step_fn(config.model, other) is get_step_fn(config.model, config.inner)
-    assert get_step_fn(config.model, replace(other, beta1=0.5)) is not get_step_fn(config.model, other)
+    assert get_train_step(config.model, other) is get_train_step(config.model, config.inner)
+    assert get_train_step(config.model, replace(other, beta1=0.5)) is not get_train_step(config.model, other)
 
 
 def test_the_same_step_gives_the_same_bits_again(arithmetic: LearnerArithmetic, config: RunConfig) -> None:

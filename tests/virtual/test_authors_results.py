@@ -31,6 +31,7 @@ from workbench.algorithms.work.norm_test import requested_batch, switch
 from workbench.algorithms.work.optimal_deadlines import DEPTH_MIN, planned_depths
 from workbench.config import InnerConfig
 from workbench.protocol.records import Kind
+from workbench.training.optimizer_context import OptimizerInputs
 from workbench.training.optimizers import optimizer_of
 
 THEIRS = tomllib.loads(Path(__file__).with_name("authors_results.toml").read_text(encoding="utf-8"))
@@ -242,7 +243,7 @@ def muon_params():
     history = []
     for n in range(1, 49):
         grads = {name: noise + mean[name] / 2 for name, noise in normal_tensors(4, n).items()}
-        params, opt_state = apply(params, opt_state, grads, LEARNING_RATE)
+        params, opt_state = apply(params, opt_state, grads, OptimizerInputs(LEARNING_RATE))
         history.append(flat(params))
     return np.array(history)
 

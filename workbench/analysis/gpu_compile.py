@@ -24,6 +24,7 @@ from workbench.training.concurrency import device_bytes, state_bytes
 from workbench.training.devices.process_setup import MEMORY_SHARE
 from workbench.training.devices.scheduler import CONTEXT_BYTES
 from workbench.training.initial_weights import fragmentation_of
+from workbench.training.optimizer_context import ZERO_INPUTS
 from workbench.training.step import TrainStep, peak_bytes
 
 WITHOUT_DEVICE = {
@@ -116,5 +117,5 @@ def lower_step(config: RunConfig, gpu: Gpu, devices: Sequence[Any]) -> jax.stage
 
     # JAX would ask this process's device which head sizes cuDNN takes.
     with mock.patch.object(fused_attention_stablehlo, "check_compute_capability", has_capability):
-        traced = jitted.trace(*step.shapes, batch, np.float32(0), step.frozen_shapes)
+        traced = jitted.trace(*step.shapes, batch, ZERO_INPUTS, step.frozen_shapes)
         return traced.lower(lowering_platforms=(CUDA,))

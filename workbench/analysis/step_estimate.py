@@ -20,6 +20,7 @@ from workbench.models.layers import DTYPES
 from workbench.training.attention import check_kernel
 from workbench.training.initial_weights import fragmentation_of
 from workbench.training.memory import nbytes_of
+from workbench.training.optimizer_context import ZERO_INPUTS
 from workbench.training.step import get_train_step
 
 GIB = 2**30
@@ -77,7 +78,7 @@ def estimate_step(config: RunConfig, chip: Chip) -> StepEstimate:
     step = get_train_step(model, inner, fragmentation_of(share).tensors)
     shape = (inner.accumulation, inner.batch, model.context + 1)
     batch = jax.ShapeDtypeStruct(shape if inner.accumulation > 1 else shape[1:], np.int32)
-    arguments: tuple[Any, ...] = (*step.shapes, batch, np.float32(0), step.frozen_shapes)
+    arguments: tuple[Any, ...] = (*step.shapes, batch, ZERO_INPUTS, step.frozen_shapes)
     jaxpr = jax.make_jaxpr(step.get_function(attention.kernel))(*arguments)
     head_bytes = model.head_size * np.dtype(DTYPES[model.dtype]).itemsize
     cost = program_cost(jaxpr, chip, causal_share(model.context, head_bytes))

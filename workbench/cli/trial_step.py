@@ -70,6 +70,7 @@ def main() -> None:
     from workbench.engine.processes.launchers import preload
     from workbench.training.devices.process_setup import REPLAY, prepare_process
     from workbench.training.initial_weights import all_tensors, fragmentation_of, initial_weights
+    from workbench.training.optimizer_context import ZERO_INPUTS, OptimizerInputs
     from workbench.training.step import get_train_step
 
     preload()
@@ -80,8 +81,9 @@ def main() -> None:
     program = get_train_step(config.model, config.inner, fragmentation.tensors)
     params = all_tensors(initial_weights(config), fragmentation)
     batch = np.arange(config.model.context + 1, dtype=np.uint8)[None]
-    params, opt_state, loss_before, _ = program.step(params, program.init(params), batch, np.float32(LEARNING_RATE))
-    _, _, loss_after, _ = program.step(params, opt_state, batch, np.float32(0))
+    inputs = OptimizerInputs(np.float32(LEARNING_RATE))
+    params, opt_state, loss_before, _ = program.step(params, program.init(params), batch, inputs)
+    _, _, loss_after, _ = program.step(params, opt_state, batch, ZERO_INPUTS)
     losses = f"loss {float(loss_before):.3f} to {float(loss_after):.3f}"
     if not loss_after < loss_before:
         raise ArithmeticError(f"the step did not lower the loss of its own batch: {losses}")

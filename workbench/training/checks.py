@@ -75,8 +75,8 @@ def _check_budget(program: TrainingProgram, is_virtual: bool) -> None:
 
 def _check_step(program: TrainingProgram) -> None:
     schedule_of(program.config.inner, program.horizon)(0)
-    if traits := traits_of(program.config.model, program.config.inner, program.fragmentation.tensors):
-        check_combination(traits, program.config.inner)
+    traits = traits_of(program.config.model, program.config.inner, program.fragmentation.tensors)
+    check_combination(traits, program.config.inner)
     # With the optimiser, wherever that runs; without the mesh, whose devices may be on another machine.
     inner = replace(program.config.inner, payload="params", mesh="")
     step = get_train_step(program.config.model, inner, program.fragmentation.tensors)

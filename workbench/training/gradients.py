@@ -100,7 +100,7 @@ class SyncerOptimizer:
         return optimizer_takes_context(self._config.inner.optimizer)
 
     @cached_property
-    def _traits(self) -> OptimizerTraits | None:
+    def _traits(self) -> OptimizerTraits:
         return traits_of(self._config.model, self._config.inner, self._tensors)
 
     @cached_property
@@ -129,9 +129,9 @@ class SyncerOptimizer:
             else:
                 opt_state = self._from_bytes(state, params)
             grad_scale = self._grad_scale(grads, learning_rate)
-            inputs: Any = learning_rate
-            if self._traits is not None:
-                inputs = OptimizerInputs(learning_rate, position_of(self.seed, SYNCER, g + 1, g, time_s))
+            inputs = OptimizerInputs(learning_rate)
+            if self._traits.gets_position:
+                inputs = inputs._replace(position=position_of(self.seed, SYNCER, g + 1, g, time_s))
             params, opt_state, outputs = self._update(params, opt_state, grads, grad_scale, inputs)
         pass_on(split_outputs(outputs)[1])
         # as bytes, since a packed state has no bfloat16
@@ -161,7 +161,7 @@ class SyncerOptimizer:
         joined = join_blocks(tensors, jnp.concatenate)
         return {name: value for name, value in joined.items() if name not in self._statistics}
 
-    def _updated(self, params: Any, opt_state: Any, grads: Any, grad_scale: Any, inputs: Any) -> Any:
+    def _updated(self, params: Any, opt_state: Any, grads: Any, grad_scale: Any, inputs: OptimizerInputs) -> Any:
         scaled = {name: grad_scale * grad for name, grad in self._trainable(grads).items()}
         whole = join_blocks(params, jnp.concatenate)
         whole_grads = join_blocks(grads, jnp.concatenate)
@@ -169,11 +169,10 @@ class SyncerOptimizer:
             target = name.removeprefix(WRITE)  # the write goes to its param, and the companion stays 0
             whole[target] = whole[target] - whole_grads[name]
         trainable = self._trainable(whole)
-        if self._traits is not None:  # each step follows a merge
-            inputs = inputs._replace(fold_params=trainable)
+        inputs = inputs._replace(fold_params=trainable)  # each step follows a merge
         with TracedCollector(self._cached_refusals) as collector:
             updated, opt_state = self._optimizer.apply(trainable, opt_state, scaled, inputs)
-        if self._traits is not None and self._traits.averages:
+        if self._traits.averages:
             updated |= eval_offsets(self._optimizer.eval_params(updated, opt_state), updated)
         return cut_blocks(whole | updated, params), opt_state, collector.outputs()
 

@@ -32,7 +32,7 @@ from workbench.models.loss_metrics import TOKENS
 from workbench.models.numerics import numerics_of
 from workbench.training.checkpoints.lending import Lender
 from workbench.training.mesh import mesh_of
-from workbench.training.optimizer_context import NO_POSITION, FoldState, position_of
+from workbench.training.optimizer_context import NO_POSITION, ZERO_INPUTS, FoldState, OptimizerInputs, position_of
 from workbench.training.packed_step import PackedOptState, PackedOutput, PackedStep
 from workbench.training.schedules import schedule_of, uses_learning_rate
 from workbench.training.step import GRAD_NORM, StepOutput
@@ -76,7 +76,7 @@ class JaxTrainer:
     def __init__(self, program: TrainingProgram, inner: InnerConfig, learner: int) -> None:
         self._program = program
         self._learner = learner
-        self._traits = program.train_step.traits  # of a custom optimiser, unless older numerics ignore them
+        self._traits = program.train_step.traits
         self._schedule = schedule_of(inner, program.horizon, self._traits)
         numerics = numerics_of(program.config.model)
         self._records_learning_rate = uses_learning_rate(inner, self._traits) and numerics.records_learning_rate
@@ -248,13 +248,12 @@ class JaxTrainer:
             self._put_params()
 
         position = self._encode_position(local_step, global_step, time_s)
-        inputs = self._program.train_step.make_inputs(learning_rate, position)
-        outputs = self._call_step(batch, inputs)
+        outputs = self._call_step(batch, OptimizerInputs(learning_rate, position))
         logged = [*logged_by_data, *collector.entries]
         return DispatchedStep(learning_rate=learning_rate, tokens=tokens, outputs=outputs, logged=logged)
 
-    def _call_step(self, batch: Any, inputs: Any) -> StepOutput | PackedOutput:
-        """Start the jitted step, with ``inputs`` from `TrainStep.make_inputs`.
+    def _call_step(self, batch: Any, inputs: OptimizerInputs) -> StepOutput | PackedOutput:
+        """Start the jitted step.
 
         An injected fault needs grads and update as separate calls. A tiny model has its state packed in two vectors.
         """
@@ -267,7 +266,7 @@ class JaxTrainer:
 
     def _encode_position(self, local_step: int, global_step: int, time_s: float | None = 0.0) -> np.ndarray:
         """Return what a custom optimiser is told: learner, global step, random key and time, as int32 (5,)."""
-        if self._traits is None:  # a built-in optimiser reads none of it
+        if not self._traits.gets_position:  # its seed would cost a tiny model's step time
             return NO_POSITION
         seed_step = max(local_step, 1)  # the optimiser's ``init`` has step 0, and draws with the seed of the first step
         seed = data_seed(self._program.config, self._program.fresh_data, self._learner, seed_step)
@@ -399,9 +398,7 @@ class JaxTrainer:
         # Such a leaf has a tensor's name in its path. A custom optimiser may see the params as another tree, and then
         # the leaf's path ends with the tensor's path in that tree.
         tensor_names = {whole_name(name) for name in layout.names}  # also for a block of a tensor's rows
-        tensor_paths: list[Any] = []
-        if self._traits is not None:
-            tensor_paths = self._traits.paths_of(tensor_names)
+        tensor_paths = self._traits.paths_of(tensor_names)
 
         indices = []
         paths_and_leaves, _ = jax.tree_util.tree_flatten_with_path(self._unpack_opt_state())
@@ -426,11 +423,10 @@ class JaxTrainer:
         batch = self._program.batch(self._learner, n=1)
         (loss, metrics), grads = gradient_fn(params, batch, self._program.frozen)
 
-        inputs = self._program.train_step.make_inputs(learning_rate=np.float32(0))
-        outputs = update_fn(params, self._devices.fresh_state(params), grads, inputs, metrics, loss)
+        outputs = update_fn(params, self._devices.fresh_state(params), grads, ZERO_INPUTS, metrics, loss)
         jax.block_until_ready(outputs)
 
-    def _call_poisoned_step(self, params: Any, opt_state: Any, batch: Any, inputs: Any) -> StepOutput:
+    def _call_poisoned_step(self, params: Any, opt_state: Any, batch: Any, inputs: OptimizerInputs) -> StepOutput:
         """Make a step in two halves, between which the waiting faults corrupt the grads on the host and are used up."""
         gradient_fn, update_fn = self._devices.train_step.halves
         (loss, metrics), grads = gradient_fn(params, jax.device_get(batch), self._program.frozen)

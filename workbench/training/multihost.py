@@ -26,7 +26,7 @@ from workbench.models.layers import Metrics
 from workbench.training.custom_data import CustomLoader
 from workbench.training.initial_weights import fragmentation_of
 from workbench.training.mesh import mesh_of, put, reserve
-from workbench.training.optimizer_context import NO_POSITION, OptimizerInputs, learning_rate_in
+from workbench.training.optimizer_context import NO_POSITION, ZERO_INPUTS, OptimizerInputs
 from workbench.training.program import TrainingProgram, step_input
 from workbench.training.step import get_train_step
 
@@ -108,7 +108,7 @@ class HostWorker:
             self.opt_state[place] = self._put_shards(place, shards)
         opt_state = jax.tree.unflatten(self.structure, self.opt_state)
         batch = jax.tree.unflatten(self._batch, order.batch)
-        inputs = self._compiled.make_inputs(np.float32(order.rate), np.array(order.position, np.int32))
+        inputs = OptimizerInputs(np.float32(order.rate), np.array(order.position, np.int32))
         self.parameters, opt_state, loss, metrics = self._compiled.step(
             self.parameters, opt_state, batch, inputs, self.frozen
         )
@@ -196,13 +196,12 @@ class MultiHostProgram(TrainingProgram):
         self._worker = HostWorker(config, InitHosts(0, hosts))
         self.step = self._together
 
-    def _together(self, parameters: Parameters, opt_state: Any, batch: Any, step_inputs: Any) -> Any:
+    def _together(self, parameters: Parameters, opt_state: Any, batch: Any, step_inputs: OptimizerInputs) -> Any:
         """Make a step on all hosts (`workbench.training.step.TrainStep.step`)."""
         worker = self._worker
         unsent = self._unsent(parameters)
         leaves = {at: leaf for at, leaf in enumerate(jax.tree.leaves(opt_state)) if leaf is not worker.opt_state[at]}
         batch_leaves = [np.asarray(leaf) for leaf in jax.tree.leaves(batch)]
-        position = step_inputs.position if isinstance(step_inputs, OptimizerInputs) else NO_POSITION
 
         def inputs(host: int) -> StepInputs:
             moments = {at: worker.shards(at, leaf, host) for at, leaf in leaves.items()}
@@ -210,9 +209,9 @@ class MultiHostProgram(TrainingProgram):
                 parameters=unsent,
                 moments=moments,
                 batch=batch_leaves,
-                rate=float(learning_rate_in(step_inputs)),
+                rate=float(step_inputs.learning_rate),
                 frozen={} if worker.frozen else self.frozen,
-                position=tuple(position.tolist()),
+                position=tuple(step_inputs.position.tolist()),
             )
 
         self._send({host: inputs(host) for host in self._others})
@@ -237,7 +236,7 @@ class MultiHostProgram(TrainingProgram):
     def warm_up(self, sequences: int | None = None) -> None:
         """See `TrainingProgram.warm_up`; it steps from the zeros that all hosts have."""
         params = dict(self._worker.parameters)
-        jax.block_until_ready(self.step(params, self.fresh_state(params), self.batch(0, 1, sequences), np.float32(0)))
+        jax.block_until_ready(self.step(params, self.fresh_state(params), self.batch(0, 1, sequences), ZERO_INPUTS))
 
     def put_opt_state(self, opt_state: Any) -> Any:
         """Return a copy on this host; the next step takes to each host its shards."""

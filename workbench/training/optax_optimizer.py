@@ -75,10 +75,10 @@ class OptaxOptimizer:
             return ScheduledState(own_steps=jnp.zeros((), jnp.int32), inner_state=opt_state)
         return opt_state
 
-    def apply(self, params: Parameters, opt_state: Any, grads: Parameters, inputs: Any) -> tuple[Parameters, Any]:
-        """Return params and opt_state after one update; ``inputs`` are `OptimizerInputs`, or the learning rate."""
-        if not isinstance(inputs, OptimizerInputs):
-            inputs = OptimizerInputs(inputs)
+    def apply(
+        self, params: Parameters, opt_state: Any, grads: Parameters, inputs: OptimizerInputs
+    ) -> tuple[Parameters, Any]:
+        """Return params and opt_state after one update."""
         if inputs.fold_params is None:  # the trace may ask for them, although no result depends on them
             inputs = inputs._replace(fold_params=params)
         names = self.form(params)

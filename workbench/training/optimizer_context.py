@@ -14,7 +14,7 @@ from workbench.algorithms.rng import sub_seed
 SYNCER = -1
 """The learner of an optimiser that runs in the syncer."""
 NO_POSITION = np.zeros(5, np.int32)
-"""A `position_of` for traces and trial steps."""
+"""A `position_of` for traces and trial steps, and for an optimiser that gets none."""
 ZERO = np.float32(0)
 """A learning rate or a loss for those."""
 
@@ -27,10 +27,18 @@ def position_of(seed: int, learner: int, n: int, g: int, time_s: float | None = 
 
 
 class OptimizerInputs(NamedTuple):
-    """The arguments of an optimiser of optax beside params and grads.
+    """The arguments of every inner optimiser beside params and grads. A compiled step drops the unread ones.
 
-    ``position`` is a `position_of`, and ``loss`` that of the grads [nat]. ``fold_params`` are by name, and are given
-    only to an optimiser that reads them.
+    Attributes
+    ----------
+    learning_rate
+        float32 ().
+    position
+        A `position_of`, int32 (5,).
+    loss
+        That of the grads [nat], float32 (); the step fills it in.
+    fold_params
+        Tensors by name; the step fills them in for an optimiser that reads them.
     """
 
     learning_rate: Any
@@ -43,9 +51,8 @@ class OptimizerInputs(NamedTuple):
         return self.position[1]
 
 
-def learning_rate_in(inputs: Any) -> Any:
-    """Return the learning rate of `OptimizerInputs`; a learning rate alone is itself."""
-    return inputs.learning_rate if isinstance(inputs, OptimizerInputs) else inputs
+ZERO_INPUTS = OptimizerInputs(learning_rate=ZERO)
+"""Inputs for traces, and for steps whose results are dropped."""
 
 
 class FoldState(NamedTuple):

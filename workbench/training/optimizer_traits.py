@@ -46,6 +46,10 @@ class OptimizerTraits:
 
     Attributes
     ----------
+    optimizer
+        The way to call it; None in `DEFAULT_TRAITS`.
+    gets_position
+        Whether it is told the learner, the global step, a key and the time, and not only the learning rate.
     chosen_tree
         `MODEL` or `FLAT`, if it runs on both with different results and ``inner.optimizer_tree`` left the choice open.
     reads_params_copy
@@ -54,7 +58,8 @@ class OptimizerTraits:
         See `workbench.training.run_schedules.unfollowed_counts`.
     """
 
-    optimizer: OptaxOptimizer
+    optimizer: OptaxOptimizer | None = None
+    gets_position: bool = False
     chosen_tree: str = ""
     paths: tuple[tuple[Any, str], ...] = ()
     reads_loss: bool = False
@@ -63,9 +68,18 @@ class OptimizerTraits:
     averages: bool = False
     unfollowed_counts: tuple[str, ...] = ()
 
+    @property
+    def scales_updates(self) -> bool:
+        """Whether the traces show that it has a learning rate of its own, so that the run's only scales its updates."""
+        return self.optimizer is not None and self.optimizer.scales_updates
+
     def paths_of(self, names: Collection[str]) -> list[Any]:
         """Return the paths of some params in the optimiser's tree, with which those of their opt_state end."""
         return [path for path, name in self.paths if name in names]
+
+
+DEFAULT_TRAITS = OptimizerTraits()
+"""Traits of the built-in optimisers, and of any other under a revision that reads no traits."""
 
 
 class _Trial(NamedTuple):
@@ -199,6 +213,7 @@ def _read_traits(optimizer: OptaxOptimizer, params: Parameters, chosen_tree: str
     copies = _params_copies(first_state, first_params, state_nodes)
     return OptimizerTraits(
         optimizer=optimizer,
+        gets_position=True,
         chosen_tree=chosen_tree,
         paths=tuple(jax.tree.leaves_with_path(optimizer.form(params))),
         reads_loss=depends_on(outputs, input_nodes.loss),

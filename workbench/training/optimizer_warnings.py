@@ -52,7 +52,7 @@ def _warnings_of(config: RunConfig, traits: OptimizerTraits) -> list[str]:
             f"gets {forms[traits.chosen_tree]}, where it finds tensors by name that it misses in {forms[other]}; "
             f"{TREE_KEY}={traits.chosen_tree} confirms that"
         )
-    if traits.optimizer.scales_updates and not has_own_learning_rate(config.inner.optimizer):
+    if traits.scales_updates and not has_own_learning_rate(config.inner.optimizer):
         warnings.append(
             "ignores its argument, so inner.learning_rate and inner.lr_schedule have no effect, and tuning them "
             "changes nothing; use the argument, or remove it"

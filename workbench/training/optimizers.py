@@ -19,8 +19,8 @@ from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.models.building import Parameters, manifest
 from workbench.models.numerics import numerics_of
 from workbench.training.optax_optimizer import OptaxOptimizer, clipping
-from workbench.training.optimizer_context import NO_POSITION
-from workbench.training.optimizer_traits import OptimizerTraits, optimizer_traits
+from workbench.training.optimizer_context import NO_POSITION, OptimizerInputs
+from workbench.training.optimizer_traits import DEFAULT_TRAITS, OptimizerTraits, optimizer_traits
 
 TABLES = ("embedding", "head", "positions", "wte", "wpe")
 """Embeddings and heads of the built-in models, by the first part of their names."""
@@ -39,14 +39,13 @@ class Optimizer(NamedTuple):
     init
         From params, and perhaps a `workbench.training.optimizer_context.position_of`, to the first opt_state.
     apply
-        From (params, opt_state, grads, inputs) to the next params and opt_state. ``inputs`` are the learning rate, or
-        for an optimiser with traits its `workbench.training.optimizer_context.OptimizerInputs`.
+        From (params, opt_state, grads, inputs) to the next params and opt_state.
     eval_params
         From params and opt_state to the params at which it is judged; None if it does not average.
     """
 
     init: Callable[..., Any]
-    apply: Callable[[Parameters, Any, Parameters, Any], tuple[Parameters, Any]]
+    apply: Callable[[Parameters, Any, Parameters, OptimizerInputs], tuple[Parameters, Any]]
     eval_params: Callable[[Parameters, Any], Any] = lambda params, opt_state: None
 
 
@@ -113,10 +112,10 @@ def inner_optimizer(inner: InnerConfig, kinds: TensorKinds = None) -> optax.Grad
     return INNER_OPTIMIZERS[inner.optimizer](inner, kinds)
 
 
-def traits_of(model: ModelConfig, inner: InnerConfig, tensors: Sequence[TensorSpec]) -> OptimizerTraits | None:
-    """Return `read_traits` if the step needs them: not for a built-in optimiser, nor under an earlier revision."""
+def traits_of(model: ModelConfig, inner: InnerConfig, tensors: Sequence[TensorSpec]) -> OptimizerTraits:
+    """Return the traits by which a run's step calls its optimiser, for the ``tensors`` of its fragments."""
     if inner.optimizer in INNER_OPTIMIZERS or not numerics_of(model).passes_model_tree:
-        return None
+        return DEFAULT_TRAITS
     return read_traits(model, inner, tensors)
 
 
@@ -127,15 +126,16 @@ def read_traits(model: ModelConfig, inner: InnerConfig, tensors: Sequence[Tensor
     return optimizer_traits(model, inner.optimizer, inner.optimizer_tree, shapes)
 
 
-def optimizer_of(inner: InnerConfig, kinds: TensorKinds, traits: OptimizerTraits | None = None) -> Optimizer:
+def optimizer_of(inner: InnerConfig, kinds: TensorKinds, traits: OptimizerTraits = DEFAULT_TRAITS) -> Optimizer:
     """Return the optimiser of ``inner.optimizer``, behind the clipping of ``inner.clip``."""
     if inner.optimizer not in INNER_OPTIMIZERS:
         on_flat_dict = OptaxOptimizer(inner.optimizer, scales_updates=has_own_learning_rate(inner.optimizer))
-        custom = replace(traits.optimizer if traits else on_flat_dict, max_norm=inner.clip)
+        custom = replace(traits.optimizer or on_flat_dict, max_norm=inner.clip)
         return Optimizer(custom.init, custom.apply, custom.eval_params)
     transformation = inner_optimizer(inner, kinds)
 
-    def apply(params: Parameters, opt_state: Any, grads: Parameters, learning_rate: jax.Array) -> Any:
+    def apply(params: Parameters, opt_state: Any, grads: Parameters, inputs: OptimizerInputs) -> Any:
+        learning_rate = inputs.learning_rate
         directions, opt_state = transformation.update(grads, opt_state, params)
         return jax.tree.map(lambda value, direction: value - learning_rate * direction, params, directions), opt_state
 
@@ -153,7 +153,7 @@ def delayed(optimizer: Optimizer, steps: int) -> Optimizer:
     def init(params: Parameters, position: Any = NO_POSITION) -> Any:
         return optimizer.init(params, position), (optax.tree.zeros_like(params),) * steps, jnp.zeros((), jnp.int32)
 
-    def apply(params: Parameters, opt_state: Any, grads: Parameters, inputs: Any) -> Any:
+    def apply(params: Parameters, opt_state: Any, grads: Parameters, inputs: OptimizerInputs) -> Any:
         inner_state, (oldest, *in_flight), count = opt_state
         stepped = optimizer.apply(params, inner_state, oldest, inputs)
         params, inner_state = optax.tree.where(count >= steps, stepped, (params, inner_state))

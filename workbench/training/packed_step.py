@@ -20,6 +20,7 @@ import numpy as np
 from workbench.config import RunConfig
 from workbench.models.building import Parameters
 from workbench.training.cpu_options import jaxlib_version
+from workbench.training.optimizer_context import OptimizerInputs
 from workbench.training.step import StepOutput, TrainStep
 
 ALIGNMENT_BYTES = 64
@@ -97,14 +98,14 @@ class PackedStep:
         self._results: dict[tuple[int, ...], _TreeLayout] = {}  # for each shape of a batch that was traced
         self.jitted: Any = jax.jit(self._step, static_argnums=(2, 3))
 
-    def dispatch(self, params: Parameters, opt_state: Any, batch: np.ndarray, learning_rate: Any) -> PackedOutput:
-        """Start a step, from a `PackedOptState` or a tree."""
+    def dispatch(self, params: Parameters, opt_state: Any, batch: np.ndarray, inputs: OptimizerInputs) -> PackedOutput:
+        """Start a step, from a `PackedOptState` or a tree. Of the ``inputs``, AdamW reads only the learning rate."""
         if not isinstance(opt_state, PackedOptState):
             opt_state = PackedOptState(jax.device_put(np.concatenate(_flat_leaves(jax.device_get(opt_state)))))
-        inputs = _allocate_aligned(self._inputs.size + batch.size)
+        flat_inputs = _allocate_aligned(self._inputs.size + batch.size)
         # Token ids are below `PARAMS_MAX`, so float32 holds them exactly.
-        np.concatenate([*self._leaves_of(params), learning_rate, batch], axis=None, out=inputs)
-        results, flat_opt_state = self.jitted(inputs, opt_state.flat, batch.shape, batch.dtype)
+        np.concatenate([*self._leaves_of(params), inputs.learning_rate, batch], axis=None, out=flat_inputs)
+        results, flat_opt_state = self.jitted(flat_inputs, opt_state.flat, batch.shape, batch.dtype)
         return PackedOutput(results=results, opt_state=PackedOptState(flat_opt_state), batch_shape=batch.shape)
 
     def unpack(self, output: PackedOutput) -> StepOutput:
@@ -122,7 +123,10 @@ class PackedStep:
         params, learning_rate = self._inputs.split(inputs)
         opt_state = self._opt_state.split(flat_opt_state)
         batch = inputs[self._inputs.size :].astype(batch_dtype).reshape(batch_shape)
-        outputs = self._train_step.step(*jax.lax.optimization_barrier((params, opt_state, batch, learning_rate)))
+        params, opt_state, batch, learning_rate = jax.lax.optimization_barrier(
+            (params, opt_state, batch, learning_rate)
+        )
+        outputs = self._train_step.step(params, opt_state, batch, OptimizerInputs(learning_rate))
         params, opt_state, loss, metrics = jax.lax.optimization_barrier(outputs)
         results = (params, loss, metrics)
         self._results[batch_shape] = _TreeLayout(results)

@@ -46,7 +46,7 @@ from workbench.training.initial_weights import (
 )
 from workbench.training.jax_trainer import JaxTrainer
 from workbench.training.mesh import mesh_of, places, reserve
-from workbench.training.optimizer_context import NO_POSITION
+from workbench.training.optimizer_context import NO_POSITION, ZERO_INPUTS
 from workbench.training.packed_step import PackedStep, is_packable, packed_step_of
 from workbench.training.run_tensors import frozen_tensors_of
 from workbench.training.step import StepFn, TrainStep, get_train_step
@@ -297,9 +297,9 @@ class TrainingProgram:
             params = jax.device_put(params)
         batch = self.put_batch(self.batch(0, 1, sequences))
         if self.packed_step is not None:
-            self.packed_step.unpack(self.packed_step.dispatch(params, self.fresh_state(params), batch, np.float32(0)))
+            self.packed_step.unpack(self.packed_step.dispatch(params, self.fresh_state(params), batch, ZERO_INPUTS))
             return
-        params, opt_state, *_ = jax.block_until_ready(self.step(params, self.fresh_state(params), batch, np.float32(0)))
+        params, opt_state, *_ = jax.block_until_ready(self.step(params, self.fresh_state(params), batch, ZERO_INPUTS))
         if self.config.inner.has_stages:
             jax.block_until_ready(self.train_step.drain(params, opt_state))
 

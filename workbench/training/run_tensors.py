@@ -62,7 +62,7 @@ def fragments_of(config: RunConfig) -> Fragmentation:
     with naming_the_part(config):
         traits = traits_of(config.model, config.inner, fragmentation.tensors)
     params = {whole_name(spec.name) for spec in fragmentation.tensors if spec.kind != STATISTIC}
-    if traits is not None and traits.averages:
+    if traits.averages:
         fragmentation = _with_companions(fragmentation, EVAL_OFFSET, params)
     if config.inner.payload == "gradient" and params & written:
         fragmentation = _with_companions(fragmentation, WRITE, params & written)

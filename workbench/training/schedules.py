@@ -11,7 +11,7 @@ from workbench.config import InnerConfig
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.registry import function_of, read_part, returns_another
 from workbench.errors import ConfigError
-from workbench.training.optimizer_traits import OptimizerTraits
+from workbench.training.optimizer_traits import DEFAULT_TRAITS, OptimizerTraits
 
 
 def learning_rate_factor(inner: InnerConfig, horizon: float, g: int) -> float:
@@ -32,9 +32,9 @@ def learning_rate_factor(inner: InnerConfig, horizon: float, g: int) -> float:
     return inner.final_fraction + (1.0 - inner.final_fraction) * 0.5 * (1.0 + math.cos(math.pi * progress))
 
 
-def uses_learning_rate(inner: InnerConfig, traits: OptimizerTraits | None) -> bool:
+def uses_learning_rate(inner: InnerConfig, traits: OptimizerTraits) -> bool:
     """Return whether the optimiser takes the run's learning rate, and has none of its own."""
-    return not traits.optimizer.scales_updates if traits else not has_own_learning_rate(inner.optimizer)
+    return not (has_own_learning_rate(inner.optimizer) or traits.scales_updates)
 
 
 class LearningRateSchedule(Protocol):
@@ -43,7 +43,7 @@ class LearningRateSchedule(Protocol):
     def __call__(self, g: int, decay_steps: float = 0.0) -> float: ...
 
 
-def schedule_of(inner: InnerConfig, horizon: int, traits: OptimizerTraits | None = None) -> LearningRateSchedule:
+def schedule_of(inner: InnerConfig, horizon: int, traits: OptimizerTraits = DEFAULT_TRAITS) -> LearningRateSchedule:
     """Return a run's schedule, over ``horizon`` global steps; it is 1 for an optimiser that holds its own."""
     if not uses_learning_rate(inner, traits):
         return lambda g, decay_steps=0.0: 1.0

@@ -17,7 +17,7 @@ from workbench.algorithms.fragments import STATISTIC, TensorSpec
 from workbench.algorithms.row_blocks import whole_name
 from workbench.errors import ConfigError
 from workbench.models.building import Parameters
-from workbench.training.optimizer_context import NO_POSITION, ZERO
+from workbench.training.optimizer_context import NO_POSITION, ZERO_INPUTS, OptimizerInputs
 from workbench.training.optimizers import Optimizer
 
 
@@ -49,30 +49,31 @@ class StagedOptimizer:
     """One optimiser for each of ``stages``, which lists their tensors; the last stage has no delay.
 
     The opt_state of a stage holds that of its optimiser, a queue of (grads, inputs), and the count of the queue's
-    newest entries that are in flight. ``inputs`` are those of `Optimizer.apply`, as an example.
+    newest entries that are in flight. Without ``queues_position`` an entry has only the learning rate of its inputs,
+    as in the checkpoints of built-in optimisers.
     """
 
-    def __init__(self, optimizer: Optimizer, stages: list[list[str]], inputs: Any = ZERO) -> None:
+    def __init__(self, optimizer: Optimizer, stages: list[list[str]], queues_position: bool) -> None:
         self._optimizer = optimizer
         self._stages = stages
-        self._inputs = inputs
+        self._queues_position = queues_position
 
     def init(self, params: Parameters, position: Any = NO_POSITION) -> Any:
         states = []
         for stage, names in enumerate(self._stages):
             own = _select(params, names)
             delay = len(self._stages) - 1 - stage
-            empty = (optax.tree.zeros_like(own), optax.tree.zeros_like(self._inputs))
+            empty = (optax.tree.zeros_like(own), optax.tree.zeros_like(self._queued_inputs(ZERO_INPUTS)))
             states.append((self._optimizer.init(own, position), (empty,) * delay, jnp.zeros((), jnp.int32)))
         return states
 
-    def apply(self, params: Parameters, opt_state: Any, grads: Parameters, inputs: Any) -> Any:
+    def apply(self, params: Parameters, opt_state: Any, grads: Parameters, inputs: OptimizerInputs) -> Any:
         """Return params and opt_state after each stage has queued its grads, and applied those that are due."""
         updated = dict(params)
         states = []
         for names, (inner_state, queue, in_flight) in zip(self._stages, opt_state, strict=True):
             delay = len(queue)
-            entries = (*queue, (_select(grads, names), inputs))
+            entries = (*queue, (_select(grads, names), self._queued_inputs(inputs)))
             own, inner_state = self._apply_if(in_flight >= delay, _select(params, names), inner_state, entries[0])
             updated |= own
             states.append((inner_state, entries[1:], jnp.minimum(in_flight + 1, delay)))
@@ -98,8 +99,15 @@ class StagedOptimizer:
             averaged |= self._optimizer.eval_params(_select(params, names), inner_state) or {}
         return averaged
 
+    def _queued_inputs(self, inputs: OptimizerInputs) -> tuple[Any, ...]:
+        """Return the leading fields of ``inputs`` that wait with their grads."""
+        if self._queues_position:
+            return inputs.learning_rate, inputs.position, inputs.loss
+        return (inputs.learning_rate,)
+
     def _apply_if(self, is_in_flight: jax.Array, params: Parameters, inner_state: Any, entry: Any) -> Any:
-        stepped = self._optimizer.apply(params, inner_state, *entry)
+        grads, queued_inputs = entry
+        stepped = self._optimizer.apply(params, inner_state, grads, OptimizerInputs(*queued_inputs))
         return optax.tree.where(is_in_flight, stepped, (params, inner_state))
 
 

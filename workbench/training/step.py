@@ -31,7 +31,7 @@ from workbench.training.accumulation import mean_gradient, weighted_gradient
 from workbench.training.attention import kernel_here, with_kernel
 from workbench.training.cpu_options import memory_options
 from workbench.training.mesh import mean_over_shards, mesh_of, places, put, spread
-from workbench.training.optimizer_context import NO_POSITION, FoldState, OptimizerInputs, learning_rate_in
+from workbench.training.optimizer_context import NO_POSITION, ZERO_INPUTS, FoldState, OptimizerInputs
 from workbench.training.optimizers import Optimizer, delayed, optimizer_of, traits_of
 from workbench.training.run_tensors import trained_tensors
 from workbench.training.stages import StagedOptimizer, split_into_stages
@@ -39,8 +39,8 @@ from workbench.utils.call_scope import jit_for_call, program_key, work_platform
 
 StepOutput = tuple[Parameters, Any, jax.Array, Metrics]
 """The params, opt_state, loss and metrics that a step returns."""
-StepFn = Callable[[Parameters, Any, Any, Any], StepOutput]
-"""Function from (params, opt_state, batch, inputs) to a `StepOutput`; see `TrainStep.make_inputs` for the inputs."""
+StepFn = Callable[[Parameters, Any, Any, OptimizerInputs], StepOutput]
+"""Function from (params, opt_state, batch, inputs) to a `StepOutput`."""
 
 GRAD_NORM = "grad_norm"
 """Name of the metric with the global norm of the grads before clipping."""
@@ -94,7 +94,7 @@ class TrainStep:
         self._statistic_names = {whole_name(spec.name) for spec in tensors if spec.kind == STATISTIC}
         self._cached_refusals: list[LogEntry] = []  # errors of the optimiser's log calls; kept from trace to trace
         self._numerics = numerics_of(model)
-        self.traits = traits_of(model, inner, tensors)  # of a custom optimiser, unless older numerics ignore them
+        self.traits = traits_of(model, inner, tensors)
         self._optimizer = self._build_optimizer()
 
     def _build_optimizer(self) -> Optimizer | StagedOptimizer:
@@ -111,8 +111,7 @@ class TrainStep:
             return delayed(optimizer, inner.gradient_delay)
         # A pipeline, in which the first stage has the whole delay and the last has none.
         stages = split_into_stages(self._tensors, count=inner.gradient_delay + 1)
-        example_inputs = self.make_inputs(learning_rate=np.float32(0))
-        return StagedOptimizer(optimizer, stages, example_inputs)
+        return StagedOptimizer(optimizer, stages, queues_position=self.traits.gets_position)
 
     def _build_loss_fn(self, kernel: str) -> Callable[..., Any]:
         """Return the function from (params, data, key) to (loss, metrics) that uses this attention kernel."""
@@ -189,20 +188,6 @@ class TrainStep:
 
     # The step and its arguments
 
-    def make_inputs(self, learning_rate: Any, position: np.ndarray = NO_POSITION) -> Any:
-        """Return the step's argument ``inputs``: the learning rate alone, or `OptimizerInputs` for a custom optimiser.
-
-        Parameters
-        ----------
-        learning_rate
-            A float32 scalar. `OptimizerInputs` in its place are returned as they are.
-        position
-            Learner, global step, random key and time, int32 (5,); see `optimizer_context.position_of`.
-        """
-        if self.traits is None or isinstance(learning_rate, OptimizerInputs):
-            return learning_rate
-        return OptimizerInputs(learning_rate, position)
-
     def put_batch(self, batch: Any) -> Any:
         """Start the transfer of a batch to the devices, and return the batch there.
 
@@ -217,7 +202,7 @@ class TrainStep:
 
     @cached_property
     def init(self) -> Callable[..., Any]:
-        """Jitted function from params, and perhaps a ``position`` as in `make_inputs`, to the initial opt_state."""
+        """Jitted function from params, and perhaps an `OptimizerInputs.position`, to the initial opt_state."""
         _, opt_state_shardings = self.shardings
         return jit_for_call(self._init, out_shardings=opt_state_shardings)
 
@@ -231,15 +216,17 @@ class TrainStep:
         """
         is_sharded = self.mesh is not None
 
-        def step(params: Parameters, opt_state: Any, batch: Any, inputs: Any, frozen: Parameters | None = None) -> Any:
+        def step(
+            params: Parameters, opt_state: Any, batch: Any, inputs: OptimizerInputs, frozen: Parameters | None = None
+        ) -> StepOutput:
             if is_sharded:
                 batch = self.put_batch(batch)
                 # Params from the syncer are still on the host, and JAX would compile anew for each such mixture.
                 params, opt_state = jax.tree.map(_put_if_on_host, (params, opt_state), self.shardings)
             if frozen is None:
                 frozen = {}
-            inputs = self.make_inputs(inputs)  # a caller may pass the learning rate alone
-            return self.jitted(params, opt_state, batch, inputs, frozen)
+            outputs: StepOutput = self.jitted(params, opt_state, batch, inputs, frozen)
+            return outputs
 
         return step
 
@@ -268,7 +255,7 @@ class TrainStep:
         """Return the unjitted step with an attention kernel, which may be that of a device that is not here."""
 
         def inner_step(
-            params: Parameters, opt_state: Any, batch: Any, inputs: Any, frozen: Parameters | None = None
+            params: Parameters, opt_state: Any, batch: Any, inputs: OptimizerInputs, frozen: Parameters | None = None
         ) -> Any:
             if frozen is None:
                 frozen = {}
@@ -315,16 +302,14 @@ class TrainStep:
     def measure_memory(self, batch: Any) -> int:
         """Return the memory of a step on one device by the compiler's count [bytes]; no params are allocated."""
         params, opt_state = self.shapes
-        learning_rate = np.float32(0)
-        lowered = self.jitted.lower(params, opt_state, self.put_batch(batch), learning_rate, self.frozen_shapes)
+        lowered = self.jitted.lower(params, opt_state, self.put_batch(batch), ZERO_INPUTS, self.frozen_shapes)
         return peak_bytes(lowered.compile())
 
     def trace(self, batch: Any) -> None:
         """Trace the step with XLA's attention, so that forks need not; without a mesh it touches no device."""
         params, opt_state = self.shapes
-        inputs = self.make_inputs(learning_rate=np.float32(0))
         jitted = jax.jit(self.get_function(XLA))
-        jitted.trace(params, opt_state, batch, inputs, self.frozen_shapes)
+        jitted.trace(params, opt_state, batch, ZERO_INPUTS, self.frozen_shapes)
 
     # Traced functions. The names `_init`, `_gradient` and `_update` are also those of their compiled programs.
 
@@ -334,7 +319,7 @@ class TrainStep:
             return ()
 
         opt_state = self._optimizer.init(self._select_trainable(params), position)
-        if self.traits is not None and self.traits.reads_fold_params:
+        if self.traits.reads_fold_params:
             # The optimiser reads the params as of the last fold. They stay in blocks of rows, as folds replace them.
             fold_params = {}
             for name, tensor in params.items():
@@ -411,16 +396,15 @@ class TrainStep:
         return mean_gradient(compute_gradient, params, batch)
 
     def _update(
-        self, params: Parameters, opt_state: Any, grads: Parameters, inputs: Any, metrics: Any, loss: Any
+        self, params: Parameters, opt_state: Any, grads: Parameters, inputs: OptimizerInputs, metrics: Any, loss: Any
     ) -> Any:
         """Clip the grads and apply the optimiser. Return the next params, the next opt_state and the metrics.
 
-        ``inputs`` has the learning rate. ``params`` may hold a large tensor as blocks of rows, while grads are whole.
+        ``params`` may hold a large tensor as blocks of rows, while grads are whole.
         With ``inner.payload = gradient`` no optimiser runs, and the descent direction takes the place of the params.
         """
         grads = self._select_trainable(grads)
         whole_params = join_blocks(params, jnp.concatenate)
-        inputs = self.make_inputs(inputs)
 
         # Tensors that the forward pass has written, such as batch statistics, arrive among the metrics.
         metrics = dict(metrics)
@@ -429,7 +413,7 @@ class TrainStep:
 
         if self._inner.payload == "gradient":
             metrics[GRAD_NORM] = optax.tree.norm(grads)
-            descent = self._compute_descent(grads, metrics[GRAD_NORM], learning_rate_in(inputs))
+            descent = self._compute_descent(grads, metrics[GRAD_NORM], inputs.learning_rate)
             descent |= self._compute_statistic_changes(whole_params, written)
             return cut_blocks(descent, params), opt_state, metrics
 
@@ -441,8 +425,7 @@ class TrainStep:
                 grads = optax.tree.scale(clip_factor, grads)
 
         whole_params |= written
-        if self.traits is not None:  # a custom optimiser may read the loss
-            inputs = inputs._replace(loss=loss)
+        inputs = inputs._replace(loss=loss)
         with TracedCollector(self._cached_refusals) as collector:  # collects what the optimiser logs
             trainable = self._select_trainable(whole_params)
             updated, opt_state = self._apply_optimizer(trainable, opt_state, grads, inputs)
@@ -451,7 +434,7 @@ class TrainStep:
         return new_params, opt_state, metrics | collector.outputs()
 
     def _apply_optimizer(
-        self, params: Parameters, opt_state: Any, grads: Parameters, inputs: Any
+        self, params: Parameters, opt_state: Any, grads: Parameters, inputs: OptimizerInputs
     ) -> tuple[Parameters, Any]:
         """Return the next trainable params, with any offsets to the evaluation params, and the next opt_state."""
         if isinstance(opt_state, FoldState):  # it wraps the optimiser's own state with the params of the last fold
@@ -466,7 +449,7 @@ class TrainStep:
 
     def _compute_eval_offsets(self, params: Parameters, opt_state: Any) -> Parameters:
         """Return the evaluation params minus the params, if the optimiser is evaluated at an average; else nothing."""
-        if self.traits is None or not self.traits.averages:
+        if not self.traits.averages:
             return {}
         eval_params = self._optimizer.eval_params(params, opt_state)
         return eval_offsets(eval_params, params)
@@ -541,9 +524,16 @@ def _build_train_step(
     return TrainStep(model, inner, tensors, mesh)
 
 
-def get_step_fn(model: ModelConfig, inner: InnerConfig) -> StepFn:
-    """Return `TrainStep.step` for whole tensors."""
-    return get_train_step(model, inner).step
+def get_step_fn(model: ModelConfig, inner: InnerConfig) -> Callable[..., StepOutput]:
+    """Return `TrainStep.step` for whole tensors as it was released, with a learning rate in place of the inputs."""
+    train_step = get_train_step(model, inner)
+
+    def step(
+        params: Parameters, opt_state: Any, batch: Any, learning_rate: Any, frozen: Parameters | None = None
+    ) -> StepOutput:
+        return train_step.step(params, opt_state, batch, OptimizerInputs(learning_rate), frozen)
+
+    return step
 
 
 def init_opt_state(inner: InnerConfig, params: Parameters) -> Any:

@@ -19,6 +19,7 @@ from workbench.config import RunConfig
 from workbench.config.load import flatten
 from workbench.datasets import open_text
 from workbench.training.initial_weights import all_tensors, initial_weights
+from workbench.training.optimizer_context import OptimizerInputs
 from workbench.training.program import TrainingProgram
 from workbench.training.schedules import schedule_of
 from workbench.virtual.train import train_virtual
@@ -33,7 +34,7 @@ def bare_losses(program: TrainingProgram, count: int) -> list[float]:
     losses = []
     for n in range(1, count + 1):
         rate = np.float32(schedule_of(program.config.inner, program.horizon)(n - 1))
-        parameters, state, loss, _ = program.step(parameters, state, program.batch(0, n), rate)
+        parameters, state, loss, _ = program.step(parameters, state, program.batch(0, n), OptimizerInputs(rate))
         losses.append(float(loss))
     return losses
 
