@@ -125,6 +125,7 @@ from workbench.config.attention import DeviceFacts
 from workbench.models import flash_attention
 from workbench.models.building import initial_values
 from workbench.training import attention
+from workbench.training.optimizer_context import ZERO_INPUTS
 from workbench.training.step import TrainStep
 from workbench.training.run_tensors import trained_tensors
 

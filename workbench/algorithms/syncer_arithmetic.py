@@ -106,7 +106,7 @@ def is_sound(values: np.ndarray) -> bool:
     is_integer_or_bool = values.dtype.kind in "iub"
     if values.size == 0 or is_integer_or_bool:
         return True
-    return bool(values.min() > -LARGEST and values.max() < LARGEST)
+    return float(values.min()) > -LARGEST and float(values.max()) < LARGEST  # float16 cannot hold the limit
 
 
 class SyncerArithmetic:

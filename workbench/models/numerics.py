@@ -66,6 +66,8 @@ class NumericsFlags:
         """The evaluation params of an averaging inner optimiser travel with the fragments, and are evaluated."""
 
         is_fifth = revision >= CUSTOM_NUMERICS
+        self.accepts_healthy_opt_state: Final = is_fifth
+        """An opt_state is not corrupt for an infinity with which it begins, nor for a negative field called ``nu``."""
         self.keeps_fixed_modes: Final = is_fifth
         """A layer whose author fixed its mode, such as a BatchNorm on its running average, keeps it in training."""
         self.keeps_returned_state: Final = is_fifth

@@ -25,6 +25,7 @@ from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import LogEntry, average_entries, with_entries
 from workbench.algorithms.logged.traced import split_outputs
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
+from workbench.algorithms.syncer_arithmetic import is_sound
 from workbench.config import InnerConfig
 from workbench.datasets.sampling import data_seed
 from workbench.models.layers import Metrics, as_numbers
@@ -32,6 +33,7 @@ from workbench.models.loss_metrics import TOKENS
 from workbench.models.numerics import numerics_of
 from workbench.training.checkpoints.lending import Lender
 from workbench.training.mesh import mesh_of
+from workbench.training.opt_state_check import accepts_as_released
 from workbench.training.optimizer_context import NO_POSITION, ZERO_INPUTS, FoldState, OptimizerInputs, position_of
 from workbench.training.packed_step import PackedOptState, PackedOutput, PackedStep
 from workbench.training.schedules import schedule_of, uses_learning_rate
@@ -341,13 +343,9 @@ class JaxTrainer:
 
         Leaves of another model or optimiser raise `ValueError`, and change nothing.
         """
-        _, opt_state_shapes = self._program.train_step.shapes
-        expected_leaves, structure = jax.tree.flatten(opt_state_shapes)
-        if leaves is not None and _list_shapes_and_dtypes(leaves) != _list_shapes_and_dtypes(expected_leaves):
-            raise ValueError(
-                f"moments with {len(leaves)} arrays came; expected {len(expected_leaves)} with the shapes of "
-                f"inner.optimizer = {self._program.config.inner.optimizer!r} and this model"
-            )
+        host_opt_state = None
+        if leaves is not None:
+            host_opt_state = self._unflatten_opt_state(leaves)
 
         # The old opt_state leaves the device first, which may have no room for two.
         self._begun.clear()
@@ -359,20 +357,28 @@ class JaxTrainer:
             position = self._encode_position(local_step=0, global_step=0)
             self._opt_state = self._devices.fresh_state(self.params, position)
         else:
-            host_opt_state = jax.tree.unflatten(structure, leaves)
             self._opt_state = self._devices.put_opt_state(host_opt_state)
 
-    def accepts(self, leaves: list[np.ndarray]) -> bool:
-        """Return whether the leaves of an opt_state have no negative second moment, whose square root would be NaN."""
-        _, opt_state_shapes = self._program.train_step.shapes
-        paths_and_shapes, _ = jax.tree_util.tree_flatten_with_path(opt_state_shapes)
+    def _unflatten_opt_state(self, leaves: list[np.ndarray]) -> Any:
+        train_step = self._program.train_step
+        opt_state_shapes = train_step.find_opt_state_shapes(leaves)
+        if opt_state_shapes is None:
+            _, fresh_shapes = train_step.shapes
+            raise ValueError(
+                f"moments with {len(leaves)} arrays came; expected {len(jax.tree.leaves(fresh_shapes))} with the "
+                f"shapes of inner.optimizer = {self._program.config.inner.optimizer!r} and this model"
+            )
+        return jax.tree.unflatten(jax.tree.structure(opt_state_shapes), leaves)
 
-        second_moments = []
-        for leaf, (path, _shape) in zip(leaves, paths_and_shapes, strict=False):
-            field_names = [getattr(key, "name", None) for key in path]
-            if "nu" in field_names:  # optax's name of the second moment
-                second_moments.append(leaf)
-        return all(moment.min(initial=0) >= 0 for moment in second_moments)
+    def accepts(self, leaves: list[np.ndarray]) -> bool:
+        """Return whether the leaves of an opt_state are healthy; see `workbench.training.opt_state_check`."""
+        try:
+            opt_state = self._unflatten_opt_state(leaves)
+        except ValueError:  # a pending gradient, which is kept in place of an opt_state, or one that is refused later
+            return all(map(is_sound, leaves))
+        if not numerics_of(self._program.config.model).accepts_healthy_opt_state:
+            return accepts_as_released(opt_state)
+        return self._program.train_step.opt_state_check.accepts(opt_state)
 
     # Numeric faults
 
@@ -440,7 +446,3 @@ class JaxTrainer:
 
         params, opt_state, metrics = update_fn(params, opt_state, grads, inputs, metrics, loss)
         return params, opt_state, loss, metrics
-
-
-def _list_shapes_and_dtypes(leaves: list[Any]) -> list[Any]:
-    return [(leaf.shape, leaf.dtype) for leaf in leaves]

@@ -740,14 +740,11 @@ class LearnerArithmetic:
         self.trainer.set_opt_state(leaves)
 
     def is_sound(self, state: StateArrays) -> bool:
-        """Return whether a state, this learner's or a peer's, is finite, below 2^63, and accepted by the trainer.
+        """Return whether a state, this learner's or a peer's, shows no corruption.
 
-        ``state.moments`` is all leaves of the opt_state. The built-in trainer refuses a negative second moment.
+        Its params must be finite and below 2^63. The trainer judges ``state.moments``, all leaves of the opt_state.
         """
-        for array in (*state.parameters, *state.moments):
-            if not is_sound(array):
-                return False
-        return self.trainer.accepts(state.moments)
+        return all(map(is_sound, state.parameters)) and self.trainer.accepts(state.moments)
 
     def hold(self, captured: Iterable[tuple[int, int]] | None = None) -> StateReferences:
         """Return references to the learner's present state, which another thread may read while training goes on.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -21,6 +21,7 @@ from workbench.models.building import Parameters
 from workbench.models.dataflow import depends_on, trace
 from workbench.training.optimizer_context import NO_POSITION, OptimizerContext, OptimizerInputs
 from workbench.training.run_schedules import ScheduledState, has_schedule, update_at_step
+from workbench.training.unsupported_optimizers import MISREADING_STATES, refuse_states
 
 TreeForm = Callable[[Collection[str]], Any]
 """Function from the names of some params to the tree in which an optimiser gets them, with the names as leaves."""
@@ -32,6 +33,15 @@ def flat_form(names: Collection[str]) -> dict[str, str]:
 
 def clipping(max_norm: float) -> optax.GradientTransformation:
     return optax.clip_by_global_norm(max_norm) if max_norm > 0 else optax.identity()
+
+
+@jax.tree_util.register_dataclass
+@dataclass(frozen=True)
+class KeyData:
+    """A PRNG key of an opt_state between two steps, as uint32, which a checkpoint can hold."""
+
+    data: Any
+    impl: Any = field(metadata={"static": True})
 
 
 @dataclass(frozen=True)
@@ -70,7 +80,8 @@ class OptaxOptimizer:
                 code="conflict",
                 key=OPTIMIZER,
             )
-        opt_state = self._fresh_state(inputs, params)
+        opt_state = _unwrap_keys(self._fresh_state(inputs, params))
+        refuse_states(self.setting, opt_state, MISREADING_STATES)
         if self.follows_run and has_schedule(opt_state):
             return ScheduledState(own_steps=jnp.zeros((), jnp.int32), inner_state=opt_state)
         return opt_state
@@ -87,11 +98,12 @@ class OptaxOptimizer:
         update = partial(
             self._transformation(inputs, names).update, _fill(names, grads), params=params_tree, **extra_args
         )
+        opt_state = _wrap_keys(opt_state)
         if isinstance(opt_state, ScheduledState):
             updates, opt_state = update_at_step(update, opt_state, inputs.global_step)
         else:
             updates, opt_state = update(opt_state)
-        return _by_name(names, optax.apply_updates(params_tree, updates)), opt_state
+        return _by_name(names, optax.apply_updates(params_tree, updates)), _unwrap_keys(opt_state)
 
     def eval_params(self, params: Parameters, opt_state: Any) -> Parameters | None:
         """Return the params at which it is judged; None if it does not average."""
@@ -119,6 +131,22 @@ class OptaxOptimizer:
             transformation = optax.GradientTransformationExtraArgs(transformation.init, transformation.update)
         scaling = [optax.scale(inputs.learning_rate)] if self.scales_updates else []
         return optax.chain(clipping(self.max_norm), transformation, *scaling)
+
+
+def _unwrap_keys(opt_state: Any) -> Any:
+    def unwrap(leaf: Any) -> Any:
+        if isinstance(leaf, jax.Array) and jnp.issubdtype(leaf.dtype, jax.dtypes.prng_key):
+            return KeyData(data=jax.random.key_data(leaf), impl=jax.random.key_impl(leaf))
+        return leaf
+
+    return jax.tree.map(unwrap, opt_state)
+
+
+def _wrap_keys(opt_state: Any) -> Any:
+    def wrap(node: Any) -> Any:
+        return jax.random.wrap_key_data(node.data, impl=node.impl) if isinstance(node, KeyData) else node
+
+    return jax.tree.map(wrap, opt_state, is_leaf=lambda node: isinstance(node, KeyData))
 
 
 def _fill(names: Any, tensors: Parameters) -> Any:

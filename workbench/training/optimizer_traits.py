@@ -7,7 +7,7 @@ runs on the other form too, where it finds nothing. So both are compared with a 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
@@ -28,6 +28,7 @@ from workbench.models.numerics import numerics_of
 from workbench.training.optax_optimizer import OptaxOptimizer, TreeForm, flat_form
 from workbench.training.optimizer_context import OptimizerInputs
 from workbench.training.run_schedules import unfollowed_counts
+from workbench.training.unsupported_optimizers import FAILING_STATES, refuse_states
 
 TREE_KEY = "inner.optimizer_tree"
 AUTO = "auto"
@@ -54,6 +55,8 @@ class OptimizerTraits:
         `MODEL` or `FLAT`, if it runs on both with different results and ``inner.optimizer_tree`` left the choice open.
     reads_params_copy
         Whether its steps depend on a copy of the params in opt_state, which no merge updates.
+    changes_layout
+        Whether an update gives opt_state other leaves, shapes or dtypes than ``init``, as `optax.monitor` does.
     unfollowed_counts
         See `workbench.training.run_schedules.unfollowed_counts`.
     """
@@ -66,6 +69,7 @@ class OptimizerTraits:
     reads_fold_params: bool = False
     reads_params_copy: bool = False
     averages: bool = False
+    changes_layout: bool = False
     unfollowed_counts: tuple[str, ...] = ()
 
     @property
@@ -110,13 +114,26 @@ def optimizer_traits(model: ModelConfig, setting: str, tree: str, shapes: ParamS
     )
     # An optimiser that is named has no function among its options, and so no mask.
     has_choice = numerics.passes_model_tree and bool(model.own) and bool(read_part(setting).digest) and tree != FLAT
-    with LogCollector():
+    with LogCollector(), _explaining_failure(optimizer, params):
         if has_choice:
             optimizer, chosen_tree = _choose_form(optimizer, params, _forms_of(model, params), allows_flat=tree == AUTO)
         else:
             optimizer = _try_optimizer(optimizer, params).optimizer
             chosen_tree = ""
         return _read_traits(optimizer, params, chosen_tree)
+
+
+@contextmanager
+def _explaining_failure(optimizer: OptaxOptimizer, params: Parameters) -> Iterator[None]:
+    """Replace the error of an optimiser that is known to need more than it gets by a refusal that says so."""
+    try:
+        yield
+    except Exception:
+        opt_state = None
+        with suppress(Exception):
+            opt_state = jax.eval_shape(optimizer.init, params)
+        refuse_states(optimizer.setting, opt_state, FAILING_STATES)
+        raise
 
 
 def _forms_of(model: ModelConfig, params: Parameters) -> list[TreeForm]:
@@ -220,8 +237,14 @@ def _read_traits(optimizer: OptaxOptimizer, params: Parameters, chosen_tree: str
         reads_fold_params=depends_on(outputs, input_nodes.fold_params),
         reads_params_copy=not set(ancestors(stepped)).isdisjoint(copies),
         averages=jax.eval_shape(optimizer.eval_params, params, opt_state) is not None,
+        changes_layout=list_layout(state_nodes) != list_layout(next_state_nodes),
         unfollowed_counts=tuple(unfollowed_counts(state_nodes, stepped, next_state_nodes)),
     )
+
+
+def list_layout(tree: Any) -> list[tuple[tuple[int, ...], Any]]:
+    """Return the shape and dtype of each leaf of a tree."""
+    return [(leaf.shape, leaf.dtype) for leaf in jax.tree.leaves(tree)]
 
 
 def _params_copies(first_state: Any, first_params: Any, state_nodes: Any) -> list[Node]:
@@ -238,6 +261,13 @@ def check_combination(traits: OptimizerTraits, inner: InnerConfig) -> None:
         raise ConfigError(
             f"{name} reads the loss, which learners that send gradients keep to themselves; use method=data_parallel, "
             "or another with inner.payload=params",
+            code="conflict",
+            key="inner.payload",
+        )
+    if traits.changes_layout and inner.payload == "gradient":
+        raise ConfigError(
+            f"an update of {name} changes the leaves, shapes or dtypes of its opt_state, which the syncer cannot "
+            "keep; use method=data_parallel, or another with inner.payload=params",
             code="conflict",
             key="inner.payload",
         )

@@ -93,10 +93,10 @@ def _has_count(node: Any) -> bool:
 
 
 def _count_field(node: Any) -> str:
-    return SCHEDULE_COUNTS.get(type(node).__name__, "") if _is_of_optax(node) else ""
+    return SCHEDULE_COUNTS.get(type(node).__name__, "") if is_of_optax(node) else ""
 
 
-def _is_of_optax(node: Any) -> bool:
+def is_of_optax(node: Any) -> bool:
     return type(node).__module__.startswith("optax.")
 
 
@@ -144,7 +144,7 @@ def _own_counts(state: Any, name: str) -> list[tuple[str, Node]]:
     owner = kind if hasattr(state, "_fields") else name
     counts = []
     for path, child in jax.tree.leaves_with_path(state, is_leaf=lambda node: node is not state):
-        is_known = _is_of_optax(state) and isinstance(child, Node) and child is not unfollowed
+        is_known = is_of_optax(state) and isinstance(child, Node) and child is not unfollowed
         if not is_known:
             counts += _own_counts(child, owner + jax.tree_util.keystr(path))
     return counts

@@ -31,7 +31,9 @@ from workbench.training.accumulation import mean_gradient, weighted_gradient
 from workbench.training.attention import kernel_here, with_kernel
 from workbench.training.cpu_options import memory_options
 from workbench.training.mesh import mean_over_shards, mesh_of, places, put, spread
+from workbench.training.opt_state_check import OptStateCheck
 from workbench.training.optimizer_context import NO_POSITION, ZERO_INPUTS, FoldState, OptimizerInputs
+from workbench.training.optimizer_traits import list_layout
 from workbench.training.optimizers import Optimizer, delayed, optimizer_of, traits_of
 from workbench.training.run_tensors import trained_tensors
 from workbench.training.stages import StagedOptimizer, split_into_stages
@@ -141,6 +143,29 @@ class TrainStep:
         params = {spec.name: jax.ShapeDtypeStruct(spec.shape, spec.dtype) for spec in self._tensors}
         opt_state = jax.eval_shape(self._init, params)
         return params, opt_state
+
+    @cached_property
+    def opt_state_check(self) -> OptStateCheck:
+        """The check that tells a corrupt opt_state of this step from a healthy one."""
+        params, _ = self.shapes
+        return OptStateCheck(self._init, params)
+
+    def find_opt_state_shapes(self, leaves: list[np.ndarray]) -> Any:
+        """Return the opt_state with the shapes and dtypes of some leaves, as in `shapes`; None if they are of none."""
+        _, fresh_shapes = self.shapes
+        if list_layout(leaves) == list_layout(fresh_shapes):
+            return fresh_shapes
+        if self.traits.changes_layout and list_layout(leaves) == list_layout(self._stepped_opt_state_shapes):
+            return self._stepped_opt_state_shapes
+        return None
+
+    @cached_property
+    def _stepped_opt_state_shapes(self) -> Any:
+        params, fresh_shapes = self.shapes
+        trainable = jax.eval_shape(self._select_trainable, params)
+        with LogCollector():  # discards what the optimiser logs
+            _, opt_state = jax.eval_shape(self._apply_optimizer, trainable, fresh_shapes, trainable, ZERO_INPUTS)
+        return opt_state
 
     @cached_property
     def shardings(self) -> tuple[Any, Any]:

@@ -117,7 +117,7 @@ class Trainer(Protocol):
         """Take a copy of these leaves, or a fresh opt_state; `ValueError` for those of another model or optimiser."""
 
     def accepts(self, leaves: list[np.ndarray]) -> bool:
-        """Return whether a step from these finite leaves of opt_state stays finite."""
+        """Return whether these leaves of opt_state show no corruption. Any thread may call this."""
 
     def poison_opt_state(self, layout: FragmentLayout, poison: Corruption) -> None:
         """Let a fault act on the opt_state of a fragment's tensors."""

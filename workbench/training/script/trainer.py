@@ -17,6 +17,7 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout, due_fragment, offsets
 from workbench.algorithms.logged.entries import with_entries
 from workbench.algorithms.rng import sub_seed
+from workbench.algorithms.syncer_arithmetic import is_sound
 from workbench.config import InnerConfig, RunConfig
 from workbench.datasets.sampling import FreshData, data_seed
 from workbench.errors import ConfigError
@@ -266,8 +267,8 @@ class ScriptTrainer:
             self.process.ask({"kind": "set_opt_state"}, opt_state=leaves or ())
 
     def accepts(self, leaves: list[np.ndarray]) -> bool:
-        """Return True: only the script knows what its leaves mean."""
-        return True
+        """Return whether all leaves are finite and below 2^63; only the script knows what they mean."""
+        return all(map(is_sound, leaves))
 
     def poison_opt_state(self, layout: FragmentLayout, poison: Corruption) -> None:
         _refuse_fault("opt_state")
