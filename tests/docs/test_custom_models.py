@@ -13,8 +13,7 @@ import pytest
 import workbench as wb
 from tests.docs.blocks import ROOT, blocks
 
-pytestmark = pytest.mark.slow
-
+PAGE = ROOT / "docs" / "extend" / "custom-models.md"
 NOTEBOOK = """
 import json, sys
 from IPython.core.interactiveshell import InteractiveShell
@@ -24,10 +23,22 @@ for cell in json.load(sys.stdin):
 """
 
 
+def test_the_check_against_a_plain_loop_holds_as_it_is_written(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    first, *others = (block.text for block in blocks(PAGE))
+    (check,) = (text for text in others if "def net_from_key_0" in text)
+    script = tmp_path / "check.py"  # a run stores the source of its model
+    script.write_text("\n".join([first, "import optax, workbench as wb", check]), encoding="utf-8")
+    names = {}
+    exec(compile(script.read_text(encoding="utf-8"), str(script), "exec"), names)
+    assert names["n"] == 10
+
+
+@pytest.mark.slow
 @pytest.mark.usefixtures("real_processes")
 def test_classes_of_other_cells_are_stored_with_the_run(tmp_path, monkeypatch):
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
-    texts = [block.text for block in blocks(ROOT / "docs" / "extend" / "custom-models.md")]
+    texts = [block.text for block in blocks(PAGE) if "import equinox" not in block.text]  # it is no dependency
     cells = [re.sub(r'out="runs/\w+"', r"\g<0>, rounds=24", cell) for text in texts for cell in text.split("\n\n\n")]
     subprocess.run([sys.executable, "-c", NOTEBOOK], input=json.dumps(cells), text=True, cwd=tmp_path, check=True)
     for name in ("bigram", "classifier"):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import jax
 import jax.numpy as jnp
 import pytest
@@ -87,3 +89,55 @@ def test_a_mesh_of_its_own_is_refused():
     with pytest.raises(ConfigError) as refusal:
         losses_of(with_own_mesh)
     assert (refusal.value.code, refusal.value.key) == ("conflict", "model")
+
+
+class Placed(nnx.Module):
+    """The `Net` in the styles of Flax's guide to explicit sharding, and of its tutorial on a ViT."""
+
+    def __init__(self, rngs, style):
+        spec = jax.P(None, "model") if style in ("initializer", "scan") else None
+        self.kernel = nnx.Param(jax.random.normal(rngs.params(), (4, 4), out_sharding=spec))
+        self.style = style
+
+    def __call__(self, x):
+        if self.style == "device_put":
+            x = jax.device_put(x, jax.P("batch"))
+        if self.style == "scan":
+            layer = partial(jnp.dot, out_sharding=jax.P("data"))
+            return jax.lax.scan(lambda x, kernel: (layer(x, kernel), None), x, self.kernel[...][None])[0]
+        return x @ self.kernel[...]
+
+
+def initializer(rngs):
+    return Placed(rngs, "initializer"), loss
+
+
+def device_put(rngs):
+    return Placed(rngs, "device_put"), loss
+
+
+def scan(rngs):
+    return Placed(rngs, "scan"), loss
+
+
+def without_rngs(*, style="plain"):
+    return Placed(nnx.Rngs(0), style), loss
+
+
+@pytest.mark.slow_except("initializer", "device_put")
+@pytest.mark.parametrize("model", [initializer, device_put, scan])
+def test_the_styles_of_flax_guides_change_nothing_on_one_device(model):
+    assert losses_of(model) == pytest.approx(losses_of(plain), rel=1e-6)
+
+
+@pytest.mark.slow
+def test_a_sharded_initializer_works_outside_a_trace():
+    assert losses_of(partial(without_rngs, style="initializer")) == pytest.approx(losses_of(without_rngs), rel=1e-6)
+
+
+def test_an_error_after_a_placement_is_reported_as_it_is():
+    def mistaken(rngs):
+        return Placed(rngs, "device_put"), lambda model, batch: model(batch["x"]) + batch["absent"]
+
+    with pytest.raises(ConfigError, match="absent"):
+        losses_of(mistaken)

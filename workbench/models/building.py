@@ -74,11 +74,15 @@ def abstract(config: ModelConfig) -> nnx.State:
 
 
 def initial_values(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
-    """Return the initial weights, float32 by name, sorted: a pure function of the model's sizes and the seed."""
+    """Return the initial weights, by name, sorted: a pure function of the model's sizes and the seed.
+
+    They are float32, apart from a custom model's frozen tensors of another dtype.
+    """
     if config.pretrained and not config.from_scratch:
-        shapes = {tensor.name: tensor.shape for tensor in manifest(config)}
-        has_variables = bool(config.own and custom_model(config).variables)
-        return pretrained_values(config, shapes, _variables_of(config, seed) if has_variables else {})
+        tensors = manifest(config)
+        shapes = {tensor.name: tensor.shape for tensor in tensors}
+        values = pretrained_values(config, shapes, _variables_of(config, seed))
+        return values | {tensor.name: values[tensor.name].astype(tensor.dtype, copy=False) for tensor in tensors}
     if config.own:
         return custom_values(config, seed)
     params = named(abstract(config))
@@ -87,6 +91,8 @@ def initial_values(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
 
 def _variables_of(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
     """Return a custom model's arrays that are neither params nor batch statistics, as its code makes them."""
+    if not config.own or not custom_model(config).variables:
+        return {}
     values = custom_values(config, seed)
     return {name: values[name] for name in custom_model(config).variables}
 

@@ -28,7 +28,7 @@ from workbench.models.name_trees import children_of
 from workbench.models.nnx_adapter import from_nnx
 from workbench.models.nnx_state import mark_traced_arrays
 from workbench.models.numerics import NumericsFlags, numerics_of
-from workbench.models.pure_adapter import PARTITION_ADVICE, from_functions
+from workbench.models.pure_adapter import EQUINOX_RECIPE, PARTITION_ADVICE, from_functions
 from workbench.models.refusals import ModelProblems, model_refusal
 from workbench.models.variables import check_exact
 from workbench.utils.call_scope import call_setup
@@ -105,11 +105,12 @@ def custom_values(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
     """Return the initial weights and variables, sorted by name: a pure function of the model and the seed."""
     model = _load(config)  # a fresh one, since its ``init`` may draw from a generator of its own
     adapter = model.adapter
-    init = adapter.init
-    if model.axes.has_names:  # a sharding constraint finds its abstract mesh only under jit
-        init = jax.jit(partial(model.axes.call, init))
     with jax.default_device(call_setup().host_device):  # the same bits on hosts with and without accelerators
-        arrays = init(jax.random.key(seed % 2**32))
+        key = jax.random.key(seed % 2**32)
+        if model.axes.has_names:  # a spec finds its abstract mesh only under jit, which needs a device beside it
+            arrays = jax.jit(partial(model.axes.call, adapter.init))(jax.device_put(key, key.device))
+        else:
+            arrays = adapter.init(key)
     values = {name: np.asarray(array) for name, array in sorted(arrays.items())}
     for name, about in adapter.metadata.items():
         if "deviation" in about:  # a built-in layer, which declares its initial values
@@ -130,7 +131,7 @@ def _load(config: ModelConfig) -> CustomModel:
     except Exception as error:
         raise ConfigError(
             f"{where('', part, error)} is not a model: {line_about(error)}; expected a function that returns a Flax "
-            "module and its loss, or init(key) and loss(params, batch)"
+            f"module and its loss, or init(key) and loss(params, batch); for Equinox see {EQUINOX_RECIPE}"
         ) from error
     return model
 
@@ -205,17 +206,22 @@ def _call_factory(factory: Callable[..., Any], **arguments: Any) -> Model:
         return returned
     if isinstance(returned, nnx.Module | linen.Module):
         return Model(returned)
-    is_pair = isinstance(returned, tuple | list) and len(returned) == 2 and callable(returned[1])
-    if not is_pair and any(isinstance(leaf, jax.Array) for leaf in jax.tree.leaves(returned)):
+    if not _is_module_and_loss(returned) and any(isinstance(leaf, jax.Array) for leaf in jax.tree.leaves(returned)):
         raise _refuse_pytree(returned)
     module, loss = returned
     return Model(module, loss)
 
 
+def _is_module_and_loss(returned: Any) -> bool:
+    if not isinstance(returned, tuple | list) or len(returned) != 2:
+        return False
+    return returned[1] is None or callable(returned[1])
+
+
 def _refuse_pytree(tree: Any) -> ConfigError:
     return model_refusal(
-        f"it returns a {type(tree).__name__} with arrays, which is no Flax module; return init(key) and "
-        f"loss(params, batch), and {PARTITION_ADVICE}"
+        f"it returns a pytree of arrays ({type(tree).__name__}), which is no Flax module; return init(key) and "
+        f"loss(params, batch) instead; {PARTITION_ADVICE}"
     )
 
 

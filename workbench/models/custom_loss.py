@@ -81,7 +81,7 @@ def _cast_params(tensors: Tensors, dtype: str, state_names: Collection[str]) -> 
 def _in_full_precision(written: Tensors, params: Tensors, cast_params: Tensors) -> Tensors:
     """Return what a forward pass has written, as float32. A param that was cast takes only the change."""
     tensors = {name: to_tensor(tensor) for name, tensor in written.items()}
-    for name in written.keys() & params.keys():
+    for name in sorted(written.keys() & params.keys()):
         if cast_params[name] is not params[name]:  # the cast has dropped digits
             change = written[name] - to_tensor(cast_params[name])
             tensors[name] = params[name] + change

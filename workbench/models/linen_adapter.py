@@ -109,7 +109,7 @@ def from_linen_with_returned_state(module: linen.Module, loss: LossFn, wrap: Los
 
 def _read_collections(bound: linen.Module, names: Collection[str]) -> dict[str, Any]:
     """Return some collections of a bound module in new dicts, which its later writes leave alone."""
-    return {name: core.unfreeze(bound.variables[name]) for name in names if name in bound.variables}
+    return {name: core.unfreeze(dict(bound.variables[name])) for name in names if name in bound.variables}
 
 
 def _has_same_arrays(tree: Any, other: Any) -> bool:

@@ -7,21 +7,41 @@ gives it, and otherwise size 1, so a constraint changes where arrays lie and nev
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 import jax
-from jax.sharding import AbstractMesh, AxisType, PartitionSpec
+import numpy as np
+from jax.sharding import AbstractMesh, AxisType, Mesh, PartitionSpec
 
-from workbench.errors import ConfigError
 from workbench.host.cores import DATA
+from workbench.models.refusals import model_refusal
+from workbench.utils.call_scope import call_setup
 
 _SPEC = re.compile(r"\b(?:P|PartitionSpec)\((?:[^()]|\([^()]*\))*\)")
+_SET_MESH_IN_TRACE = "set_mesh` can only be used outside"
 
 
 class _Axes(NamedTuple):
+    """The mesh that a model needs.
+
+    Attributes
+    ----------
+    names
+        Its axes. Without any, the model needs no mesh.
+    is_explicit
+        ``out_sharding=`` needs explicit axes, and ``with_sharding_constraint`` automatic ones.
+    is_concrete
+        ``jax.device_put(x, spec)``, and what is computed outside a trace, need a mesh that `jax.set_mesh` has set.
+    batch_axis
+        The explicit axis on which it expects its batch to be sharded, as the carry of a scan may.
+    """
+
     names: frozenset[str] = frozenset()
-    is_explicit: bool = False  # ``out_sharding=`` needs explicit axes, and ``with_sharding_constraint`` automatic ones
+    is_explicit: bool = False
+    is_concrete: bool = False
+    batch_axis: str | None = None
 
 
 class LogicalAxes:
@@ -35,34 +55,93 @@ class LogicalAxes:
         return bool(self._axes.names)
 
     def call(self, function: Callable[..., Any], *args: Any, sizes: Mapping[str, int] | None = None) -> Any:
-        """Call a function of the model on trees of arrays; ``sizes`` are those of the learner's mesh, by axis."""
+        """Call a function of the model in the mesh that it needs.
+
+        Parameters
+        ----------
+        function, args
+            The arguments are trees of arrays in a trace. If there are three or more, the last two are a batch and a
+            key. A function without any may compute, as loading a model does.
+        sizes
+            Those of the learner's mesh, by axis.
+        """
         axes = self._axes
-        first_error = None
+        errors: list[Exception] = []
         while True:
             try:
-                result = _call_in_mesh(function, args, axes, dict(sizes or {}))
+                result = _call_in_mesh(function, args, axes, sizes or {})
             except Exception as error:
-                first_error = first_error or error
-                if (next_axes := _axes_to_try(axes, error)) == axes:
-                    raise _error_to_report(first_error, error) from first_error.__cause__
+                errors.append(error)
+                next_axes = _axes_to_try(axes, error)
+                if next_axes == axes:
+                    raise _error_to_report(errors) from errors[0].__cause__
                 axes = next_axes
             else:
                 self._axes = axes
                 return result
 
 
-def _call_in_mesh(function: Callable[..., Any], args: tuple[Any, ...], axes: _Axes, sizes: dict[str, int]) -> Any:
+def _call_in_mesh(function: Callable[..., Any], args: tuple[Any, ...], axes: _Axes, sizes: Mapping[str, int]) -> Any:
     if not axes.names:
         return function(*args)
-    sizes |= {name: 1 for name in sorted(axes.names) if name not in sizes}
-    axis_type = AxisType.Explicit if axes.is_explicit and not args else AxisType.Auto
-    mesh = AbstractMesh(tuple(sizes.values()), tuple(sizes), (axis_type,) * len(sizes))
-    with jax.sharding.use_abstract_mesh(mesh):
-        if not axes.is_explicit or not args:
+    all_sizes = dict(sizes) | {name: 1 for name in sorted(axes.names) if name not in sizes}
+    if not args:
+        with _loading_mesh(axes):
+            return function()
+
+    def call_with_placements(*args: Any) -> Any:
+        if not axes.is_concrete:
             return function(*args)
+        with _abstract_mesh_as_concrete():
+            return function(*args)
+
+    mesh = AbstractMesh(tuple(all_sizes.values()), tuple(all_sizes), (AxisType.Auto,) * len(all_sizes))
+    with jax.sharding.use_abstract_mesh(mesh):
+        if not axes.is_explicit:
+            return call_with_placements(*args)
         # The arguments still carry the learner's mesh, which may lack some of the axes.
         args = jax.lax.with_sharding_constraint(args, PartitionSpec())
-        return jax.sharding.explicit_axes(function, in_sharding=PartitionSpec())(*args)
+        specs = _argument_specs(args, axes.batch_axis)
+        return jax.sharding.explicit_axes(call_with_placements, in_sharding=specs)(*args)
+
+
+def _argument_specs(args: tuple[Any, ...], batch_axis: str | None) -> Any:
+    """Return specs that replicate all arguments, but shard the examples of the batch if there is an axis for them."""
+    if batch_axis is None or len(args) < 3:
+        return PartitionSpec()
+    *others, batch, _key = args
+    batch_specs = jax.tree.map(lambda leaf: PartitionSpec(*[batch_axis][: np.ndim(leaf)]), batch)
+    return (*[PartitionSpec()] * len(others), batch_specs, PartitionSpec())
+
+
+@contextmanager
+def _loading_mesh(axes: _Axes) -> Iterator[None]:
+    """Set a mesh of one device."""
+    names = tuple(sorted(axes.names))
+    axis_type = AxisType.Explicit if axes.is_explicit else AxisType.Auto
+    axis_types = (axis_type,) * len(names)
+    shape = (1,) * len(names)
+    if not axes.is_concrete:
+        with jax.sharding.use_abstract_mesh(AbstractMesh(shape, names, axis_types)):
+            yield
+        return
+    with jax.core.eval_context(), jax.default_device(call_setup().host_device):  # the caller may be in a trace
+        device = jax.device_put(0).device
+        with jax.set_mesh(Mesh(np.full(shape, device), names, axis_types)):
+            yield
+
+
+@contextmanager
+def _abstract_mesh_as_concrete() -> Iterator[None]:
+    """Let ``jax.device_put`` take a spec in a trace, whose devices only the step's arguments will decide."""
+    from jax._src import config, mesh  # jax.set_mesh needs devices, and cannot be called in a trace
+
+    context = getattr(mesh, "device_context", None) or config.device_context  # type: ignore[attr-defined]
+    previous = context.swap_local(jax.sharding.get_abstract_mesh())
+    try:
+        yield
+    finally:
+        context.set_local(previous)
 
 
 def _axes_to_try(axes: _Axes, error: Exception) -> _Axes:
@@ -72,16 +151,26 @@ def _axes_to_try(axes: _Axes, error: Exception) -> _Axes:
     names = _axis_names_in(error)
     if names - axes.names:
         return axes._replace(names=axes.names | names)
-    return axes._replace(is_explicit=True) if names else axes
+    if names and not axes.is_explicit:
+        return axes._replace(is_explicit=True)
+    if not axes.is_concrete:
+        return axes._replace(is_concrete=True)
+    untried = sorted(name for name in axes.names if axes.batch_axis is None or name > axes.batch_axis)
+    if axes.is_explicit and untried:
+        return axes._replace(batch_axis=untried[0])
+    return axes
 
 
 def _axis_names_in(error: Exception) -> frozenset[str]:
     return frozenset(name for spec in _SPEC.findall(str(error)) for name in re.findall(r"'([^']+)'", spec))
 
 
-def _error_to_report(first: Exception, last: Exception) -> Exception:
-    if "set_mesh" in str(last):
+def _error_to_report(errors: list[Exception]) -> Exception:
+    """Return the error that tells a user most, of those of all attempts."""
+    first = errors[0]
+    last = errors[-1]
+    if _SET_MESH_IN_TRACE in str(last):
         line = "it calls jax.set_mesh, but a learner's mesh is inner.mesh; remove that call, and keep the model's specs"
-        return ConfigError(line, code="conflict", key="model")
+        return model_refusal(line)
     lacked_only_a_mesh = "mesh" in str(first)
     return last if lacked_only_a_mesh else first

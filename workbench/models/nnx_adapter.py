@@ -129,7 +129,7 @@ def _returns_one_module(rebuild: Builder | None) -> bool:
     """Return whether the user's function hands out a module that it has not made, such as one of a notebook."""
     if rebuild is None:
         return False
-    modules = []
+    modules: list[nnx.Module] = []
     jax.eval_shape(lambda key: modules.extend(rebuild(key)[0] for _ in range(2)), jax.eval_shape(jax.random.key, 0))
     return modules[0] is modules[1]
 
@@ -140,7 +140,7 @@ def _load_tensors(module: nnx.Module, tensors: Tensors, variables: Mapping[str, 
         param.set_value(tensors[name])
     for name, statistic in variables_of(module, nnx.BatchStat).items():
         statistic.set_value(from_tensor(tensors[name], statistic[...]))
-    arrays = {name: from_tensor(tensors[name], variables[name]) for name in variables.keys() & tensors}
+    arrays = {name: from_tensor(tensors[name], variables[name]) for name in sorted(variables.keys() & tensors)}
     write_arrays(module, arrays)
 
 

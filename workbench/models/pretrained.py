@@ -44,6 +44,7 @@ class PretrainedCheckpoint:
     def __init__(self, config: ModelConfig) -> None:
         self.name = config.pretrained
         self.kind = config.kind
+        self._is_custom = bool(config.own)
         if is_run(self.name):
             raise ConfigError(f"{self.name} is a run; here give its export (workbench export --format safetensors)")
         self.published = not is_export(self.name)
@@ -64,9 +65,11 @@ class PretrainedCheckpoint:
         raise ConfigError(f"{self.name} lacks the tensor {key}")
 
     def read(self, key: str) -> np.ndarray:
-        """Return a tensor in float32, with the checkpoint's axes."""
+        """Return a tensor with the checkpoint's axes, in float32 unless it holds a run's frozen integers."""
         with open_safetensors(self.files[key]) as file:
             dtype = file.get_slice(key).get_dtype()
+            if dtype not in DTYPES and not self.published and self._is_custom:
+                return np.asarray(file.get_tensor(key))
             if dtype not in DTYPES:
                 raise ConfigError(f"{self.files[key]}: {key} is {dtype}; allowed: {', '.join(DTYPES)}")
             return np.asarray(file.get_tensor(key), np.float32)

@@ -16,9 +16,10 @@ from workbench.models.refusals import model_refusal
 from workbench.models.returned_state import params_key_of, split_state
 from workbench.models.variables import check_stay_integers, from_tensor, is_short_float, to_tensor
 
+EQUINOX_RECIPE = "docs/extend/custom-models.md#equinox"
 PARTITION_ADVICE = (
     "let init return only the arrays, as eqx.partition splits them, and combine them with the rest in the loss; the "
-    "recipe is under Equinox in docs/extend/custom-models.md"
+    f"recipe is in {EQUINOX_RECIPE}"
 )
 _ARRAYS = (jax.Array, np.ndarray, np.generic)
 
@@ -117,7 +118,7 @@ def _mark_possible_state(name_tree: Any, shape_by_name: Tensors) -> dict[str, di
     params_key = params_key_of(name_tree)
     if params_key is None:
         return {}
-    metadata = {}
+    metadata: dict[str, dict[str, bool]] = {}
     for key, entry in children_of(name_tree).items():
         if key == params_key:
             continue

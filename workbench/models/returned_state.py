@@ -64,7 +64,7 @@ def split_state(result: Any, tree: Any, only_by_name: Collection[str] = ()) -> R
     only_by_name
         Keys of the tree whose new values count only if they are returned under that key.
     """
-    if type(result) is not tuple or len(result) < 2:
+    if not isinstance(result, tuple) or len(result) < 2:
         return ReturnedState(result=result, arrays={}, notes=[])
     search = _StateSearch(tree, only_by_name)
     entries = list(result[1:])
@@ -109,7 +109,7 @@ class _Part(NamedTuple):
 
 
 _TAKEN = object()
-"""What is left of a value that was all state."""
+"""The rest of a value that was all state."""
 
 
 class _StateSearch:

@@ -43,7 +43,7 @@ def initial_weights(config: RunConfig, source: Path | None = None) -> list[np.nd
 
 
 def frozen_values(config: RunConfig, source: Path | None = None) -> dict[str, np.ndarray]:
-    """Return the frozen tensors of a run, float32 by name; see `initial_weights`."""
+    """Return the frozen tensors of a run by name, each in its own dtype; see `initial_weights`."""
     if config.script.command:
         return stored_frozen(source)
     tensors = frozen_tensors_of(config)

@@ -157,7 +157,7 @@ class TrainingProgram:
 
     @cached_property
     def frozen(self) -> dict[str, np.ndarray]:
-        """Frozen tensors by name, float32 and read-only."""
+        """Frozen tensors by name, read-only."""
         if not frozen_tensors_of(self.config):
             return {}
         values = frozen_values(self.config, self.source) if self._run is None else load_frozen(self._run)

@@ -148,7 +148,7 @@ class Program(Protocol):
 
     @property
     def frozen(self) -> dict[str, np.ndarray]:
-        """Frozen tensors by name, float32 and read-only."""
+        """Frozen tensors by name, read-only."""
 
     @property
     def concurrent_steps(self) -> int:

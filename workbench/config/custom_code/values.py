@@ -43,10 +43,20 @@ def call_of(value: Any, expression: Callable[[Any], str]) -> str | None:
         changed = (name for name, field in fields.items() if getattr(value, name) is not field.default)
         positional = []
         keywords = {name: getattr(value, name) for name in changed}
+        if not _takes_keywords(maker, keywords):  # it has a constructor of its own, as a layer of Equinox has
+            return None
     else:
         return None
     arguments = [*map(expression, positional), *(f"{name}={expression(item)}" for name, item in keywords.items())]
     return f"{expression(maker)}({', '.join(arguments)})"
+
+
+def _takes_keywords(kind: Any, keywords: dict[str, Any]) -> bool:
+    try:
+        inspect.signature(kind.__init__).bind(None, **keywords)
+    except TypeError:
+        return False
+    return True
 
 
 def home_of(value: Any) -> tuple[str, str] | None:

@@ -49,7 +49,8 @@ RECOMPUTE = "workbench export --recompute replays the tape instead"
 class RunWeights(NamedTuple):
     """Global weights of a run after ``merges`` merges: float32 by name, and the digest that ``train`` prints.
 
-    ``params`` include frozen tensors, and the further names of a script's tied ones; the digest is of the others.
+    ``params`` include frozen tensors, which keep their dtype, and the further names of a script's tied ones. The digest
+    is of the others.
     If an optimiser averages, ``params`` are its evaluation params, and the digest is still of the training params.
     """
 

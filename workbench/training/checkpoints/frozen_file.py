@@ -1,21 +1,31 @@
-"""Frozen tensors in a run's folder, and in its header. They are stored once, beside the initial weights."""
+"""Frozen tensors in a run's folder, and in its header. They are stored once, beside the initial weights.
+
+A large one that the run has already among the arrays of its custom parts is only named there (format 2).
+"""
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import ml_dtypes  # noqa: F401 - registers bfloat16 with numpy
 import numpy as np
 import xxhash
 
 from workbench.algorithms.digest import digest
+from workbench.config.custom_code.array_files import ARRAYS
 from workbench.errors import ConfigError
 from workbench.training.checkpoints.checkpoint_files import arrays_digest, initial_path
 from workbench.training.checkpoints.write_errors import write_verified
 
 FORMAT = "1"
+FORMAT_WITH_PART_ARRAYS = "2"
+SHARED_BYTES_MIN = 1 << 12
+"""Size from which a tensor is not written if a part's array has its bytes. Smaller ones are mostly equal by chance."""
 
 
 def frozen_path(run: Path) -> Path:
@@ -30,7 +40,7 @@ def initial_digest(flats: Iterable[np.ndarray], frozen: Mapping[str, np.ndarray]
     """Return the xxh3-64 of a run's whole initial model: its flat fragments, then its frozen tensors by name."""
     hasher = xxhash.xxh3_64()
     for array in (*flats, *(frozen[name] for name in sorted(frozen))):
-        hasher.update(np.ascontiguousarray(array).data)
+        hasher.update(np.ascontiguousarray(array).reshape(-1).view(np.uint8).data)  # a buffer cannot be bfloat16
     return hasher.intdigest()
 
 
@@ -47,7 +57,7 @@ def check_frozen(frozen: Mapping[str, np.ndarray], header: Mapping[str, Any]) ->
 
 
 def save_frozen(run: Path, frozen: Mapping[str, np.ndarray]) -> None:
-    """Write the frozen tensors, C-contiguous float32, if there are any; `OSError` if that fails."""
+    """Write the frozen tensors, which are C-contiguous, if there are any; `OSError` if that fails."""
     if not frozen:
         return
     from safetensors import SafetensorError, safe_open
@@ -56,21 +66,55 @@ def save_frozen(run: Path, frozen: Mapping[str, np.ndarray]) -> None:
     path = frozen_path(run)
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     draft = path.with_name(f".{path.name}")
+    metadata = {"workbench_frozen_format": FORMAT, "digest": frozen_digest(frozen)}
+    in_parts = _find_in_parts(run, frozen)
+    if in_parts:
+        metadata |= {"workbench_frozen_format": FORMAT_WITH_PART_ARRAYS, "in_parts": json.dumps(in_parts)}
+    tensors = {name: tensor for name, tensor in frozen.items() if name not in in_parts}
 
     def write() -> None:
         try:
-            save_file(dict(frozen), draft, {"workbench_frozen_format": FORMAT, "digest": frozen_digest(frozen)})
+            save_file(tensors, draft, metadata)
         except SafetensorError as error:
             raise OSError(f"cannot write {path}: {error}") from error
 
     def is_intact() -> bool:
         with suppress(SafetensorError), safe_open(draft, "numpy") as file:
-            return all(digest(file.get_tensor(name)) == digest(tensor) for name, tensor in frozen.items())
+            return all(digest(file.get_tensor(name)) == digest(tensor) for name, tensor in tensors.items())
         return False
 
     write_verified(draft, write, is_intact)
     draft.chmod(0o600)
     draft.replace(path)
+
+
+def _find_in_parts(run: Path, frozen: Mapping[str, np.ndarray]) -> dict[str, dict[str, Any]]:
+    """Return file, dtype and shape of each tensor whose bytes are those of an array of a custom part, by name."""
+    large = {name: tensor for name, tensor in frozen.items() if tensor.nbytes >= SHARED_BYTES_MIN}
+    sizes = {tensor.nbytes for tensor in large.values()}
+    file_by_digest = {}
+    for path in sorted((run / ARRAYS).glob("*.npy")):
+        array = np.load(path, mmap_mode="r", allow_pickle=False)
+        if array.nbytes in sizes:
+            file_by_digest[digest(array)] = path.stem
+    if not file_by_digest:
+        return {}
+    in_parts = {}
+    for name, tensor in large.items():
+        if file := file_by_digest.get(digest(tensor)):
+            in_parts[name] = {"array": file, "dtype": tensor.dtype.name, "shape": tensor.shape}
+    return in_parts
+
+
+def _read_from_parts(run: Path, in_parts: Mapping[str, Any]) -> dict[str, np.ndarray]:
+    """Return the tensors of `_find_in_parts`."""
+    tensors = {}
+    for name, entry in in_parts.items():
+        if not re.fullmatch("[0-9a-f]{32}", entry["array"]):
+            raise ValueError(f"{entry['array']!r:.80} is no digest of an array")
+        array = np.load(run / ARRAYS / f"{entry['array']}.npy", allow_pickle=False)
+        tensors[name] = array.reshape(-1).view(entry["dtype"]).reshape(entry["shape"])
+    return tensors
 
 
 def load_frozen(run: Path) -> dict[str, np.ndarray]:
@@ -84,11 +128,15 @@ def load_frozen(run: Path) -> dict[str, np.ndarray]:
             frozen = {name: file.get_tensor(name) for name in sorted(file.keys())}
     except (OSError, SafetensorError) as error:
         raise ConfigError(f"the frozen tensors, {path}, cannot be read: {error}") from error
-    if metadata.get("workbench_frozen_format", FORMAT) != FORMAT:
+    if metadata.get("workbench_frozen_format", FORMAT) not in (FORMAT, FORMAT_WITH_PART_ARRAYS):
         raise ConfigError(f"{path} has a newer format; update the workbench to read it")
+    try:
+        frozen |= _read_from_parts(run, json.loads(metadata.get("in_parts", "{}")))
+    except (OSError, EOFError, ValueError, TypeError, KeyError, AttributeError) as error:
+        raise ConfigError(f"the frozen tensors that {path} names in {ARRAYS} cannot be read: {error}") from error
     if metadata.get("digest") != frozen_digest(frozen):
         raise ConfigError(f"{path} is damaged: the frozen tensors differ from their hash")
-    return frozen
+    return dict(sorted(frozen.items()))
 
 
 def recorded_frozen(run: Path, header: Mapping[str, Any]) -> dict[str, np.ndarray]:
