@@ -22,6 +22,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import numpy as np
 import pytest
 
 import workbench as wb
@@ -82,8 +83,12 @@ READERS_SCRIPT = {
     "max_steps": 2,
     "loss": 1.0,
     "x": SimpleNamespace(numel=lambda: 8),
+    "x_train": np.eye(64, dtype=np.float32),
+    "y_train": np.arange(64) % 10,
+    "x_test": np.eye(8, 64, dtype=np.float32),
+    "y_test": np.arange(8),
 }
-"""Names that the README's loop takes from the reader's script. It runs alone here; tests/loop_client joins runs."""
+"""Names that the README takes from the reader's script. Its loop runs alone here; tests/loop_client joins runs."""
 STARTED = 10
 
 

@@ -17,6 +17,13 @@ ANSWERS = {
     "08_pretraining": ("Finding: the validation loss went from 6.", "model.safetensors", " bits per byte"),
     "09_convex_methods": ("LoCoDL, k = 2 is within 0.005 after 0.01 MB", "tau = 0.1 is within 0.005 never"),
     "10_paper_studies": ("parity within 1 %", "goodput 84 %, score 54.4"),
+    "11_own_flax_model": (
+        "equal up to rounding: True",
+        "validation metrics accuracy 0.9",
+        "kill of L1",
+        "data parallel: validation loss 0.",
+        "digits.html",
+    ),
 }
 
 

@@ -105,6 +105,7 @@ def test_notebook_uses_only_the_public_api(notebook: Path) -> None:
         "pandas",
         "jax",
         "jax.numpy",
+        "flax",
         "optax",
         "pydoc_data.topics",
         "tokenizers",

@@ -157,4 +157,5 @@ def test_real_processes_get_the_fragments_from_a_worker_and_a_mirror_gets_the_sp
         run.wait()
     assert from_toml((run.path / "config.toml").read_text()).fragments == 3
     assert run.tape["evals"]["loss"][0] == pytest.approx(np.mean(DATA["validation"][1] ** 2), rel=1e-6)
-    assert len(list((tmp_path / "mirror").rglob("*.npy"))) >= 4
+    split_digest = config_of().data.validation.partition("@")[2]
+    assert list((tmp_path / "mirror").rglob(f"*-{split_digest}.py"))
