@@ -65,7 +65,7 @@ def _budget_replaces_default_rounds(cls: type[ConfigT]) -> type[ConfigT]:
 
 
 class _ValueOrigins:
-    """What the user chose, and what a configuration has from its preset.
+    """Record of the values that the user chose, and of those that a configuration has from its preset.
 
     ``_preset_rounds`` are the ``rounds`` from the preset, which a budget replaces; 0 if the user gave them.
     ``_chosen_keys`` is of `workbench.config.chosen_keys`. They are slots, because callers pass ``vars(config)`` and
