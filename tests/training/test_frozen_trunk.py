@@ -98,6 +98,11 @@ def test_a_damaged_array_of_the_trunk_is_noticed(run, damage, tmp_path):
         load_frozen(copy)
 
 
+def test_a_copy_of_the_run_without_its_arrays_finds_those_of_the_process(run, tmp_path):
+    copy = shutil.copytree(run, tmp_path / "run", ignore=shutil.ignore_patterns("arrays"))
+    assert load_frozen(copy)["kernel"].tobytes() == TRUNK.tobytes()
+
+
 def with_norm(rngs, *, choice="filter"):
     model = nnx.Sequential(nnx.BatchNorm(WIDTH, rngs=rngs), nnx.LoRALinear(WIDTH, 2, lora_rank=2, rngs=rngs))
     choices = {

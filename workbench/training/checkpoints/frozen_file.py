@@ -17,7 +17,7 @@ import numpy as np
 import xxhash
 
 from workbench.algorithms.digest import digest
-from workbench.config.custom_code.array_files import ARRAYS
+from workbench.config.custom_code.array_files import ARRAYS, load_array
 from workbench.errors import ConfigError
 from workbench.training.checkpoints.checkpoint_files import arrays_digest, initial_path
 from workbench.training.checkpoints.write_errors import write_verified
@@ -112,7 +112,10 @@ def _read_from_parts(run: Path, in_parts: Mapping[str, Any]) -> dict[str, np.nda
     for name, entry in in_parts.items():
         if not re.fullmatch("[0-9a-f]{32}", entry["array"]):
             raise ValueError(f"{entry['array']!r:.80} is no digest of an array")
-        array = np.load(run / ARRAYS / f"{entry['array']}.npy", allow_pickle=False)
+        try:
+            array = np.load(run / ARRAYS / f"{entry['array']}.npy", allow_pickle=False)
+        except FileNotFoundError:  # a machine that trains an effect gets the arrays apart from its copy of the run
+            array = load_array(entry["array"])
         tensors[name] = array.reshape(-1).view(entry["dtype"]).reshape(entry["shape"])
     return tensors
 
