@@ -37,6 +37,7 @@ BENCHMARKS = (
     "reads",
     "virtual",
     "tpu",
+    "trial",
 )
 ASKED_FOR = (
     "age",

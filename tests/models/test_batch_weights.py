@@ -30,39 +30,38 @@ def in_loop(errors, keep):
 
 
 @pytest.mark.parametrize(
-    ("reduce", "mask_name", "weight", "is_guess"),
+    ("reduce", "mask_name", "weight"),
     [
-        (lambda errors, keep: errors.mean(), "loss_mask", 10, False),
-        (lambda errors, keep: (errors * keep).mean(), "loss_mask", 10, False),
-        (lambda errors, keep: jnp.average(errors, axis=1, weights=keep).mean(), "attention_mask", 2, False),
-        (lambda errors, keep: (errors * keep)[:, 1:].sum() / keep[:, 1:].sum(), "attention_mask", 4, False),
-        (lambda errors, keep: errors.mean(where=keep), "keep", 6, False),
-        (lambda errors, keep: (errors * (keep / (keep.sum() + 1e-8))).sum(), "keep", 6, False),
-        (lambda errors, keep: (errors * keep).sum() * (1 / keep.sum().clip(1)), "keep", 6, False),
-        (lambda errors, keep: jnp.where(keep.any(), errors.mean(where=keep), 0.0), "keep", 6, False),
-        (lambda errors, keep: errors.mean(where=keep) + 0.1 * jnp.exp(errors).mean(where=keep), "keep", 6, False),
-        (lambda errors, keep: errors.mean(where=keep) + 0.1 * errors.mean(), "loss_mask", 6, False),
-        (lambda errors, keep: errors.mean(where=keep) + 0.1 * errors.mean(), "keep", 6, True),
-        (lambda errors, keep: errors.mean(where=keep) + errors.mean(where=~keep), "keep", 1, True),
+        (lambda errors, keep: errors.mean(), "loss_mask", 10),
+        (lambda errors, keep: (errors * keep).mean(), "loss_mask", 10),
+        (lambda errors, keep: jnp.average(errors, axis=1, weights=keep).mean(), "attention_mask", 2),
+        (lambda errors, keep: (errors * keep)[:, 1:].sum() / keep[:, 1:].sum(), "attention_mask", 4),
+        (lambda errors, keep: errors.mean(where=keep), "keep", 6),
+        (lambda errors, keep: (errors * (keep / (keep.sum() + 1e-8))).sum(), "keep", 6),
+        (lambda errors, keep: (errors * keep).sum() * (1 / keep.sum().clip(1)), "keep", 6),
+        (lambda errors, keep: jnp.where(keep.any(), errors.mean(where=keep), 0.0), "keep", 6),
+        (lambda errors, keep: errors.mean(where=keep) + 0.1 * jnp.exp(errors).mean(where=keep), "keep", 6),
+        (lambda errors, keep: errors.mean(where=keep) + 0.1 * errors.mean(), "loss_mask", 6),
+        (lambda errors, keep: errors.mean(where=keep) + 0.1 * errors.mean(), "keep", 6),
+        (lambda errors, keep: errors.mean(where=keep) + errors.mean(where=~keep), "keep", 1),
         (
             lambda errors, keep: jnp.stack([errors.mean(where=keep), (-errors).mean(where=keep)]).mean(),
             "keep",
             6,
-            False,
         ),
-        (lambda errors, keep: jnp.dot(errors.ravel(), keep.ravel() / keep.sum()), "keep", 6, False),
-        (lambda errors, keep: (errors * keep).sum() * jnp.reciprocal(keep.sum()), "keep", 6, False),
-        (in_loop, "loss_mask", 6, False),
-        (in_loop, "keep", 1, True),
+        (lambda errors, keep: jnp.dot(errors.ravel(), keep.ravel() / keep.sum()), "keep", 6),
+        (lambda errors, keep: (errors * keep).sum() * jnp.reciprocal(keep.sum()), "keep", 6),
+        (in_loop, "loss_mask", 6),
+        (in_loop, "keep", 1),
     ],
 )
-def test_the_weight_of_a_batch_is_the_count_that_divides_its_loss(reduce, mask_name, weight, is_guess):
+def test_the_weight_of_a_batch_is_the_count_that_divides_its_loss(reduce, mask_name, weight):
     def loss(params, batch, key):
         return reduce(jnp.square(params * batch["x"]), batch[mask_name]) + params**2, {}
 
     batch = {"x": X, mask_name: KEEP}
     count = read_count(loss, np.float32(1), batch, None)
-    assert (jax.jit(count.weight_of)(batch, None), count.is_guess) == (weight, is_guess)
+    assert jax.jit(count.weight_of)(batch, None) == weight
 
 
 def sometimes_empty(seed, learner, n):

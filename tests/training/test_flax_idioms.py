@@ -105,20 +105,12 @@ def test_batch_norm_written_for_pmap_sees_the_whole_batch():
     np.testing.assert_allclose(statistics["batch_stats.mean"], batch.mean(axis=0))
 
 
-@pytest.mark.parametrize(
-    ("last", "named"),
-    [
-        (linen.Dropout(0.1, deterministic=False), "layers_1"),
-        (linen.MultiHeadDotProductAttention(2, dropout_rate=0.1, deterministic=False), "layers_1"),
-        (lambda x: x[:, -1:], "2, 1, 8"),
-    ],
-)
-def test_dropout_in_validation_and_logits_of_one_position_are_refused(last, named):
+def test_logits_of_one_position_are_refused():
     def validate(key):
-        adapter = from_linen(linen.Sequential([linen.Embed(8, 8), last]), with_mode(None), TOKENS)
+        adapter = from_linen(linen.Sequential([linen.Embed(8, 8), lambda x: x[:, -1:]]), with_mode(None), TOKENS)
         return adapter.apply(adapter.init(key), TOKENS, key, False)
 
-    with pytest.raises(ConfigError, match=named):
+    with pytest.raises(ConfigError, match="2, 1, 8"):
         jax.eval_shape(validate, jax.random.key(0))
 
 

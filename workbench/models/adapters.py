@@ -48,8 +48,8 @@ class ModelAdapter(NamedTuple):
         Shape and dtype, in the model, of each array that is neither a param nor a batch statistic.
     constants
         The ``variables`` that a run stores even if no step writes them.
-    apply_built_with
-        ``apply`` with a further first argument, the key from which a module is built anew for each call.
+    streams
+        Names of the further random streams that a Linen module gets in training.
     notes
         What the adapter had to decide for the user, as sentences. Tracing ``apply`` may add to them.
     filter_params
@@ -62,7 +62,7 @@ class ModelAdapter(NamedTuple):
     param_trees: Callable[[Collection[str]], list[Any]]
     variables: Mapping[str, Any] = {}
     constants: frozenset[str] = frozenset()
-    apply_built_with: Callable[..., tuple[Any, Tensors]] | None = None
+    streams: Collection[str] = ()
     notes: Collection[str] = ()
     filter_params: Callable[[Any], list[str]] | None = None
 

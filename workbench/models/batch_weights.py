@@ -2,6 +2,7 @@
 
 With these weights the mean of several losses is the loss of all their batches together. The count is read from the
 traced loss, since only that knows whether it averages over tokens, over examples, or over tokens that are no padding.
+That is a guess, which `workbench.training.trial.split_batches` checks by numbers.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ _SUMS = frozenset({"add", "add_any", "sub"})
 _STACKS = frozenset({"concatenate", "stack"})
 _CHOICES = frozenset({"select_n", COND})
 _LOOPS = frozenset({"scan", "while", "shard_map"})
+_REDUCTIONS = _LOOPS | {"reduce_sum", "dot_general"}
 
 
 class LossCount(NamedTuple):
@@ -50,8 +52,6 @@ class LossCount(NamedTuple):
         Whether all batches of that shape have the same.
     is_declared
         Whether the loss returns its count among its metrics, which then takes the place of ``weight_of``.
-    is_guess
-        Whether its terms divide by different counts, or by one that could not be read, and no mask decides.
     token_means
         The metrics that divide by the same count, and so take the same weight. Another may be a sum.
     """
@@ -59,7 +59,6 @@ class LossCount(NamedTuple):
     weight_of: Callable[[Any, Any], jax.Array]
     is_fixed: bool = False
     is_declared: bool = False
-    is_guess: bool = False
     token_means: frozenset[str] = frozenset()
 
 
@@ -92,10 +91,26 @@ def mask_of(batch: Any) -> Any:
     return next((batch[name] for name in MASKS if name in batch), None)
 
 
-def read_count(loss: Callable[..., Any], params: Any, batch: Any, key: Any) -> LossCount:
-    """Return the count of ``loss(params, batch, key)``, which gives the loss and its metrics; shapes suffice."""
+def read_count(loss: Callable[..., Any], params: Any, batch: Any, key: Any, skips_noise: bool = False) -> LossCount:
+    """Return the count by which a loss divides.
+
+    Parameters
+    ----------
+    loss
+        Function from (params, batch, key) to the loss and its metrics.
+    params, batch, key
+        Its arguments; shapes suffice.
+    skips_noise
+        Whether a random number is no count, as `workbench.models.numerics.NumericsFlags.skips_random_divisors` says.
+    """
     (params_nodes, *data_nodes), (value, metrics) = trace(loss, params, batch, key)
-    reader = _LossReader(from_params=dependents(params_nodes, value), from_batch=dependents(data_nodes, value))
+    countable = dependents(data_nodes, value)
+    if skips_noise:
+        sums = [node for node in countable if node.operation in _REDUCTIONS]
+        countable = dependents([data_nodes[0], sums], value)
+    reader = _LossReader(
+        from_params=dependents(params_nodes, value), from_batch=dependents(data_nodes, value), countable=countable
+    )
     terms = reader.read_terms(value)
     has_mask = mask_of(batch) is not None
     is_declared = TOKENS in metrics
@@ -105,15 +120,12 @@ def read_count(loss: Callable[..., Any], params: Any, batch: Any, key: Any) -> L
         return LossCount(
             weight_of=lambda *data: evaluate(count, data_nodes, data).astype(jnp.float32),
             is_declared=is_declared,
-            # A term without a count is an auxiliary loss as a rule, but only a mask confirms that.
-            is_guess=bool(terms.sizes) and not has_mask and not is_declared,
             token_means=_metrics_divided_by(count, metrics),
         )
     if has_mask and (terms.is_counted or terms.has_loop):
         return LossCount(_count_unmasked, is_declared=is_declared)
     size = max(terms.sizes, default=1)
-    is_guess = terms.is_counted and not is_declared
-    return LossCount(lambda *_: jnp.float32(size), is_fixed=True, is_declared=is_declared, is_guess=is_guess)
+    return LossCount(lambda *_: jnp.float32(size), is_fixed=True, is_declared=is_declared)
 
 
 def _metrics_divided_by(count: Node, metrics: Mapping[str, Any]) -> frozenset[str]:
@@ -131,9 +143,10 @@ def _count_unmasked(batch: Any, key: Any) -> jax.Array:
 class _LossReader:
     """Walks from a loss back to its sums, through the operations that are linear in them."""
 
-    def __init__(self, from_params: set[Node], from_batch: set[Node]) -> None:
+    def __init__(self, from_params: set[Node], from_batch: set[Node], countable: set[Node]) -> None:
         self._from_params = from_params
         self._from_batch = from_batch
+        self._countable = countable
 
     def read_terms(self, node: Node, is_summed: bool = False) -> _Terms:
         """Return the terms of a value; ``is_summed`` says that it lies below a sum over the batch."""
@@ -173,7 +186,7 @@ class _LossReader:
     def _read_divisor(self, divisor: Node, is_summed: bool) -> _Terms | None:
         """Return the term of a division by a scalar that depends on the batch; None for any other."""
         divisor = _without_guard(divisor)
-        if divisor not in self._from_batch or math.prod(divisor.shape) > 1:
+        if divisor not in self._countable or math.prod(divisor.shape) > 1:
             return None
         if divisor in self._from_params or divisor.shape:
             return _Terms(has_unknown_count=not is_summed)

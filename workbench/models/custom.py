@@ -86,6 +86,10 @@ class CustomModel(NamedTuple):
         The names of the tensors that it or ``model.frozen`` freezes.
     variables
         The float32 tensors of all `ModelAdapter.variables`, by name, as fragments would hold them.
+    declared
+        What the user's function has returned; without the module if it is a function of ``rngs``.
+    factory
+        Calls that function again.
     """
 
     adapter: ModelAdapter
@@ -93,6 +97,8 @@ class CustomModel(NamedTuple):
     frozen: frozenset[str]
     variables: Mapping[str, TensorSpec]
     axes: LogicalAxes
+    declared: Model
+    factory: Callable[..., Model]
 
 
 @lru_cache(maxsize=16)
@@ -157,6 +163,8 @@ def _describe(factory: Callable[..., Any], config: ModelConfig, axes: LogicalAxe
         frozen=frozen,
         variables={spec.name: spec._replace(dtype="float32") for spec in tensors if spec.name in adapter.variables},
         axes=axes,
+        declared=model,
+        factory=partial(_call_factory, factory),
     )
 
 

@@ -19,7 +19,8 @@ CONSTANT = "constant"
 COND = "cond"
 CALLS = frozenset({"jit", "pjit", "closed_call", "checkpoint", "remat2", "custom_jvp_call", "custom_vjp_call"})
 """Primitives that only call a function. The graph has the function's own operations in their place."""
-COPIES = frozenset({"copy", "copy_p", "device_put", "name", "reshard", "sharding_constraint", "stop_gradient"})
+STOP_GRADIENT = "stop_gradient"
+COPIES = frozenset({"copy", "copy_p", "device_put", "name", "reshard", "sharding_constraint", STOP_GRADIENT})
 """Primitives whose result is their operand."""
 
 _serial_numbers = itertools.count()
@@ -48,8 +49,11 @@ class Node:
     serial_number: int = field(default_factory=_serial_numbers.__next__)
 
 
-def trace(function: Callable[..., Any], *args: Any) -> tuple[Any, Any]:
-    """Return the arguments and the result of a function as trees of `Node`; ``args`` are trees of arrays or shapes."""
+def trace(function: Callable[..., Any], *args: Any, for_grads: bool = False) -> tuple[Any, Any]:
+    """Return the arguments and the result of a function as trees of `Node`; ``args`` are trees of arrays or shapes.
+
+    A graph ``for_grads`` keeps `STOP_GRADIENT`, which changes no value.
+    """
     closed: Any
     closed, result_shapes = jax.make_jaxpr(function, return_shape=True)(*args)
     paths, structure = jax.tree.flatten_with_path(args)
@@ -57,12 +61,12 @@ def trace(function: Callable[..., Any], *args: Any) -> tuple[Any, Any]:
         Node(INPUT, variable.aval.shape, variable.aval.dtype, source=jax.tree_util.keystr(path))
         for (path, _), variable in zip(paths, closed.jaxpr.invars, strict=True)
     ]
-    outputs = _inline(closed, inputs)
+    outputs = _inline(closed, inputs, COPIES - {STOP_GRADIENT} if for_grads else COPIES)
     return jax.tree.unflatten(structure, inputs), jax.tree.unflatten(jax.tree.structure(result_shapes), outputs)
 
 
-def _inline(program: Any, arguments: Sequence[Node]) -> list[Node]:
-    """Return the results of a jaxpr, closed or not."""
+def _inline(program: Any, arguments: Sequence[Node], copies: frozenset[str]) -> list[Node]:
+    """Return the results of a jaxpr, closed or not, without the operations ``copies``."""
     jaxpr = getattr(program, "jaxpr", program)
     nodes = dict(zip(jaxpr.invars, arguments, strict=True))
     for variable, value in zip(jaxpr.constvars, getattr(program, "consts", ()), strict=True):
@@ -76,19 +80,19 @@ def _inline(program: Any, arguments: Sequence[Node]) -> list[Node]:
 
     for equation in jaxpr.eqns:
         operands = tuple(map(read, equation.invars))
-        nodes.update(zip(equation.outvars, _results_of(equation, operands), strict=True))
+        nodes.update(zip(equation.outvars, _results_of(equation, operands, copies), strict=True))
     return list(map(read, jaxpr.outvars))
 
 
-def _results_of(equation: Any, operands: tuple[Node, ...]) -> list[Node]:
+def _results_of(equation: Any, operands: tuple[Node, ...], copies: frozenset[str]) -> list[Node]:
     operation = equation.primitive.name
     if operation in CALLS:
-        return _inline(equation.params.get("jaxpr") or equation.params["call_jaxpr"], operands)
-    if operation in COPIES:
+        return _inline(equation.params.get("jaxpr") or equation.params["call_jaxpr"], operands, copies)
+    if operation in copies:
         return list(operands)
     if operation == COND:
         index, *arguments = operands
-        branches = [_inline(branch, arguments) for branch in equation.params["branches"]]
+        branches = [_inline(branch, arguments, copies) for branch in equation.params["branches"]]
         return [_choose_branch(index, values) for values in zip(*branches, strict=True)]
     return [
         Node(operation, getattr(aval, "shape", ()), getattr(aval, "dtype", None), operands, equation, position)
@@ -138,10 +142,11 @@ def skip_operations(node: Node, operations: Iterable[str]) -> Node:
     return node
 
 
-def evaluate(output: Node, inputs: Any, args: Any) -> Any:
-    """Compute one node from the arguments that ``inputs`` stand for. It can be traced."""
+def evaluate(outputs: Any, inputs: Any, args: Any) -> Any:
+    """Compute a tree of nodes from the arguments that ``inputs`` stand for. It can be traced."""
     values = dict(zip(jax.tree.leaves(inputs), jax.tree.leaves(args), strict=True))
-    for node in ancestors(output):
+    results: dict[Any, Any] = {}  # by call, since each result of a loop is a node
+    for node in ancestors(outputs):
         operands = [values[operand] for operand in node.operands]
         if node.operation == CONSTANT:
             values[node] = jnp.asarray(node.source, node.dtype)
@@ -149,9 +154,11 @@ def evaluate(output: Node, inputs: Any, args: Any) -> Any:
             values[node] = jax.lax.select_n(*operands)
         elif node.operation != INPUT:
             primitive = node.source.primitive
-            results = primitive.bind(*operands, **node.source.params)
-            values[node] = results[node.position] if primitive.multiple_results else results
-    return values[output]
+            call = (id(node.source), node.operands)
+            if call not in results:
+                results[call] = primitive.bind(*operands, **node.source.params)
+            values[node] = results[call][node.position] if primitive.multiple_results else results[call]
+    return jax.tree.map(values.__getitem__, outputs)
 
 
 def fingerprints(outputs: Any) -> Any:
@@ -160,16 +167,17 @@ def fingerprints(outputs: Any) -> Any:
     Inputs count by their paths, so two traces can be compared. The order of a sum's terms does not count.
     """
     numbers: dict[Node, int] = {}
+    descriptions: dict[int, bytes] = {}  # by equation, since that of a loop has its whole body
     for node in ancestors(outputs):
         operands = [numbers[operand] for operand in node.operands]
         if node.operation == "add":
             numbers[node] = sum(operands)
         else:
-            numbers[node] = xxhash.xxh3_128_intdigest(b"".join(_describe(node, operands)))
+            numbers[node] = xxhash.xxh3_128_intdigest(b"".join(_describe(node, operands, descriptions)))
     return jax.tree.map(numbers.__getitem__, outputs)
 
 
-def _describe(node: Node, operands: list[int]) -> Iterator[bytes]:
+def _describe(node: Node, operands: list[int], descriptions: dict[int, bytes]) -> Iterator[bytes]:
     yield f"{node.operation} {node.shape} {node.dtype} {node.position} {operands}".encode()
     if node.operation == INPUT:
         yield node.source.encode()
@@ -177,7 +185,9 @@ def _describe(node: Node, operands: list[int]) -> Iterator[bytes]:
         is_key = jnp.issubdtype(node.dtype, jax.dtypes.prng_key)
         yield np.asarray(jax.random.key_data(node.source) if is_key else node.source).tobytes()
     elif node.operation != COND:
-        yield _describe_params(node.source.params).encode()
+        if id(node.source) not in descriptions:
+            descriptions[id(node.source)] = xxhash.xxh3_128_digest(_describe_params(node.source.params).encode())
+        yield descriptions[id(node.source)]
 
 
 def _describe_params(params: Mapping[str, Any]) -> str:

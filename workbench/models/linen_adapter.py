@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -12,7 +12,6 @@ import jax.numpy as jnp
 from flax import core, errors, linen, traverse_util
 
 from workbench.algorithms.fragments import STATISTIC
-from workbench.errors import ConfigError
 from workbench.models.adapters import PARAMS, LossFn, LossWrapper, ModelAdapter, Tensors
 from workbench.models.linen_variables import DROPOUT, LinenInitializer, Path
 from workbench.models.name_trees import keys_of, leaves_by_name, name_leaves
@@ -22,8 +21,6 @@ from workbench.models.variables import check_stay_integers, from_tensor, to_tens
 
 BATCH_STATS = "batch_stats"
 BATCH_AXIS = "batch"
-
-_ATTENTIONS = (linen.MultiHeadDotProductAttention, linen.MultiHeadAttention)
 
 
 def from_linen(module: linen.Module, loss: LossFn, example: Any) -> ModelAdapter:
@@ -56,7 +53,7 @@ def from_linen(module: linen.Module, loss: LossFn, example: Any) -> ModelAdapter
             rngs |= {name: jax.random.fold_in(stream_key, index) for index, name in enumerate(init_variables.streams)}
         method = partial(_call_loss, loss, names.collections, rngs)
         call = partial(module.apply, variables, batch, loss_key, train, method=method, mutable=mutable, rngs=rngs)
-        return call_module(call, train, has_batch_stats=BATCH_STATS in variables)
+        return call_module(call, has_batch_stats=BATCH_STATS in variables)
 
     def apply(tensors: Tensors, batch: Any, key: jax.Array, train: bool) -> tuple[Any, Tensors]:
         if other_collections and not train:
@@ -78,6 +75,7 @@ def from_linen(module: linen.Module, loss: LossFn, example: Any) -> ModelAdapter
         param_trees=names.param_trees,
         variables=variables,
         constants=frozenset(variables),
+        streams=init_variables.streams,
     )
 
 
@@ -203,32 +201,12 @@ def _name_leaves(path: Path, variable: Any) -> Any:
     return jax.tree.map_with_path(name_of, variable)
 
 
-def call_module(call: Callable[[], Any], train: bool, has_batch_stats: bool) -> Any:
-    """Return the result of a module's ``apply``.
-
-    Parameters
-    ----------
-    call
-        That method, with its arguments.
-    train
-        Whether it is a training step. Otherwise dropout is refused.
-    has_batch_stats
-        Whether the module may have a BatchNorm.
-    """
-    with _checking_mode(train):
-        if not has_batch_stats:
-            return call()
-        # BatchNorm written for pmap averages over a named axis. Here it sees the whole batch: that axis has size 1.
-        return jax.vmap(call, axis_name=BATCH_AXIS, axis_size=1, out_axes=None)()
-
-
-@contextmanager
-def _checking_mode(train: bool) -> Iterator[None]:
-    if train:
-        yield
-        return
-    with linen.intercept_methods(_refuse_dropout):
-        yield
+def call_module(call: Callable[[], Any], has_batch_stats: bool) -> Any:
+    """Return the result of a module's ``apply``, which ``call`` has with its arguments."""
+    if not has_batch_stats:
+        return call()
+    # BatchNorm written for pmap averages over a named axis. Here it sees the whole batch: that axis has size 1.
+    return jax.vmap(call, axis_name=BATCH_AXIS, axis_size=1, out_axes=None)()
 
 
 def _call_loss(loss: LossFn, collections: list[str], step_rngs: Any, bound: linen.Module, *args: Any) -> Any:
@@ -245,20 +223,3 @@ def _call_loss(loss: LossFn, collections: list[str], step_rngs: Any, bound: line
 
     vars(bound)["apply"] = apply
     return loss(bound, *args)
-
-
-def _refuse_dropout(method: Callable[..., Any], args: Any, kwargs: Any, context: Any) -> Any:
-    """Intercept Linen's methods in validation, whose loss would be too high with the mode fixed in a config."""
-    output = method(*args, **kwargs)
-    module = context.module
-    active = False
-    if context.method_name == "__call__" and type(module) is linen.Dropout:
-        active = output is not (args[0] if args else kwargs["inputs"])
-    elif context.method_name == "__call__" and type(module) in _ATTENTIONS:  # these drop out without the module
-        active = module.dropout_rate > 0 and not (module.deterministic or kwargs.get("deterministic"))
-    if active:
-        raise ConfigError(
-            f"{'.'.join(module.path)} drops out in validation; let the module or its loss take train or deterministic, "
-            "and pass it on"
-        )
-    return output

@@ -58,10 +58,7 @@ def from_nnx(build: Builder, rebuild: Builder | None = None, fixed_modes: FixedM
         return params | {name: to_tensor(array) for name, array in state.items()}
 
     def apply(tensors: Tensors, batch: Any, key: jax.Array, train: bool) -> tuple[Any, Tensors]:
-        return apply_built_with(jax.random.key(0), tensors, batch, key, train)
-
-    def apply_built_with(build_key: jax.Array, tensors: Tensors, batch: Any, key: jax.Array, train: bool) -> Any:
-        module, loss = build(build_key)  # for its structure and constants: the compiler drops unused weights
+        module, loss = build(jax.random.key(0))  # for its structure and constants: the compiler drops unused weights
         _load_tensors(module, tensors, variables)
         loss_key = seed_streams(module, key)
         set_mode(module, train, fixed_modes)
@@ -78,7 +75,6 @@ def from_nnx(build: Builder, rebuild: Builder | None = None, fixed_modes: FixedM
         param_trees=partial(nnx_param_trees, paths_of(abstract, nnx.Param)),
         variables=variables,
         constants=constants,
-        apply_built_with=apply_built_with,
         notes=fixed_modes.notes,
         filter_params=partial(_filter_params, abstract),
     )

@@ -1,4 +1,4 @@
-"""The variables, arrays and numbers that an NNX module holds, by name."""
+"""The variables and arrays that an NNX module holds, by name."""
 
 from __future__ import annotations
 
@@ -30,13 +30,12 @@ def mark_traced_arrays(module: nnx.Module) -> None:
 
 
 class ModuleBefore:
-    """The arrays and numbers of a module before its forward pass."""
+    """The arrays of a module before its forward pass."""
 
     def __init__(self, module: nnx.Module) -> None:
         self._params = _read_values(module)
         self._arrays = read_arrays(module)
         self._structures = _read_structures(module)
-        self._numbers = _read_python_numbers(module)
 
     def changed_arrays(self, module: nnx.Module) -> Tensors:
         """Return the params and other arrays that were assigned since; `ConfigError` for what no tensor can hold.
@@ -48,11 +47,6 @@ class ModuleBefore:
         changed = {name: array for name, array in after.items() if before.get(name, array) is not array}
 
         problems = ModelProblems()
-        numbers = _read_python_numbers(module)
-        for name, number in self._numbers.items():
-            if numbers.get(name) != number:
-                problem = f"{name} is a Python number that changes in a step, which a run cannot keep"
-                problems.add(f"{problem}; make it an nnx.Variable")
         structures = _read_structures(module)
         for name, structure in self._structures.items():
             if structures.get(name, structure) != structure:
@@ -138,7 +132,3 @@ def write_arrays(module: nnx.Module, arrays: Tensors) -> None:
 def _read_structures(module: nnx.Module) -> dict[str, Any]:
     holders = _holders_of(module) | paths_of(module, nnx.Param)
     return {name_of(path): jax.tree.map(np.shape, _value_of(holder)) for path, holder in holders.items()}
-
-
-def _read_python_numbers(module: nnx.Module) -> dict[str, Any]:
-    return {name_of(path): node for path, node in nnx.iter_graph(module) if type(node) in (int, float)}

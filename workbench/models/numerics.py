@@ -72,6 +72,8 @@ class NumericsFlags:
         """A layer whose author fixed its mode, such as a BatchNorm on its running average, keeps it in training."""
         self.keeps_returned_state: Final = is_fifth
         """State that a custom loss returns is kept in any pytree, with or without the name of its collection."""
+        self.skips_random_divisors: Final = is_fifth
+        """A random number by which a loss divides, such as a noise level, is not the weight of its micro-batch."""
 
 
 _flags_of = functools.cache(NumericsFlags)

@@ -87,7 +87,7 @@ def _linen_without_state(module: linen.Module, loss: LossFn, wrap: LossWrapper, 
         rngs = {PARAMS: default_key, DROPOUT: dropout_key}
         options: dict[str, Any] = {"method": final_loss, "mutable": [BATCH_STATS], "rngs": rngs}
         call = partial(module.apply, variables, batch, loss_key, train, **options)
-        result, updated = call_module(call, train, has_batch_stats=BATCH_STATS in variables)
+        result, updated = call_module(call, has_batch_stats=BATCH_STATS in variables)
         return result, {name: to_tensor(variable) for name, variable in names.state_by_name(updated).items()}
 
     return ModelAdapter(

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.analysis.run_sets.sweep_files import CRASHED, outcome_of
-from workbench.config import from_toml, to_toml
+from workbench.config import RunConfig, from_toml, to_toml
 from workbench.config.footprint import Work
 from workbench.config.length import RunLength
 from workbench.errors import ConfigError
@@ -34,6 +34,7 @@ class RunChecks(NamedTuple):
 
     needs_loss: bool
     tries_placeholders: bool
+    has_trial: bool
 
 
 def train_runs(
@@ -71,8 +72,9 @@ def train_runs(
     with closing(SweepWorkers()) as workers:
         samples = {_kind_of(cell): (order, cell) for order, cell in cells.items()}
         tried = _one_for_each_script(cell for _, cell in samples.values())
+        with_trial = _one_for_each_trial(cell for _, cell in samples.values())
         workloads = {
-            kind: _checked(workers, order, cell, on_ray, RunChecks(needs_loss, cell in tried))
+            kind: _checked(workers, order, cell, on_ray, RunChecks(needs_loss, cell in tried, cell in with_trial))
             for kind, (order, cell) in samples.items()
         }
         function = train_on_node if on_ray else train
@@ -102,6 +104,16 @@ def _one_for_each_script(cells: Iterable[SweepCell]) -> set[SweepCell]:
     """Return the runs whose placeholders are tried, which takes several starts; if possible with a scaled rate."""
     scaled_last = sorted(cells, key=lambda cell: cell.config.inner.rate != 1.0)
     return set({cell.config.script: cell for cell in scaled_last}.values())
+
+
+def _one_for_each_trial(cells: Iterable[SweepCell]) -> set[SweepCell]:
+    """Return the runs whose custom model makes its trial, which depends on the model and on what is averaged."""
+
+    def describe_trial(config: RunConfig) -> Hashable:
+        accumulates = config.inner.accumulation > 1 or bool(config.global_batch)
+        return config.model, config.data, accumulates, config.inner.payload, bool(config.eval_every)
+
+    return set({describe_trial(cell.config): cell for cell in cells}.values())
 
 
 def _place(workers: SweepWorkers, workloads: list[Workload], tasks: int) -> None:

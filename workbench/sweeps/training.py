@@ -405,7 +405,7 @@ def _load(order: RunSpec) -> tuple[RunConfig, list[str]]:
 
 @call_scope()
 def check_run(
-    order: RunSpec, needs_loss: bool = False, tries_placeholders: bool = False
+    order: RunSpec, needs_loss: bool = False, tries_placeholders: bool = False, has_trial: bool = True
 ) -> tuple[ModelSizes, int] | None:
     """Return the sizes of a run's model, and the memory that JAX has on its accelerator [bytes]; None if it crashes.
 
@@ -422,7 +422,7 @@ def check_run(
         if config.virtual.trace:
             read_trace(config.virtual.trace)
         with tracking(sources), read_log():  # the runs of this worker will use the modules that are imported here
-            program = prepare_program(config)
+            program = prepare_program(config, has_trial=has_trial)
             faults_of(program.config, order.chaos)
         if RunLength.of(program.config).is_endless:  # only now, since a script gives its own length
             line = "the runs of a sweep must end; give rounds, total_steps or a budget such as until.tokens"
@@ -481,7 +481,8 @@ def _trained(order: RunSpec, config: RunConfig) -> dict[str, Any]:
     began = time.monotonic()
     try:
         config, planned_faults = under_conditions(config, order.conditions)
-        program = prepare_program(config)  # its config has the length that a script gives
+        # Its config has the length that a script gives. `check_run` has made the trial.
+        program = prepare_program(config, has_trial=False)
         random_faults = faults_of(program.config, order.chaos)
         run = train_program(  # without the warnings about the data, which the sweep has given once
             program,

@@ -115,13 +115,13 @@ def count_largest_first_step(program: TrainingProgram) -> float:
     config = program.config
     rows = config.inner.batch
     with naming_the_part(config), LogCollector():
-        steps = [_split_step(program.batch(learner, 1), config) for learner in range(config.learners)]
+        steps = [split_step(program.batch(learner, 1), config) for learner in range(config.learners)]
         counter = BatchCounter(config, steps[0][0].data)
         step_tokens = [sum(counter.count(batch.data, rows, batch.key) for batch in step) for step in steps]
     return max(step_tokens) * joint_sequences(config) / (rows * len(steps[0]))
 
 
-def _split_step(batch: Any, config: RunConfig) -> list[CustomBatch]:
+def split_step(batch: Any, config: RunConfig) -> list[CustomBatch]:
     """Return the micro-batches in a result of `TrainingProgram.batch`."""
     if not isinstance(batch, CustomBatch):
         return [CustomBatch(micro_batch) for micro_batch in (batch if batch.ndim > 2 else [batch])]

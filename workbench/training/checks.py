@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import replace
+from typing import Any
 
 import jax
 import numpy as np
@@ -29,12 +30,24 @@ from workbench.training.program import TrainingProgram
 from workbench.training.schedules import schedule_of
 from workbench.training.stages import split_into_stages
 from workbench.training.step import get_train_step
+from workbench.training.trial.verdict import make_trial
 from workbench.training.validation import scores
-from workbench.training.written_tensors import check_kept
 
 
-def checked_weights(program: TrainingProgram, learners: int, in_one_process: bool = False) -> list[np.ndarray]:
-    """Return the initial weights by fragment; `ConfigError` if so many learners cannot train here."""
+def checked_weights(
+    program: TrainingProgram, learners: int, in_one_process: bool = False, has_trial: bool = True
+) -> list[np.ndarray]:
+    """Return the initial weights by fragment; `ConfigError` if the run cannot train here.
+
+    Parameters
+    ----------
+    program
+        The program of a new run. It gets the note of the trial.
+    learners, in_one_process
+        The number of learners on this machine, and whether they take turns.
+    has_trial
+        Whether a custom model makes its `workbench.training.trial`.
+    """
     config = program.config
     if config.model.attention == CUDNN and config.model.dtype != "bf16":
         line = "model.attention = cudnn needs model.dtype = bf16; try model.attention=auto"
@@ -44,14 +57,18 @@ def checked_weights(program: TrainingProgram, learners: int, in_one_process: boo
     if config.inner.has_stages:
         split_into_stages(program.fragmentation.tensors, config.inner.gradient_delay + 1)
     with naming_the_part(config):
+        first_batch = None
         if custom_parts(config):
-            _check_step(program)
+            first_batch = program.batch(0, 1)
+            _check_step(program, first_batch)
         if config.until.tokens:
             _check_budget(program, is_virtual=in_one_process)
         check_memory(program, learners, in_one_process)
         weights = initial_weights(config)
         if config.model.own or config.model.pretrained or config.data.own:  # others are finite at any size
             _check_loss(program, weights)
+        if config.model.own and has_trial:
+            program.trial_note = make_trial(program, weights, first_batch)
     return weights
 
 
@@ -73,14 +90,14 @@ def _check_budget(program: TrainingProgram, is_virtual: bool) -> None:
     check_token_budget(config, count_largest_first_step(program), transfer_s)
 
 
-def _check_step(program: TrainingProgram) -> None:
+def _check_step(program: TrainingProgram, batch: Any) -> None:
     schedule_of(program.config.inner, program.horizon)(0)
     traits = traits_of(program.config.model, program.config.inner, program.fragmentation.tensors)
     check_combination(traits, program.config.inner)
     # With the optimiser, wherever that runs; without the mesh, whose devices may be on another machine.
     inner = replace(program.config.inner, payload="params", mesh="")
     step = get_train_step(program.config.model, inner, program.fragmentation.tensors)
-    step.trace(program.batch(0, 1))
+    step.trace(batch)
     for leaf in jax.tree.leaves(step.shapes[1]):
         if str(leaf.dtype) not in DTYPES:
             raise ConfigError(
@@ -99,8 +116,6 @@ def _check_loss(program: TrainingProgram, weights: list[np.ndarray]) -> None:
             f"{name} begins with a loss of {loss}; expected a finite one; look at its initial weights, its loss and "
             "its data, such as token ids beyond its embedding"
         )
-    if model.own:
-        check_kept(program.config)
     if model.own and program.corpus.tokenized and not program.config.data.own:
         # A custom model does not state its vocabulary, but Flax and optax give NaN for an id beyond it.
         largest, file = largest_id(program.corpus)

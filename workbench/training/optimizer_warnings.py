@@ -2,36 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-import jax
-import numpy as np
-
-from workbench.algorithms.logged.collector import LogCollector
 from workbench.config import RunConfig
 from workbench.config.inner_optimizers import has_own_learning_rate, optimizer_name
 from workbench.config.registry import read_part
-from workbench.models.batch_weights import LossCount, read_count
-from workbench.models.building import manifest, measured_loss
 from workbench.models.custom import custom_model
-from workbench.models.numerics import numerics_of
-from workbench.training.custom_data import count_tokens
 from workbench.training.optimizer_traits import FLAT, MODEL, TREE_KEY, OptimizerTraits
 from workbench.training.optimizers import INNER_OPTIMIZERS, read_traits
 from workbench.training.program import TrainingProgram
 from workbench.training.trainer import Program
 
-TRIAL_BATCHES = 4
-"""Batches on which the count of a loss is compared with the count of tokens."""
-COUNT_TOLERANCE = 0.01
-
 
 def optimizer_warnings(program: Program) -> list[str]:
-    """Return the warnings about the built-in trainer's optimiser and grads; a script's client checks its own."""
+    """Return the warnings about the built-in trainer's model and optimiser; a script's client checks its own."""
     if not isinstance(program, TrainingProgram):
         return []
     config = program.config
-    warnings = [_muon_head_warning(program), _batch_weights_warning(program)]
+    warnings = [program.trial_note, _muon_head_warning(program)]
     if config.model.own:
         model_name = read_part(config.model.own).name
         warnings += [f"{model_name}: {note}" for note in sorted(custom_model(config.model).adapter.notes)]
@@ -69,38 +55,6 @@ def _warnings_of(config: RunConfig, traits: OptimizerTraits) -> list[str]:
             "merges; choose an optimiser without such a copy, such as adamw or muon, or read ctx.fold_params"
         )
     return warnings
-
-
-def _batch_weights_warning(program: TrainingProgram) -> str:
-    """Return a warning if a custom loss divides by a count that some mean over batches does not know."""
-    config = program.config
-    if not config.model.own or not numerics_of(config.model).weighs_batches:
-        return ""
-    loss = measured_loss(config.model)
-    params = {spec.name: jax.ShapeDtypeStruct(spec.shape, spec.dtype) for spec in manifest(config.model)}
-    key = jax.eval_shape(jax.random.key, 0)
-    count = read_count(loss, params, _micro_batch(program, 1), key)
-    if count.is_guess:
-        problem = "has terms that divide by different counts, so the weight of a batch in a mean is a guess"
-    elif config.inner.payload == "gradient" and not count.is_declared and not _counts_agree(program, count):
-        problem = "divides by another count than the run's tokens, by which the learners' gradients are weighted"
-    else:
-        return ""
-    name = read_part(config.model.own).name
-    return f'the loss of {name} {problem}; return the count of its main term, as in loss, {{"tokens": count}}'
-
-
-def _counts_agree(program: TrainingProgram, count: LossCount) -> bool:
-    """Return whether the count of a loss is proportional to the tokens of some batches."""
-    batches = [_micro_batch(program, n) for n in range(1, TRIAL_BATCHES + 1)]
-    weights = np.array([float(count.weight_of(batch, jax.random.key(0))) for batch in batches])
-    tokens = np.array([count_tokens(batch) for batch in batches])
-    return np.allclose(weights * tokens.sum(), tokens * weights.sum(), rtol=COUNT_TOLERANCE)
-
-
-def _micro_batch(program: TrainingProgram, n: int) -> Any:
-    with LogCollector():
-        return program.batch(0, n, accumulation=1).data
 
 
 def _muon_head_warning(program: TrainingProgram) -> str:

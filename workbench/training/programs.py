@@ -30,11 +30,12 @@ def open_program(config: RunConfig, corpus: Corpus, run: Path | None = None, sou
 
 
 def new_program(
-    config: RunConfig, corpus: Corpus, learners: int, in_one_process: bool = False
+    config: RunConfig, corpus: Corpus, learners: int, in_one_process: bool = False, has_trial: bool = True
 ) -> tuple[Program, list[np.ndarray]]:
     """Return the program of a new run and its initial weights by fragment.
 
-    `ConfigError` if it cannot train, or if so many ``learners`` do not fit this machine.
+    `ConfigError` if it cannot train, or if so many ``learners`` do not fit this machine. The other arguments are those
+    of `checked_weights`.
     """
     if config.script.command:
         # The cores of this machine say nothing about learners that run elsewhere.
@@ -50,7 +51,7 @@ def new_program(
         return script, script.initial_weights(script.config)
     program = TrainingProgram(config, corpus)
     check_mixed_layers(config, program.fragmentation)
-    return program, checked_weights(program, learners, in_one_process)
+    return program, checked_weights(program, learners, in_one_process, has_trial)
 
 
 def program_sizes(program: Program) -> ModelSizes:

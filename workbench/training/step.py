@@ -416,7 +416,8 @@ class TrainStep:
         if self._model.own and self._numerics.weighs_batches:
             # A custom loss may average over another number of tokens in each micro-batch, which is then its weight.
             model_tensors = without_companions(params) | frozen
-            loss_count = read_count(loss_fn, model_tensors, batch.first.data, batch.first.key)
+            skips_noise = self._numerics.skips_random_divisors
+            loss_count = read_count(loss_fn, model_tensors, batch.first.data, batch.first.key, skips_noise)
             return weighted_gradient(compute_gradient, loss_count, params, batch)
         return mean_gradient(compute_gradient, params, batch)
 

@@ -38,7 +38,7 @@ def _shared_loss(model: ModelConfig, _setup: Hashable) -> Callable[..., Any]:
 
 
 @lru_cache(maxsize=16)
-def _compiled_count(model: ModelConfig) -> Callable[[Parameters, Any], tuple[jax.Array, dict[str, Any]]]:
+def compiled_count(model: ModelConfig) -> Callable[[Parameters, Any], tuple[jax.Array, dict[str, Any]]]:
     """Return a function from params and a batch to its count, and a dict whose keys are the `LossCount.token_means`."""
 
     def count_of(params: Parameters, batch: Any) -> tuple[jax.Array, dict[str, Any]]:
@@ -85,7 +85,7 @@ def scores(
     weights = size_weights
     token_means: Collection[str] = ()
     if model.own and numerics_of(model).weighs_batches and len(losses) > 1:
-        counts, names = zip(*(_compiled_count(model)(parameters, batch) for batch in batches), strict=True)
+        counts, names = zip(*(compiled_count(model)(parameters, batch) for batch in batches), strict=True)
         weights = _normalise([metrics.get(TOKENS, count) for metrics, count in zip(all_metrics, counts, strict=True)])
         if min(weights) == 1:  # if a short batch has the count of the others, the loss shows none
             weights = size_weights

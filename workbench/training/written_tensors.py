@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import lru_cache, partial
 from typing import Any
 
@@ -11,12 +10,11 @@ import numpy as np
 
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.config import RunConfig
-from workbench.config.groups import CUSTOM_NUMERICS, NUMERICS_WITH_STATE
 from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 from workbench.models.adapters import Tensors
 from workbench.models.custom import CustomModel, custom_model
-from workbench.models.dataflow import depends_on, fingerprints, trace
+from workbench.models.dataflow import fingerprints, trace
 from workbench.models.variables import from_tensor, is_key, to_tensor
 from workbench.training.custom_data import CustomLoader
 
@@ -46,32 +44,6 @@ def written_names(config: RunConfig) -> frozenset[str]:
             config, f"{keys[0]} is a random key that changes in a step, and no merge can average it; {advice}"
         )
     return written
-
-
-def check_kept(config: RunConfig) -> None:
-    """Raise `ConfigError` if a new run would lose a part of its custom model."""
-    if config.model.numerics < NUMERICS_WITH_STATE:
-        _check_nothing_written(config)
-        return
-    model = custom_model(config.model)
-    if model.adapter.apply_built_with is None:
-        return
-    arguments = _step_arguments(config, model)
-    apply = partial(model.axes.call, partial(model.adapter.apply_built_with, train=True))
-    (build_key, *_), outputs = trace(apply, arguments[-1], *arguments)
-    if depends_on(outputs, build_key):
-        raise _refusal(
-            config,
-            "its loss uses numbers from its rngs that the module does not hold, so no run could store them; make a "
-            "random array an attribute of the module, and draw a step's noise from an argument key of the loss",
-        )
-
-
-def _check_nothing_written(config: RunConfig) -> None:
-    newest = replace(config, model=replace(config.model, numerics=CUSTOM_NUMERICS))
-    if lost := written_names(newest) & custom_model(newest.model).variables.keys():
-        advice = f"set model.numerics={CUSTOM_NUMERICS}, or make it an nnx.BatchStat"
-        raise _refusal(config, f"{min(lost)} changes in a step, and would be lost; {advice}")
 
 
 def _refusal(config: RunConfig, line: str) -> ConfigError:

@@ -212,11 +212,12 @@ def train_config(
     return train_program(program, out, fault_plan, progress, started_s)
 
 
-def prepare_program(config: RunConfig, fits_fragments: bool = False) -> Program:
+def prepare_program(config: RunConfig, fits_fragments: bool = False, has_trial: bool = True) -> Program:
     """Set this process up for a new run, and return its program: the model or script, with its corpus.
 
     The program's ``config`` also has the values that follow from a pretrained model, the corpus and the script.
     With ``fits_fragments``, so does a default of ``fragments``; a sweep has fitted that in its plan.
+    Without ``has_trial`` a custom model is not compared with a plain loop, as in a sweep that has done so before.
 
     Raises
     ------
@@ -235,7 +236,7 @@ def prepare_program(config: RunConfig, fits_fragments: bool = False) -> Program:
     config = resolve_pretrained(config)
     corpus = corpus_of(config)
     config = resolve_epochs(resolve(config, corpus))
-    program, _initial_params = new_program(config, corpus, config.learners, in_one_process=True)
+    program, _initial_params = new_program(config, corpus, config.learners, in_one_process=True, has_trial=has_trial)
     param_count = sum(program.fragmentation.sizes)
     check_buffer_fits(config.max_staleness, config.learners, param_count)
     check_virtual_time_budget(config, estimate_first_transfer_s(config, param_count))

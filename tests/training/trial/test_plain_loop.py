@@ -1,0 +1,435 @@
+"""The trial notices where a run would differ from a plain loop, and lets all else pass."""
+
+from __future__ import annotations
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import pytest
+from flax import linen, nnx
+
+import workbench as wb
+from tests.training import author_models as kinds
+from tests.training import test_logical_axes as sharded
+from tests.training import test_model_state as stateful
+from tests.training import test_plain_loop as authors
+from tests.training.author_models import dense, mean_error
+from tests.training.custom_models import points, with_linen, with_nnx, with_seeded_nnx
+from tests.training.trial.trials import trial_note
+from workbench.config import ConfigError
+from workbench.models import linen_adapter, linen_variables, nnx_adapter, nnx_state, pure_adapter, returned_state
+from workbench.models.custom import custom_model
+from workbench.training.trial import plain_loop, subject
+from workbench.training.written_tensors import written_names
+
+ALONE = {
+    "method": "local_sgd",
+    "learners": 1,
+    "fragments": 1,
+    "rounds": 2,
+    "sync_interval": 2,
+    "eval_batches": 1,
+    "data": dense,
+}
+
+
+def loss(model, batch):
+    return mean_error(model(batch["x"]), batch)
+
+
+class Net(nnx.Module):
+    """A linear layer after a function of the module and its inputs."""
+
+    def __init__(self, rngs, prepare, **attributes):
+        self.linear = nnx.Linear(4, 4, rngs=rngs)
+        self.prepare = prepare
+        for name, value in attributes.items():
+            setattr(self, name, value)
+
+    def __call__(self, x):
+        return self.linear(self.prepare(self, x))
+
+
+def shift_once(module, x):
+    if not module.is_ready:
+        module.shift[...] = -x.mean()
+        module.is_ready = True
+    return x + module.shift[...]
+
+
+def shift_once_by_variable(module, x):
+    module.shift[...] = jnp.where(module.is_ready[...], module.shift[...], -x.mean())
+    module.is_ready[...] = jnp.array(True)
+    return x + module.shift[...]
+
+
+def center(module, x):
+    if not hasattr(module, "center"):
+        module.center = nnx.Variable(jnp.zeros(()))
+    module.center[...] = (module.center[...] + x.mean()) / 2
+    return x - module.center[...]
+
+
+def first_call_flag(rngs):
+    return Net(rngs, shift_once, is_ready=False, shift=nnx.Param(jnp.zeros(()))), loss
+
+
+def first_call_variable(rngs):
+    return Net(
+        rngs, shift_once_by_variable, is_ready=nnx.Variable(jnp.array(False)), shift=nnx.Param(jnp.zeros(()))
+    ), loss
+
+
+def late_variable(rngs):
+    return Net(rngs, center), loss
+
+
+def early_variable(rngs):
+    return Net(rngs, center, center=nnx.Variable(jnp.zeros(()))), loss
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("refused", "named", "mended"),
+    [(first_call_flag, "is_ready", first_call_variable), (late_variable, "center", early_variable)],
+)
+def test_what_the_first_call_leaves_behind_is_refused_by_name_and_the_advice_works(refused, named, mended):
+    with pytest.raises(ConfigError, match=named) as refusal:
+        trial_note(refused)
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "model")
+    assert trial_note(mended) is None
+
+
+class Memory:
+    mean = 0.0
+
+
+def center_by_memory(module, x):
+    module.memory.mean = (module.memory.mean + x.mean()) / 2
+    return x - module.memory.mean
+
+
+@pytest.mark.slow
+def test_state_that_flax_does_not_see_is_refused_and_pure_functions_keep_it():
+    with pytest.raises(ConfigError, match=r"step 2.*pure functions"):
+        trial_note(lambda rngs: (Net(rngs, center_by_memory, memory=Memory()), loss))
+    assert trial_note(running_mean) is None
+
+
+def track_minimum(module, x):
+    module.lowest[...] = jnp.minimum(module.lowest[...], x.min())
+    return x
+
+
+def running_minimum(rngs, *, first=float("inf")):
+    return Net(rngs, track_minimum, lowest=nnx.Variable(jnp.float32(first))), loss
+
+
+@pytest.mark.slow
+def test_a_variable_that_begins_at_infinity_is_refused_and_a_finite_bound_works(tmp_path):
+    with pytest.raises(ConfigError, match="lowest"):
+        wb.train_virtual(out=tmp_path / "infinite", model=running_minimum, **ALONE)
+    assert not (tmp_path / "infinite").exists()
+
+    run = wb.train_virtual(out=tmp_path / "bound", model=running_minimum, **ALONE, **{"model.custom.first": 100.0})
+    expected = min(dense(0, 0, n)["x"].min() for n in range(1, 5))
+    assert wb.load_weights(run).params["lowest"] == pytest.approx(expected, abs=1e-4)
+
+
+def masked_softmax(module, x):
+    return nnx.softmax(x + module.mask[...])
+
+
+def with_mask(kind):
+    return lambda rngs: (Net(rngs, masked_softmax, mask=kind(jnp.array([0, 0, 0, -jnp.inf]))), loss)
+
+
+@pytest.mark.slow
+def test_a_mask_with_infinity_is_fine_as_a_constant_or_frozen():
+    assert trial_note(with_mask(nnx.Variable)) is None
+    with pytest.raises(ConfigError, match="mask"):
+        trial_note(with_mask(nnx.Param))
+    assert trial_note(with_mask(nnx.Param), **{"model.frozen": "mask"}) is None
+    assert trial_note(with_mask(nnx.Param), method="elastic_data_parallel") is None
+
+
+def do_everything(module, x):
+    module.calls += 1
+    return center(module, shift_once(module, track_minimum(module, x)))
+
+
+def with_all_problems(rngs):
+    lowest = nnx.Variable(jnp.float32(jnp.inf))
+    return Net(rngs, do_everything, calls=0, is_ready=False, shift=nnx.Param(jnp.zeros(())), lowest=lowest), loss
+
+
+def test_one_message_has_all_problems():
+    with pytest.raises(ConfigError, match=r"lowest.*calls.*is_ready.*center"):
+        trial_note(with_all_problems)
+
+
+# Models that are right
+
+
+class Penalty(nnx.Variable):
+    pass
+
+
+def sow_both(module, x):
+    module.sow(nnx.Intermediate, "inputs", x)
+    module.sow(Penalty, "penalty", jnp.square(module.linear.kernel[...]).sum(), jnp.add, lambda: 0.0)
+    return x
+
+
+def sowing(rngs):
+    def loss_with_sown(model, batch):
+        value, _ = loss(model, batch)
+        return value + model.penalty[...] + sum(x.mean() for x in model.inputs.get_value())
+
+    return Net(rngs, sow_both), loss_with_sown
+
+
+def tied(rngs):
+    module = Net(rngs, lambda module, x: module.again(x))
+    module.again = module.linear
+    return module, loss
+
+
+def remember(module, x):
+    module.was_called = True
+    module.width = x.shape[-1]
+    module.last_inputs = nnx.Variable(x)
+    if module.table is None:
+        module.table = jnp.arange(4.0)
+    return x + module.table
+
+
+def harmless_leftovers(rngs):
+    return Net(rngs, remember, was_called=False, width=0, table=nnx.data(None)), loss
+
+
+def fixed_norm(rngs):
+    norm = nnx.BatchNorm(4, use_running_average=True, rngs=rngs)
+    return Net(rngs, lambda module, x: module.norm(x), norm=norm), loss
+
+
+EVALUATED = nnx.Sequential(nnx.BatchNorm(4, rngs=nnx.Rngs(0)))
+EVALUATED.eval()
+
+
+def left_in_evaluation():
+    return EVALUATED, loss
+
+
+def frozen_norm(rngs):
+    return wb.Model(kinds.Scanned(rngs), kinds.module_loss, frozen="norm.mean,norm.var")
+
+
+def drop_in_layers(module, x):
+    return nnx.scan(lambda x, layer: layer(x), in_axes=(nnx.Carry, 0), out_axes=nnx.Carry)(x, module.layers)
+
+
+def scanned_dropout(rngs):
+    layers = nnx.vmap(lambda key: nnx.Dropout(0.5, rngs=nnx.Rngs(key)))(jax.random.split(rngs(), 2))
+    return Net(rngs, drop_in_layers, layers=layers), loss
+
+
+def noisy():
+    def noisy_loss(params, batch, key):
+        scale = jax.random.gamma(key, 2.0)
+        return kinds.layers_loss(params, batch | {"x": scale * batch["x"]})
+
+    return kinds.init_layers, noisy_loss
+
+
+def bare_state():
+    def init(key):
+        return kinds.init_layers(key), {"mean": jnp.zeros(4), "calls": jnp.int32(0), "is_warm": jnp.array(False)}
+
+    def stateful_loss(tree, batch):
+        params, state = tree
+        value, _ = kinds.layers_loss(params, batch | {"x": batch["x"] - state["is_warm"] * state["mean"]})
+        return value, {"mean": batch["x"].mean((0, 1)), "calls": state["calls"] + 1, "is_warm": state["calls"] >= 0}
+
+    return init, stateful_loss
+
+
+def bfloat16_trunk(rngs):
+    trunk = nnx.Linear(4, 4, param_dtype=jnp.bfloat16, rngs=rngs)
+    return wb.Model(Net(rngs, lambda module, x: module.trunk(x), trunk=trunk), loss, frozen="trunk.*")
+
+
+class NamedNoise(linen.Module):
+    @linen.compact
+    def __call__(self, x, train):
+        _, noise = linen.scan(stateful.Noise, split_rngs={"params": False, "noise": True}, length=4)()(None, None)
+        return linen.Dense(4)(x + train * noise)
+
+
+def linen_model(module):
+    return lambda: wb.Model(module, kinds.bound_loss, example=dense(0, 0, 1))
+
+
+RIGHT_MODELS = {model.__name__: (model, dense) for model in authors.AUTHORS}
+RIGHT_MODELS |= {model.__name__: (model, points) for model in (with_nnx, with_seeded_nnx, with_linen)}
+RIGHT_MODELS |= {
+    model.__name__: (model, dense)
+    for model in (
+        *(sowing, tied, harmless_leftovers, fixed_norm, left_in_evaluation, frozen_norm, scanned_dropout),
+        *(noisy, bare_state, bfloat16_trunk, sharded.constrained, sharded.explicit, sharded.in_linen),
+    )
+}
+RIGHT_MODELS |= {
+    "named_noise": (linen_model(NamedNoise()), dense),
+    "late_state": (linen_model(stateful.LateState()), dense),
+}
+
+
+@pytest.mark.filterwarnings("ignore:Using 'Module.sow:DeprecationWarning")
+@pytest.mark.slow_except("sowing", "tied", "harmless_leftovers", "scanned_dropout", "named_noise", "bare_state")
+@pytest.mark.parametrize("name", RIGHT_MODELS)
+def test_a_right_model_passes_by_its_traces_alone(name, monkeypatch):
+    monkeypatch.delattr(plain_loop, "compile_if_fits")
+    model, data = RIGHT_MODELS[name]
+    assert trial_note(model, data=data) is None
+
+
+def skip_first_sum(module, x):
+    was_called = module.was_called
+    module.was_called = True
+    return x if was_called else (x + x) / 2
+
+
+def other_operations(rngs):
+    return Net(rngs, skip_first_sum, was_called=False), loss
+
+
+def test_other_operations_with_the_same_numbers_pass():
+    assert trial_note(other_operations) is None
+
+
+def test_a_check_that_does_not_fit_into_memory_is_a_note(monkeypatch):
+    monkeypatch.setattr(subject, "free_memory", lambda: 100)
+    assert "MemoryError" in trial_note(first_call_flag)
+
+
+def random_while_traced():
+    def random_loss(params, batch):
+        return kinds.layers_loss(params, batch | {"x": batch["x"] + np.random.default_rng().random()})
+
+    return kinds.init_layers, random_loss
+
+
+def test_a_model_that_differs_from_itself_gets_a_note():
+    assert "numpy" in trial_note(random_while_traced)
+
+
+@pytest.mark.slow
+def test_an_error_in_the_plain_loop_is_a_note():
+    assert "could not be checked" in trial_note(linen_model(stateful.Debugged()))
+
+
+# Adapters that are wrong
+
+
+def keep_no_state(result, *_):
+    return returned_state.ReturnedState(result=result[0], arrays={}, notes=[])
+
+
+def train_every_layer(module, train, _fixed_modes):
+    (module.train if train else module.eval)()
+
+
+def store_no_constants(build, rebuild, survey=nnx_adapter._survey_variables):
+    variables, _ = survey(build, rebuild)
+    return variables, frozenset()
+
+
+def dropout(rngs):
+    return Net(rngs, lambda module, x: module.dropout(x), dropout=nnx.Dropout(0.5, rngs=rngs)), loss
+
+
+def stop_grads(module, tensors, variables, load=nnx_adapter._load_tensors):
+    load(module, jax.lax.stop_gradient(tensors), variables)
+
+
+def survey_evaluation(initializer, train, watch=linen_variables.LinenInitializer._watch_init):
+    return watch(initializer, train=False)
+
+
+def running_mean():
+    def init(key):
+        return {"params": {"scale": jnp.ones(4)}, "state": {"mean": jnp.zeros(4)}}
+
+    def loss_and_state(variables, batch):
+        mean = (variables["state"]["mean"] + batch["x"].mean((0, 1))) / 2
+        return jnp.square(variables["params"]["scale"] * (batch["x"] - mean)).mean(), {"mean": mean}
+
+    return init, loss_and_state
+
+
+def normalised_inside():
+    def loss_by_apply(model, batch, train):
+        outputs, _ = model.apply(model.variables, batch["x"], not train, mutable=["batch_stats"])
+        return mean_error(outputs, batch)
+
+    return wb.Model(linen.BatchNorm(), loss_by_apply, example=dense(0, 0, 1))
+
+
+MENDS = {
+    "new dropout masks": (nnx_adapter, "seed_streams", lambda module, key: key, dropout, "step 1"),
+    "fixed modes": (nnx_adapter, "set_mode", train_every_layer, fixed_norm, "norm.mean"),
+    "written variables": (nnx_state.ModuleBefore, "changed_arrays", lambda *_: {}, early_variable, "center"),
+    "returned state": (pure_adapter, "split_state", keep_no_state, running_mean, "state.mean"),
+    "inner apply": (
+        linen_adapter,
+        "_call_loss",
+        lambda loss, _collections, _rngs, *args: loss(*args),
+        normalised_inside,
+        "batch_stats.mean",
+    ),
+    "random constants": (nnx_adapter, "_survey_variables", store_no_constants, stateful.as_attribute, "rngs"),
+    "grads": (nnx_adapter, "_load_tensors", stop_grads, tied, "grad of again"),
+    "variables of training": (
+        linen_variables.LinenInitializer,
+        "_watch_init",
+        survey_evaluation,
+        lambda: wb.Model(LateOffset(), kinds.bound_loss, example=dense(0, 0, 1)),
+        "offsets.mean",
+    ),
+}
+
+
+class LateOffset(linen.Module):
+    @linen.compact
+    def __call__(self, x, train):
+        if train:
+            mean = self.variable("offsets", "mean", jnp.zeros, ())
+            mean.value += x.mean()
+            x -= mean.value
+        return linen.Dense(4)(x)
+
+
+@pytest.fixture
+def fresh_adapters():
+    for cached in (custom_model, written_names):
+        cached.cache_clear()
+    yield
+    for cached in (custom_model, written_names):
+        cached.cache_clear()
+
+
+@pytest.mark.slow_except("new dropout masks", "fixed modes", "written variables", "returned state", "inner apply")
+@pytest.mark.parametrize("mend", MENDS)
+def test_the_trial_alone_notices_a_mend_that_is_switched_off(mend, monkeypatch, fresh_adapters):
+    owner, name, unmended, model, named = MENDS[mend]
+    monkeypatch.setattr(owner, name, unmended)
+    with pytest.raises(ConfigError, match=named):
+        trial_note(model)
+
+
+@pytest.mark.slow
+def test_an_earlier_revision_is_refused_for_the_state_that_it_drops():
+    with pytest.raises(ConfigError, match=r"state\.mean.*numerics=5"):
+        trial_note(running_mean, **{"model.numerics": 4})
+    assert trial_note(running_mean, **{"model.numerics": 5}) is None

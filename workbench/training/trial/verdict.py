@@ -1,0 +1,112 @@
+"""All checks of a trial, and their result as one refusal or one note."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import jax
+import numpy as np
+
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.config.registry import line_about, read_part
+from workbench.errors import ConfigError
+from workbench.models.dataflow import depends_on, trace
+from workbench.models.freezing import summarise_names
+from workbench.models.numerics import numerics_of
+from workbench.models.refusals import ModelProblems, model_refusal
+from workbench.training.program import TrainingProgram
+from workbench.training.trial.plain_loop import compare_with_plain_loop
+from workbench.training.trial.split_batches import check_training_weights, check_validation_weights
+from workbench.training.trial.subject import TrialFindings, TrialSubject, compile_if_fits, trial_key
+
+Check = Callable[[TrialSubject, TrialFindings], None]
+
+
+def make_trial(program: TrainingProgram, weights: list[np.ndarray], first_batch: Any) -> str | None:
+    """Check a new run's custom model, and return a note on what could not be checked, if there is anything.
+
+    Parameters
+    ----------
+    program, weights
+        The run's program, and its initial weights by fragment. Neither is changed.
+    first_batch
+        The batch of the first step, as the program has returned it.
+
+    Raises
+    ------
+    ConfigError
+        The run would differ from a plain loop. The message has all differences.
+    """
+    subject = TrialSubject(program, weights, first_batch)
+    findings = TrialFindings()
+    for purpose, check in _choose_checks(subject).items():
+        try:
+            with LogCollector():  # drops what the model logs
+                check(subject, findings)
+        except Exception as error:  # the run's own step works, so this is no reason to refuse it
+            findings.notes.append(f"{purpose} could not be checked ({line_about(error)})")
+
+    name = read_part(program.config.model.own).name
+    problems = ModelProblems()
+    for problem in findings.problems:
+        problems.add(problem)
+    try:
+        problems.raise_if_any()
+    except ConfigError as error:
+        raise model_refusal(f"{name}: {error}") from None
+    if findings.notes:
+        return f"{name}: {'. Also, '.join(dict.fromkeys(findings.notes))}"
+    return None
+
+
+def _choose_checks(subject: TrialSubject) -> dict[str, Check]:
+    """Return the checks that matter for a run, by what they check."""
+    config = subject.config
+    numerics = numerics_of(config.model)
+    checks: dict[str, Check] = {"its initial values": _check_finite}
+    if numerics.passes_train_flag:
+        checks["its equality with a plain loop"] = compare_with_plain_loop
+    if numerics.weighs_batches:
+        checks["the weight of its micro-batches"] = check_training_weights
+    if numerics.weighs_batches and config.eval_every:
+        checks["the weight of its validation batches"] = check_validation_weights
+    if config.eval_every:
+        checks["the randomness of its validation loss"] = _check_validation_key
+    return checks
+
+
+def _check_finite(subject: TrialSubject, findings: TrialFindings) -> None:
+    """Refuse tensors that a merge would turn into NaN, since it subtracts their old values from their new ones."""
+    subtracted = subject.changing
+    if subject.config.inner.payload == "gradient":  # of a param only the grad is sent
+        subtracted -= subject.trained
+    if names := [name for name in sorted(subtracted) if not np.isfinite(subject.tensors[name]).all()]:
+        findings.problems.append(
+            f"{summarise_names(names)} begins with a value that is not finite, which no merge can average; begin with "
+            "a finite bound near the values that it will hold, or name it in model.frozen if it never changes"
+        )
+
+
+def _check_validation_key(subject: TrialSubject, findings: TrialFindings) -> None:
+    """Note a validation loss that is random. That is meant in a diffusion loss, and a mistake with dropout."""
+
+    def validate(tensors: Any, batch: Any, key: jax.Array) -> Any:
+        (loss, _), _ = subject.apply(tensors, batch, key, False)
+        return loss
+
+    loss = partial(subject.axes.call, validate)
+    batch = subject.program.heldout[0]
+    (*_, key_node), loss_node = trace(loss, subject.tensors, batch, trial_key(0))
+    if not depends_on(loss_node, key_node):
+        return
+    # The key may only pass through a loop, or be multiplied by 0.
+    tensors = subject.nonzero_tensors
+    compiled = compile_if_fits(loss, tensors, batch, trial_key(0))
+    losses = [float(compiled(tensors, batch, trial_key(number))) for number in range(3)]
+    if max(losses) > min(losses):
+        findings.notes.append(
+            "its validation loss depends on the random key, as it does with dropout that stays on; unless it draws "
+            "noise on purpose, let the loss or the module take train or deterministic, and pass it on"
+        )
