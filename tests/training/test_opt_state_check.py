@@ -14,7 +14,8 @@ from workbench.algorithms.corruption import Corruption
 from workbench.errors import ConfigError
 from workbench.faults.active import OPT_STATE
 from workbench.protocol.records import RENEWED
-from workbench.training.opt_state_check import OptStateCheck
+from workbench.training.opt_state_check import SECOND_MOMENTS, OptStateCheck
+from workbench.training.unsupported_optimizers import FAILING_STATES, MISREADING_STATES
 
 
 class Extremes(NamedTuple):
@@ -113,3 +114,9 @@ def test_an_optimiser_with_a_key_draws_as_in_a_plain_loop():
         learner.step(g + 1, g)
         learner.load_opt_state(learner.read_opt_state())
     np.testing.assert_allclose(learner.trainer.params["kernel"], params["kernel"], rtol=1e-5)
+
+
+def test_the_tables_name_states_and_fields_of_optax():
+    fields = {kind.__name__: kind._fields for kind in tuple.__subclasses__() if kind.__module__.startswith("optax.")}
+    assert {*FAILING_STATES, *MISREADING_STATES} <= fields.keys()
+    assert [name for name, moments in SECOND_MOMENTS.items() if not set(moments) <= set(fields[name])] == []

@@ -140,7 +140,7 @@ BUILDERS = {
     "trace": lambda f: inside(f, 0.5),
     "with_extra_args_support": lambda f: f(SGD),
 }
-"""How to make an optimiser of each function that needs more than a learning rate."""
+"""The maker of an optimiser for each function that needs more than a learning rate."""
 REFUSED = {
     "differentially_private_aggregate": "each example",
     "dpsgd": "each example",

@@ -19,7 +19,7 @@ FAILING_STATES = {
     "ScaleByBacktrackingLinesearchState": _NEEDS_LOSS_FUNCTION,
     "ScaleByZoomLinesearchState": _NEEDS_LOSS_FUNCTION,
 }
-"""Why an update has raised an error, by the name of a state of optax. A wrapper may supply what is missing."""
+"""The reason for an error of an update, by the name of a state of optax. A wrapper may supply what is missing."""
 MISREADING_STATES = {
     "DifferentiallyPrivateAggregateState": "needs the grads of each example, but an inner optimiser gets their mean",
 }
