@@ -114,7 +114,7 @@ class TrainingProgram:
     on_validation_batch: Callable[[], object] | None = None
     """Called after each batch of an evaluation."""
     trial_note: str | None = None
-    """What the trial of a new run's custom model could not check."""
+    """The note of the trial of a new run's custom model."""
 
     def __init__(self, config: RunConfig, corpus: Corpus, run: Path | None = None, source: Path | None = None) -> None:
         keep_compiled()

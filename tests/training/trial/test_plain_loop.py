@@ -277,6 +277,7 @@ RIGHT_MODELS |= {
     for model in (
         *(sowing, tied, harmless_leftovers, fixed_norm, left_in_evaluation, frozen_norm, scanned_dropout),
         *(noisy, bare_state, bfloat16_trunk, sharded.constrained, sharded.explicit, sharded.in_linen),
+        *(sharded.initializer, sharded.device_put, sharded.scan),
     )
 }
 RIGHT_MODELS |= {

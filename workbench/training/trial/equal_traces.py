@@ -85,7 +85,7 @@ def _with_operands(node: Node, operands: tuple[Node, ...]) -> Node:
 
 
 def _fixed_key(node: Node) -> Node:
-    words = np.arange(2 * math.prod(node.shape), dtype=np.uint32).reshape(*node.shape, 2)
+    words: Any = np.arange(2 * math.prod(node.shape), dtype=np.uint32).reshape(*node.shape, 2)
     return Node(CONSTANT, node.shape, node.dtype, source=jax.random.wrap_key_data(words, impl="threefry2x32"))
 
 

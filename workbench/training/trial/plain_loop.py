@@ -66,7 +66,7 @@ class _AdaptedModel:
 
 @dataclass
 class _History:
-    """What a model was like before its first step, and after each.
+    """The record of a model before its first step, and after each.
 
     Attributes
     ----------
@@ -133,13 +133,14 @@ class _Comparison:
         self._frozen_by_user = subject.model.frozen
         self._inputs: Any = None  # nodes of the last trace
         keys = [trial_key(number) for number in range(3)]
-        self._data = (_two_batches(subject), subject.program.heldout[0], keys, trial_key(3))
+        batches = (_two_batches(subject), subject.program.heldout[0])
+        self._data = (keys, batches, trial_key(3))  # `LogicalAxes.call` expects batches and a key last
 
     def trace(self, with_grads: bool) -> Pairs:
         """Trace both sides; return the values whose operations differ."""
         both_sides = partial(self.subject.axes.call, partial(self._compute_pairs, with_grads))
         self._inputs, pairs = trace(both_sides, self.subject.tensors, *self._data, for_grads=not with_grads)
-        *_, keys, build_key = self._inputs
+        _, keys, _, build_key = self._inputs
         self.uses_build_key = depends_on([pair for (kind, _), pair in pairs.items() if kind != STATE], build_key)
         return unequal_pairs(pairs, keys)
 
@@ -164,7 +165,8 @@ class _Comparison:
 
     def _compute_pairs(self, with_grads: bool, tensors: Tensors, *data: Any) -> dict[tuple[str, str], Any]:
         subject = self.subject
-        *step_data, build_key = data
+        keys, batches, build_key = data
+        step_data = (*batches, keys)
         keeps_modes = numerics_of(subject.config.model).keeps_fixed_modes
         build_plain = partial(build_plain_model, subject.model, build_key=build_key, keeps_modes=keeps_modes)
         build_ours = build_plain if self._is_control else partial(_AdaptedModel, subject)
@@ -206,7 +208,7 @@ class _Comparison:
         history.finds_all_writes = isinstance(model, PlainNnx)
         history.attributes.append(model.attributes())
 
-        values = {}
+        values: dict[tuple[str, str], Any] = {}
         arrays = first_arrays
         for step, batch in enumerate(batches):
             values[LOSS, f"step {step + 1}"] = model.loss(batch, keys[step], True)

@@ -178,7 +178,7 @@ def _make_splits(batches: Sequence[Any]) -> list[_Split]:
 
 def _count_rows(batch: Any) -> int:
     """Return the examples in a batch: the leading axis of its largest array, or 0 if it has none."""
-    largest = max(jax.tree.leaves(batch), key=np.size, default=0)
+    largest: Any = max(jax.tree.leaves(batch), key=np.size, default=0)
     return len(largest) if np.ndim(largest) else 0
 
 

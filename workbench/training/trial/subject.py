@@ -1,4 +1,4 @@
-"""What a trial works on, and what it finds."""
+"""The inputs of a trial, its findings, and its limit of memory."""
 
 from __future__ import annotations
 
@@ -118,7 +118,8 @@ def shapes_of(batch: Any) -> Any:
 
 def trial_key(number: int) -> jax.Array:
     """Return one of some random keys, of the kind that a step gets."""
-    key: jax.Array = jax.random.wrap_key_data(np.array([1, number], np.uint32), impl="threefry2x32")
+    words: Any = np.array([1, number], np.uint32)
+    key: jax.Array = jax.random.wrap_key_data(words, impl="threefry2x32")
     return key
 
 
