@@ -16,6 +16,7 @@ from tests.training.trial.test_plain_loop import first_call_flag, scanned_dropou
 from tests.training.trial.trials import trial_note
 from workbench.config import ConfigError
 from workbench.datasets import open_text
+from workbench.engine.run import RunEnded
 from workbench.sweeps import dispatch
 from workbench.training import checks
 from workbench.training.programs import new_program
@@ -112,5 +113,8 @@ def test_a_sweep_makes_one_trial_for_each_model(tmp_path, monkeypatch, one_worke
 
 @pytest.mark.slow
 def test_a_run_of_real_processes_is_refused(tmp_path, real_processes):
-    with pytest.raises(ConfigError, match="is_ready"):
-        wb.launch(out=tmp_path / "run", model=first_call_flag, **SHORT)
+    with (
+        pytest.raises(RunEnded, match="is_ready"),
+        wb.launch(out=tmp_path / "run", model=first_call_flag, **SHORT) as run,
+    ):
+        run.wait()
