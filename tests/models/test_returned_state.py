@@ -96,6 +96,7 @@ def test_a_value_finds_its_part(tree, aux, kept):
         ({"params": layer(), "temperature": number()}, ACCURACY, 0),
         ({"params": layer()}, layer(), 0),
         ({"params": layer(), "temperature": number()}, number(), 1),
+        ({"params": layer(), "class_bias": vector()}, {"class_accuracy": vector()}, 1),
         ((vector(), vector()), vector(), 1),
         ({"w": vector(), "mean": vector()}, {"mean": vector()}, 1),
     ],

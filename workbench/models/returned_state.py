@@ -209,12 +209,12 @@ class _StateSearch:
             parts = [part for part in parts if self._may_be_array_of(part, value, key)]
         if unchanged := [part for part in parts if part.is_unchanged_in(leaves)]:  # as in validation
             parts = unchanged[:1]
-            if self._params_key is None or not self._is_evident(parts[0]):
+            if self._params_key is None or not self._is_evident(parts[0], key):
                 return False
         parts = [part for part in parts if part.path[-1] == key] or parts
         if not parts:
             return False
-        if not self._is_evident(parts[0]):
+        if not self._is_evident(parts[0], key):
             self._doubt(parts[0], has_keys=key is not None or isinstance(value, Mapping))
             return False
         if self._params_key is None:
@@ -247,9 +247,12 @@ class _StateSearch:
             return part.has_axes and part.path == (key,)
         return key is None or part.has_axes  # a number under another name is a metric
 
-    def _is_evident(self, part: _Part) -> bool:
-        """Return whether a value of a part's structure is state, and could hardly be a metric or an output."""
+    def _is_evident(self, part: _Part, key: str | None = None) -> bool:
+        """Return whether a value of a part's structure, under a key, is state and hardly a metric or an output."""
         if part.is_one_array:
+            has_other_name = key not in (None, part.name, f"new_{part.name}")
+            if has_other_name and part.is_float:  # such as an accuracy for each class, beside a bias for each
+                return False
             return part.has_axes and self._params_key == PARAMS
         return part.has_axes or not part.is_float
 
