@@ -14,6 +14,7 @@ from flax import nnx
 from safetensors.numpy import load_file
 
 import workbench as wb
+from workbench.cli.main import main
 from workbench.config import ConfigError, load
 from workbench.models.custom import custom_model
 from workbench.training.checkpoints.frozen_file import frozen_path, load_frozen
@@ -68,6 +69,14 @@ def test_the_run_resumes_and_replays(run, tmp_path):
     replay = wb.replay(copy, trust=True)
     assert replay.bit_exact
     assert_has_trunk(replay.report.weights())
+
+
+def test_the_npz_file_of_a_replay_has_the_trunk_as_numbers(run, tmp_path):
+    file = tmp_path / "weights.npz"
+    assert main(["replay", str(run), "--trust", "--weights-only", "--upto=1", f"--out={file}"]) == 0
+    with np.load(file) as weights:
+        np.testing.assert_array_equal(weights["kernel"], TRUNK.astype(np.float32), strict=True)
+        assert weights["codes"].dtype == np.int8
 
 
 def test_an_export_has_the_trunk_and_starts_another_run(run, tmp_path):

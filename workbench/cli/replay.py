@@ -98,7 +98,7 @@ def _replay(arguments: argparse.Namespace, file: Path | None) -> int:
         machines = None if why_not else rerun_machines(tape)
     if file is not None:
         with file.open("wb") as stream:
-            np.savez(stream, allow_pickle=False, **result.weights())
+            np.savez(stream, allow_pickle=False, **_for_npz(result.weights()))
     if config is not None:
         print(f"workbench: warning: {config}", file=sys.stderr)
     if result.bit_exact is False:
@@ -120,6 +120,12 @@ def _replay(arguments: argparse.Namespace, file: Path | None) -> int:
     output.print_result(arguments.json, data, [output.pairs("replay", rows), *head])
     differs = result.bit_exact is False or (machines is not None and not machines.equal)
     return 1 if differs or (chain is not None and chain.is_broken) else 0
+
+
+def _for_npz(weights: dict[str, Any]) -> dict[str, Any]:
+    """Return weights with bfloat16 as float32, which holds it exactly. An .npz file would have only its raw bytes."""
+    widened = {name: tensor.astype("float32") for name, tensor in weights.items() if tensor.dtype.name == "bfloat16"}
+    return weights | widened
 
 
 def _why_no_machines(arguments: argparse.Namespace, result: ReplayReport) -> str:
