@@ -45,6 +45,5 @@ def test_every_new_run_names_its_settings_without_effect_once(clock, tmp_path, c
 def test_a_sweep_names_a_setting_that_acts_in_none_of_its_runs():
     (note,) = plan_sweep({"quorum": [1, 2]}, seeds=1, **IDLE_DECAY).list_warnings()
     assert "inner.weight_decay" in note
-    assert (
-        plan_sweep({"inner.optimizer": ["lion", "adamw"]}, seeds=1, **{"inner.weight_decay": 0.3}).list_warnings() == []
-    )
+    fixed = {"inner.weight_decay": 0.3, "inner.max_grad_norm": 1}
+    assert plan_sweep({"inner.optimizer": ["lion", "adamw"]}, seeds=1, **fixed).list_warnings() == []

@@ -11,6 +11,7 @@ from workbench.config import InnerConfig, RunConfig, from_toml, load, to_toml
 from workbench.config.continuation import restoring_flags
 from workbench.config.load import diff, parse_sets, starting_point
 from workbench.dashboard.new import experiment
+from workbench.sweeps.plan_warnings import UNEQUAL_CLIPPING
 from workbench.sweeps.planning import plan_sweep
 
 OPTIMIZER = "inner.optimizer"
@@ -31,6 +32,7 @@ def norm_of(config):
 def test_an_optimiser_of_optax_is_clipped_only_on_request(optimizer):
     chosen = {OPTIMIZER: optimizer}
     unasked = [load(**chosen), RunConfig().set(chosen), RunConfig(inner=InnerConfig(optimizer=optimizer))]
+    unasked += [load(inner=InnerConfig(optimizer=optimizer)), load().set(inner=InnerConfig(optimizer=optimizer))]
     asked = [
         load(**chosen, grad_clip=1),
         load(**chosen).set({NORM: 1}),
@@ -38,6 +40,7 @@ def test_an_optimiser_of_optax_is_clipped_only_on_request(optimizer):
         load(sets=[f"{NORM}=1"]).set(learners=2).set(method="diloco").set(chosen),
         RunConfig(inner=InnerConfig(optimizer=optimizer, max_grad_norm=1)),
         RunConfig(inner=InnerConfig(max_grad_norm=1)).set(chosen),
+        load(inner=InnerConfig(optimizer=optimizer, max_grad_norm=1)),
     ]
     assert [norm_of(config) for config in unasked] == [0] * len(unasked)
     assert [norm_of(config) for config in asked] == [1] * len(asked)
@@ -93,6 +96,22 @@ def test_each_cell_of_a_sweep_has_the_default_of_its_optimiser(fixed, expected):
     assert [norm_of(cell.config) for cell in cells] == expected
     form = experiment.Experiment(load(**fixed), varied={OPTIMIZER: ["adamw", "lion"]})
     assert [norm_of(config) for config in form.configs()] == expected
+
+
+@pytest.mark.parametrize(
+    ("swept", "fixed", "count"),
+    [
+        ({OPTIMIZER: ["adamw", "lion"]}, {}, 1),
+        ({"method": ["diloco", "muloco"]}, {OPTIMIZER: "lion"}, 1),
+        ({"method": ["diloco", "muloco", "demo"]}, {}, 0),
+        ({OPTIMIZER: ["adamw", "lion"]}, {NORM: 1}, 0),
+        ({OPTIMIZER: ["adamw", "lion"]}, {NORM: 0}, 0),
+        ({OPTIMIZER: ["adam", "lion"]}, {}, 0),
+        ({NORM: [0, 1]}, {}, 0),
+    ],
+)
+def test_a_sweep_warns_if_only_some_of_its_runs_are_clipped_unasked(swept, fixed, count):
+    assert plan_sweep(swept, seeds=1, **fixed).list_warnings().count(UNEQUAL_CLIPPING) == count
 
 
 def test_the_form_says_that_its_field_is_replaced_and_takes_a_typed_number():

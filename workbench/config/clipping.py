@@ -76,7 +76,12 @@ def settle_clipping(inner: ClippingOrigin, is_chosen: bool) -> None:
         object.__setattr__(inner, "clip", default_max_grad_norm(inner.optimizer))
 
 
+def lacks_clip(inner: ClippingOrigin) -> bool:
+    """Return whether settings were constructed without ``clip``, so that it stands for their optimiser's default."""
+    return inner._is_clip_given is False
+
+
 def complete_clipping(inner: ClippingOrigin) -> None:
     """Give settings that were constructed without ``clip`` the default norm of their optimiser."""
-    if inner._is_clip_given is False:
+    if lacks_clip(inner):
         settle_clipping(inner, is_chosen=False)

@@ -19,7 +19,13 @@ from workbench.config.attention import XLA, depends_on_device
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
 from workbench.config.chosen_keys import EVAL_BATCHES, chosen_keys, infer_chosen_keys, record_chosen_keys
 from workbench.config.chosen_method import ChosenMethod
-from workbench.config.clipping import MAX_GRAD_NORM, default_max_grad_norm, has_chosen_clipping, settle_clipping
+from workbench.config.clipping import (
+    MAX_GRAD_NORM,
+    default_max_grad_norm,
+    has_chosen_clipping,
+    lacks_clip,
+    settle_clipping,
+)
 from workbench.config.custom_code.named_files import announce_code, named_code
 from workbench.config.data_paths import missing_paths
 from workbench.config.derived import (
@@ -31,7 +37,7 @@ from workbench.config.derived import (
     implied_numerics,
     needs_completing,
 )
-from workbench.config.groups import ScriptConfig
+from workbench.config.groups import InnerConfig, ScriptConfig
 from workbench.config.keys import (
     CHOICES,
     COMMAND,
@@ -605,11 +611,19 @@ def from_a_file(values: Mapping[str, Any]) -> dict[str, Any]:
 
 def _typed(values: Mapping[str, Any]) -> dict[str, Any]:
     tables = (*GROUPS.values(), ChosenMethod)
-    tree = {key: vars(value) if isinstance(value, tables) else value for key, value in values.items()}
+    tree = {key: _values_in(value) if isinstance(value, tables) else value for key, value in values.items()}
     flat = with_known_keys(dotted(tree), TYPED)
     name = {METHOD: method_name(flat.pop(METHOD))} if METHOD in flat else {}
     flat = {key: value for key, value in flat.items() if not (key in GROUPS and value == {})}
     return name | {key: value if is_stored_key(key) else convert(key, value) for key, value in flat.items()}
+
+
+def _values_in(group: Any) -> dict[str, Any]:
+    """Return the values of a group of settings that was passed as an object, by field."""
+    if not isinstance(group, InnerConfig) or not lacks_clip(group):
+        return dict(vars(group))
+    optimizer = convert("inner.optimizer", group.optimizer)
+    return vars(group) | {"optimizer": optimizer, "clip": default_max_grad_norm(optimizer)}
 
 
 def _read_file(path: Path) -> dict[str, Any]:

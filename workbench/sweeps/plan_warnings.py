@@ -9,6 +9,7 @@ from workbench.analysis.compare.settings import WITHIN
 from workbench.config import RunConfig
 from workbench.config.budgets import merges_in_period
 from workbench.config.capabilities import plans_tokens
+from workbench.config.clipping import has_chosen_clipping
 from workbench.config.continuation import continuation_warnings
 from workbench.config.learning_rates import has_unknown_outer_learning_rate
 from workbench.config.placeholders import UNFITTED_SCHEDULE, takes_batch, takes_steps
@@ -35,6 +36,10 @@ UNTUNED_OUTER_OPTIMIZER = (
     'Name the option to tune, as in tune=["inner.learning_rate", "outer.step_size"]. '
     "Wrap an optax object in a function that takes learning_rate, and give a schedule an option named peak"
 )
+UNEQUAL_CLIPPING = (
+    "only the runs with a built-in inner optimiser clip their grads; set inner.max_grad_norm, such as 1 or 0, to treat "
+    "all alike"
+)
 IGNORED_TRANSFER_STEPS = "transfer_steps has no effect on runs that set virtual.bandwidth"
 
 
@@ -56,6 +61,8 @@ def list_setting_warnings(cells: Sequence[SweepCell], axes: list[SweepAxis], tun
     token_warning = _describe_unequal_tokens(cells, configs)
     if token_warning is not None:
         warnings.append(token_warning)
+    if len({config.inner.clip for config in configs if not has_chosen_clipping(config.inner)}) > 1:
+        warnings.append(UNEQUAL_CLIPPING)
     if any(_is_data_parallel_under_chaos(cell) for cell in cells):
         warnings.append(FEWER_FAULTS)
     if any(_has_unfitted_schedule(cell) for cell in cells):
