@@ -121,6 +121,7 @@ def test_a_run_under_a_cluster_keeps_the_steps_of_the_cluster():
         ({"merge": ["rda", "mean"]}, [3, 3], 96),
         ({"method": ["decoupled", "diloco"]}, [3, 1], 24),
         ({"model.custom.tensors": [2, 3, 20]}, [2, 3, 12], 24),
+        ({"method": ["decoupled", "diloco"], "model.custom.tensors": [1]}, [1, 1], 24),
     ],
 )
 def test_all_runs_of_a_sweep_make_equally_many_steps(swept, fragments, steps):

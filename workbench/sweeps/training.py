@@ -258,11 +258,11 @@ def _finish_cells(
 ) -> list[SweepCell]:
     """Return the cells with their fragments and their length; one that is impossible goes into ``errors`` instead."""
     fitter = FragmentFitter(counter.workers)
-    has_equal_fragments = len({fitter.count(draft.cell.config) for draft in drafts}) == 1
+    planned_and_fitted = {(draft.cell.config.fragments, fitter.count(draft.cell.config)) for draft in drafts}
     cells = []
     for cell, labels, own_keys in drafts:
         config = cell.config
-        if not has_equal_fragments:  # equally many merges would give the runs unequal steps
+        if len(planned_and_fitted) > 1:  # equally many merges would give the runs unequal steps
             config = with_adapting(config, set(COUNTED_KEYS) - own_keys)
         with _noting_error(errors, labels):
             config, conditions = with_length(fitter.fit(config), cell.conditions, {*fixed_keys, *own_keys}, counter)
