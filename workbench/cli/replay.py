@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import re
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -122,10 +123,10 @@ def _replay(arguments: argparse.Namespace, file: Path | None) -> int:
     return 1 if differs or (chain is not None and chain.is_broken) else 0
 
 
-def _for_npz(weights: dict[str, Any]) -> dict[str, Any]:
+def _for_npz(weights: Mapping[str, Any]) -> dict[str, Any]:
     """Return weights with bfloat16 as float32, which holds it exactly. An .npz file would have only its raw bytes."""
     widened = {name: tensor.astype("float32") for name, tensor in weights.items() if tensor.dtype.name == "bfloat16"}
-    return weights | widened
+    return {**weights, **widened}
 
 
 def _why_no_machines(arguments: argparse.Namespace, result: ReplayReport) -> str:
