@@ -78,7 +78,7 @@ def test_the_default_fold_is_beaten_in_no_row():
     gaps = [
         folds.against_overwriting(Results(), steps, larger) for larger in (False, True) for steps in design.ROUND_STEPS
     ]
-    assert (RunConfig().fold, [row.difference.sign for row in gaps]) == ("overwrite", [0, 0, 1, 1])
+    assert (RunConfig().fold, [row.difference.sign for row in gaps]) == ("overwrite", [0, 0, 0, 1])
 
 
 @pytest.mark.parametrize(

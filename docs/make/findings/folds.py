@@ -36,8 +36,9 @@ of {FOLD_BATCH:,} tokens, with step times that vary by 10 %. The small model has
 H = P = 24. A round is the time from a PULL to its UPDATE. The learning rates of both folds were tuned in each row, on
 two seeds.""",
         table([*head, "learning rates and momentum of each"], rows),
-        """Keeping the steps is better in no row, and slightly worse for the larger model. Overwriting therefore stays
-the default, and no report advises the other fold for long rounds. Reports advise it only for
+        """Keeping the steps is better in no row, and slightly worse for the larger model with long rounds.
+Overwriting therefore stays the default, and no report advises the other fold for long rounds.
+Reports advise it only for
 [far learners](../analyse/lost-work.md#what-it-costs), which lose most of their steps while the others lose few. These
 runs are short: the larger model sees about one token per parameter, and the outer momentum was not tuned.""",
     ]

@@ -110,8 +110,8 @@ def failures(results: Results, picture: Picture) -> Section:
 each of {len(failing(1, STEPS).seeds)} seeds. Each of the {LEARNERS} learners pauses while it resizes, and trains on
 a smaller batch while some of its slices are missing. The baseline, elastic data parallel, runs on the same chips
 with a single optimiser state, so every failure pauses the whole job. Both methods get the same wall time, which the
-table gives as a number of undisturbed steps of {STEP_S:g} s. The learning rate schedule of each run is fitted to
-the number of steps that it completes in that time. The simulator is fitted to the paper's goodput, so only the
+table gives as a number of undisturbed steps of {STEP_S:g} s. The learning rate schedule of each run follows the
+share of that time that has passed. The simulator is fitted to the paper's goodput, so only the
 losses are new evidence.""",
         picture("findings-main", main_figure(results), alt),
         table(head, (_failure_row(results, *case) for case in cases)),

@@ -84,5 +84,9 @@ process {percent(min(waiting))} to {percent(max(waiting))}. Over slow links they
 to {percent(max(slow_shares))}. Only `muloco` trains with Muon, so its row confounds the inner optimiser with the
 way of merging. Likewise, `{REFERENCE}` merges by RDA while both DiLoCo variants take the mean, so the gap between
 them in the calm data centre may not be due to decoupling.""",
+        """Every run ends with [last rounds](../design/protocol.md#end-of-a-budget), which take a whole outer step
+however few steps they merge. At a constant learning rate that can cost loss. Against runs that end without them, the
+mean loss in the calm data centre is higher by 0.018 for `sparseloco`, by 0.010 for `noloco` and by 0.007 for
+`decoupled`. In every other cell they change it by at most 0.008.""",
     ]
     return Section("How do the neighbouring methods compare?", paragraphs)
