@@ -20,7 +20,7 @@ from workbench.health.links import MeasuredLink
 BYTES_PER_PARAM = {"f32": 4.0, "bf16": 2.0, "int8": 1.0625, "int4": 0.5625}
 """Sizes of the usual codecs with blocks of 64. Asking the codecs would load Numba into every reader of a tape."""
 ADVISED_CODECS = ("bf16", "int8", "int4")
-"""Codecs that cost no measurable loss (docs/results/findings.md), the mildest first."""
+"""Codecs that cost at most 0.1 % of the loss (docs/results/findings.md), the mildest first."""
 LOAD_MAX = 0.5
 """Share of a link that advice plans to use; the first weights, states and repeated updates need the rest."""
 EXCHANGE_SHARE_AIM = 1 / 8
