@@ -87,6 +87,7 @@ them in the calm data centre may not be due to decoupling.""",
         """Every run ends with [last rounds](../design/protocol.md#end-of-a-budget), which take a whole outer step
 however few steps they merge. At a constant learning rate that can cost loss. Against runs that end without them, the
 mean loss in the calm data centre is higher by 0.018 for `sparseloco`, by 0.010 for `noloco` and by 0.007 for
-`decoupled`. In every other cell they change it by at most 0.008.""",
+`decoupled`. In every other cell they change it by at most 0.008. `git show 64ca9cec:docs/results/findings.json` has
+those runs.""",
     ]
     return Section("How do the neighbouring methods compare?", paragraphs)
