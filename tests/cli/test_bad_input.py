@@ -241,6 +241,7 @@ def test_runs_that_are_damaged(
     verb: str, damage: Callable[[Path], None], part: str, small_run: Path, refused: Refused, tmp_path: Path
 ) -> None:
     run = Path(shutil.copytree(small_run, tmp_path / "run"))
+    (run / "tape.lock").unlink()  # it may name this very process, which would hide that it was written again
     damage(run)
     assert part in refused(verb, run)
 

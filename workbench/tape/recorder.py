@@ -105,11 +105,13 @@ class Recorder:
         self._commit_times: deque[tuple[float, datetime]] = deque()  # by the monotonic clock and by the wall clock
         self._unwritten_groups: list[StoreItem] = []
 
+        # Before the lock, whose file would change a folder that turns out to hold no run.
+        self.header = read_header(self.folder.journal)
+
         self._lock: FileLock | None = None
         if not in_memory:
             self._lock = FileLock(self.folder.tape_lock, f"the tape of {self.folder.path}")
         try:
-            self.header = read_header(self.folder.journal)
             self._header_attributes = encode_header_attributes(self.header)
             if in_memory:
                 self.repository = repository.create(path=None)
