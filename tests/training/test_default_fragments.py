@@ -11,12 +11,13 @@ import workbench as wb
 from workbench.cli.main import main, parser_of
 from workbench.cli.multihost import run_learner
 from workbench.config import from_toml, load, to_toml
+from workbench.config.adapted_defaults import has_chosen_length
 from workbench.config.budgets import steps_of_rounds
 from workbench.config.checkpoint_schedule import has_preset_checkpoints
 from workbench.config.fewer_fragments import may_need_fewer_fragments
-from workbench.config.load import has_chosen_length
 from workbench.engine.remote import standalone_learner
 from workbench.models.building import manifest
+from workbench.sweeps.plan_warnings import FRAGMENTS_FOLLOW_SYNC_INTERVAL
 from workbench.sweeps.planning import plan_sweep
 from workbench.tape.outages import as_long
 from workbench.training import cpu_worker
@@ -128,6 +129,27 @@ def test_all_runs_of_a_sweep_make_equally_many_steps(swept, fragments, steps):
     cells = plan_sweep(swept, seeds=1, model=model, rounds=24, **DATA).cells
     assert [cell.config.fragments for cell in cells] == fragments
     assert {steps_of_rounds(cell.config) for cell in cells} == {steps}
+
+
+def test_the_advice_of_the_note_keeps_the_steps_of_chosen_rounds_in_another_method(caplog):
+    with caplog.at_level("INFO", logger="workbench"):
+        fitted = fit_fragments(config_of(rounds=60))
+    assert "set fragments=3" in caplog.text
+    switched = config_of(rounds=60).set(fragments=3).set(method="diloco")
+    assert steps_of_rounds(switched) == steps_of_rounds(fitted) == 240
+
+
+def test_a_sweep_warns_of_fragments_that_follow_its_sync_interval():
+    def plan(intervals, **fixed):
+        fixed |= {"model": model, "overlap": 1, "until_tokens": 50_000, **DATA}
+        return plan_sweep({"sync_interval": intervals}, seeds=1, **fixed)
+
+    varying = plan([2, 12])
+    assert [cell.config.fragments for cell in varying.cells] == [2, 3]
+    assert FRAGMENTS_FOLLOW_SYNC_INTERVAL.format(2) in varying.list_warnings()
+    for even in (plan([2, 12], fragments=2), plan([4, 12])):
+        assert len({cell.config.fragments for cell in even.cells}) == 1
+        assert not [warning for warning in even.list_warnings() if "fragments" in warning]
 
 
 def test_python_and_the_command_train_what_the_stored_fragments_train(tmp_path, capsys):

@@ -59,6 +59,10 @@ def describe_fewer_fragments(before: RunConfig, after: RunConfig) -> str:
     note = f"the model has too few tensors for {before.fragments} fragments, so fragments = {after.fragments}"
     if after.period != before.period:
         return f"{note} and {documented_key('period')} = {after.period}"
-    if is_limit(after.rounds):
-        return f"{note}; rounds = {after.rounds} take {steps_of_rounds(after):,} steps"
+    if not is_limit(after.rounds):
+        return note
+
+    note += f"; rounds = {after.rounds} take {steps_of_rounds(after):,} steps"
+    if "rounds" in chosen_keys(before):  # a switch of the method converts them before any model is built
+        note += f"; set fragments={after.fragments} if a switch of the method should keep those steps"
     return note

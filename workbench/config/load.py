@@ -5,7 +5,6 @@ All sources have the same dotted keys (``learners``, ``model.width``). A later s
 
 from __future__ import annotations
 
-import dataclasses
 import logging
 import os
 import re
@@ -14,10 +13,17 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config import examples
+from workbench.config.adapted_defaults import (
+    chooses_clipping,
+    implied_fragments,
+    preset_rounds_of,
+    stored_preset_rounds,
+    with_adapted_defaults,
+)
 from workbench.config.aliases import documented_key, each_setting, known_key, with_known_keys, word_of
 from workbench.config.attention import XLA, depends_on_device
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
-from workbench.config.chosen_keys import EVAL_BATCHES, chosen_keys, infer_chosen_keys, record_chosen_keys
+from workbench.config.chosen_keys import EVAL_BATCHES, chosen_keys, infer_chosen_keys
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.clipping import (
     MAX_GRAD_NORM,
@@ -51,7 +57,7 @@ from workbench.config.keys import (
     value_of,
     with_options,
 )
-from workbench.config.length import BUDGET_KEYS, RunLength
+from workbench.config.length import RunLength
 from workbench.config.methods import (
     METHODS,
     SettingLayers,
@@ -67,7 +73,6 @@ from workbench.config.methods import (
     method_of,
     note_given,
     split_chosen_method,
-    user_count,
 )
 from workbench.config.placeholders import AS_TEXT, PLACEHOLDERS, placeholder_keys
 from workbench.config.presets import PRESETS
@@ -120,12 +125,12 @@ def load(
         file = _beside_a_script(file, typed)
     base = _base_of({**file, **typed})
     layers = _complete_layers(layers_of(base, file, typed))
-    is_clipping_chosen = _chooses_clipping(layers.changes, otherwise=_chooses_clipping(layers.described))
+    is_clipping_chosen = chooses_clipping(layers.changes, otherwise=chooses_clipping(layers.described))
     if METHOD not in layers.changes and not layers.described:
         values = {**base, **layers.changes}
-        config = _build(values | _implied_fragments(values, chosen=layers.changes), ChosenMethod())
+        config = _build(values | implied_fragments(values, chosen=layers.changes), ChosenMethod())
         settle_clipping(config.inner, is_clipping_chosen)
-        return _with_adapted_defaults(config, layers.changes, base["rounds"], chosen={*file, *typed})
+        return with_adapted_defaults(config, layers.changes, base["rounds"], chosen={*file, *typed})
     before, stored = described_settings(base, layers.described)
     config = _build(*apply_changes(before, stored, _replacing_stored_tokens(layers)))
     settle_clipping(config.inner, is_clipping_chosen)
@@ -135,9 +140,9 @@ def load(
 
     if is_whole(layers.described):
         chosen = infer_chosen_keys(before, stored).union(layers.changes)
-        return _with_adapted_defaults(config, layers.changes, _stored_preset_rounds(before, stored), chosen)
+        return with_adapted_defaults(config, layers.changes, stored_preset_rounds(before, stored), chosen)
     changes = {**layers.described, **layers.changes}
-    return _with_adapted_defaults(config, changes, base["rounds"], chosen={*file, *typed})
+    return with_adapted_defaults(config, changes, base["rounds"], chosen={*file, *typed})
 
 
 def _replacing_stored_tokens(layers: SettingLayers) -> Mapping[str, Any]:
@@ -145,89 +150,6 @@ def _replacing_stored_tokens(layers: SettingLayers) -> Mapping[str, Any]:
     if is_whole(layers.described) and layers.changes.get("until.epochs"):
         return {"until.tokens": 0, **layers.changes}
     return layers.changes
-
-
-def _chooses_clipping(values: Mapping[str, Any], otherwise: bool = False) -> bool:
-    """Return whether some values choose ``inner.max_grad_norm``; ``otherwise`` if they lack it.
-
-    A stored configuration spells out every key, so there only another value than the default is a choice.
-    """
-    if MAX_GRAD_NORM not in values:
-        return otherwise
-    if not is_whole(values):
-        return True
-    optimizer = values.get("inner.optimizer", SETTINGS["inner.optimizer"].default)
-    return bool(values[MAX_GRAD_NORM] != default_max_grad_norm(optimizer))
-
-
-def _implied_fragments(values: Mapping[str, Any], chosen: Collection[str]) -> dict[str, int]:
-    """Return a custom model's default of ``fragments`` if a short sync interval lowers it.
-
-    Its tensors may lower it further, so no refusal could name the value to type.
-    """
-    if values["model.own"] and "fragments" not in chosen and values["period"] < values["fragments"]:
-        return {"fragments": values["period"]}
-    return {}
-
-
-def _with_adapted_defaults(
-    config: RunConfig, changes: Mapping[str, Any], preset_rounds: int, chosen: Collection[str]
-) -> RunConfig:
-    """Return `_with_length` of a configuration that evaluates all of its validation split, unless the user limits that.
-
-    ``chosen`` are the keys that the user has given, now or earlier.
-    """
-    split_batches = examples.count_split_batches(config.data.validation, config.eval_batch)
-    if split_batches is not None and EVAL_BATCHES not in chosen:
-        config = dataclasses.replace(config, eval_batches=split_batches)
-    config = _with_length(config, changes, preset_rounds)
-    record_chosen_keys(config, chosen)
-    return config
-
-
-def _with_length(config: RunConfig, changes: Mapping[str, Any], preset_rounds: int) -> RunConfig:
-    """Return a changed configuration in which a budget has replaced ``rounds`` that nobody chose.
-
-    Parameters
-    ----------
-    config : RunConfig
-        Newly built, with the ``changes``.
-    changes : mapping
-        The values that were given, by dotted key.
-    preset_rounds : int
-        The rounds from the preset before these changes; 0 if the user had chosen them.
-    """
-    if "rounds" in changes:
-        preset_rounds = 0
-    elif preset_rounds and config.rounds != NO_LIMIT:
-        preset_rounds = config.rounds  # a method may have converted them
-
-    if preset_rounds and changes.keys() & BUDGET_KEYS:
-        rounds = NO_LIMIT if RunLength.of(config).has_budget else preset_rounds
-        config = dataclasses.replace(config, rounds=rounds)
-    object.__setattr__(config, "_preset_rounds", preset_rounds)
-    return config
-
-
-def has_chosen_length(config: RunConfig) -> bool:
-    """Return whether the user gave a run its length, as ``rounds`` or as a budget."""
-    return RunLength.of(config).has_budget or not _preset_rounds_of(config)
-
-
-def _preset_rounds_of(config: RunConfig) -> int:
-    """Return the rounds that a configuration has from its preset; 0 if the user chose them."""
-    preset_rounds: int | None = getattr(config, "_preset_rounds", None)
-    if preset_rounds is None:
-        values = flatten(config)
-        return _stored_preset_rounds(values, current_method(values, config.chosen_method))
-    return preset_rounds
-
-
-def _stored_preset_rounds(values: Mapping[str, Any], chosen: ChosenMethod) -> int:
-    """Return the ``rounds`` among all settings if they are their preset's, perhaps converted by a method; else 0."""
-    preset_rounds = PRESETS.get(values["preset"], {}).get("rounds", SETTINGS["rounds"].default)
-    is_unchanged = user_count("rounds", values, chosen).merges == preset_rounds
-    return int(values["rounds"]) if is_unchanged else 0
 
 
 def _beside_a_script(file: dict[str, Any], typed: Mapping[str, Any]) -> dict[str, Any]:
@@ -411,11 +333,11 @@ def _replace_with_implied(config: RunConfig, changes: Mapping[str, Any], implied
     """Return `replace` for changes of which some are not the user's, but follow from the others."""
     changes = _typed(changes)
     changed = _replace(config, changes)
-    settle_clipping(changed.inner, _chooses_clipping(changes, otherwise=has_chosen_clipping(config.inner)))
+    settle_clipping(changed.inner, chooses_clipping(changes, otherwise=has_chosen_clipping(config.inner)))
     chosen = chosen_keys(config).union(key for key in changes if key not in implied_keys)
     if is_whole(changes):  # a stored configuration names every key
         chosen = chosen_keys(changed)
-    return _with_adapted_defaults(changed, changes, _preset_rounds_of(config), chosen)
+    return with_adapted_defaults(changed, changes, preset_rounds_of(config), chosen)
 
 
 def _replace(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
@@ -440,7 +362,7 @@ def updated(config: RunConfig, changes: Mapping[str, Any]) -> RunConfig:
         changes = implied_changes(changes, current, defaults)
     changes = {**implied_numerics(changes, current), **changes}
     if METHOD not in changes:  # a method limits them itself
-        changes |= _implied_fragments(current | changes, chosen=chosen_keys(config).union(given))
+        changes |= implied_fragments(current | changes, chosen=chosen_keys(config).union(given))
     return _replace_with_implied(config, changes, implied_keys=changes.keys() - given.keys())
 
 
@@ -478,7 +400,7 @@ def from_toml(text: str) -> RunConfig:
     if METHOD in flat:
         return replace(RunConfig(), flat)
     config = _build(*split_chosen_method(flat))
-    settle_clipping(config.inner, _chooses_clipping(flat))
+    settle_clipping(config.inner, chooses_clipping(flat))
     return config
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import chain
 
@@ -40,6 +41,9 @@ UNEQUAL_CLIPPING = (
     "only the runs with a built-in inner optimiser clip their grads; set inner.max_grad_norm, such as 1 or 0, to treat "
     "all alike"
 )
+FRAGMENTS_FOLLOW_SYNC_INTERVAL = (
+    "the default of fragments shrinks with sync_interval, so the runs differ in both; set fragments={} to vary only one"
+)
 IGNORED_TRANSFER_STEPS = "transfer_steps has no effect on runs that set virtual.bandwidth"
 
 
@@ -63,6 +67,8 @@ def list_setting_warnings(cells: Sequence[SweepCell], axes: list[SweepAxis], tun
         warnings.append(token_warning)
     if len({config.inner.clip for config in configs if not has_chosen_clipping(config.inner)}) > 1:
         warnings.append(UNEQUAL_CLIPPING)
+    if fragment_counts := _fragments_along_sync_interval(cells, axes):
+        warnings.append(FRAGMENTS_FOLLOW_SYNC_INTERVAL.format(min(fragment_counts)))
     if any(_is_data_parallel_under_chaos(cell) for cell in cells):
         warnings.append(FEWER_FAULTS)
     if any(_has_unfitted_schedule(cell) for cell in cells):
@@ -121,6 +127,21 @@ def _estimate_work(config: RunConfig, step_size: StepSize) -> int:
     if config.until.tokens:  # the unit is tokens, unless this budget is the only limit of all runs
         return min(work, config.until.tokens)
     return work
+
+
+def _fragments_along_sync_interval(cells: Sequence[SweepCell], axes: list[SweepAxis]) -> set[int]:
+    """Return the numbers of fragments of those runs in which they change with a swept sync interval."""
+    keys = [axis.key for axis in axes]
+    if "period" not in keys:
+        return set()
+
+    position = keys.index("period")
+    fragments_by_line = defaultdict[tuple[int, ...], set[int]](set)
+    for cell in cells:
+        other_indices = (*cell.place[:position], *cell.place[position + 1 :])
+        if cell.config.pace != "any_step":  # that pace needs a fragment for each step
+            fragments_by_line[other_indices].add(cell.config.fragments)
+    return {count for counts in fragments_by_line.values() if len(counts) > 1 for count in counts}
 
 
 def _is_data_parallel_under_chaos(cell: SweepCell) -> bool:

@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig, from_toml
+from workbench.config.adapted_defaults import has_chosen_length
 from workbench.config.capabilities import makes_batches
 from workbench.config.chosen_keys import with_adapting
-from workbench.config.load import flatten, has_chosen_length, load, method_keys
+from workbench.config.load import flatten, load, method_keys
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault, FaultPlan
 from workbench.faults.plan import REAL, plan_of
