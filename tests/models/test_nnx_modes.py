@@ -73,6 +73,10 @@ def evaluated_with_fixed_trunk():
     return EVALUATED, loss
 
 
+def evaluated_and_cloned():
+    return nnx.clone(EVALUATED), modes
+
+
 def partly_fixed():
     return PARTLY_FIXED, modes
 
@@ -96,6 +100,7 @@ def modes_in(model, train, **settings):
         (without_flags, 0, 0),
         (switched_to_training, 0, 0),
         (evaluated, 0, 1),
+        (evaluated_and_cloned, 11, 1),
         (evaluated_with_fixed_trunk, 10, 1),
     ],
 )

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 import jax
@@ -52,6 +54,8 @@ class ModelAdapter(NamedTuple):
         Names of the further random streams that a Linen module gets in training.
     notes
         What the adapter had to decide for the user, as sentences. Tracing ``apply`` may add to them.
+    disputed
+        The params of which a note says that a result of the loss may be their new state. Tracing adds to them too.
     filter_params
         From an NNX filter to the names of the params that it selects, if the model is an NNX module.
     """
@@ -64,6 +68,7 @@ class ModelAdapter(NamedTuple):
     constants: frozenset[str] = frozenset()
     streams: Collection[str] = ()
     notes: Collection[str] = ()
+    disputed: Collection[str] = ()
     filter_params: Callable[[Any], list[str]] | None = None
 
 
@@ -114,7 +119,10 @@ def _names_asked_for(function: Any, given: int, offered: Collection[str]) -> lis
             missing.append(f"an argument {parameter.name!r}")
     if missing:
         label = getattr(function, "__qualname__", "the loss")
-        raise ConfigError(f"{label} needs {' and '.join(missing)}; those on offer are: {', '.join(offered)}")
+        raise ConfigError(
+            f"{label} needs {' and '.join(missing)}; a loss takes the model or its whole tree, and the batch as one "
+            f"argument, so unpack both inside it; further arguments on offer are: {', '.join(offered)}"
+        )
     return [parameter.name for parameter in parameters if parameter.name in offered]
 
 
@@ -129,13 +137,34 @@ def check_loss_arguments(loss: Callable[..., Any] | None) -> None:
         _names_asked_for(loss, 2, offered)
 
 
-def with_mode(loss: Callable[..., Any] | None) -> LossFn:
-    """Return a user's loss with all four arguments; without one, the cross entropy of the next token."""
+def with_mode(loss: Callable[..., Any] | None, keeps_bound: bool = True) -> LossFn:
+    """Return a user's loss with all four arguments; without one, the cross entropy of the next token.
+
+    With ``keeps_bound``, a key or an evaluation mode that `functools.partial` has bound stays as it is.
+    """
     if loss is None:
         return _next_token_loss
-    if _takes_batch_by_name(loss):
-        return lambda model, batch, key, train: loss(model, **mode_arguments(loss, 1, key, train, batch=batch))
-    return lambda model, batch, key, train: loss(model, batch, **mode_arguments(loss, 2, key, train))
+    fixed = _find_fixed_arguments(loss) if keeps_bound else {}
+    takes_batch_by_name = _takes_batch_by_name(loss)
+
+    def loss_with_mode(model: Any, batch: Any, key: jax.Array, train: bool) -> Any:
+        if takes_batch_by_name:
+            return loss(model, **(mode_arguments(loss, 1, key, train, batch=batch) | fixed))
+        return loss(model, batch, **(mode_arguments(loss, 2, key, train) | fixed))
+
+    return loss_with_mode
+
+
+def _find_fixed_arguments(loss: Callable[..., Any]) -> dict[str, Any]:
+    """Return the keys and modes that a partial has bound. A bound training mode is none, since validation ends it."""
+    function = inspect.unwrap(loss, stop=lambda wrapper: isinstance(wrapper, partial))
+    if not isinstance(function, partial):
+        return {}
+    return {
+        name: value
+        for name, value in function.keywords.items()
+        if name in KEY_NAMES or (name in TRAIN_NAMES and value is False) or (name in EVAL_NAMES and value is True)
+    }
 
 
 def _takes_batch_by_name(loss: Callable[..., Any]) -> bool:

@@ -181,20 +181,22 @@ def _adapters_of(numerics: NumericsFlags) -> AdapterSet:
 
 def _adapt(factory: Callable[..., Any], config: ModelConfig) -> tuple[Model, ModelAdapter]:
     """Call the user's function; return what it declares, and the adapter for its form."""
-    adapters = _adapters_of(numerics_of(config))
+    numerics = numerics_of(config)
+    adapters = _adapters_of(numerics)
+    pass_mode = partial(with_mode, keeps_bound=numerics.keeps_fixed_modes)
     metrics = LossMetrics(config)
     if "rngs" in inspect.signature(factory).parameters:
-        return _adapt_seeded_nnx(factory, adapters, metrics)
+        return _adapt_seeded_nnx(factory, adapters, metrics, pass_mode)
 
     model = _call_factory(factory)
     wrap = partial(metrics.wrap, written=model.loss)
     if isinstance(model.module, nnx.Module):
-        loss = wrap(with_mode(model.loss))
+        loss = wrap(pass_mode(model.loss))
         return model, adapters.nnx(
             lambda key: (nnx.clone(model.module), loss), lambda key: (_call_factory(factory).module, loss)
         )
     if isinstance(model.module, linen.Module):
-        adapt_with = partial(adapters.linen, model.module, with_mode(model.loss), wrap)
+        adapt_with = partial(adapters.linen, model.module, pass_mode(model.loss), wrap)
         if model.example is not None:
             return model, adapt_with(model.example)
         return model, _adapt_with_token_ids(adapt_with, config.context)
@@ -234,7 +236,7 @@ def _refuse_pytree(tree: Any) -> ConfigError:
 
 
 def _adapt_seeded_nnx(
-    factory: Callable[..., Any], adapters: AdapterSet, metrics: LossMetrics
+    factory: Callable[..., Any], adapters: AdapterSet, metrics: LossMetrics, pass_mode: Callable[[Any], LossFn]
 ) -> tuple[Model, ModelAdapter]:
     """Adapt a function of ``rngs``, which is only traced: no weights are allocated for the manifest."""
     declared: list[Model] = []
@@ -246,7 +248,7 @@ def _adapt_seeded_nnx(
         mark_traced_arrays(model.module)
         if not declared:
             declared.append(replace(model, module=None))
-        return model.module, metrics.wrap(with_mode(model.loss), model.loss)
+        return model.module, metrics.wrap(pass_mode(model.loss), model.loss)
 
     adapter = adapters.nnx(build, None)
     return declared[0], adapter

@@ -44,8 +44,9 @@ def find_fixed_modes(module: nnx.Module, is_ready_made: Callable[[], bool]) -> F
     layers = summarise_names(dict.fromkeys(name_of(path) or "the module itself" for path, _ in flags))
     if len(flags) == len(values) and is_ready_made():
         note = (
-            f"the whole module is in evaluation mode, as model.eval() leaves it, so the run switches {layers} to "
-            "training; to keep a layer as it is, call its eval() in the loss"
+            f"the module was made outside the function, and all its layers with a mode ({layers}) are in evaluation "
+            "mode; the run takes that for a leftover of model.eval() and trains them; to keep their mode, return "
+            "nnx.clone(module)"
         )
         return FixedModes(notes=(note,))
     note = (

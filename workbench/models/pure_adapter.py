@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 import numpy as np
 
+from workbench.algorithms.logged.collector import LogCollector
+from workbench.errors import ConfigError
 from workbench.models.adapters import IN_COLLECTION, LIKELY_PARAM, PARAMS, LossWrapper, ModelAdapter, Tensors, with_mode
 from workbench.models.freezing import summarise_names
+from workbench.models.linen_adapter import BATCH_STATS
 from workbench.models.name_trees import children_of, keys_of, leaves_by_name, name_leaves, select_leaves
 from workbench.models.refusals import model_refusal
-from workbench.models.returned_state import params_key_of, split_state
+from workbench.models.returned_state import find_fitting_values, params_key_of, split_state
+from workbench.models.state_evidence import StateEvidence, measure_evidence
 from workbench.models.variables import check_stay_integers, from_tensor, is_short_float, to_tensor
 
 EQUINOX_RECIPE = "docs/extend/custom-models.md#equinox"
@@ -38,6 +43,8 @@ def from_functions(init: Callable[[jax.Array], Any], loss: Callable[..., Any], w
         Gives the loss its final form.
     """
     notes: set[str] = set()
+    disputed: set[str] = set()
+    evidence_by_names: dict[tuple[str, ...], StateEvidence] = {}
     loss_with_mode = with_mode(loss)
     shapes = jax.eval_shape(lambda key: _check_leaves(init(key), notes), jax.random.key(0))
     name_tree = name_leaves(shapes)
@@ -46,17 +53,33 @@ def from_functions(init: Callable[[jax.Array], Any], loss: Callable[..., Any], w
     metadata = _mark_possible_state(name_tree, shape_by_name)
     # What is not float32 cannot be trained, so beside the params it is state or a constant.
     variables = {name: shape_by_name[name] for name in metadata if shape_by_name[name].dtype != jnp.float32}
+    if params_key == PARAMS:  # the variables of a wrapped Linen module, whose BatchNorm may be fixed
+        variables |= {name: shape_by_name[name] for name in jax.tree.leaves(children_of(name_tree).get(BATCH_STATS))}
 
     def init_tensors(key: jax.Array) -> Tensors:
         tensors = {name: jnp.asarray(leaf) for name, leaf in leaves_by_name(name_tree, init(key)).items()}
         return tensors | {name: to_tensor(tensors[name]) for name in variables if not is_short_float(variables[name])}
+
+    def measure(tree: Any, args: Any, names: tuple[str, ...]) -> StateEvidence:
+        def step(tree: Any) -> tuple[Any, Tensors]:
+            with LogCollector():  # drops what the loss logs in this further trace
+                result = loss_with_mode(jax.tree.map(lambda leaf: leaf, tree), *args)
+            return jax.tree.leaves(result[0])[:1], find_fitting_values(result, tree, names)
+
+        if names not in evidence_by_names:
+            evidence_by_names[names] = measure_evidence(step, tree, names)
+        return evidence_by_names[names]
 
     def apply(tensors: Tensors, batch: Any, key: jax.Array, train: bool) -> tuple[Any, Tensors]:
         written: Tensors = {}
 
         def loss_without_state(tree: Any, *args: Any) -> Any:
             given = jax.tree.map(lambda leaf: leaf, tree)  # the loss may assign to the dicts of its tree
-            returned = split_state(loss_with_mode(tree, *args), given)
+            result = loss_with_mode(tree, *args)
+            if not train:
+                return _drop_state(result, given)
+            returned = split_state(result, given, measure=partial(measure, given, args))
+            disputed.update(returned.disputed)
             written.update(returned.arrays)
             notes.update(returned.notes)
             return returned.result
@@ -84,7 +107,16 @@ def from_functions(init: Callable[[jax.Array], Any], loss: Callable[..., Any], w
         variables=variables,
         constants=frozenset(variables),
         notes=notes,
+        disputed=disputed,
     )
+
+
+def _drop_state(result: Any, tree: Any) -> Any:
+    """Return the result of a loss in validation without its state. That keeps none, so it refuses none."""
+    try:
+        return split_state(result, tree).result
+    except ConfigError:
+        return result
 
 
 def _check_leaves(tree: Any, notes: set[str]) -> Any:

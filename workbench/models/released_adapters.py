@@ -55,7 +55,7 @@ def _functions_without_mode(init: _Init, loss: Callable[..., Any], wrap: LossWra
 
 def _functions_without_state(init: _Init, loss: Callable[..., Any], wrap: LossWrapper) -> ModelAdapter:
     name_tree = name_leaves(jax.eval_shape(init, jax.random.key(0)))
-    final_loss = wrap(with_mode(loss))
+    final_loss = wrap(with_mode(loss, keeps_bound=False))
 
     def apply(tensors: Tensors, batch: Any, key: jax.Array, train: bool) -> tuple[Any, Tensors]:
         return final_loss(jax.tree.map(tensors.__getitem__, name_tree), batch, key, train), {}
@@ -132,7 +132,7 @@ def _functions_with_collections(init: _Init, loss: Callable[..., Any], wrap: Los
     if not isinstance(name_tree, Mapping) or PARAMS not in name_tree:
         return _functions_without_state(init, loss, wrap)
     collections = {key: entry for key, entry in name_tree.items() if key != PARAMS and isinstance(entry, Mapping)}
-    loss_with_mode = with_mode(loss)
+    loss_with_mode = with_mode(loss, keeps_bound=False)
 
     def apply(tensors: Tensors, batch: Any, key: jax.Array, train: bool) -> tuple[Any, Tensors]:
         written: Tensors = {}

@@ -1,12 +1,12 @@
 """The new state in the result of a loss. It is found by its structure, which is that of a part of the model's tree.
 
-Metrics can have that structure too, above all if it is a few numbers. So a value is kept only if its name or its shapes
-show that it is state. One that may be either is refused, or gets a note where a model without state is as likely.
+Metrics can have that structure too, and tensors beside ``params`` may be trained. So a value without a name is kept
+silently only if the trace shows that it is state. One that may be either is refused, or gets a note.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import jax
@@ -16,7 +16,10 @@ import numpy as np
 from workbench.models.adapters import PARAMS, Tensors
 from workbench.models.name_trees import children_of, keys_of
 from workbench.models.refusals import model_refusal
+from workbench.models.state_evidence import StateEvidence
 
+MeasureEvidence = Callable[[tuple[str, ...]], StateEvidence]
+"""Function from the names of some tensors to the way in which a training step uses them."""
 _Path = tuple[str, ...]
 _STATE_FORM = 'let init return {"params": …, "state": …}, and the loss return loss, {"state": new_state}'
 
@@ -44,15 +47,20 @@ class ReturnedState(NamedTuple):
     arrays
         The new state, by the dotted path of each array in the model's tree.
     notes
-        Sentences on the values that are not kept, although they may be state.
+        Sentences on the values that may be state or not.
+    disputed
+        Names of the tensors that such a value fits, and that stay params.
     """
 
     result: Any
     arrays: Tensors
     notes: list[str]
+    disputed: Collection[str] = ()
 
 
-def split_state(result: Any, tree: Any, only_by_name: Collection[str] = ()) -> ReturnedState:
+def split_state(
+    result: Any, tree: Any, only_by_name: Collection[str] = (), measure: MeasureEvidence | None = None
+) -> ReturnedState:
     """Find the new state in the result of a loss; `ConfigError` for state that cannot be kept or placed.
 
     Parameters
@@ -63,17 +71,42 @@ def split_state(result: Any, tree: Any, only_by_name: Collection[str] = ()) -> R
         The params and the state that the loss was given.
     only_by_name
         Keys of the tree whose new values count only if they are returned under that key.
+    measure
+        Asked about floats that a value without a name fits. Without it, they cannot be params.
     """
     if not isinstance(result, tuple) or len(result) < 2:
         return ReturnedState(result=result, arrays={}, notes=[])
-    search = _StateSearch(tree, only_by_name)
+    search = _StateSearch(tree, only_by_name, measure)
     entries = list(result[1:])
     for by_name in (True, False):
         remaining = [search.take(entry, key=None, by_name=by_name) for entry in entries]
         entries = [entry for entry in remaining if entry is not _TAKEN]
-    if not entries:
-        return ReturnedState(result=result[0], arrays=search.arrays, notes=search.notes)
-    return ReturnedState(result=(result[0], *entries), arrays=search.arrays, notes=search.notes)
+    rest = (result[0], *entries) if entries else result[0]
+    return ReturnedState(result=rest, arrays=search.arrays, notes=search.notes, disputed=search.disputed)
+
+
+def find_fitting_values(result: Any, tree: Any, names: Collection[str]) -> Tensors:
+    """Return the values in the result of a loss that have the paths and shapes of one part of a tree, by its ``names``.
+
+    If several fit, each name has all of them in a list.
+    """
+    entries = children_of(tree).items()
+    parts = [part for key, child in entries for part in _parts_in((key,), child) if part.names == tuple(names)]
+    values: Tensors = {name: [] for name in names}
+    for node in _nodes_in(result[1:]):
+        leaves = _leaves_by_path(node)
+        for part in parts:
+            if part.fits({path: leaves[path] for path in part.leaves.keys() & leaves.keys()}):
+                for name, path in zip(part.names, part.leaves, strict=True):
+                    values[name].append(leaves[path])
+    return values
+
+
+def _nodes_in(tree: Any) -> Iterator[Any]:
+    children = tree.values() if isinstance(tree, dict) else children_of(tree).values()  # JAX would sort the keys
+    for child in children:
+        yield child
+        yield from _nodes_in(child)
 
 
 class _Part(NamedTuple):
@@ -85,6 +118,10 @@ class _Part(NamedTuple):
     @property
     def name(self) -> str:
         return ".".join(self.path)
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return tuple(".".join((*self.path, *path)) for path in self.leaves)
 
     @property
     def is_one_array(self) -> bool:
@@ -115,7 +152,8 @@ _TAKEN = object()
 class _StateSearch:
     """Walks through the result of one call of a loss, and collects its state in `arrays`."""
 
-    def __init__(self, tree: Any, only_by_name: Collection[str]) -> None:
+    def __init__(self, tree: Any, only_by_name: Collection[str], measure: MeasureEvidence | None) -> None:
+        self._measure = measure
         self._params_key = params_key_of(tree)
         self._only_by_name = only_by_name
         self._parts: list[_Part] = []
@@ -126,6 +164,7 @@ class _StateSearch:
         self._named_keys: set[str] = set()
         self.arrays: Tensors = {}
         self.notes: list[str] = []
+        self.disputed: set[str] = set()
 
     def take(self, value: Any, key: str | None, by_name: bool) -> Any:
         """Keep the state in a returned value, and return the rest of it, or `_TAKEN`.
@@ -217,6 +256,10 @@ class _StateSearch:
         if not self._is_evident(parts[0], key):
             self._doubt(parts[0], has_keys=key is not None or isinstance(value, Mapping))
             return False
+        if not unchanged:
+            parts = [part for part in parts if self._acts_as_state(part)]
+            if not parts:
+                return False
         if self._params_key is None:
             raise model_refusal(f"the loss returns new values of {parts[0].name}, which would be lost; {_STATE_FORM}")
         if len(parts) > 1:
@@ -256,16 +299,48 @@ class _StateSearch:
             return part.has_axes and self._params_key == PARAMS
         return part.has_axes or not part.is_float
 
+    def _acts_as_state(self, part: _Part) -> bool:
+        """Return whether a part that a value without a name fits is more like state than params; note any doubt."""
+        if self._measure is None or not part.is_float:
+            return True
+        evidence = self._measure(part.names)
+        if evidence.is_carried and not evidence.has_grads:
+            return True
+
+        # An output or a metric is often computed from a param of its shape, but seldom has the keys of several.
+        has_state_form = self._params_key is not None and not part.is_one_array
+        if evidence.has_grads and not (evidence.is_carried and has_state_form):
+            self._note_trained(part)
+            return False
+        self.notes.append(
+            f"the loss returns a value like {self._label(part)}, and the run keeps it as new state; if it is, "
+            f"{self._advice_to_name(part)}; if it is a metric, move {self._label(part)} into params"
+        )
+        return True
+
+    def _note_trained(self, part: _Part) -> None:
+        self.disputed.update(part.names)
+        self.notes.append(
+            f"the loss returns a value like {self._label(part)}, which is trained as a param; if that value is its new "
+            f"state, {self._advice_to_name(part)}"
+        )
+
+    def _label(self, part: _Part) -> str:
+        if self._params_key == "0" and len(part.path) == 1:
+            return "the second entry of init's pair"
+        return part.name
+
     def _doubt(self, part: _Part, has_keys: bool) -> None:
         """Refuse or note a value that fits a part, but may as well be a metric or an output."""
         is_beside_params = self._params_key is not None
         if not is_beside_params and not part.has_axes:  # such as a weight for each term of the loss
             return
-        problem = f"the loss returns a value like {part.name}, which may be new state or not"
-        advice = f"to keep it, {self._advice_to_name(part)}"
         if not part.is_float or (is_beside_params and has_keys and not part.is_one_array):
-            raise model_refusal(f"{problem}; {advice}, and to log it, give the metric another name")
-        self.notes.append(f"{problem}, and {part.name} is trained as a param; {advice}")
+            raise model_refusal(
+                f"the loss returns a value like {self._label(part)}, which may be new state or not; to keep it, "
+                f"{self._advice_to_name(part)}, and to log it, give the metric another name"
+            )
+        self._note_trained(part)
 
     def _advice_to_name(self, part: _Part) -> str:
         key = part.path[0]

@@ -333,7 +333,7 @@ def test_an_error_in_the_plain_loop_is_a_note():
 # Adapters that are wrong
 
 
-def keep_no_state(result, *_):
+def keep_no_state(result, *_, measure=None):
     return returned_state.ReturnedState(result=result[0], arrays={}, notes=[])
 
 

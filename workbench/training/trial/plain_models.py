@@ -6,7 +6,7 @@ encoding as float32, and the arguments of a loss.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
@@ -64,7 +64,7 @@ def build_plain_model(model: CustomModel, tensors: Tensors, build_key: jax.Array
         keeps_modes = keeps_modes and not _is_left_in_evaluation(model)
         plain = PlainNnx(lambda: (nnx.clone(module), model.declared.loss), keeps_modes)
     else:
-        plain = PlainFunctions(module, model.declared.loss)
+        plain = PlainFunctions(module, model.declared.loss, model.adapter.disputed)
     arrays = plain.read()
     plain.write({name: from_tensor(tensor, like_of(arrays[name])) for name, tensor in tensors.items()})
     return plain
@@ -280,9 +280,13 @@ def _apply_inside(bound: linen.Module, collections: set[str], step_rngs: Any, *a
 
 
 class PlainFunctions:
-    """A `LivingModel` that passes the state which a loss returns to its next call."""
+    """A `LivingModel` that passes the state which a loss returns to its next call.
 
-    def __init__(self, init: Callable[[jax.Array], Any], loss: Any) -> None:
+    It leaves the ``disputed`` tensors alone, of which the user is told that the run trains them.
+    """
+
+    def __init__(self, init: Callable[[jax.Array], Any], loss: Any, disputed: Collection[str]) -> None:
+        self._disputed = disputed
         self._tree = jax.eval_shape(init, jax.random.key(0))
         self._loss = with_mode(loss)
 
@@ -297,7 +301,8 @@ class PlainFunctions:
 
     def loss(self, batch: Any, key: jax.Array, train: bool) -> jax.Array:
         result = self._loss(_replace_leaves(self._tree, {}), batch, key, train)  # a copy, to whose dicts it may assign
-        self.write(_returned_state(result, self._tree))
+        state = _returned_state(result, self._tree)
+        self.write({name: array for name, array in state.items() if name not in self._disputed})
         return _value_of(result)
 
 

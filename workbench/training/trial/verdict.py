@@ -12,6 +12,7 @@ import numpy as np
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.config.registry import line_about, read_part
 from workbench.errors import ConfigError
+from workbench.models.adapters import IN_COLLECTION, PARAMS
 from workbench.models.dataflow import depends_on, trace
 from workbench.models.freezing import summarise_names
 from workbench.models.numerics import numerics_of
@@ -66,6 +67,8 @@ def _choose_checks(subject: TrialSubject) -> dict[str, Check]:
     config = subject.config
     numerics = numerics_of(config.model)
     checks: dict[str, Check] = {"its initial values": _check_finite}
+    if numerics.keeps_returned_state:
+        checks["its state"] = _check_trained_state
     if numerics.passes_train_flag:
         checks["its equality with a plain loop"] = compare_with_plain_loop
     if numerics.weighs_batches:
@@ -89,6 +92,21 @@ def _check_finite(subject: TrialSubject, findings: TrialFindings) -> None:
         )
 
 
+def _check_trained_state(subject: TrialSubject, findings: TrialFindings) -> None:
+    """Note tensors beside ``params`` that are trained. Only the user's own loop could show whether that is meant."""
+    adapter = subject.model.adapter
+    beside_params = {name for name, about in adapter.metadata.items() if IN_COLLECTION in about}
+    is_pair = not any(name.partition(".")[0] == PARAMS for name in subject.tensors)
+    if is_pair and beside_params <= subject.trained:  # such as (encoder, decoder)
+        return
+    if names := sorted(beside_params.intersection(subject.trained).difference(adapter.disputed)):
+        findings.notes.append(
+            f"{summarise_names(names)} lies beside the params, but is trained like them, since the loss returns no new "
+            'value for it; return all of a collection, as in loss, {"state": new_state}, or name it in model.frozen, '
+            "or move it into the params"
+        )
+
+
 def _check_validation_key(subject: TrialSubject, findings: TrialFindings) -> None:
     """Note a validation loss that is random. That is meant in a diffusion loss, and a mistake with dropout."""
 
@@ -108,5 +126,5 @@ def _check_validation_key(subject: TrialSubject, findings: TrialFindings) -> Non
     if max(losses) > min(losses):
         findings.notes.append(
             "its validation loss depends on the random key, as it does with dropout that stays on; unless it draws "
-            "noise on purpose, let the loss or the module take train or deterministic, and pass it on"
+            "noise on purpose, let the loss take train or deterministic, and pass it on to the module"
         )
