@@ -1,5 +1,7 @@
 """Arrays, transformed helpers, objects of libraries and finished optimisers are stored, and compute what they did."""
 
+import re
+
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -43,6 +45,12 @@ VALUES = {
     "weak": ("a = jnp.asarray(2.0), jnp.full(2, 3.0)", "[each * jnp.ones(2, jnp.bfloat16) for each in a]"),
     "keys": ("a = jax.random.key(1, impl='rbg'), jax.random.PRNGKey(2)", "[jax.random.bits(key) for key in a]"),
     "ragged": ("a = [{'ids': np.arange(n % 7), 'y': (n, 'a')} for n in range(900)], jnp.ones(1)", "a[0][::500]"),
+    "saved_in_a_buffer": (
+        "import io\nclass Saved:\n  def __init__(self, file):\n    self.text = file.read()\n"
+        "  def __reduce__(self):\n    file = io.BytesIO(b'#' + self.text)\n    file.read(1)\n"
+        "    return Saved, (file,)\na = Saved(io.BytesIO(b'weights' * 999))",
+        "a.text[:7], len(a.text)",
+    ),
     "long_text": ("a = 'abc' * 1_500_000", "a[-5:], len(a)"),
     "data_set": (
         "class Rows:\n  def __getitem__(self, i):\n    return self.x[i]\na = Rows()\na.x = np.ones(20000)",
@@ -188,6 +196,13 @@ def test_what_cannot_be_stored_is_named_and_the_advice_works(setup, advised, mon
         stored(rule_of(IMPORTS, setup, "Y = jnp.ones(1)\ndef rule(n):\n  return Y, held"))
     rule = rule_of(IMPORTS, setup, f"def rule(n):\n  return {advised}")
     assert stored(rule)(1) == rule(1)
+
+
+def test_one_refusal_names_all_variables_that_cannot_be_stored():
+    setup = "import io, threading\nlog, locks = io.BytesIO(), [threading.Lock()]\nrng = np.random.default_rng(0)"
+    with pytest.raises(wb.ConfigError) as refusal:
+        stored(rule_of(IMPORTS, setup, "def rule():\n  return log, X, locks, rng"))
+    assert sorted(re.findall(r"uses (\w+)", str(refusal.value))) == ["locks", "log", "rng"]
 
 
 def test_runs_share_the_file_of_an_array_and_a_changed_file_is_refused(tmp_path, monkeypatch):

@@ -178,4 +178,4 @@ def unstorable(value: Any, name: str, user: str) -> ConfigError:
     }.get(kind, f"make it inside {user}")
     if name == user:  # the part is no function, but an optimiser or a data set
         return ConfigError(f"{name} holds {kind}, which cannot be stored with the run; pass a function that makes it")
-    return ConfigError(f"{user} uses {name}, {kind}, which cannot be stored with the run; {advice}")
+    return ConfigError(f"{user} uses {name}, which is or holds {kind}, and so cannot be stored with the run; {advice}")

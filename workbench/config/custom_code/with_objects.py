@@ -34,6 +34,8 @@ WRITTEN_MAX = 256
 """Most elements of an array or a container that are written as text."""
 VALUES_MAX = 100_000
 """Most values that a text makes one by one."""
+REFUSALS_MAX = 5
+"""Most variables that one refusal names."""
 PUBLIC_MODULES = ("jax", "jax.sharding")
 """Modules from which to import what they export from private ones."""
 
@@ -62,7 +64,31 @@ class _ObjectWriter(ModuleWriter):
         self._entry: tuple[str, str] | None = None  # inside a library: the user's variable that leads there, its reader
         self._array_bytes = 0
         self._values = 0
+        self._refusals: dict[str, ConfigError] = {}  # by their messages
         self.met_opaque = False  # whether an object has refused to be copied
+
+    def module(self, value: Any, name: str, is_factory: bool) -> str:
+        """Return the text; one `ConfigError` names the variables that cannot be stored."""
+        try:
+            source = super().module(value, name, is_factory)
+        except ConfigError as error:
+            self._refusals.setdefault(str(error), error)
+        if not self._refusals:
+            return source
+        first, *others = self._refusals.values()
+        if not others:
+            raise first
+        raise ConfigError(". Also, ".join(self._refusals), code=first.code, key=first.key) from first
+
+    def _assign(self, target: str, value: Any, name: str, user: str) -> None:
+        """Keep a refusal, and go on with the next variable."""
+        try:
+            super()._assign(target, value, name, user)
+        except ConfigError as error:
+            is_over_limit = error.code == "out_of_range"  # every further variable would be too
+            if self._entry or is_over_limit or len(self._refusals) + 1 >= REFUSALS_MAX:
+                raise
+            self._refusals.setdefault(str(error), error)
 
     def _new_expression(self, value: Any, name: str, user: str) -> str:
         name, user = self._entry or (name, user)
@@ -310,6 +336,10 @@ class _ObjectWriter(ModuleWriter):
             raise unstorable(value, name, user)
         maker, arguments, *optional = reduced
         state, items, pairs = (*optional, None, None, None)[:3]
+        for argument in arguments:
+            if type(argument) is io.BytesIO:  # the object has saved itself into it, and nothing else reads it
+                buffer = self._call(argument, Recipe(io.BytesIO, (argument.getvalue(),)), name, user)
+                self._lines.append(f"{buffer}.seek({argument.tell()})")
         variable = self._call(value, Recipe(maker, arguments), name, user)
         if items is not None and (elements := list(items)):
             self._lines.append(f"{variable}.extend({self._complete(elements, name, user)})")
