@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
@@ -32,6 +34,7 @@ from workbench.models.pure_adapter import EQUINOX_RECIPE, PARTITION_ADVICE, from
 from workbench.models.refusals import ModelProblems, model_refusal
 from workbench.models.variables import check_exact
 from workbench.utils.call_scope import call_setup
+from workbench_loop.generators import SEEDS, SharedGenerators
 
 STATISTICS = "statistics"
 """Name, among the metrics of a loss, of the tensors that its forward pass has written."""
@@ -39,6 +42,10 @@ SHORTEST_SEQUENCE = 2
 """Length of a sequence with one input and one target [tokens]."""
 ADAPTERS = AdapterSet(functions=from_functions, linen=from_linen_with_returned_state, nnx=from_nnx)
 """The adapters of a new run."""
+BUILD_SEED = 0
+"""Seed of the global generators in the user's function. A loss may hold their numbers, and all seeds share a loss."""
+
+_generators_lock = threading.RLock()
 
 
 @dataclass(frozen=True)
@@ -111,7 +118,8 @@ def custom_values(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
     """Return the initial weights and variables, sorted by name: a pure function of the model and the seed."""
     model = _load(config)  # a fresh one, since its ``init`` may draw from a generator of its own
     adapter = model.adapter
-    with jax.default_device(call_setup().host_device):  # the same bits on hosts with and without accelerators
+    host_device = call_setup().host_device  # for the same bits on hosts with and without accelerators
+    with jax.default_device(host_device), _seed_global_generators(config, seed):
         key = jax.random.key(seed % 2**32)
         if model.axes.has_names:  # a spec finds its abstract mesh only under jit, which needs a device beside it
             arrays = jax.jit(partial(model.axes.call, adapter.init))(jax.device_put(key, key.device))
@@ -125,13 +133,24 @@ def custom_values(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
     return values
 
 
+@contextmanager
+def _seed_global_generators(config: ModelConfig, seed: int) -> Iterator[None]:
+    """Let code that ignores its key draw the same in every process. The caller's generators stay as they are."""
+    if not numerics_of(config).seeds_global_generators:
+        yield
+        return
+    with _generators_lock, SharedGenerators(seed % SEEDS).active():
+        yield
+
+
 def _load(config: ModelConfig) -> CustomModel:
     part = read_part(config.own)
     function = new_instance(part.name, part.digest) if part.digest else function_of("models", part)
     factory = partial(function, **part.options)
     axes = LogicalAxes()
     try:
-        model: CustomModel = axes.call(partial(_describe, factory, config, axes))
+        with _seed_global_generators(config, BUILD_SEED):
+            model: CustomModel = axes.call(partial(_describe, factory, config, axes))
     except ConfigError as error:
         raise ConfigError(f"{part.name}: {error}", code=error.code, key=error.key) from error
     except Exception as error:

@@ -70,6 +70,8 @@ class NumericsFlags:
         """An opt_state is not corrupt for an infinity with which it begins, nor for a negative field called ``nu``."""
         self.keeps_fixed_modes: Final = is_fifth
         """A layer whose author fixed its mode, such as a BatchNorm on its running average, keeps it in training."""
+        self.seeds_global_generators: Final = is_fifth
+        """The global random generators of Python, numpy and PyTorch are seeded while a custom model is made."""
         self.keeps_returned_state: Final = is_fifth
         """State that a custom loss returns is kept in any pytree, with or without the name of its collection."""
         self.skips_random_divisors: Final = is_fifth

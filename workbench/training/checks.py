@@ -68,7 +68,7 @@ def checked_weights(
         if config.model.own or config.model.pretrained or config.data.own:  # others are finite at any size
             _check_loss(program, weights)
         if config.model.own and has_trial:
-            program.trial_note = make_trial(program, weights, first_batch)
+            program.trial_note = make_trial(program, weights, first_batch, in_one_process)
     return weights
 
 

@@ -18,6 +18,7 @@ from workbench.models.freezing import summarise_names
 from workbench.models.numerics import numerics_of
 from workbench.models.refusals import ModelProblems, model_refusal
 from workbench.training.program import TrainingProgram
+from workbench.training.trial.initial_values import check_same_start
 from workbench.training.trial.plain_loop import compare_with_plain_loop
 from workbench.training.trial.split_batches import check_training_weights, check_validation_weights
 from workbench.training.trial.subject import TrialFindings, TrialSubject, compile_if_fits, trial_key
@@ -25,7 +26,9 @@ from workbench.training.trial.subject import TrialFindings, TrialSubject, compil
 Check = Callable[[TrialSubject, TrialFindings], None]
 
 
-def make_trial(program: TrainingProgram, weights: list[np.ndarray], first_batch: Any) -> str | None:
+def make_trial(
+    program: TrainingProgram, weights: list[np.ndarray], first_batch: Any, in_one_process: bool = True
+) -> str | None:
     """Check a new run's custom model, and return a note on what could not be checked, if there is anything.
 
     Parameters
@@ -34,6 +37,8 @@ def make_trial(program: TrainingProgram, weights: list[np.ndarray], first_batch:
         The run's program, and its initial weights by fragment. Neither is changed.
     first_batch
         The batch of the first step, as the program has returned it.
+    in_one_process
+        Whether the learners take turns in this process.
 
     Raises
     ------
@@ -42,7 +47,7 @@ def make_trial(program: TrainingProgram, weights: list[np.ndarray], first_batch:
     """
     subject = TrialSubject(program, weights, first_batch)
     findings = TrialFindings()
-    for purpose, check in _choose_checks(subject).items():
+    for purpose, check in _choose_checks(subject, in_one_process).items():
         try:
             with LogCollector():  # drops what the model logs
                 check(subject, findings)
@@ -62,13 +67,14 @@ def make_trial(program: TrainingProgram, weights: list[np.ndarray], first_batch:
     return None
 
 
-def _choose_checks(subject: TrialSubject) -> dict[str, Check]:
+def _choose_checks(subject: TrialSubject, in_one_process: bool) -> dict[str, Check]:
     """Return the checks that matter for a run, by what they check."""
     config = subject.config
     numerics = numerics_of(config.model)
     checks: dict[str, Check] = {"its initial values": _check_finite}
     if numerics.keeps_returned_state:
         checks["its state"] = _check_trained_state
+    checks["the seeding of its initial values"] = partial(check_same_start, in_one_process=in_one_process)
     if numerics.passes_train_flag:
         checks["its equality with a plain loop"] = compare_with_plain_loop
     if numerics.weighs_batches:
