@@ -113,6 +113,13 @@ def test_a_curve_falls_from_its_scale_to_its_axis() -> None:
     assert lines[-1].split() == ["0", "merges", "100"]
 
 
+def test_a_loss_that_is_not_finite_leaves_a_gap() -> None:
+    nan, inf = float("nan"), float("inf")
+    assert output.sparkline([1.0, nan, inf, 3.0], 1.0, 3.0) == " ··█"
+    assert output.curve([0, 1, 2, 3, 4], [nan, 2.0, 1.0, inf, 2.0], 5, 1, ("", "", ""))[0] == "   2.00 ┤ █▁ █"
+    assert output.curve([0, 1], [nan, nan], 5, 1, ("", "", "")) == []
+
+
 def test_a_curve_of_equal_values_is_level() -> None:
     lines = output.curve([0, 10], [2.0, 2.0], 5, 2, ("0", "", "10"))
     assert [line[9:] for line in lines[:2]] == ["█████", "█████"]

@@ -188,11 +188,13 @@ def bar(share: float | None, width: int) -> str:
 
 
 def sparkline(values: Sequence[float | None], low: float = 0.0, high: float = 1.0) -> str:
-    """Return one cell for each value: empty at ``low``, full at ``high``, a dot for a missing one.
+    """Return one cell for each value: empty at ``low``, full at ``high``, a dot if it is missing or not finite.
 
     A cell above ``low`` is never empty; one that is half a percent or more below ``high`` is never full.
     """
-    return "".join(GAP if value is None else LEVELS[_level(value, low, high)] for value in values)
+    return "".join(
+        LEVELS[_level(value, low, high)] if value is not None and math.isfinite(value) else GAP for value in values
+    )
 
 
 def _level(value: float, low: float, high: float) -> int:
@@ -207,14 +209,20 @@ def curve(x: Sequence[float], y: Sequence[float], width: int, height: int, ends:
     """Return lines that draw ``y`` over ascending ``x``: filled columns between a scale and an axis.
 
     Width and height [cells] are without the scale; ``ends`` stand under the left end, the middle and the right end.
+    A value that is not finite leaves a gap, and without any other there are no lines.
     """
     import numpy as np
 
-    low = min(y)
-    high = max(y)
+    finite = list(filter(math.isfinite, y))
+    if not finite:
+        return []
+    low = min(finite)
+    high = max(finite)
     heights = np.interp(np.linspace(x[0], x[-1], width), x, y).tolist()
-    parts = [(value - low) / (high - low) if high > low else 1.0 for value in heights]
-    columns = [round(part * (height * 8 - 1)) + 1 for part in parts]
+    columns = []
+    for value in heights:
+        part = (value - low) / (high - low) if high > low else 1.0
+        columns.append(round(part * (height * 8 - 1)) + 1 if math.isfinite(value) else 0)
     lines = []
     for row in range(height):
         floor = (height - 1 - row) * 8

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -170,7 +171,8 @@ def summary_lines(report: Report) -> Iterator[tuple[str, str]]:
     loss_row = rows.pop("val_loss")
     if losses := report["validation"]["curve"]["loss"]:
         trained = (losses[1:] if len(losses) > 2 else losses)[-SPARK_MAX:]
-        spark = sparkline(trained, min(trained), max(trained)) if len(trained) > 1 else ""
+        finite = list(filter(math.isfinite, trained))
+        spark = sparkline(trained, min(finite), max(finite)) if finite and len(trained) > 1 else ""
         yield loss_row.label, f"{loss_row.line}  {spark}"
     yield from (("evaluations", note) for note in tape_text.evaluation_notes(report["validation"]))
     yield from ((row.label, row.line) for key, row in rows.items() if key not in SHOWN_ELSEWHERE)
