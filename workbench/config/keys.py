@@ -26,6 +26,7 @@ from workbench.config.aliases import (
     unquoted_numbers,
     word_of,
 )
+from workbench.config.custom_code.bare_models import refuse_bare_model
 from workbench.config.data_paths import join_paths
 from workbench.config.declaration import Setting, declared
 from workbench.config.length import is_limit
@@ -238,6 +239,8 @@ def convert(key: str, value: Any) -> Any:
         value = join_paths(value)
     if key == "model.frozen" and isinstance(value, list | tuple) and all(isinstance(glob, str) for glob in value):
         value = ",".join(value)
+    if key == "model.own":
+        refuse_bare_model(value)
     if key == examples.KEY and examples.is_examples(value):
         return examples.complete(value)
     if key == examples.SPLIT_KEY:

@@ -32,6 +32,7 @@ from workbench.config.clipping import (
     lacks_clip,
     settle_clipping,
 )
+from workbench.config.custom_code.bare_models import is_model_declaration
 from workbench.config.custom_code.named_files import announce_code, named_code
 from workbench.config.data_paths import missing_paths
 from workbench.config.derived import (
@@ -489,7 +490,8 @@ def _by_key(values: Mapping[str, Any]) -> dict[str, Any]:
     whole = {
         key
         for key, value in values.items()
-        if key in NAMED_BY and (callable(value) or isinstance(value, str | tuple | list | Path))
+        if key in NAMED_BY
+        and (callable(value) or isinstance(value, str | tuple | list | Path) or is_model_declaration(value))
     }
     return _typed({key_of(key, value) if key in whole else key: value for key, value in values.items()})
 
