@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 import shutil
 from typing import Any
 
@@ -16,6 +17,7 @@ from safetensors.numpy import load_file
 import workbench as wb
 from workbench.cli.main import main
 from workbench.config import ConfigError, load
+from workbench.config.custom_code import array_files
 from workbench.models.custom import custom_model
 from workbench.training.checkpoints.frozen_file import frozen_path, load_frozen
 from workbench.training.initial_weights import frozen_values
@@ -98,13 +100,20 @@ def test_an_orbax_export_has_the_trunk(run, tmp_path):
         assert_has_trunk(traverse_util.flatten_dict(checkpointer.restore(tmp_path / "orbax"), sep="."))
 
 
-@pytest.mark.parametrize("damage", [lambda content: content[:-1] + b"\x01", lambda content: content[:200]])
-def test_a_damaged_array_of_the_trunk_is_noticed(run, damage, tmp_path):
+@pytest.mark.parametrize("damage", ["changed", "cut", "deleted"])
+def test_a_damaged_array_of_the_trunk_is_named_and_the_advice_works(run, damage, tmp_path, monkeypatch):
+    monkeypatch.setattr(array_files, "_folders", {})  # as in a new process
     copy = shutil.copytree(run, tmp_path / "run")
     (array,) = (copy / "parts/arrays").glob("*.npy")
-    array.write_bytes(damage(array.read_bytes()))
-    with pytest.raises(ConfigError, match=frozen_path(copy).name):
-        load_frozen(copy)
+    content = array.read_bytes()
+    array.unlink()
+    if damage != "deleted":
+        array.write_bytes(content[:200] if damage == "cut" else content[:-1] + bytes([content[-1] ^ 1]))
+    with pytest.raises(wb.TapeError, match=array.name) as refusal:
+        wb.load_weights(copy)
+    assert not any(word in str(refusal.value) for word in ("--recompute", "trust=", frozen_path(copy).name))
+    array.write_bytes(content)
+    assert_has_trunk(wb.load_weights(copy).params)
 
 
 def test_a_copy_of_the_run_without_its_arrays_finds_those_of_the_process(run, tmp_path):
@@ -132,6 +141,50 @@ def test_a_filter_selects_among_params_and_globs_come_after_it():
     assert frozen_names(with_norm, **{"model.custom.choice": "mixed"}) == ["0.mean", "1.kernel"]
     with pytest.raises(ConfigError, match="BatchStat"):
         frozen_names(with_norm, **{"model.custom.choice": "statistics"})
+
+
+def declaring(rngs, *, frozen="none", layers="", kinds="none"):
+    model = nnx.Sequential(nnx.Linear(WIDTH, 2, rngs=rngs), nnx.Linear(2, 2, rngs=rngs))
+    forms = {
+        "none": None,
+        "dict": {"layers.0.*": True, "layers.1.*": False},
+        "keys": {"layers.0.*": True},
+        "module": model.layers[0],
+        "param": model.layers[0].kernel,
+        "function of a name": lambda name: "0" in name,
+        "regex": re.compile("layers.0.*"),
+        "number": 3,
+        "tag": nnx.Not("layers.1.*"),
+        "globs": "*,!layers.1.*",
+        "function": lambda path, param: 0 in path,
+        "generator": (name for name in ["layers.0.*"]),
+    }
+    return wb.Model(model, loss, frozen=forms[frozen], layers=layers, kinds={"none": {}, "list": ["head"]}[kinds])
+
+
+def refusal_of(**options):
+    with pytest.raises(ConfigError) as refusal:
+        frozen_names(declaring, **{f"model.custom.{name}": value for name, value in options.items()})
+    assert refusal.value.code == "conflict"
+    return str(refusal.value)
+
+
+@pytest.mark.parametrize("form", ["dict", "module", "param", "function of a name", "regex", "number"])
+def test_frozen_of_a_wrong_form_is_named_beside_the_other_problems(form):
+    line = refusal_of(frozen=form, layers="(", kinds="list")
+    assert all(word in line for word in ("3 problems", "frozen", "nnx.Not", "layers", "kinds"))
+
+
+@pytest.mark.parametrize("layers", ["layers", "(layers)", "(x)?layers"])
+def test_layers_without_a_group_of_digits_is_named(layers):
+    assert repr(layers) in refusal_of(layers=layers)
+
+
+def test_a_refusal_quotes_the_filter_and_the_advised_forms_work():
+    assert "Not(WithTag('layers.1.*'))" in refusal_of(frozen="tag")
+    for form in ("globs", "function", "generator", "keys"):
+        settings = {"model.custom.frozen": form, "model.custom.layers": r"layers.(\d+)"}
+        assert frozen_names(declaring, **settings) == ["0.bias", "0.kernel"]
 
 
 def test_a_bfloat16_trunk_beside_the_params_of_pure_functions_is_frozen_as_it_is():

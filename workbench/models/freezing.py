@@ -23,8 +23,10 @@ def split_patterns(patterns: str | Iterable[str]) -> tuple[str, ...]:
     return tuple(_PATTERN.findall(patterns if isinstance(patterns, str) else ",".join(patterns)))
 
 
-def select_frozen(tensors: Sequence[TensorSpec], patterns: Sequence[str]) -> tuple[TensorSpec, ...]:
+def select_frozen(tensors: Sequence[TensorSpec], patterns: Sequence[str], written: str = "") -> tuple[TensorSpec, ...]:
     """Return the tensors that globs freeze. ``!GLOB`` thaws, and the last glob that matches a name decides.
+
+    ``written`` is what a refusal quotes, if the user has written something else than the globs.
 
     Raises
     ------
@@ -32,24 +34,27 @@ def select_frozen(tensors: Sequence[TensorSpec], patterns: Sequence[str]) -> tup
         A glob matches no tensor, or all globs together freeze nothing or every parameter.
     """
     names = [tensor.name for tensor in tensors]
+    check_globs(names, patterns)
     frozen: set[str] = set()
-    unmatched = []
     for pattern in patterns:
         matches = set(fnmatch.filter(names, pattern.removeprefix("!")))
         if pattern.startswith("!"):
             frozen -= matches
         else:
             frozen |= matches
-        if not matches:
-            unmatched.append(f"{pattern!r:.80}")
+    text = written or repr(",".join(patterns))
+    if patterns and not frozen:
+        raise _refusal(f"{text:.200} freezes nothing (to freeze all but GLOB, write *,!GLOB)", names)
+    if patterns and all(tensor.name in frozen or tensor.kind == STATISTIC for tensor in tensors):
+        raise _refusal(f"{text:.200} freezes every parameter", names)
+    return tuple(tensor for tensor in tensors if tensor.name in frozen)
+
+
+def check_globs(names: Sequence[str], patterns: Sequence[str]) -> None:
+    """Raise `ConfigError` for the globs that match none of the names."""
+    unmatched = [f"{pattern!r:.80}" for pattern in patterns if not fnmatch.filter(names, pattern.removeprefix("!"))]
     if unmatched:
         raise _refusal(f"{' and '.join(unmatched)} {'match' if unmatched[1:] else 'matches'} no tensor", names)
-    text = ",".join(patterns)
-    if patterns and not frozen:
-        raise _refusal(f"{text!r:.200} freezes nothing (to freeze all but GLOB, write *,!GLOB)", names)
-    if patterns and all(tensor.name in frozen or tensor.kind == STATISTIC for tensor in tensors):
-        raise _refusal(f"{text!r:.200} freezes every parameter", names)
-    return tuple(tensor for tensor in tensors if tensor.name in frozen)
 
 
 def _refusal(problem: str, names: Sequence[str]) -> ConfigError:

@@ -97,7 +97,7 @@ def store_arrays(run: Path, source: str) -> None:
             continue
         original = _intact_file(digest)
         folder.mkdir(mode=0o700, exist_ok=True)
-        of_other_runs = filter(_is_intact, _in_runs_beside(run, target.name))
+        of_other_runs = filter(is_intact, _in_runs_beside(run, target.name))
         if not any(_link(path, target) for path in chain([original], of_other_runs)):
             _write(target, _file_chunks(original))
         sync_to_disk(target)  # nothing else has the data after a loss of power
@@ -142,14 +142,15 @@ def is_array_file(path: str) -> bool:
 
 def _intact_file(digest: str) -> Path:
     paths = [Path(folder, f"{digest}.npy") for folder in _folders]
-    if intact := next(filter(_is_intact, paths), None):
+    if intact := next(filter(is_intact, paths), None):
         return intact
     changed = next(filter(os.path.isfile, paths), None)
     problem = f"{changed} was changed since the run" if changed else f"{ARRAYS}/{digest}.npy of the run is missing"
     raise ConfigError(f"{problem}; put that file back, or pass the same function or data as trust=")
 
 
-def _is_intact(path: Path) -> bool:
+def is_intact(path: Path) -> bool:
+    """Return whether the file of an array exists, and has the digest in its name."""
     try:
         status = path.stat()
         return _file_digest(path, (status.st_ino, status.st_size, status.st_mtime_ns)) == path.stem

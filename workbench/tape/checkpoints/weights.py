@@ -29,7 +29,7 @@ from workbench.tape.local_slots import local_folder, read_link
 from workbench.tape.run_files import folder_of, fragmentation_of_header
 from workbench.tape.run_folder import RunFolder, being_written, open_run_folder
 from workbench.training.checkpoints.checkpoint_files import CheckpointDamaged, list_checkpoints
-from workbench.training.checkpoints.frozen_file import check_frozen, initial_digest, recorded_frozen
+from workbench.training.checkpoints.frozen_file import PartArrayDamaged, check_frozen, initial_digest, recorded_frozen
 from workbench.utils.files import sync_to_disk
 
 if TYPE_CHECKING:
@@ -233,6 +233,8 @@ def _checked_weights(
     recorded = log.current if snapshot is None else log.checkpoints[snapshot]
     try:
         frozen = recorded_frozen(folder.path, header)
+    except PartArrayDamaged as error:
+        raise TapeError(str(error)) from error
     except ConfigError as error:
         raise TapeError(f"{error}; {RECOMPUTE}") from error
     initial = [] if all(version for version, _ in recorded) else _initial_digests(folder, header, len(flats), frozen)

@@ -17,7 +17,7 @@ import numpy as np
 import xxhash
 
 from workbench.algorithms.digest import digest
-from workbench.config.custom_code.array_files import ARRAYS, load_array
+from workbench.config.custom_code.array_files import ARRAYS, is_intact, load_array
 from workbench.errors import ConfigError
 from workbench.training.checkpoints.checkpoint_files import arrays_digest, initial_path
 from workbench.training.checkpoints.write_errors import write_verified
@@ -26,6 +26,10 @@ FORMAT = "1"
 FORMAT_WITH_PART_ARRAYS = "2"
 SHARED_BYTES_MIN = 1 << 12
 """Size from which a tensor is not written if a part's array has its bytes. Smaller ones are mostly equal by chance."""
+
+
+class PartArrayDamaged(ConfigError):
+    """A file that holds a frozen tensor is missing or damaged. The stored model reads it too, so no replay helps."""
 
 
 def frozen_path(run: Path) -> Path:
@@ -78,12 +82,12 @@ def save_frozen(run: Path, frozen: Mapping[str, np.ndarray]) -> None:
         except SafetensorError as error:
             raise OSError(f"cannot write {path}: {error}") from error
 
-    def is_intact() -> bool:
+    def is_written() -> bool:
         with suppress(SafetensorError), safe_open(draft, "numpy") as file:
             return all(digest(file.get_tensor(name)) == digest(tensor) for name, tensor in tensors.items())
         return False
 
-    write_verified(draft, write, is_intact)
+    write_verified(draft, write, is_written)
     draft.chmod(0o600)
     draft.replace(path)
 
@@ -112,12 +116,21 @@ def _read_from_parts(run: Path, in_parts: Mapping[str, Any]) -> dict[str, np.nda
     for name, entry in in_parts.items():
         if not re.fullmatch("[0-9a-f]{32}", entry["array"]):
             raise ValueError(f"{entry['array']!r:.80} is no digest of an array")
-        try:
-            array = np.load(run / ARRAYS / f"{entry['array']}.npy", allow_pickle=False)
-        except FileNotFoundError:  # a machine that trains an effect gets the arrays apart from its copy of the run
-            array = load_array(entry["array"])
+        array = _read_array(run / ARRAYS / f"{entry['array']}.npy", name)
         tensors[name] = array.reshape(-1).view(entry["dtype"]).reshape(entry["shape"])
     return tensors
+
+
+def _read_array(path: Path, name: str) -> np.ndarray:
+    """Return the array in a run's file, which holds the tensor ``name``."""
+    if is_intact(path):
+        return np.asarray(np.load(path, allow_pickle=False))
+    problem = "is damaged or cannot be read"
+    if not path.exists():
+        problem = "is missing"
+        with suppress(ConfigError):  # a machine that trains an effect gets the arrays apart from its copy of the run
+            return load_array(path.stem)
+    raise PartArrayDamaged(f"{path}, which holds the frozen tensor {name}, {problem}; put that file back from a backup")
 
 
 def load_frozen(run: Path) -> dict[str, np.ndarray]:
@@ -135,6 +148,8 @@ def load_frozen(run: Path) -> dict[str, np.ndarray]:
         raise ConfigError(f"{path} has a newer format; update the workbench to read it")
     try:
         frozen |= _read_from_parts(run, json.loads(metadata.get("in_parts", "{}")))
+    except PartArrayDamaged:
+        raise
     except (OSError, EOFError, ValueError, TypeError, KeyError, AttributeError) as error:
         raise ConfigError(f"the frozen tensors that {path} names in {ARRAYS} cannot be read: {error}") from error
     if metadata.get("digest") != frozen_digest(frozen):
