@@ -4,6 +4,7 @@ import shutil
 
 import jax.numpy as jnp
 import numpy as np
+import pandas as pd
 import pytest
 
 import workbench as wb
@@ -65,6 +66,23 @@ def test_arrays_lists_and_data_sets_give_the_same_batches():
         batch = loader_of(data).batch(1, 2)
         assert batch["id"].tolist() == batch["pair"][1].tolist() == expected.tolist()
         assert batch["pair"][0].tolist() == (expected[:, None] * [1, 2]).tolist()
+
+
+def test_pandas_objects_are_read_by_rows_whatever_their_index():
+    frame = pd.DataFrame(X, index=IDS[::-1])
+    series = pd.Series(IDS, index=IDS[::-1])
+    for data, arrays in ((frame, X), ((frame, series), (X, IDS)), ({"x": frame}, {"x": X})):
+        loader = loader_of(data, validation=data)
+        expected = loader_of(arrays, validation=arrays)
+        np.testing.assert_equal(loader.batch(1, 2), expected.batch(1, 2))
+        np.testing.assert_equal(loader.validation_batches(), expected.validation_batches())
+
+
+@pytest.mark.parametrize("columns", [(X, IDS), (X, X)])
+def test_a_list_of_columns_is_told_to_be_a_tuple(columns):
+    with pytest.raises(wb.ConfigError, match="tuple"):
+        loader_of(columns, validation=list(columns))
+    assert len(loader_of(columns, validation=columns).validation_batches()) == 4
 
 
 @pytest.mark.parametrize(

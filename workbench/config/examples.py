@@ -24,6 +24,7 @@ NAME = "examples_in_memory"
 """Name of the part."""
 PROBES = 64
 """Examples of a data set that are read when it is passed."""
+TUPLE_ADVICE = "a list holds examples, so write arrays that belong together as a tuple, (x, y)"
 _SPLIT = re.compile(rf"{NAME}\(count=([1-9]\d*)\)@[0-9a-f]{{16}}")
 _SPLIT_ADVICE = "pass the training examples alone as data, and a validation split as data.validation"
 
@@ -74,8 +75,9 @@ def is_examples(value: Any) -> bool:
 def complete(data: Any) -> str:
     """Keep examples as they are now; return the value of ``data.custom`` for them."""
     if isinstance(data, list):
+        _refuse_listed_columns(data)
         data = stacked(data, range(len(data)))
-    if is_columns(data):
+    if is_columns(data) or _is_frame(data):
         source = capture_data(_checked_columns(data), NAME)
     else:
         _check_data_set(data)
@@ -141,6 +143,12 @@ def _is_array(value: Any) -> bool:
     return all(hasattr(type(value), name) for name in ("shape", "dtype", "__array__"))
 
 
+def _is_frame(value: Any) -> bool:
+    """Return whether a value is a DataFrame of pandas, whose ``[i]`` is a column and not an example."""
+    pandas = sys.modules.get("pandas")
+    return pandas is not None and isinstance(value, pandas.DataFrame)
+
+
 def _is_data_set(value: Any) -> bool:
     return all(hasattr(type(value), name) for name in ("__len__", "__getitem__"))
 
@@ -179,7 +187,7 @@ def _checked_columns(data: Any) -> Any:
     """Return arrays as those of numpy; refuse them unless each has a row for each example."""
 
     def column(path: str, value: Any) -> Any:
-        if not _is_array(value) and not isinstance(value, list) and _is_data_set(value) and not isinstance(value, str):
+        if _is_data_set(value) and not (_is_array(value) or _is_frame(value) or isinstance(value, list | str)):
             raise _refusal(f"data{path} is a data set of its own; {_SPLIT_ADVICE}")
         array = _numbers(value, f"data{path}")
         if not array.ndim:
@@ -195,6 +203,19 @@ def _checked_columns(data: Any) -> Any:
             line += f"; {_SPLIT_ADVICE}"
         raise _refusal(line)
     return columns
+
+
+def _refuse_listed_columns(data: list[Any]) -> None:
+    """Refuse ``[x, y]``: a few arrays that differ in shape, but have the same number of rows."""
+    if not all(_is_array(member) or _is_frame(member) for member in data):
+        return
+    shapes = {tuple(member.shape) for member in data}
+    leading_axes = {shape[:1] for shape in shapes}
+    if len(shapes) > 1 and len(leading_axes) == 1 and len(data) < len(data[0]):
+        raise _refusal(
+            f"data is a list of {len(data)} arrays with {len(data[0]):,} rows each, but of different shapes; "
+            f"{TUPLE_ADVICE}; if they are examples, pad or cut them to one shape"
+        )
 
 
 def _check_data_set(data: Any) -> None:

@@ -32,6 +32,7 @@ from workbench.training.stages import split_into_stages
 from workbench.training.step import get_train_step
 from workbench.training.trial.verdict import make_trial
 from workbench.training.validation import scores
+from workbench.training.validation_checks import check_validation_set, model_name
 
 
 def checked_weights(
@@ -108,14 +109,9 @@ def _check_step(program: TrainingProgram, batch: Any) -> None:
 
 def _check_loss(program: TrainingProgram, weights: list[np.ndarray]) -> None:
     model = program.config.model
-    name = read_part(model.own).name if model.own else model.pretrained or f"the {model.kind}"
+    name = model_name(program.config)
     params = program.model_params(weights)
-    loss = scores(model, params, program.heldout[:1]).loss
-    if not math.isfinite(loss):
-        raise ConfigError(
-            f"{name} begins with a loss of {loss}; expected a finite one; look at its initial weights, its loss and "
-            "its data, such as token ids beyond its embedding"
-        )
+    program.validation_note = check_validation_set(program.config, params, program.heldout)
     if model.own and program.corpus.tokenized and not program.config.data.own:
         # A custom model does not state its vocabulary, but Flax and optax give NaN for an id beyond it.
         largest, file = largest_id(program.corpus)

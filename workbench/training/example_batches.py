@@ -9,7 +9,7 @@ import jax
 import numpy as np
 
 from workbench.config import RunConfig
-from workbench.config.examples import KEY, SPLIT_KEY, batch_of, count_examples
+from workbench.config.examples import KEY, SPLIT_KEY, TUPLE_ADVICE, batch_of, count_examples
 from workbench.datasets.sampling import EpochSampler, FreshData, permute, split_evenly
 from workbench.errors import ConfigError
 
@@ -67,21 +67,11 @@ class ExampleBatches:
     def validation_batches(self) -> list[Any]:
         """Return ``eval_batches`` batches of ``eval_batch`` examples, which repeat only if too few are held out."""
         if self._split is not None:
-            return self._split_batches()
+            return [batch_of(self._split, rows) for rows in split_indices(self._config, count_examples(self._split))]
         batches = self._config.eval_batches
         rows = self._config.eval_batch
         places = np.arange(batches * rows) % self._held_out
         return [self._at(batch_places) for batch_places in places.reshape(batches, rows)]
-
-    def _split_batches(self) -> list[Any]:
-        """Return each example of the validation split at most once, so the last batch may be short."""
-        count = count_examples(self._split)
-        rows = self._config.eval_batch
-        count_max = self._config.eval_batches * rows
-        indices = list(range(min(count, count_max)))
-        if count > count_max:
-            indices = [permute(place, count, HOLDOUT_KEY) for place in indices]
-        return [batch_of(self._split, indices[start : start + rows]) for start in range(0, len(indices), rows)]
 
     def _places(self, stream: int, n: int, rows: int, fresh_data: FreshData | None) -> np.ndarray:
         """Return places among the training examples, int64 (rows,)."""
@@ -110,12 +100,11 @@ class ExampleBatches:
         expected = _describe_example(self._examples)
         given = _describe_example(self._split)
         if given != expected:
-            raise ConfigError(
-                f"an example of {SPLIT_KEY} is {given!s:.200}, and one of data is {expected!s:.200}; prepare both "
-                "alike",
-                code="conflict",
-                key=SPLIT_KEY,
-            )
+            line = f"an example of {SPLIT_KEY} is {given!s:.200}, and one of data is {expected!s:.200}"
+            line += "; prepare both alike"
+            if isinstance(expected, tuple) and isinstance(given, str) and count_examples(self._split) == len(expected):
+                line += f"; {TUPLE_ADVICE}"
+            raise ConfigError(line, code="conflict", key=SPLIT_KEY)
 
     def _check_held_out(self) -> None:
         config = self._config
@@ -123,11 +112,20 @@ class ExampleBatches:
         if not self._held_out or count - self._held_out < config.learners:
             raise ConfigError(
                 f"data has {count} examples, too few for {config.learners} learners and a validation set of one in "
-                f"{config.data.holdout_every}; give more, or lower data.holdout_every. A list holds examples, so write "
-                "arrays that belong together as a tuple, (x, y)",
+                f"{config.data.holdout_every}; give more, or lower data.holdout_every; {TUPLE_ADVICE}",
                 code="conflict",
                 key="data.holdout_every",
             )
+
+
+def split_indices(config: RunConfig, count: int) -> list[list[int]]:
+    """Return the indices in each batch of a validation split of ``count`` examples; the last batch may be short."""
+    rows = config.eval_batch
+    count_max = config.eval_batches * rows
+    indices = list(range(min(count, count_max)))
+    if count > count_max:
+        indices = [permute(place, count, HOLDOUT_KEY) for place in indices]
+    return [indices[start : start + rows] for start in range(0, len(indices), rows)]
 
 
 def _describe_example(examples: Any) -> Any:

@@ -17,7 +17,7 @@ def optimizer_warnings(program: Program) -> list[str]:
     if not isinstance(program, TrainingProgram):
         return []
     config = program.config
-    warnings = [program.trial_note, _muon_head_warning(program)]
+    warnings = [program.validation_note, program.trial_note, _muon_head_warning(program)]
     if config.model.own:
         model_name = read_part(config.model.own).name
         warnings += [f"{model_name}: {note}" for note in sorted(custom_model(config.model).adapter.notes)]

@@ -115,6 +115,8 @@ class TrainingProgram:
     """Called after each batch of an evaluation."""
     trial_note: str | None = None
     """The note of the trial of a new run's custom model."""
+    validation_note: str | None = None
+    """The warning about a new run's validation set."""
 
     def __init__(self, config: RunConfig, corpus: Corpus, run: Path | None = None, source: Path | None = None) -> None:
         keep_compiled()
