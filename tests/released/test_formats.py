@@ -138,6 +138,14 @@ def test_the_inputs_of_a_sweeps_run_open_with_and_without_a_format(tmp_path):
     assert changed_inputs(read_inputs(tmp_path)) == ["/project/helper.py"]
 
 
+def test_a_scripts_description_in_format_4_keeps_the_infinities_of_its_start(tmp_path):
+    description_path(tmp_path).parent.mkdir(parents=True)
+    shutil.copy(SAMPLES / "script-4.json", description_path(tmp_path))
+    assert load_description(tmp_path).unsound_at_start == ["inf in float32[1]"]
+    shutil.copy(SAMPLES / "script-3.json", description_path(tmp_path))
+    assert load_description(tmp_path).unsound_at_start == []  # so its replay refuses what its run refused
+
+
 def test_a_scripts_description_in_format_3_keeps_its_start(tmp_path):
     description_path(tmp_path).parent.mkdir(parents=True)
     shutil.copy(SAMPLES / "script-3.json", description_path(tmp_path))

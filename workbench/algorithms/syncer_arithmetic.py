@@ -109,6 +109,12 @@ def is_sound(values: np.ndarray) -> bool:
     return float(values.min()) > -LARGEST and float(values.max()) < LARGEST  # float16 cannot hold the limit
 
 
+def list_unsound_values(values: np.ndarray) -> np.ndarray:
+    """Return the distinct values of an array for which `is_sound` refuses it, float32 (count,)."""
+    flat = values.astype(np.float32, copy=False).reshape(-1)
+    return np.unique(flat[~(np.abs(flat) < LARGEST)])
+
+
 class SyncerArithmetic:
     """The params (Theta) and outer state of all fragments, in slots: buffers that hold one version each.
 

@@ -13,7 +13,7 @@ import jax
 import numpy as np
 import optax
 
-from workbench.algorithms.syncer_arithmetic import LARGEST, is_sound
+from workbench.algorithms.syncer_arithmetic import is_sound, list_unsound_values
 from workbench.training.run_schedules import is_of_optax
 
 KeyPath = tuple[Any, ...]
@@ -72,9 +72,9 @@ class OptStateCheck:
     def _has_only_placeholders(self, path: KeyPath, leaf: np.ndarray) -> bool:
         """Return whether all values of a leaf that are not sound also occur in that leaf of a fresh opt_state."""
         if path not in self._placeholders_by_path:
-            self._placeholders_by_path[path] = _list_unsound_values(self._compute_fresh_leaf(path))
+            self._placeholders_by_path[path] = list_unsound_values(self._compute_fresh_leaf(path))
         placeholders = self._placeholders_by_path[path]
-        known_and_new = np.union1d(placeholders, _list_unsound_values(leaf))  # unlike `isin`, it equates NaNs
+        known_and_new = np.union1d(placeholders, list_unsound_values(leaf))  # unlike `isin`, it equates NaNs
         return len(known_and_new) == len(placeholders)
 
     def _compute_fresh_leaf(self, path: KeyPath) -> np.ndarray:
@@ -101,12 +101,6 @@ def accepts_as_released(opt_state: Any) -> bool:
 
 def _has_negative_value(leaf: np.ndarray) -> bool:
     return bool(leaf.min(initial=0) < 0)
-
-
-def _list_unsound_values(leaf: np.ndarray) -> np.ndarray:
-    """Return the distinct values of an array for which `is_sound` refuses it, float32 (count,)."""
-    values = leaf.astype(np.float32, copy=False).reshape(-1)
-    return np.unique(values[~(np.abs(values) < LARGEST)])
 
 
 def _list_second_moments(opt_state: Any) -> list[np.ndarray]:

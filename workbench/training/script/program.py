@@ -44,10 +44,12 @@ from workbench.training.script.file_view.changed_files import inherit_originals
 from workbench.training.script.file_view.protection import FileProtection, with_most_protection
 from workbench.training.script.length import awaits_length, ending_after, ends_with_loop
 from workbench.training.script.metrics import logged_by
+from workbench.training.script.opt_state_check import describe_unsound_values
 from workbench.training.script.process import CopyPlace, ScriptProcess
 from workbench.training.script.run_warnings import changed_code_warning, outdated_carry_warning
 from workbench.training.script.side_state import checkpointed_opt_state, has_weights, save_counters
 from workbench.training.script.start import (
+    FORMAT,
     ScriptDescription,
     as_fragments,
     description_path,
@@ -142,6 +144,7 @@ class ScriptProgram:
                 check_abilities(config, evaluates=description.evaluates, reads_rate_scale=description.reads_rate_scale)
                 tensors = _tensors(process, {"kind": "read", "read": list(description.tensors)})
                 tensors |= _tensors(process, {"kind": "read_local"})
+                description = _with_unsound_values(description, process)
                 if description.revision > FIRST_REVISION:
                     description = after_trial(description, process, config)
                 for name in description.tensors:
@@ -187,6 +190,8 @@ class ScriptProgram:
         script |= msgspec.to_builtins(self.description)
         for name in ("tensors", "fragments", "fragmentation"):  # the header has the manifest
             del script[name]
+        if not script["unsound_at_start"]:
+            del script["unsound_at_start"]
         identity = msgspec.json.encode([config.script.command, sorted(self.description.modules.values())])
         validation_set = ValidationSet(f"{digest(identity):016x}", 0, 0, 0)
         return {"script": script, "yardstick": validation_set._asdict() if self.evaluates else None}
@@ -295,6 +300,7 @@ class ScriptProgram:
             lambda: self.fresh_data,
             self.description.first_batch if learner == 0 and self.run is not None else None,
             self.steps if self.description.ends_with_script else math.inf,
+            self.description.unsound_at_start,
         )
 
     def _choose_devices(self, learner: int | None) -> dict[str, str]:
@@ -333,6 +339,14 @@ class ScriptProgram:
                     self._warned.add(name)
                     logger.warning("%s", line)
         return process
+
+
+def _with_unsound_values(description: ScriptDescription, process: ScriptProcess) -> ScriptDescription:
+    """Return a description with the infinities and NaNs in the opt_state of a copy that has just joined."""
+    opt_state = process.ask({"kind": "get_opt_state"}, limit="startup_limit_s").opt_state
+    if unsound := list(describe_unsound_values(opt_state)):
+        return msgspec.structs.replace(description, unsound_at_start=unsound, format=FORMAT)
+    return description
 
 
 def _tensors(process: ScriptProcess, order: MessageHead) -> dict[str, np.ndarray]:

@@ -28,7 +28,8 @@ from workbench_loop.loaded_files import differing_files
 from workbench_loop.plan import FIRST_REVISION, CopyPlan, LoopShape, LoopStart, StartState
 from workbench_loop.start_check import start_advice
 
-FORMAT = 3
+FORMAT = 4
+"""The newest format of a description. Only one with ``unsound_at_start`` needs it, so that older releases refuse it."""
 
 
 class ScriptDescription(msgspec.Struct, frozen=True):
@@ -45,6 +46,8 @@ class ScriptDescription(msgspec.Struct, frozen=True):
     trial, and ``warnings`` are those of the trial.
 
     Format 3 adds ``loop`` and ``start`` of `CopyPlan`, and a ``weights_digest`` that is the same for any fragments.
+
+    Format 4 adds ``unsound_at_start``: see `workbench.training.script.opt_state_check`.
     """
 
     framework: str
@@ -61,7 +64,7 @@ class ScriptDescription(msgspec.Struct, frozen=True):
     threads: int | None
     fragments: int
     fragmentation: str
-    format: int = FORMAT
+    format: int = 3
     revision: int = FIRST_REVISION
     shape: LoopShape = msgspec.field(default_factory=LoopShape)
     ends_with_script: bool = False
@@ -80,6 +83,7 @@ class ScriptDescription(msgspec.Struct, frozen=True):
     loop: LoopStart | None = None
     start: StartState | None = None
     weights_digest: str = ""
+    unsound_at_start: list[str] = []
 
     @property
     def has_side_state(self) -> bool:

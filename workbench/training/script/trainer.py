@@ -17,7 +17,6 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.fragments import Fragmentation, FragmentLayout, due_fragment, offsets
 from workbench.algorithms.logged.entries import with_entries
 from workbench.algorithms.rng import sub_seed
-from workbench.algorithms.syncer_arithmetic import is_sound
 from workbench.config import InnerConfig, RunConfig
 from workbench.datasets.sampling import FreshData, data_seed
 from workbench.errors import ConfigError
@@ -26,6 +25,7 @@ from workbench.protocol.same_data import BATCH_DIGEST, DIGESTED_STEPS
 from workbench.protocol.settings import awaits_all
 from workbench.training.checkpoints.disk_arrays import move_to_disk
 from workbench.training.script.metrics import logged_by
+from workbench.training.script.opt_state_check import is_healthy
 from workbench.training.script.process import ScriptProcess
 from workbench.training.script.rounding import remainders
 from workbench.training.script.run_warnings import first_batch_warning
@@ -98,7 +98,8 @@ class ScriptTrainer:
     Scripts change their tensors in place or donate them. So a tensor can be read during a step only after
     `copy_to_host`. Written tensors reach the script with its next step. ``first_batch`` is the digest that the first
     step's batch should have. The loop ends after ``loop_steps`` global steps, or when the script leaves it. A step
-    beyond that is empty: it has no tokens, and repeats the last loss.
+    beyond that is empty: it has no tokens, and repeats the last loss. ``unsound_at_start`` is that of the script's
+    description.
     """
 
     in_host_memory = False
@@ -114,7 +115,9 @@ class ScriptTrainer:
         fresh_data: Callable[[], FreshData | None] = lambda: None,
         first_batch: str | None = None,
         loop_steps: float = math.inf,
+        unsound_at_start: Sequence[str] = (),
     ) -> None:
+        self._unsound_at_start = unsound_at_start
         self._loop_steps = loop_steps
         self._last_loss = math.nan
         self._fresh_data = fresh_data
@@ -267,8 +270,8 @@ class ScriptTrainer:
             self.process.ask({"kind": "set_opt_state"}, opt_state=leaves or ())
 
     def accepts(self, leaves: list[np.ndarray]) -> bool:
-        """Return whether all leaves are finite and below 2^63; only the script knows what they mean."""
-        return all(map(is_sound, leaves))
+        """Return whether all values are sound or were there at the start; only the script knows what they mean."""
+        return is_healthy(leaves, self._unsound_at_start)
 
     def poison_opt_state(self, layout: FragmentLayout, poison: Corruption) -> None:
         _refuse_fault("opt_state")
@@ -311,6 +314,7 @@ class ScriptTrainer:
                 self._config, self._inner, self._fragmentation, self._learner, self._start, self._fresh_data
             )
             twin._loop_steps = self._loop_steps
+            twin._unsound_at_start = self._unsound_at_start
             twin._last_loss = self._last_loss
             if not self._last_orders:
                 twin.set_opt_state(opt_state)
