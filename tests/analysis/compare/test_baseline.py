@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import numpy as np
+import optax
 import pytest
 
 import workbench as wb
@@ -17,6 +18,7 @@ from workbench.analysis.tables import config_of as recorded
 from workbench.cli.main import main
 from workbench.config import RunConfig
 from workbench.config.load import flatten
+from workbench.config.validate import idle_in
 from workbench.datasets import open_text
 from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.optimizer_context import OptimizerInputs
@@ -116,3 +118,14 @@ def test_a_baseline_keeps_nothing_of_how_fragments_were_sent(settings: dict[str,
     baseline = wb.baseline(taped(tmp_path / "run", [joined(0), began(), step(0, 0, 1), ended(1)], config))
     assert (baseline.codec, baseline.update_codec) == ("f32", "f32")
     assert (baseline.capture_at, baseline.inner.scale_at) == ("pull", "syncer")
+
+
+@pytest.mark.parametrize(
+    ("inner", "is_fitted"), [({}, True), ({"optimizer": optax.sgd(0.1)}, False), ({"lr_schedule": "constant"}, False)]
+)
+def test_a_baseline_fits_only_a_warmup_that_has_an_effect(inner: dict, is_fitted: bool, tmp_path: Path) -> None:
+    config = RunConfig(learners=2).set({"inner.batch": 1, "model.context": 8, "inner": inner})
+    records = [joined(0), joined(1), began(), *(step(0, n - 1, n) for n in range(1, 5)), ended(4)]
+    baseline = wb.baseline(taped(tmp_path / "run", records, config))
+    assert (baseline.inner.warmup != config.inner.warmup) == is_fitted
+    assert idle_in(baseline, "virtual") == []

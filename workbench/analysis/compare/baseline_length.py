@@ -10,7 +10,9 @@ import numpy as np
 from workbench.analysis.tables import Tables
 from workbench.config.budgets import NO_LIMIT, has_guessed_horizon, horizon_of, joint_sequences
 from workbench.config.capabilities import makes_batches, plans_tokens, sets_lr_schedule
+from workbench.config.keys import flatten
 from workbench.config.length import RunLength
+from workbench.config.validate import idle_beside
 
 LAST_STEPS = 4
 """Steps of each learner, on average, among which the furthest place in the schedule is looked for."""
@@ -52,7 +54,10 @@ def plan_baseline_length(tables: Tables, tokens: float, step_tokens: float) -> d
         return {"rounds": steps, "inner.horizon": 0}
 
     decay_steps, warmup = _fit_schedule(tables, steps, step_tokens)
-    length = {"rounds": steps, "inner.horizon": decay_steps, "inner.warmup": warmup}
+    schedule = {"inner.horizon": decay_steps, "inner.warmup": warmup}
+    settings = flatten(config)
+    # A setting without effect stays as it is, or the baseline would get a note about it.
+    length = {"rounds": steps} | {key: value for key, value in schedule.items() if not idle_beside(key, settings, "")}
     batch_tokens, sizes = _measure_batch_tokens(tables)
     are_batches_equal = np.allclose(batch_tokens / sizes, batch_tokens[0] / sizes[0])
     has_whole_schedule = abs(decay_steps - steps) <= max(1, SCALE_TOLERANCE * steps)
