@@ -12,6 +12,7 @@ from workbench.analysis.run_sets.sweep_files import CRASHED, outcome_of
 from workbench.config import RunConfig, from_toml, to_toml
 from workbench.config.footprint import Work
 from workbench.config.length import RunLength
+from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 from workbench.host.worker_pool import WorkerDied
 from workbench.sweeps.on_ray import arrays_for, train_on_node, unpack_run
@@ -43,10 +44,12 @@ def train_runs(
     progress: ProgressCallback | None,
     on_ray: bool,
     needs_loss: bool,
+    made_trials: set[Hashable],
 ) -> bool:
     """Train runs in their order, and give the numbers of each to ``store``; return whether Ctrl-C came.
 
-    `ConfigError` before any is trained, if one would be refused at its start.
+    `ConfigError` before any is trained, if one would be refused at its start. ``made_trials`` describes the trials of
+    custom models that the sweep has made so far, and gets the new ones.
     """
     crashed: list[RunSpec] = []
     denied: set[str] = set()
@@ -72,11 +75,13 @@ def train_runs(
     with closing(SweepWorkers()) as workers:
         samples = {_kind_of(cell): (order, cell) for order, cell in cells.items()}
         tried = _one_for_each_script(cell for _, cell in samples.values())
-        with_trial = _one_for_each_trial(cell for _, cell in samples.values())
+        trials = {_describe_trial(cell.config): cell for _, cell in samples.values()}
+        with_trial = {trials[trial] for trial in trials.keys() - made_trials}
         workloads = {
             kind: _checked(workers, order, cell, on_ray, RunChecks(needs_loss, cell in tried, cell in with_trial))
             for kind, (order, cell) in samples.items()
         }
+        made_trials.update(trials)
         function = train_on_node if on_ray else train
         tasks = {order: TrainingTask(workloads[_kind_of(cell)], function, (order,)) for order, cell in cells.items()}
         with reporting("merges", progress, QUIET_S) as report:
@@ -106,14 +111,15 @@ def _one_for_each_script(cells: Iterable[SweepCell]) -> set[SweepCell]:
     return set({cell.config.script: cell for cell in scaled_last}.values())
 
 
-def _one_for_each_trial(cells: Iterable[SweepCell]) -> set[SweepCell]:
-    """Return the runs whose custom model makes its trial, which depends on the model and on what is averaged."""
-
-    def describe_trial(config: RunConfig) -> Hashable:
-        accumulates = config.inner.accumulation > 1 or bool(config.global_batch)
-        return config.model, config.data, accumulates, config.inner.payload, bool(config.eval_every)
-
-    return set({describe_trial(cell.config): cell for cell in cells}.values())
+def _describe_trial(config: RunConfig) -> Hashable:
+    """Return what the trial of a custom model depends on: the model, the optimiser, and what is averaged."""
+    inner = config.inner
+    part = read_part(inner.optimizer)
+    # A real number, such as a learning rate, leaves the operations as they are.
+    choices = frozenset((name, repr(value)) for name, value in part.options.items() if not isinstance(value, float))
+    optimizer = (part.name, part.digest, choices, inner.optimizer_tree)
+    accumulates = inner.accumulation > 1 or bool(config.global_batch)
+    return config.model, config.data, optimizer, accumulates, inner.payload, bool(config.eval_every)
 
 
 def _place(workers: SweepWorkers, workloads: list[Workload], tasks: int) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -130,13 +130,14 @@ class SweepPlan(NamedTuple):
         if self.study:
             self._write_study_file(folder)
 
-        train_trials = partial(_train_trials, out=Path(out, TUNING), progress=progress, on=on)
+        made_trials: set[Hashable] = set()  # those of custom models, which no round of tuning repeats
+        train_trials = partial(_train_trials, out=Path(out, TUNING), progress=progress, on=on, made_trials=made_trials)
         tuned = tune_sides(self.searches, train_trials)
         if tuned is None:  # Ctrl-C during tuning
             return self._build_dataset(runs={}, tuned=None).assign_attrs(interrupted=1)
 
         cells = with_tuned_values(self.cells, tuned)
-        runs, is_interrupted = train_all(cells, out, progress, on=on, needs_loss=needs_loss)
+        runs, is_interrupted = train_all(cells, out, progress, on=on, needs_loss=needs_loss, made_trials=made_trials)
         _log_failures(runs)
         self._store_swept_values(runs, tuned)
         return self._build_dataset(runs, tuned).assign_attrs(interrupted=int(is_interrupted))
@@ -252,10 +253,10 @@ def _refuse_run_folder(out: Path) -> None:
 
 
 def _train_trials(
-    trials: list[SweepCell], out: Path, progress: ProgressCallback | None, on: str
+    trials: list[SweepCell], out: Path, progress: ProgressCallback | None, on: str, made_trials: set[Hashable]
 ) -> dict[SweepCell, float] | None:
     """Train tuning trials in ``out``, and return their validation losses; None if Ctrl-C left any unfinished."""
-    runs, _is_interrupted = train_all(trials, out, progress, on=on, needs_loss=True)
+    runs, _is_interrupted = train_all(trials, out, progress, on=on, needs_loss=True, made_trials=made_trials)
     _log_failures(runs, expected_outcome=DIVERGED)  # a search does try learning rates that are too high
     return _collect_losses(runs)
 

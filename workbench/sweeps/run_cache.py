@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -73,6 +73,7 @@ def train_all(
     keep: Callable[[SweepCell, dict[str, Any]], None] = lambda cell, metrics: None,
     on: str = "",
     needs_loss: bool = False,
+    made_trials: set[Hashable] | None = None,
 ) -> tuple[TrainedCells, bool]:
     """Read the cached results of some runs, and train the others in their order.
 
@@ -90,6 +91,8 @@ def train_all(
         ``ray``, or empty for all cores of this machine.
     needs_loss : bool
         Whether to refuse a script that has no validation loss, before any run.
+    made_trials : set, optional
+        A set that all calls of one sweep share, so that a custom model makes its trial only once.
 
     Returns
     -------
@@ -123,7 +126,9 @@ def train_all(
 
     is_interrupted = False
     if pending:
-        is_interrupted = train_runs(pending, collect_result, progress, on_ray=bool(on), needs_loss=needs_loss)
+        if made_trials is None:
+            made_trials = set()
+        is_interrupted = train_runs(pending, collect_result, progress, bool(on), needs_loss, made_trials)
 
     _forget_script_outputs(results, cell_by_spec)
     mark_outdated(local_path(out, "out"), results)

@@ -6,6 +6,7 @@ import logging
 
 import jax
 import jax.numpy as jnp
+import optax
 import pytest
 from flax import linen, nnx
 
@@ -17,7 +18,7 @@ from tests.training.trial.trials import trial_note
 from workbench.config import ConfigError
 from workbench.datasets import open_text
 from workbench.engine.run import RunEnded
-from workbench.sweeps import dispatch
+from workbench.sweeps import dispatch, tuning
 from workbench.training import checks
 from workbench.training.programs import new_program
 
@@ -94,8 +95,9 @@ def test_built_in_models_replays_and_resumes_make_none(tmp_path, monkeypatch):
     assert program.trial_note is None
 
 
-@pytest.mark.slow
-def test_a_sweep_makes_one_trial_for_each_model(tmp_path, monkeypatch, one_worker):
+@pytest.fixture
+def checked(monkeypatch, one_worker):
+    """For each configuration that a sweep checks, whether it makes a trial."""
     checked = []
     check = dispatch._checked
 
@@ -104,11 +106,35 @@ def test_a_sweep_makes_one_trial_for_each_model(tmp_path, monkeypatch, one_worke
         return check(workers, order, cell, on_ray, run_checks)
 
     monkeypatch.setattr(dispatch, "_checked", record)
+    return checked
+
+
+@pytest.mark.slow
+def test_a_sweep_makes_one_trial_for_each_model(tmp_path, checked):
     axes = {"model.custom.passes_mode": [False, True], "inner.learning_rate": [0.1, 0.2]}
     wb.sweep(axes, seeds=2, out=tmp_path / "sweep", model=pure, **SHORT)
     assert sorted(checked) == [False, False, True, True]
     with pytest.raises(ConfigError, match="is_ready"):
         wb.sweep({"inner.learning_rate": [0.1, 0.2]}, out=tmp_path / "refused", model=first_call_flag, **SHORT)
+
+
+def with_momentum(learning_rate, *, momentum=0.5):
+    return optax.sgd(learning_rate, momentum)
+
+
+@pytest.mark.slow
+def test_a_tuned_sweep_makes_one_trial_for_each_optimiser(tmp_path, checked, monkeypatch):
+    monkeypatch.setattr(tuning, "WIDENINGS_MAX", 1)
+    monkeypatch.setattr(tuning, "SEEDS", 1)
+    axes = {"inner.optimizer": ["sgd", with_momentum]}
+    wb.sweep(axes, seeds=1, tune={"inner.learning_rate": [0.1, 0.2]}, out=tmp_path, model=pure, **SHORT)
+    assert len(checked) == 4 + 2 + 2  # two rounds of tuning, and the runs themselves
+    assert sum(checked) == 2
+
+
+def test_a_real_option_of_an_optimiser_needs_no_other_trial():
+    config = config_of(pure, data=dense, optimizer=with_momentum)
+    assert dispatch._describe_trial(config) == dispatch._describe_trial(config.set({"inner.optimizer.momentum": 0.9}))
 
 
 @pytest.mark.slow
