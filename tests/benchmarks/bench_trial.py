@@ -1,9 +1,10 @@
 """Cost of the trial of a custom model: its processor time over that of compiling the step.
 
 Run as ``python -m tests.benchmarks.bench_trial``. Nothing comes from a compile cache. Compiling is tracing, lowering
-and XLA's work. Each model has dropout, and the run accumulates and validates, so the trial makes all its checks. Before
-it, the validation loss is compiled, as every run does. The last model is the worst case: its first call has other
-operations than its second, with the same result, so the trial must compile both steps of both sides.
+and XLA's work. Each model has dropout, and the run accumulates, validates and has a custom optimiser, so the trial
+makes all its checks. Before it, the validation loss is compiled, as every run does. The last model is the worst case:
+its first call has other operations than its second, with the same result, so the trial must compile both steps of both
+sides.
 """
 
 from __future__ import annotations
@@ -99,6 +100,11 @@ def perceptron():
     return init, loss
 
 
+def decay_matrices():
+    schedule = optax.warmup_cosine_decay_schedule(0.0, 1e-3, 10, 100)
+    return optax.adamw(schedule, mask=lambda params: jax.tree.map(lambda param: param.ndim > 1, params))
+
+
 def cpu_s(function: Callable[[], object]) -> float:
     began = time.process_time()
     function()
@@ -106,7 +112,7 @@ def cpu_s(function: Callable[[], object]) -> float:
 
 
 def measure(name: str, model: Callable[..., object], data: Callable[..., object]) -> list[Row]:
-    config = load(model=model, data=data, fragments=1, **{"inner.accumulation": 2})
+    config = load(model=model, data=data, fragments=1, inner={"accumulation": 2, "optimizer": decay_matrices})
     program = TrainingProgram(config, open_text(config.data))
     weights = initial_weights(config)
     batch = program.batch(0, 1)

@@ -58,6 +58,8 @@ class ModelAdapter(NamedTuple):
         The params of which a note says that a result of the loss may be their new state. Tracing adds to them too.
     filter_params
         From an NNX filter to the names of the params that it selects, if the model is an NNX module.
+    collections
+        The variables of a Linen module as ``apply`` takes them, with the name of each tensor in its place.
     """
 
     init: Callable[[jax.Array], Tensors]
@@ -70,6 +72,7 @@ class ModelAdapter(NamedTuple):
     notes: Collection[str] = ()
     disputed: Collection[str] = ()
     filter_params: Callable[[Any], list[str]] | None = None
+    collections: Mapping[str, Any] = {}
 
 
 class AdapterSet(NamedTuple):

@@ -2,7 +2,7 @@
 
 With these weights the mean of several losses is the loss of all their batches together. The count is read from the
 traced loss, since only that knows whether it averages over tokens, over examples, or over tokens that are no padding.
-That is a guess, which `workbench.training.trial.split_batches` checks by numbers.
+That is a guess, which `workbench.training.batch_splits` checks by numbers.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import functools
 import math
 import operator
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -25,6 +26,7 @@ from workbench.models.dataflow import (
     dependents,
     evaluate,
     fingerprints,
+    is_half_precision,
     skip_operations,
     trace,
 )
@@ -41,6 +43,23 @@ _LOOPS = frozenset({"scan", "while", "shard_map"})
 _REDUCTIONS = _LOOPS | {"reduce_sum", "dot_general"}
 
 
+@jax.tree_util.register_dataclass
+@dataclass(frozen=True)
+class LossNumbers:
+    """The scalars that a loss computes from a batch without the params. Its true count may be among them.
+
+    Attributes
+    ----------
+    values
+        float32 (number,).
+    is_rounded
+        Whether the loss has a scalar in half precision, and so only a few digits.
+    """
+
+    values: Any
+    is_rounded: bool = field(default=False, metadata={"static": True})
+
+
 class LossCount(NamedTuple):
     """The count by which a loss divides, for batches of one shape.
 
@@ -48,6 +67,8 @@ class LossCount(NamedTuple):
     ----------
     weight_of
         Function from (batch, key) to the count, a float32 scalar. It can be traced, and needs no forward pass.
+    numbers_of
+        Likewise, a function to the `LossNumbers`.
     is_fixed
         Whether all batches of that shape have the same.
     is_declared
@@ -57,6 +78,7 @@ class LossCount(NamedTuple):
     """
 
     weight_of: Callable[[Any, Any], jax.Array]
+    numbers_of: Callable[[Any, Any], LossNumbers]
     is_fixed: bool = False
     is_declared: bool = False
     token_means: frozenset[str] = frozenset()
@@ -108,9 +130,9 @@ def read_count(loss: Callable[..., Any], params: Any, batch: Any, key: Any, skip
     if skips_noise:
         sums = [node for node in countable if node.operation in _REDUCTIONS]
         countable = dependents([data_nodes[0], sums], value)
-    reader = _LossReader(
-        from_params=dependents(params_nodes, value), from_batch=dependents(data_nodes, value), countable=countable
-    )
+    from_params = dependents(params_nodes, value)
+    numbers_of = functools.partial(_compute_numbers, value, from_params, data_nodes)
+    reader = _LossReader(from_params=from_params, from_batch=dependents(data_nodes, value), countable=countable)
     terms = reader.read_terms(value)
     has_mask = mask_of(batch) is not None
     is_declared = TOKENS in metrics
@@ -119,13 +141,31 @@ def read_count(loss: Callable[..., Any], params: Any, batch: Any, key: Any, skip
         count = terms.counts[0]
         return LossCount(
             weight_of=lambda *data: evaluate(count, data_nodes, data).astype(jnp.float32),
+            numbers_of=numbers_of,
             is_declared=is_declared,
             token_means=_metrics_divided_by(count, metrics),
         )
     if has_mask and (terms.is_counted or terms.has_loop):
-        return LossCount(_count_unmasked, is_declared=is_declared)
+        return LossCount(_count_unmasked, numbers_of, is_declared=is_declared)
     size = max(terms.sizes, default=1)
-    return LossCount(lambda *_: jnp.float32(size), is_fixed=True, is_declared=is_declared)
+    return LossCount(lambda *_: jnp.float32(size), numbers_of, is_fixed=True, is_declared=is_declared)
+
+
+def _compute_numbers(value: Node, from_params: set[Node], data_nodes: Any, batch: Any, key: Any) -> LossNumbers:
+    """Return the `LossNumbers` of a traced loss, whose ``data_nodes`` stand for the batch and the key."""
+    batch_nodes, _ = data_nodes
+    from_batch_alone = dependents(batch_nodes, value) - from_params
+    nodes = ancestors(value)
+    scalars = [
+        node
+        for node in nodes
+        if node in from_batch_alone and math.prod(node.shape) == 1 and jnp.issubdtype(node.dtype, jnp.number)
+    ]
+    values = []
+    with suppress(Exception):  # an operation may work only within the model's own mesh
+        values = [jnp.real(scalar).reshape(()) for scalar in evaluate(scalars, data_nodes, (batch, key))]
+    is_rounded = any(is_half_precision(node) and not node.shape for node in nodes)
+    return LossNumbers(jnp.array(values, jnp.float32), is_rounded)
 
 
 def _metrics_divided_by(count: Node, metrics: Mapping[str, Any]) -> frozenset[str]:

@@ -142,6 +142,11 @@ def skip_operations(node: Node, operations: Iterable[str]) -> Node:
     return node
 
 
+def is_half_precision(node: Node) -> bool:
+    """Return whether a node holds floats of fewer than 32 bits."""
+    return node.dtype is not None and jnp.issubdtype(node.dtype, jnp.floating) and node.dtype.itemsize < 4
+
+
 def evaluate(outputs: Any, inputs: Any, args: Any) -> Any:
     """Compute a tree of nodes from the arguments that ``inputs`` stand for. It can be traced."""
     values = dict(zip(jax.tree.leaves(inputs), jax.tree.leaves(args), strict=True))

@@ -76,6 +76,7 @@ def from_linen(module: linen.Module, loss: LossFn, example: Any) -> ModelAdapter
         variables=variables,
         constants=frozenset(variables),
         streams=init_variables.streams,
+        collections=names.collections_of_names,
     )
 
 
@@ -175,6 +176,11 @@ class LinenNames:
     def to_variables(self, tensors: Tensors) -> Any:
         """Return all arrays as the nested collections that ``apply`` takes."""
         return traverse_util.unflatten_dict(jax.tree.map(tensors.__getitem__, self._name_trees))
+
+    @property
+    def collections_of_names(self) -> Any:
+        """`ModelAdapter.collections`."""
+        return traverse_util.unflatten_dict(self._name_trees)
 
     def param_trees(self, selected: Collection[str]) -> list[Any]:
         """Return `ModelAdapter.param_trees`."""

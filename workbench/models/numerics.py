@@ -76,6 +76,8 @@ class NumericsFlags:
         """State that a custom loss returns is kept in any pytree, with or without the name of its collection."""
         self.skips_random_divisors: Final = is_fifth
         """A random number by which a loss divides, such as a noise level, is not the weight of its micro-batch."""
+        self.measures_validation_weights: Final = is_fifth
+        """Validation batches are weighted by another count in the loss, if only that gives the loss of the whole."""
 
 
 _flags_of = functools.cache(NumericsFlags)

@@ -95,6 +95,7 @@ def _linen_without_state(module: linen.Module, loss: LossFn, wrap: LossWrapper, 
         apply=apply,
         metadata={name: {"kind": STATISTIC} for name in names.state_shapes},
         param_trees=names.param_trees,
+        collections=names.collections_of_names,
     )
 
 

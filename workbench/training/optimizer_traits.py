@@ -34,6 +34,8 @@ TREE_KEY = "inner.optimizer_tree"
 AUTO = "auto"
 MODEL = "model"
 FLAT = "flat"
+NAMELESS_DEPTHS = (1, 4)
+"""Depths of `nameless_form` to try in turn, since a mask may index a path."""
 
 ParamShapes = tuple[tuple[str, tuple[int, ...]], ...]
 """Name and shape of each param that is trained."""
@@ -147,7 +149,7 @@ def _forms_of(model: ModelConfig, params: Parameters) -> list[TreeForm]:
     return [partial(form, index) for index, structure in enumerate(structures) if structure not in structures[:index]]
 
 
-def _nameless_form(depth: int, names: Collection[str]) -> dict[str, Any]:
+def nameless_form(depth: int, names: Collection[str]) -> dict[str, Any]:
     """Return a tree of some depth in the order of `flat_form`, in whose keys a mask finds nothing."""
     tree: dict[str, Any] = {f"#{index:07}": name for index, name in enumerate(sorted(names))}
     for _ in range(depth - 1):
@@ -159,7 +161,7 @@ def _choose_form(
     optimizer: OptaxOptimizer, params: Parameters, forms: list[TreeForm], allows_flat: bool
 ) -> tuple[OptaxOptimizer, str]:
     """Return the optimiser on the form that it was written for, and its `OptimizerTraits.chosen_tree`."""
-    nameless_forms = [partial(_nameless_form, depth) for depth in (1, 4)]
+    nameless_forms = [partial(nameless_form, depth) for depth in NAMELESS_DEPTHS]
     nameless = next(_trials(optimizer, params, nameless_forms), None)
     on_flat = next(_trials(optimizer, params, [flat_form] if allows_flat else []), None)
     on_trees = list(_trials(optimizer, params, forms))

@@ -324,6 +324,11 @@ class TrainStep:
         update_fn = jit_for_call(self._update, out_shardings=(param_shardings, opt_state_shardings, None))
         return gradient_fn, update_fn
 
+    @property
+    def optimizer_functions(self) -> tuple[Callable[..., Any], Callable[..., Any]]:
+        """`init` and the second of `halves` before they are jitted."""
+        return self._init, self._update
+
     def measure_memory(self, batch: Any) -> int:
         """Return the memory of a step on one device by the compiler's count [bytes]; no params are allocated."""
         params, opt_state = self.shapes

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import ExitStack
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
 import numpy as np
@@ -16,15 +16,24 @@ from workbench.algorithms.logged.traced import split_outputs
 from workbench.config import ModelConfig, RunConfig
 from workbench.config.attention import CUDNN, SPLASH
 from workbench.host.cores import MODEL, parse_mesh, size_of
-from workbench.models.batch_weights import read_count
+from workbench.models.batch_weights import LossNumbers, read_count
 from workbench.models.building import Parameters, measured_loss
 from workbench.models.layers import Metrics, matmul_precision
 from workbench.models.loss_metrics import TOKENS
 from workbench.models.numerics import numerics_of
 from workbench.training.attention import kernel_here, with_kernel
+from workbench.training.batch_splits import are_counts, are_proportional, count_rows, judge_weights, make_splits
 from workbench.training.mesh import mesh_of
 from workbench.training.trainer import ValidationScores
 from workbench.utils.call_scope import jit_for_call, program_key, work_devices, work_platform
+
+
+class BatchCount(NamedTuple):
+    """The results of a `workbench.models.batch_weights.LossCount` for one batch; ``token_means`` has only keys."""
+
+    weight: jax.Array
+    numbers: LossNumbers
+    token_means: dict[str, None]
 
 
 def compiled_loss(model: ModelConfig) -> Callable[[Parameters, np.ndarray], tuple[jax.Array, Metrics]]:
@@ -38,14 +47,53 @@ def _shared_loss(model: ModelConfig, _setup: Hashable) -> Callable[..., Any]:
 
 
 @lru_cache(maxsize=16)
-def compiled_count(model: ModelConfig) -> Callable[[Parameters, Any], tuple[jax.Array, dict[str, Any]]]:
-    """Return a function from params and a batch to its count, and a dict whose keys are the `LossCount.token_means`."""
+def compiled_count(model: ModelConfig, with_numbers: bool) -> Callable[[Parameters, Any], BatchCount]:
+    """Return a function from params and a validation batch to its count. It makes no forward pass.
 
-    def count_of(params: Parameters, batch: Any) -> tuple[jax.Array, dict[str, Any]]:
+    Its numbers are empty unless ``with_numbers``, since further outputs may change the last bits of a stored run.
+    """
+
+    def count_of(params: Parameters, batch: Any) -> BatchCount:
         count = read_count(measured_loss(model), params, batch, None)
-        return count.weight_of(batch, None), dict.fromkeys(count.token_means)
+        numbers = count.numbers_of(batch, None) if with_numbers else LossNumbers(np.zeros(0, np.float32))
+        return BatchCount(count.weight_of(batch, None), numbers, dict.fromkeys(count.token_means))
 
     return jax.jit(count_of)
+
+
+def count_batches(
+    model: ModelConfig, params: Parameters, batches: Sequence[Any], loss_of: Callable[[Any], float]
+) -> tuple[list[float], Collection[str]]:
+    """Return the weight of each validation batch of a custom model, and the metrics that take the same weights.
+
+    A weight is read from the traced loss. If that has another count which would weight these batches differently, up to
+    eight further calls of ``loss_of``, from a batch to its loss, decide between them. They depend only on the params
+    and the batches, so that all processes and a replay decide alike.
+    """
+    compiled = compiled_count(model, numerics_of(model).measures_validation_weights)
+
+    def count(batch: Any) -> BatchCount:
+        batch_count: BatchCount = jax.device_get(compiled(params, batch))
+        return batch_count
+
+    def numbers_of(batch: Any) -> LossNumbers:
+        return count(batch).numbers
+
+    counts = list(map(count, batches))
+    weights = [float(batch_count.weight) for batch_count in counts]
+    token_means = counts[0].token_means
+    has_same_numbers = len({len(batch_count.numbers.values) for batch_count in counts}) == 1
+    if not has_same_numbers or count_rows(batches[0]) < 2:  # one example has no halves, and two may not fit
+        return weights, token_means
+
+    numbers = np.array([batch_count.numbers.values for batch_count in counts], float).T  # (number, batch)
+    has_rival = any(are_counts(rival) and not are_proportional(weights, rival, tolerance=0) for rival in numbers)
+    if not has_rival or not (splits := make_splits(batches, numbers_of)):
+        return weights, token_means
+    verdict = judge_weights(splits, loss_of, lambda batch: float(count(batch).weight), numbers_of)
+    if verdict.count_index is None or not are_counts(numbers[verdict.count_index]):
+        return weights, token_means
+    return numbers[verdict.count_index].tolist(), token_means
 
 
 def evaluation_mesh(config: RunConfig) -> Mesh | None:
@@ -67,29 +115,34 @@ def scores(
     """Measure parameters on validation batches (batches, batch, context + 1), summed in their order.
 
     Batches count equally, or by their ``sizes`` [examples]. The loss of a custom model counts by its
-    `workbench.models.batch_weights`. ``mesh`` is that of sharded parameters. ``on_batch`` is called whenever the
+    `count_batches`. ``mesh`` is that of sharded parameters. ``on_batch`` is called whenever the
     device has finished a batch.
     """
-    measure = compiled_loss(model)
-    outputs = []
-    with matmul_precision(model), ExitStack() as contexts:
-        if mesh is not None and kernel_here(model) in (SPLASH, CUDNN):  # XLA cannot divide a kernel among devices
-            contexts.enter_context(jax.sharding.use_abstract_mesh(mesh.abstract_mesh))
-        for batch in batches:
-            outputs.append(measure(parameters, batch))
-            if on_batch is not None:
-                jax.block_until_ready(outputs[-1])
-                on_batch()
-    losses, all_metrics = zip(*outputs, strict=True)
+
+    def measure(batch: Any) -> tuple[jax.Array, Metrics]:
+        with matmul_precision(model), ExitStack() as contexts:
+            if mesh is not None and kernel_here(model) in (SPLASH, CUDNN):  # XLA cannot divide a kernel among devices
+                contexts.enter_context(jax.sharding.use_abstract_mesh(mesh.abstract_mesh))
+            output = compiled(parameters, batch)
+        if on_batch is not None:
+            jax.block_until_ready(output)
+            on_batch()
+        return output
+
+    compiled = compiled_loss(model)
+    losses, all_metrics = zip(*map(measure, batches), strict=True)
     size_weights = _normalise(sizes or [1] * len(losses))
     weights = size_weights
     token_means: Collection[str] = ()
     if model.own and numerics_of(model).weighs_batches and len(losses) > 1:
-        counts, names = zip(*(compiled_count(model)(parameters, batch) for batch in batches), strict=True)
-        weights = _normalise([metrics.get(TOKENS, count) for metrics, count in zip(all_metrics, counts, strict=True)])
+        if TOKENS in all_metrics[0]:
+            counts = [metrics[TOKENS] for metrics in all_metrics]
+            token_means = compiled_count(model, False)(parameters, batches[0]).token_means
+        else:
+            counts, token_means = count_batches(model, parameters, batches, lambda batch: float(measure(batch)[0]))
+        weights = _normalise(counts)
         if min(weights) == 1:  # if a short batch has the count of the others, the loss shows none
             weights = size_weights
-        token_means = names[0]
     # A batch without tokens has the loss 0 / 0.
     loss = sum(weight * float(loss) for loss, weight in zip(losses, weights, strict=True) if weight) / sum(weights)
     accuracy = None

@@ -19,7 +19,7 @@ from tests.training.trial.trials import trial_note
 from workbench.config import ConfigError
 from workbench.models import linen_adapter, linen_variables, nnx_adapter, nnx_state, pure_adapter, returned_state
 from workbench.models.custom import custom_model
-from workbench.training.trial import plain_loop, subject
+from workbench.training.trial import plain_loop, plain_models, subject
 from workbench.training.written_tensors import written_names
 
 ALONE = {
@@ -266,6 +266,26 @@ class NamedNoise(linen.Module):
         return linen.Dense(4)(x + train * noise)
 
 
+class Dotted(linen.Module):
+    @linen.compact
+    def __call__(self, x, train):
+        x = linen.BatchNorm(not train, name="layers.0.norm")(x)
+        return self.param("out.scale", linen.initializers.ones, 4) * linen.Dense(4, name="layers.0")(x)
+
+
+class Paired(linen.Module):
+    """A param and a variable that are tuples."""
+
+    @linen.compact
+    def __call__(self, x, train):
+        kernel, bias = self.param("affine", lambda key: (jnp.eye(4), jnp.zeros(4)))
+        moments = self.variable("moments", "inputs", lambda: (jnp.zeros(()), jnp.int32(0)))
+        total, count = moments.value
+        if train and not self.is_initializing():
+            moments.value = (total + x.mean(), count + 1)
+        return (x - total / (count + 1)) @ kernel + bias
+
+
 def linen_model(module):
     return lambda: wb.Model(module, kinds.bound_loss, example=dense(0, 0, 1))
 
@@ -283,11 +303,16 @@ RIGHT_MODELS |= {
 RIGHT_MODELS |= {
     "named_noise": (linen_model(NamedNoise()), dense),
     "late_state": (linen_model(stateful.LateState()), dense),
+    "dotted_names": (linen_model(Dotted()), dense),
+    "tuple_variables": (linen_model(Paired()), dense),
+    "sown_in_a_branch": (linen_model(stateful.Debugged()), dense),
 }
 
 
 @pytest.mark.filterwarnings("ignore:Using 'Module.sow:DeprecationWarning")
-@pytest.mark.slow_except("sowing", "tied", "harmless_leftovers", "scanned_dropout", "named_noise", "bare_state")
+@pytest.mark.slow_except(
+    "sowing", "tied", "harmless_leftovers", "scanned_dropout", "named_noise", "bare_state", "tuple_variables"
+)
 @pytest.mark.parametrize("name", RIGHT_MODELS)
 def test_a_right_model_passes_by_its_traces_alone(name, monkeypatch):
     monkeypatch.delattr(plain_loop, "compile_if_fits")
@@ -326,8 +351,9 @@ def test_a_model_that_differs_from_itself_gets_a_note():
 
 
 @pytest.mark.slow
-def test_an_error_in_the_plain_loop_is_a_note():
-    assert "could not be checked" in trial_note(linen_model(stateful.Debugged()))
+def test_an_error_in_the_plain_loop_is_a_note(monkeypatch):
+    monkeypatch.delattr(plain_models.PlainNnx, "loss")
+    assert "AttributeError" in trial_note(tied)
 
 
 # Adapters that are wrong
@@ -356,6 +382,10 @@ def stop_grads(module, tensors, variables, load=nnx_adapter._load_tensors):
 
 def survey_evaluation(initializer, train, watch=linen_variables.LinenInitializer._watch_init):
     return watch(initializer, train=False)
+
+
+def keep_first_leaf(names, collections, by_name=linen_adapter.LinenNames.state_by_name):
+    return {name: array for name, array in by_name(names, collections).items() if name.endswith(".0")}
 
 
 def running_mean():
@@ -391,6 +421,7 @@ MENDS = {
     ),
     "random constants": (nnx_adapter, "_survey_variables", store_no_constants, stateful.as_attribute, "rngs"),
     "grads": (nnx_adapter, "_load_tensors", stop_grads, tied, "grad of again"),
+    "tuple variables": (linen_adapter.LinenNames, "state_by_name", keep_first_leaf, linen_model(Paired()), "inputs.1"),
     "variables of training": (
         linen_variables.LinenInitializer,
         "_watch_init",

@@ -73,8 +73,31 @@ def test_a_wrong_weight_of_micro_batches_is_refused_with_the_true_counts(form, r
     assert refusal.value.key == "model"
 
 
-def test_a_wrong_weight_of_validation_batches_is_a_note():
-    assert "32 : 4" in note_of("chunked", **VALIDATING)
+def validation_of(form, **settings):
+    """Return the trial's note, the first validation loss, and the loss of all validation batches as one."""
+    learner, program = learner_of(
+        config_of(masked_mean, data=padded, fragments=1, **{"model.custom.form": form}, **settings)
+    )
+    whole = jax.tree.map(lambda *rows: np.concatenate(rows), *program.heldout)
+    expected = np.mean(np.square(whole["x"]), where=whole["labels"] != 0)
+    return program.trial_note, program.scores(learner.weights()).loss, pytest.approx(expected, rel=1e-5)
+
+
+@pytest.mark.slow_except("chunked")
+@pytest.mark.parametrize("form", ["chunked", "capped"])
+def test_validation_batches_get_the_count_that_gives_the_loss_of_the_whole(form):
+    note, loss, expected = validation_of(form, eval_batches=5)
+    assert (note, loss) == (None, expected)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("settings", "counts"), [({"model.numerics": 4}, "32 : 4"), ({"data.custom.rows": 1}, "8 : 1")]
+)
+def test_a_wrong_weight_of_validation_batches_that_stays_is_a_note(settings, counts):
+    note, loss, expected = validation_of("chunked", **settings)
+    assert counts in note
+    assert loss != expected
 
 
 def test_the_returned_count_gives_the_loss_of_the_whole():

@@ -10,7 +10,16 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from workbench.models.dataflow import CONSTANT, Node, ancestors, dependents, evaluate, fingerprints, skip_operations
+from workbench.models.dataflow import (
+    CONSTANT,
+    Node,
+    ancestors,
+    dependents,
+    evaluate,
+    fingerprints,
+    skip_operations,
+)
+from workbench.training.trial.subject import compile_if_fits
 
 Pairs = dict[Any, tuple[Node, Node]]
 """The two computations of each of some float32 arrays."""
@@ -40,6 +49,8 @@ def unequal_pairs(pairs: Pairs, keys: list[Node]) -> Pairs:
             return Node(CONSTANT, node.shape, node.dtype, source=number)
         if node.operation == _CONVERT and (original := _before_round_trip(node, operands[0])) is not None:
             return original
+        if node.operation == "mul" and (factor := _factor_beside_one(node, operands)) is not None:
+            return factor
         return _with_operands(node, operands)
 
     pairs = _rewrite(pairs, simplify)
@@ -49,6 +60,25 @@ def unequal_pairs(pairs: Pairs, keys: list[Node]) -> Pairs:
 
     shared: dict[int, Node] = {}
     return _rewrite(unequal, lambda node, operands: shared.setdefault(numbers[node], _with_operands(node, operands)))
+
+
+def with_known_counts(pairs: Pairs, inputs: Any, args: Any) -> Pairs:
+    """Return some pairs with each integer scalar and each key as a constant, however each side derives it.
+
+    Their values are computed from the arguments that the nodes ``inputs`` stand for.
+    """
+    counts = [node for node in ancestors(pairs) if node.operands and not node.shape and _is_count_or_key(node)]
+    if not counts:
+        return pairs
+    compute = compile_if_fits(lambda *args: evaluate(counts, inputs, args), *args)
+    values = dict(zip(counts, compute(*args), strict=True))
+
+    def replace(node: Node, operands: tuple[Node, ...]) -> Node:
+        if node in values:
+            return Node(CONSTANT, node.shape, node.dtype, source=values[node])
+        return _with_operands(node, operands)
+
+    return _rewrite(pairs, replace)
 
 
 def measure_deviations(pairs: Pairs, inputs: Any, *args: Any) -> dict[Any, Deviation]:
@@ -64,11 +94,6 @@ def measure_deviations(pairs: Pairs, inputs: Any, *args: Any) -> dict[Any, Devia
     return deviations
 
 
-def is_half_precision(node: Node) -> bool:
-    """Return whether a node holds floats of fewer than 32 bits."""
-    return node.dtype is not None and jnp.issubdtype(node.dtype, jnp.floating) and node.dtype.itemsize < 4
-
-
 def _rewrite(pairs: Pairs, replace: Callable[[Node, tuple[Node, ...]], Node]) -> Pairs:
     """Return a copy of a graph, in which ``replace`` has made each node from the old one and its new operands."""
     new_nodes: dict[Node, Node] = {}
@@ -82,6 +107,20 @@ def _with_operands(node: Node, operands: tuple[Node, ...]) -> Node:
     if not operands:
         return node
     return Node(node.operation, node.shape, node.dtype, operands, node.source, node.position)
+
+
+def _is_count_or_key(node: Node) -> bool:
+    kinds = (jnp.integer, jax.dtypes.prng_key)
+    return node.dtype is not None and any(jnp.issubdtype(node.dtype, kind) for kind in kinds)
+
+
+def _factor_beside_one(product: Node, factors: tuple[Node, ...]) -> Node | None:
+    """Return the array that a product multiplies by a constant 1; else None."""
+    for scalar, other in (factors, factors[::-1]):
+        is_one = scalar.operation == CONSTANT and not scalar.shape and scalar.source == 1
+        if is_one and (other.shape, other.dtype) == (product.shape, product.dtype):
+            return other
+    return None
 
 
 def _fixed_key(node: Node) -> Node:

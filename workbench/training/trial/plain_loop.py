@@ -18,17 +18,17 @@ import numpy as np
 from workbench.config.groups import CUSTOM_NUMERICS
 from workbench.host.cores import free_memory
 from workbench.models.adapters import Tensors
-from workbench.models.dataflow import ancestors, depends_on, trace
+from workbench.models.dataflow import ancestors, depends_on, is_half_precision, trace
 from workbench.models.freezing import summarise_names
 from workbench.models.numerics import numerics_of
 from workbench.models.variables import from_tensor, to_tensor
 from workbench.training.memory import nbytes_of
-from workbench.training.trial.equal_traces import Pairs, is_half_precision, measure_deviations, unequal_pairs
+from workbench.training.trial.equal_traces import Pairs, measure_deviations, unequal_pairs
 from workbench.training.trial.plain_models import LivingModel, PlainNnx, build_plain_model, like_of
 from workbench.training.trial.subject import TrialFindings, TrialSubject, check_fits, compile_if_fits, trial_key
 
 UPDATE_FACTOR = 0.9
-"""Factor on the params after each step. It stands for the optimiser, which both sides would share."""
+"""Factor on the params after each step. It stands for the optimiser, which `plain_optimizer` compares."""
 BUILDS = 3
 """Calls of a function of ``rngs``: for the adapter in both modes, and for the plain model."""
 TOLERANCE = 1e-3

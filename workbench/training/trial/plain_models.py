@@ -16,7 +16,6 @@ import jax.numpy as jnp
 import numpy as np
 from flax import core, errors, linen, nnx, traverse_util
 
-from workbench.algorithms.fragments import STATISTIC
 from workbench.models.adapters import Tensors, with_mode
 from workbench.models.custom import CustomModel
 from workbench.models.nnx_state import mark_traced_arrays
@@ -193,28 +192,34 @@ class PlainLinen:
         self._module = model.declared.module
         self._loss = with_mode(model.declared.loss)
         self._streams = model.adapter.streams
-        state_names = {spec.name for spec in model.tensors if spec.kind == STATISTIC}
-        variables: dict[_Path, Any] = {}
-        for name, tensor in tensors.items():
-            path = tuple(name.split("."))
-            if name in state_names:
-                variables[path] = from_tensor(tensor, model.adapter.variables.get(name, tensor))
-            else:
-                variables["params", *path] = tensor
-        self._variables = variables
+        names = traverse_util.flatten_dict(model.adapter.collections)  # by path; a variable may be a pytree
+        state = {name: from_tensor(tensors[name], like) for name, like in model.adapter.variables.items()}
+        self._variables: dict[_Path, Any] = jax.tree.map((tensors | state).__getitem__, names)
         self._sown_paths: set[_Path] = set()
+        self._left_out = {"perturbations"}
 
     def read(self) -> Tensors:
-        return {_name_of(path).removeprefix("params."): array for path, array in self._variables.items()}
+        arrays: Tensors = {}
+        for path, variable in self._variables.items():
+            arrays |= _leaves_by_name(variable, _without_params(path))
+        return arrays
 
     def write(self, arrays: Tensors) -> None:
-        for path, name in zip(self._variables, self.read(), strict=True):
-            self._variables[path] = arrays.get(name, self._variables[path])
+        for path, variable in self._variables.items():
+            self._variables[path] = _replace_leaves(variable, arrays, _without_params(path))
 
     def attributes(self) -> dict[str, Any]:
         return {}
 
     def loss(self, batch: Any, key: jax.Array, train: bool) -> jax.Array:
+        if "intermediates" not in self._left_out:
+            try:
+                return self._make_pass(batch, key, train)
+            except Exception:  # what one branch of a cond sows cannot be collected, so its loop does not ask for it
+                self._left_out.add("intermediates")
+        return self._make_pass(batch, key, train)
+
+    def _make_pass(self, batch: Any, key: jax.Array, train: bool) -> jax.Array:
         apply = partial(self._apply, batch, key, train)
         if not train:
             with suppress(errors.ModifyScopeVariableError):
@@ -231,7 +236,7 @@ class PlainLinen:
         """Return the loss and the mutable variables after a forward pass."""
         variables = traverse_util.unflatten_dict(self._variables)
         rngs = dict.fromkeys(["params", "dropout", *(self._streams if train else ())], key)
-        mutable = core.DenyList(("params", "perturbations", *read_only))
+        mutable = core.DenyList(("params", *self._left_out, *read_only))
 
         def call_loss(bound: linen.Module) -> Any:
             vars(bound)["apply"] = partial(_apply_inside, bound, set(variables), rngs)
@@ -241,15 +246,25 @@ class PlainLinen:
             result, updated = self._module.apply(variables, method=call_loss, mutable=mutable, rngs=rngs)
             updated = traverse_util.flatten_dict(linen.meta.unbox(updated))
             returned = _returned_state(result, variables)
-            for path, array in self._variables.items():
-                if _name_of(path) in returned and updated.get(path, array) is array:  # else the module keeps it
-                    updated[path] = returned[_name_of(path)]
+            for path, variable in self._variables.items():
+                is_returned = not returned.keys().isdisjoint(_leaves_by_name(variable, path))
+                if is_returned and _has_same_leaves(updated.get(path, variable), variable):  # else the module keeps it
+                    updated[path] = _replace_leaves(variable, returned, path)
             return _value_of(result), updated
 
         if "batch_stats" not in variables:
             return forward()
         on_one_device = jax.vmap(forward, axis_name="batch", axis_size=1, out_axes=None)  # as under pmap
         return on_one_device()
+
+
+def _without_params(path: _Path) -> _Path:
+    """Return the part of a variable's path that is in its name."""
+    return path[1:] if path[0] == "params" else path
+
+
+def _has_same_leaves(tree: Any, other: Any) -> bool:
+    return list(map(id, jax.tree.leaves(tree))) == list(map(id, jax.tree.leaves(other)))
 
 
 def _missed_without(collection: str, apply: Callable[..., Any]) -> str:

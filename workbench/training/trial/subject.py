@@ -18,6 +18,7 @@ from workbench.algorithms.row_blocks import whole_name
 from workbench.host.cores import free_memory
 from workbench.models.adapters import Tensors
 from workbench.models.custom import custom_model
+from workbench.training.batch_splits import shapes_of
 from workbench.training.batch_tokens import split_step
 from workbench.training.program import TrainingProgram
 from workbench.training.step import peak_bytes
@@ -108,12 +109,6 @@ class TrialSubject:
             if not tensors[name].any():
                 tensors[name] = np.asarray(ZERO_DEVIATION * rng.standard_normal(tensors[name].shape, np.float32))
         return tensors
-
-
-def shapes_of(batch: Any) -> Any:
-    """Return a value that is equal for batches with the same structure, shapes and dtypes."""
-    leaves, structure = jax.tree.flatten(batch)
-    return structure, [(np.shape(leaf), getattr(leaf, "dtype", type(leaf))) for leaf in leaves]
 
 
 def trial_key(number: int) -> jax.Array:

@@ -17,9 +17,11 @@ from workbench.models.dataflow import depends_on, trace
 from workbench.models.freezing import summarise_names
 from workbench.models.numerics import numerics_of
 from workbench.models.refusals import ModelProblems, model_refusal
+from workbench.training.optimizers import INNER_OPTIMIZERS
 from workbench.training.program import TrainingProgram
 from workbench.training.trial.initial_values import check_same_start
 from workbench.training.trial.plain_loop import compare_with_plain_loop
+from workbench.training.trial.plain_optimizer import compare_with_plain_optimizer
 from workbench.training.trial.split_batches import check_training_weights, check_validation_weights
 from workbench.training.trial.subject import TrialFindings, TrialSubject, compile_if_fits, trial_key
 
@@ -77,6 +79,8 @@ def _choose_checks(subject: TrialSubject, in_one_process: bool) -> dict[str, Che
     checks["the seeding of its initial values"] = partial(check_same_start, in_one_process=in_one_process)
     if numerics.passes_train_flag:
         checks["its equality with a plain loop"] = compare_with_plain_loop
+    if numerics.passes_model_tree and config.inner.optimizer not in INNER_OPTIMIZERS:
+        checks["its optimiser"] = compare_with_plain_optimizer
     if numerics.weighs_batches:
         checks["the weight of its micro-batches"] = check_training_weights
     if numerics.weighs_batches and config.eval_every:
