@@ -1,4 +1,4 @@
-"""What the trace of a training step shows about tensors that may be state or params."""
+"""Evidence from the trace of a training step on whether tensors are state or params."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from workbench.models.name_trees import leaves_by_name, name_leaves
 
 
 class StateEvidence(NamedTuple):
-    """How a loss uses some tensors, for which it returns values of their shapes.
+    """The use that a loss makes of some tensors, for which it returns values of their shapes.
 
     Attributes
     ----------
