@@ -79,6 +79,22 @@ def make_splits(all_batches: Sequence[Any], numbers_of: Callable[[Any], LossNumb
     return splits
 
 
+def make_time_major_splits(all_batches: Sequence[Any], numbers_of: Callable[[Any], LossNumbers]) -> list[BatchSplit]:
+    """Return `make_splits` for arrays (time, batch, …); none if the largest array has no such axes."""
+    leaves, structure = jax.tree.flatten(all_batches[0])
+    leading_axes = np.shape(max(leaves, key=np.size, default=0))[:2]
+    if len(leading_axes) < 2 or min(leading_axes) < 2:
+        return []
+    is_time_major = structure.unflatten([np.shape(leaf)[:2] == leading_axes for leaf in leaves])
+
+    def swap_axes(batch: Any) -> Any:
+        return jax.tree.map(lambda leaf, swaps: leaf.swapaxes(0, 1) if swaps else leaf, batch, is_time_major)
+
+    batches = [swap_axes(batch) for batch in all_batches if shapes_of(batch) == shapes_of(all_batches[0])]
+    splits = make_splits(batches, lambda batch: numbers_of(swap_axes(batch)))
+    return [BatchSplit(*map(swap_axes, split)) for split in splits]
+
+
 def count_rows(batch: Any) -> int:
     """Return the examples in a batch: the leading axis of its largest array, or 0 if it has none."""
     largest: Any = max(jax.tree.leaves(batch), key=np.size, default=0)

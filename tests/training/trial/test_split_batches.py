@@ -126,6 +126,34 @@ def test_a_loss_that_cannot_be_split_gets_one_note():
     assert trial_note(contrastive, data=padded, **ACCUMULATING, **VALIDATING).count("tokens") == 1
 
 
+def test_a_time_major_batch_passes():
+    def sequences(seed, learner, n):
+        x = np.random.default_rng([learner + 1, n]).standard_normal((6, 4, 8), np.float32)
+        return x, x.sum(axis=(0, 2))
+
+    def model():
+        return init, lambda params, batch: jnp.mean((batch[0].mean(axis=0) @ params["w"] - batch[1]) ** 2)
+
+    assert trial_note(model, data=sequences, **ACCUMULATING, **VALIDATING) is None
+
+
+def one_example(*, is_masked=False, declares=False):
+    def loss(params, batch):
+        count = (batch["labels"] != 0).sum() if is_masked else 8
+        errors = jnp.square(batch["x"].reshape(8) - params["w"])
+        return errors.sum() / count, {"tokens": count} if declares else {}
+
+    return init, loss
+
+
+def test_a_loss_of_one_example_gets_a_note_only_if_a_count_varies_and_is_not_returned():
+    settings = {"data": padded, "data.custom.rows": 1, **VALIDATING}
+    assert trial_note(one_example, **settings, **ACCUMULATING) is None
+    settings["model.custom.is_masked"] = True
+    assert "tokens" in trial_note(one_example, **settings)
+    assert trial_note(one_example, **settings, **{"model.custom.declares": True}) is None
+
+
 @pytest.mark.slow
 def test_terms_with_different_counts_get_a_note_until_one_is_returned():
     assert "tokens" in note_of("two counts", **ACCUMULATING)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import jax
+import numpy as np
 
 from workbench.models.batch_weights import LossCount, LossNumbers, read_count
 from workbench.models.building import measured_loss
@@ -15,11 +17,14 @@ from workbench.models.loss_metrics import TOKENS
 from workbench.models.numerics import numerics_of
 from workbench.training import batch_splits
 from workbench.training.batch_splits import (
+    BatchSplit,
     SplitVerdict,
+    are_counts,
     count_rows,
     exchange_rows,
     judge_weights,
     make_splits,
+    make_time_major_splits,
     repeat_example,
     shapes_of,
 )
@@ -65,7 +70,7 @@ def check_training_weights(subject: TrialSubject, findings: TrialFindings) -> No
 
     numbers_of = partial(jax.jit(count.numbers_of), key=key)
     splits = make_splits(batches, numbers_of)
-    if not splits:
+    if not splits or not _can_score(subject, batches, splits, numbers_of, findings):
         return
     params = subject.nonzero_tensors
     if shapes_of(splits[0].first) != shapes_of(batches[0]):
@@ -75,8 +80,12 @@ def check_training_weights(subject: TrialSubject, findings: TrialFindings) -> No
 
     def judge(loss_key: jax.Array | None) -> SplitVerdict:
         compiled = compile_if_fits(partial(measured_loss(config.model), key=loss_key), params, splits[0].first)
-        return judge_weights(
-            splits, lambda batch: float(compiled(params, batch)[0]), lambda batch: float(weigh(batch, key)), numbers_of
+        return _judge_on_either_axis(
+            batches,
+            splits,
+            lambda batch: float(compiled(params, batch)[0]),
+            lambda batch: float(weigh(batch, key)),
+            numbers_of,
         )
 
     with matmul_precision(config.model):
@@ -115,7 +124,7 @@ def check_validation_weights(subject: TrialSubject, findings: TrialFindings) -> 
         return
     with matmul_precision(model):
         compiled = compiled_loss(model)
-        if TOKENS in compiled(params, batches[0])[1]:
+        if TOKENS in compiled(params, batches[0])[1] or not _can_score(subject, batches, splits, numbers_of, findings):
             return
         if shapes_of(splits[0].first) != shapes_of(batches[0]):
             compiled = compile_if_fits(measured_loss(model), params, splits[0].first)
@@ -123,7 +132,7 @@ def check_validation_weights(subject: TrialSubject, findings: TrialFindings) -> 
         def loss_of(batch: Any) -> float:
             return float(compiled(params, batch)[0])
 
-        verdict = judge_weights(splits, loss_of, lambda batch: float(count(batch).weight), numbers_of)
+        verdict = _judge_on_either_axis(batches, splits, loss_of, lambda batch: float(count(batch).weight), numbers_of)
         if verdict.is_right:
             return
         if verdict.count_index is None:
@@ -136,6 +145,46 @@ def check_validation_weights(subject: TrialSubject, findings: TrialFindings) -> 
     true_weights = _list_true_weights([batches[index] for index in alike], numbers_of, verdict)
     if not _are_proportional(weights, true_weights):  # the steps are right, so the run trains
         findings.notes.append(_describe_wrong_weights("validation batches", weights, true_weights))
+
+
+def _can_score(
+    subject: TrialSubject,
+    batches: Sequence[Any],
+    splits: Sequence[BatchSplit],
+    numbers_of: Callable[[Any], LossNumbers],
+    findings: TrialFindings,
+) -> bool:
+    """Return whether the loss takes the splits, in which a batch of one example is doubled.
+
+    If it does not, that is noted only if the batches differ in a count, since otherwise every count weights them alike.
+    """
+    if shapes_of(splits[0].first) == shapes_of(batches[0]):
+        return True
+    with suppress(Exception):
+        jax.eval_shape(measured_loss(subject.config.model), subject.tensors, splits[0].first)
+        return True
+    alike = [batch for batch in batches if shapes_of(batch) == shapes_of(batches[0])]
+    numbers = np.array([numbers_of(batch).values for batch in alike], float).T  # (number, batch)
+    if any(are_counts(counts) and np.ptp(counts) for counts in numbers):
+        findings.notes.append(f"its loss takes only one example, so the weight of a batch is not checked; {_ADVICE}")
+    return False
+
+
+def _judge_on_either_axis(
+    batches: Sequence[Any],
+    splits: Sequence[BatchSplit],
+    loss_of: Callable[[Any], float],
+    weight_of: Callable[[Any], float],
+    numbers_of: Callable[[Any], LossNumbers],
+) -> SplitVerdict:
+    """Return `judge_weights`. If no count fits the ``splits``, their rows may be time steps, so try the next axis."""
+    verdict = judge_weights(splits, loss_of, weight_of, numbers_of)
+    if verdict.is_right or verdict.count_index is not None:
+        return verdict
+    time_major = make_time_major_splits(batches, numbers_of)
+    if time_major and judge_weights(time_major, loss_of, weight_of, numbers_of).is_right:
+        return SplitVerdict(is_right=True)
+    return verdict
 
 
 def _read_count(subject: TrialSubject, batch: Any) -> LossCount:
