@@ -85,7 +85,7 @@ def make_time_major_splits(all_batches: Sequence[Any], numbers_of: Callable[[Any
     leading_axes = np.shape(max(leaves, key=np.size, default=0))[:2]
     if len(leading_axes) < 2 or min(leading_axes) < 2:
         return []
-    is_time_major = structure.unflatten([np.shape(leaf)[:2] == leading_axes for leaf in leaves])
+    is_time_major = jax.tree.unflatten(structure, [np.shape(leaf)[:2] == leading_axes for leaf in leaves])
 
     def swap_axes(batch: Any) -> Any:
         return jax.tree.map(lambda leaf, swaps: leaf.swapaxes(0, 1) if swaps else leaf, batch, is_time_major)
