@@ -175,6 +175,14 @@ def test_frozen_of_a_wrong_form_is_named_beside_the_other_problems(form):
     assert all(word in line for word in ("3 problems", "frozen", "nnx.Not", "layers", "kinds"))
 
 
+def test_a_stored_run_freezes_all_keys_of_a_dict():
+    def model(rngs):
+        declared = declaring(rngs)
+        return wb.Model(declared.module, loss, frozen={"layers.0.bias": True, "layers.1.bias": False})
+
+    assert frozen_names(model, **{"model.numerics": 4}) == ["layers.0.bias", "layers.1.bias"]
+
+
 @pytest.mark.parametrize("layers", ["layers", "(layers)", "(x)?layers"])
 def test_layers_without_a_group_of_digits_is_named(layers):
     assert repr(layers) in refusal_of(layers=layers)

@@ -170,8 +170,11 @@ def _describe(factory: Callable[..., Any], config: ModelConfig, axes: LogicalAxe
     recognise = numerics_of(config).recognises_tensor_kinds
     tensors = read_tensors(adapter, model.kinds, model.layers, recognise, problems)
     frozen = frozenset(spec.name for spec in tensors)  # after a wrong glob, any tensor may be meant
+    declared_frozen = model.frozen
+    if isinstance(declared_frozen, Mapping) and not numerics_of(config).checks_frozen_dicts:
+        declared_frozen = list(declared_frozen)
     with problems.collecting():
-        frozen = select_frozen_names(adapter, tensors, model.frozen, config.frozen)
+        frozen = select_frozen_names(adapter, tensors, declared_frozen, config.frozen)
     check_dtypes(tensors, frozen | adapter.variables.keys(), problems)
     problems.raise_if_any()
 

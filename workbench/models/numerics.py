@@ -74,6 +74,8 @@ class NumericsFlags:
         """The global random generators of Python, numpy and PyTorch are seeded while a custom model is made."""
         self.keeps_returned_state: Final = is_fifth
         """State that a custom loss returns is kept in any pytree, with or without the name of its collection."""
+        self.checks_frozen_dicts: Final = is_fifth
+        """A dict as ``frozen`` is refused unless all its values are True; before, all its keys were frozen."""
         self.skips_random_divisors: Final = is_fifth
         """A random number by which a loss divides, such as a noise level, is not the weight of its micro-batch."""
         self.measures_validation_weights: Final = is_fifth
