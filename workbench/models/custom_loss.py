@@ -25,6 +25,8 @@ def custom_loss(
 ) -> Callable[..., tuple[jax.Array, dict[str, Any]]]:
     """Return the loss and its metrics as a function of (params, batch, key); without a key the model is evaluated.
 
+    An evaluation draws its noise by a fourth argument, the ``index`` of the batch in the validation set.
+
     Parameters
     ----------
     config
@@ -34,16 +36,21 @@ def custom_loss(
     """
     model = custom_model(config)
     counts_tokens = numerics_of(config).counts_custom_tokens
+    varies_keys = numerics_of(config).varies_validation_keys
     likely_params = _names_marked(model, LIKELY_PARAM)
     state_names = {tensor.name for tensor in model.tensors if tensor.kind == STATISTIC} | model.variables.keys()
     state_names |= _names_marked(model, IN_COLLECTION) - likely_params
 
-    def loss(params: Tensors, batch: Any, key: jax.Array | None = None) -> tuple[jax.Array, dict[str, Any]]:
+    def loss(
+        params: Tensors, batch: Any, key: jax.Array | None = None, index: Any = 0
+    ) -> tuple[jax.Array, dict[str, Any]]:
         train = key is not None
         tensors = _cast_params(params, config.dtype, state_names)
         batch = jax.tree.map(partial(_cast, config.dtype), batch)
         if key is None:
             key = jax.random.key(0)
+            if varies_keys:
+                key = jax.random.fold_in(key, index)
         apply = partial(model.axes.call, partial(model.adapter.apply, train=train), sizes=mesh_sizes)
         (value, metrics), written = apply(tensors, batch, key)
         if cast_state := {name for name in likely_params & written.keys() if tensors[name] is not params[name]}:

@@ -72,6 +72,8 @@ class NumericsFlags:
         """A layer whose author fixed its mode, such as a BatchNorm on its running average, keeps it in training."""
         self.seeds_global_generators: Final = is_fifth
         """The global random generators of Python, numpy and PyTorch are seeded while a custom model is made."""
+        self.varies_validation_keys: Final = is_fifth
+        """Each validation batch of a custom model has a random key of its own, the same in every evaluation."""
         self.keeps_returned_state: Final = is_fifth
         """State that a custom loss returns is kept in any pytree, with or without the name of its collection."""
         self.checks_frozen_dicts: Final = is_fifth

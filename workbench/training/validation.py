@@ -36,29 +36,40 @@ class BatchCount(NamedTuple):
     token_means: dict[str, None]
 
 
-def compiled_loss(model: ModelConfig) -> Callable[[Parameters, np.ndarray], tuple[jax.Array, Metrics]]:
-    """Return the jitted loss of one batch (batch, context + 1) [nat] with its metrics, without a gradient."""
+def compiled_loss(model: ModelConfig) -> Callable[..., tuple[jax.Array, Metrics]]:
+    """Return the jitted loss of params and one batch (batch, context + 1) [nat] with its metrics, without a gradient.
+
+    That of a custom model may also get the ``index`` of the batch in the validation set, by which it draws its noise.
+    """
     return _shared_loss(model, program_key())
 
 
 @lru_cache(maxsize=16)
 def _shared_loss(model: ModelConfig, _setup: Hashable) -> Callable[..., Any]:
-    return jit_for_call(measured_loss(with_kernel(model, kernel_here(model))))
+    compiled = jit_for_call(measured_loss(with_kernel(model, kernel_here(model))))
+    if not model.own:
+        return compiled
+    return lambda params, batch, index=0: compiled(params, batch, None, np.uint32(index))
 
 
 @lru_cache(maxsize=16)
-def compiled_count(model: ModelConfig, with_numbers: bool) -> Callable[[Parameters, Any], BatchCount]:
-    """Return a function from params and a validation batch to its count. It makes no forward pass.
+def compiled_count(model: ModelConfig, with_numbers: bool) -> Callable[..., BatchCount]:
+    """Return a function from the arguments of `compiled_loss` to the batch's count. It makes no forward pass.
 
     Its numbers are empty unless ``with_numbers``, since further outputs may change the last bits of a stored run.
     """
+    skips_noise = numerics_of(model).skips_random_divisors
 
-    def count_of(params: Parameters, batch: Any) -> BatchCount:
-        count = read_count(measured_loss(model), params, batch, None)
-        numbers = count.numbers_of(batch, None) if with_numbers else LossNumbers(np.zeros(0, np.float32))
-        return BatchCount(count.weight_of(batch, None), numbers, dict.fromkeys(count.token_means))
+    def loss(params: Parameters, batch: Any, index: jax.Array) -> tuple[jax.Array, Metrics]:
+        return measured_loss(model)(params, batch, None, index)
 
-    return jax.jit(count_of)
+    @jax.jit
+    def count_of(params: Parameters, batch: Any, index: jax.Array) -> BatchCount:
+        count = read_count(loss, params, batch, index, skips_noise)
+        numbers = count.numbers_of(batch, index) if with_numbers else LossNumbers(np.zeros(0, np.float32))
+        return BatchCount(count.weight_of(batch, index), numbers, dict.fromkeys(count.token_means))
+
+    return lambda params, batch, index=0: count_of(params, batch, np.uint32(index))
 
 
 def count_batches(
@@ -72,14 +83,14 @@ def count_batches(
     """
     compiled = compiled_count(model, numerics_of(model).measures_validation_weights)
 
-    def count(batch: Any) -> BatchCount:
-        batch_count: BatchCount = jax.device_get(compiled(params, batch))
+    def count(batch: Any, index: int = 0) -> BatchCount:
+        batch_count: BatchCount = jax.device_get(compiled(params, batch, index))
         return batch_count
 
     def numbers_of(batch: Any) -> LossNumbers:
         return count(batch).numbers
 
-    counts = list(map(count, batches))
+    counts = [count(batch, index) for index, batch in enumerate(batches)]
     weights = [float(batch_count.weight) for batch_count in counts]
     token_means = counts[0].token_means
     has_same_numbers = len({len(batch_count.numbers.values) for batch_count in counts}) == 1
@@ -119,18 +130,18 @@ def scores(
     device has finished a batch.
     """
 
-    def measure(batch: Any) -> tuple[jax.Array, Metrics]:
+    def measure(batch: Any, index: int = 0) -> tuple[jax.Array, Metrics]:
         with matmul_precision(model), ExitStack() as contexts:
             if mesh is not None and kernel_here(model) in (SPLASH, CUDNN):  # XLA cannot divide a kernel among devices
                 contexts.enter_context(jax.sharding.use_abstract_mesh(mesh.abstract_mesh))
-            output = compiled(parameters, batch)
+            output = compiled(parameters, batch, index) if model.own else compiled(parameters, batch)
         if on_batch is not None:
             jax.block_until_ready(output)
             on_batch()
         return output
 
     compiled = compiled_loss(model)
-    losses, all_metrics = zip(*map(measure, batches), strict=True)
+    losses, all_metrics = zip(*(measure(batch, index) for index, batch in enumerate(batches)), strict=True)
     size_weights = _normalise(sizes or [1] * len(losses))
     weights = size_weights
     token_means: Collection[str] = ()
