@@ -180,7 +180,7 @@ def test_a_stored_run_freezes_all_keys_of_a_dict():
         declared = declaring(rngs)
         return wb.Model(declared.module, loss, frozen={"layers.0.bias": True, "layers.1.bias": False})
 
-    assert frozen_names(model, **{"model.numerics": 4}) == ["layers.0.bias", "layers.1.bias"]
+    assert frozen_names(model, **{"model.numerics": 4}) == ["0.bias", "1.bias"]
 
 
 @pytest.mark.parametrize("layers", ["layers", "(layers)", "(x)?layers"])
