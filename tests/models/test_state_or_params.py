@@ -154,3 +154,25 @@ def test_an_evaluation_mode_that_a_partial_has_bound_stays(bound, numerics, in_t
     key = jax.random.key(0)
     losses = [adapter.apply(adapter.init(key), rows(0, 0, 1), key, train)[0][0] for train in (True, False)]
     assert losses == [in_training, in_validation]
+
+
+def test_a_bound_key_of_none_and_a_bound_mode_of_an_earlier_revision_pass_the_trial():
+    def loss(params, x, key, train):
+        return jnp.mean(params * x) * (1 + train) + train * jax.random.normal(key)
+
+    def model():
+        return lambda key: jnp.ones(3), partial(loss, key=None, train=False)
+
+    for numerics in (4, 5):
+        assert roles_and_warnings(model, **{"model.numerics": numerics})[2] == 0
+
+
+def test_one_carried_array_that_is_called_state_is_kept():
+    def model():
+        def loss(tree, x):
+            hidden = jnp.tanh(tree["state"] + tree["params"] * x.mean(0))
+            return hidden.sum(), hidden
+
+        return lambda key: {"params": jnp.ones(3), "state": jnp.zeros(3)}, loss
+
+    assert roles_and_warnings(model) == ({"params"}, {"state"}, 1)

@@ -166,7 +166,9 @@ def _find_fixed_arguments(loss: Callable[..., Any]) -> dict[str, Any]:
     return {
         name: value
         for name, value in function.keywords.items()
-        if name in KEY_NAMES or (name in TRAIN_NAMES and value is False) or (name in EVAL_NAMES and value is True)
+        if (name in KEY_NAMES and value is not None)
+        or (name in TRAIN_NAMES and value is False)
+        or (name in EVAL_NAMES and value is True)
     }
 
 

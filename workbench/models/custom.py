@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import pickle
+import random
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -97,6 +99,8 @@ class CustomModel(NamedTuple):
         What the user's function has returned; without the module if it is a function of ``rngs``.
     factory
         Calls that function again.
+    draws_when_built
+        Whether that function has drawn from the global generators of Python or numpy, whose seed is `BUILD_SEED`.
     """
 
     adapter: ModelAdapter
@@ -106,6 +110,7 @@ class CustomModel(NamedTuple):
     axes: LogicalAxes
     declared: Model
     factory: Callable[..., Model]
+    draws_when_built: bool = False
 
 
 @lru_cache(maxsize=16)
@@ -143,6 +148,10 @@ def _seed_global_generators(config: ModelConfig, seed: int) -> Iterator[None]:
         yield
 
 
+def _read_global_generators() -> bytes:
+    return pickle.dumps((random.getstate(), np.random.get_state()))
+
+
 def _load(config: ModelConfig) -> CustomModel:
     part = read_part(config.own)
     function = new_instance(part.name, part.digest) if part.digest else function_of("models", part)
@@ -150,7 +159,9 @@ def _load(config: ModelConfig) -> CustomModel:
     axes = LogicalAxes()
     try:
         with _seed_global_generators(config, BUILD_SEED):
+            generators_before = _read_global_generators()
             model: CustomModel = axes.call(partial(_describe, factory, config, axes))
+            model = model._replace(draws_when_built=_read_global_generators() != generators_before)
     except ConfigError as error:
         raise ConfigError(f"{part.name}: {error}", code=error.code, key=error.key) from error
     except Exception as error:

@@ -308,7 +308,7 @@ class _StateSearch:
             return True
 
         # An output or a metric is often computed from a param of its shape, but seldom has the keys of several.
-        has_state_form = self._params_key is not None and not part.is_one_array
+        has_state_form = self._params_key is not None and (not part.is_one_array or part.name == "state")
         if evidence.has_grads and not (evidence.is_carried and has_state_form):
             self._note_trained(part)
             return False

@@ -64,6 +64,15 @@ def test_a_loss_holds_the_numbers_with_which_the_params_begin():
     assert value == 0
 
 
+def test_weights_that_all_seeds_share_by_our_seed_get_a_note():
+    def draws_outside_init():
+        start = np.random.randn(4).astype(np.float32)
+        return lambda key: {"w": start}, loss
+
+    assert "all seeds" in trial_note(draws_outside_init)
+    assert trial_note(draws_in_init) is None
+
+
 def test_an_earlier_revision_draws_from_the_callers_generators():
     config = config_of(draws_in_init, data=dense, fragments=1, **{"model.numerics": 4})
     assert start_of(config, 1) != start_of(config, 1)

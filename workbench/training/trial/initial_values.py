@@ -26,9 +26,13 @@ def check_same_start(subject: TrialSubject, findings: TrialFindings, in_one_proc
     if config.model.pretrained and not config.model.from_scratch:  # they are read from a file
         return
     check_fits(COPIES * nbytes_of(subject.tensors), free_memory())
-    again = custom_values(config.model, sub_seed(config.seed, "weights"))
-    names = [name for name in again if name in subject.tensors and _differ(subject.tensors[name], again[name])]
+    names = _find_other_values(subject, config.seed)
     if not names:
+        if subject.model.draws_when_built and not _find_other_values(subject, config.seed + 1):
+            findings.notes.append(
+                "it draws from a global generator outside init, so all seeds begin with the same weights; for other "
+                "ones, draw them in init, or from the key or the rngs that the run passes"
+            )
         return
     problem = f"the initial values of {summarise_names(names)} differ from call to call"
     advice = "draw them from the key or the rngs that the run passes, or seed their generator"
@@ -36,6 +40,12 @@ def check_same_start(subject: TrialSubject, findings: TrialFindings, in_one_proc
         findings.notes.append(f"{problem}, so no replay or effect can repeat this run; {advice}")
     else:
         findings.problems.append(f"{problem}, so each process would begin elsewhere; {advice}")
+
+
+def _find_other_values(subject: TrialSubject, seed: int) -> list[str]:
+    """Return the names of the tensors whose initial values under a run's seed differ from the subject's."""
+    values = custom_values(subject.config.model, sub_seed(seed, "weights"))
+    return [name for name in values if name in subject.tensors and _differ(subject.tensors[name], values[name])]
 
 
 def _differ(first: np.ndarray, second: np.ndarray) -> bool:

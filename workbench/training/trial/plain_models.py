@@ -16,7 +16,7 @@ import jax.numpy as jnp
 import numpy as np
 from flax import core, errors, linen, nnx, traverse_util
 
-from workbench.models.adapters import Tensors, with_mode
+from workbench.models.adapters import LossFn, Tensors, with_mode
 from workbench.models.custom import CustomModel
 from workbench.models.nnx_state import mark_traced_arrays
 from workbench.models.variables import from_tensor
@@ -51,19 +51,20 @@ def build_plain_model(model: CustomModel, tensors: Tensors, build_key: jax.Array
     build_key
         The key for a function of ``rngs``.
     keeps_modes
-        Whether an NNX layer that is built in evaluation mode stays in it.
+        Whether a mode that the author has fixed stays: that of an NNX layer, or one that a partial has bound.
     """
     module = model.declared.module
+    pass_mode = partial(with_mode, keeps_bound=keeps_modes)
     plain: LivingModel
     if isinstance(module, linen.Module):
-        return PlainLinen(model, tensors)
+        return PlainLinen(model, tensors, pass_mode(model.declared.loss))
     if module is None:
-        plain = PlainNnx(partial(_build_seeded, model, build_key), keeps_modes)
+        plain = PlainNnx(partial(_build_seeded, model, build_key), pass_mode, keeps_modes)
     elif isinstance(module, nnx.Module):
         keeps_modes = keeps_modes and not _is_left_in_evaluation(model)
-        plain = PlainNnx(lambda: (nnx.clone(module), model.declared.loss), keeps_modes)
+        plain = PlainNnx(lambda: (nnx.clone(module), model.declared.loss), pass_mode, keeps_modes)
     else:
-        plain = PlainFunctions(module, model.declared.loss, model.adapter.disputed)
+        plain = PlainFunctions(module, pass_mode(model.declared.loss), model.adapter.disputed)
     arrays = plain.read()
     plain.write({name: from_tensor(tensor, like_of(arrays[name])) for name, tensor in tensors.items()})
     return plain
@@ -99,10 +100,13 @@ def _mode_flags(module: nnx.Module) -> list[tuple[nnx.Module, str]]:
 class PlainNnx:
     """A `LivingModel` that calls one NNX module again and again. ``build`` returns a new module and its loss."""
 
-    def __init__(self, build: Callable[[], tuple[nnx.Module, Any]], keeps_modes: bool) -> None:
+    def __init__(
+        self, build: Callable[[], tuple[nnx.Module, Any]], pass_mode: Callable[[Any], LossFn], keeps_modes: bool
+    ) -> None:
         self._build = build
+        self._pass_mode = pass_mode
         self._module, loss = build()
-        self._loss = with_mode(loss)
+        self._loss = pass_mode(loss)
         self._fixed = []
         if keeps_modes:
             self._fixed = [(layer, flag) for layer, flag in _mode_flags(self._module) if getattr(layer, flag) is True]
@@ -174,7 +178,7 @@ class PlainNnx:
         module, loss = self._build()
         self._set_mode(module, train=args[-1])
         with suppress(Exception):  # a loss that reads what is sown fails, after its forward pass
-            nnx.capture(with_mode(loss), *{type(added[path]) for path in others})(module, *args)
+            nnx.capture(self._pass_mode(loss), *{type(added[path]) for path in others})(module, *args)
         return intermediates | (others - _variables_in(module).keys())
 
 
@@ -188,9 +192,9 @@ def _variables_in(module: nnx.Module) -> dict[_Path, nnx.Variable]:
 class PlainLinen:
     """A `LivingModel` that passes the collections which one ``apply`` returns to the next."""
 
-    def __init__(self, model: CustomModel, tensors: Tensors) -> None:
+    def __init__(self, model: CustomModel, tensors: Tensors, loss: LossFn) -> None:
         self._module = model.declared.module
-        self._loss = with_mode(model.declared.loss)
+        self._loss = loss
         self._streams = model.adapter.streams
         names = traverse_util.flatten_dict(model.adapter.collections)  # by path; a variable may be a pytree
         state = {name: from_tensor(tensors[name], like) for name, like in model.adapter.variables.items()}
@@ -300,10 +304,10 @@ class PlainFunctions:
     It leaves the ``disputed`` tensors alone, of which the user is told that the run trains them.
     """
 
-    def __init__(self, init: Callable[[jax.Array], Any], loss: Any, disputed: Collection[str]) -> None:
+    def __init__(self, init: Callable[[jax.Array], Any], loss: LossFn, disputed: Collection[str]) -> None:
         self._disputed = disputed
         self._tree = jax.eval_shape(init, jax.random.key(0))
-        self._loss = with_mode(loss)
+        self._loss = loss
 
     def read(self) -> Tensors:
         return _leaves_by_name(self._tree)
@@ -336,7 +340,8 @@ def _returned_state(result: Any, tree: Any) -> Tensors:
         fitting = [(label, node) for label, node in returned if shapes.items() <= _shapes_by_name(node).items()]
         matches = [node for label, node in fitting if label == key and not is_pair]
         may_be_metrics = not any(shapes.values()) and all(map(_is_float, jax.tree.leaves(entry)))
-        if not matches and not may_be_metrics and "" not in shapes:  # one array may be an output
+        may_be_output = "" in shapes and not (key == "state" and _is_float(entry))  # one array
+        if not matches and not may_be_metrics and not may_be_output:
             matches = [node for label, node in fitting if is_pair or label not in entries]
         if len(matches) == 1:
             arrays = _leaves_by_name(matches[0], (key,))
