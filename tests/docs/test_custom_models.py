@@ -40,6 +40,8 @@ def test_classes_of_other_cells_are_stored_with_the_run(tmp_path, monkeypatch):
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
     texts = [block.text for block in blocks(PAGE) if "import equinox" not in block.text]  # it is no dependency
     cells = [re.sub(r'out="runs/\w+"', r"\g<0>, rounds=24", cell) for text in texts for cell in text.split("\n\n\n")]
+    # As many steps as the bigram model makes with its three tensors.
+    cells = [cell.replace('out="runs/classifier"', 'out="runs/classifier", fragments=3') for cell in cells]
     subprocess.run([sys.executable, "-c", NOTEBOOK], input=json.dumps(cells), text=True, cwd=tmp_path, check=True)
     for name in ("bigram", "classifier"):
         tape = wb.open_tape(tmp_path / "runs" / name)

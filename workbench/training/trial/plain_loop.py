@@ -249,7 +249,8 @@ def _describe_causes(comparison: _Comparison, counters: list[str]) -> list[str]:
             f"{summarise_names(sorted(history.added))} is made in a forward pass, and a run forgets it before the "
             "next; make it when the module is initialised, or sow it if no later step needs it"
         )
-    if comparison.uses_build_key:
+    stores_constants = numerics_of(comparison.subject.config.model).keeps_written_variables
+    if comparison.uses_build_key and stores_constants:  # an earlier revision lacks even those that the module holds
         causes.append(
             "its loss uses numbers from its rngs that the module does not hold, so no run could store them; make a "
             "random array an attribute of the module, and draw a step's noise from an argument key of the loss"
