@@ -105,7 +105,7 @@ IMAGES = {"model.kind": "vit", "data.path": str(fashion_mnist.FOLDER), "data.ima
 
 
 def with_experts(learners: int) -> Side:
-    """Return a mixture of experts at the length where the dense model reaches parity, with its hyperparameters."""
+    """Return a mixture of experts at the dense model's greatest length, with its hyperparameters."""
     return variant(healthy(learners, LENGTHS[-1]), "experts", (), EXPERTS)
 
 

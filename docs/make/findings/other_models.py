@@ -112,8 +112,8 @@ def experts(results: Results, picture: Picture) -> Section:
     paragraphs = [
         f"""Here a router sends each token to {EXPERTS["model.moe_top_k"]} of {EXPERTS["model.experts"]} experts, and
 those that it chooses are together as large as the dense model's MLP.
-The {LEARNERS} learners make {steps:,} steps without failures, which is the
-length at which the dense model reaches parity. Both methods keep the hyperparameters that were tuned for the dense
+The {LEARNERS} learners make {steps:,} steps without failures, as in the
+longest runs of the dense model. Both methods keep the hyperparameters that were tuned for the dense
 model, so either of them might gain from tuning. The experts of a layer are stacked in one tensor, and RDA takes one
 norm over all of them.""",
         _parity_table(results, {"dense": partial(healthy, steps=steps), "mixture of experts": with_experts}),

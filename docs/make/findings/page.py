@@ -77,7 +77,7 @@ def _predicted_lengths(results: Results) -> Iterator[str]:
         yield f"""The maps, and some runs of these studies, have a learning rate schedule of a predicted length, and
 lack the [last rounds of a budget](../design/protocol.md#end-of-a-budget): {", ".join(names)}. Those of the studies make
 at least {STEPS} steps, with learners of equal speed. We trained other configurations of that kind both ways, with
-and without failures, and their mean losses differed by at most 0.002 between `findings.json` and that of
+and without failures, and their mean losses differed by at most 0.004 between `findings.json` and that of
 `64ca9cec`."""
 
 
