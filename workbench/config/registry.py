@@ -52,6 +52,8 @@ FINISHED = "optax_optimizer"
 """Name of the part that rebuilds a finished inner optimiser, such as ``optax.adam(1e-3)``."""
 FINISHED_BY = f"{FINISHED}_from_"
 """Start of the name of an inner optimiser that takes no learning rate, so that its setting tells that."""
+UNNAMED = "own"
+"""Stored name of a part that was given as several functions, such as ``(init, loss)``."""
 
 
 def _literal(value: Any) -> str:
@@ -222,7 +224,7 @@ def custom_part(function: Any, prefix: str = "") -> PartSpec:
     if is_optimizer(function):
         return rebuilt_part(function, "optimizer")
     if isinstance(function, tuple):
-        return PartSpec("own", {}, keep_source(capture_functions(function, "own")))
+        return PartSpec(UNNAMED, {}, keep_source(capture_functions(function, UNNAMED)))
     source = capture_function(function)
     is_wrapper = innermost(function) is not function  # it may have bound an argument to any value
     options = {}

@@ -33,7 +33,7 @@ from workbench.models.nnx_adapter import from_nnx
 from workbench.models.nnx_state import mark_traced_arrays
 from workbench.models.numerics import NumericsFlags, numerics_of
 from workbench.models.pure_adapter import EQUINOX_RECIPE, PARTITION_ADVICE, from_functions
-from workbench.models.refusals import ModelProblems, model_refusal
+from workbench.models.refusals import ModelProblems, model_name, model_refusal
 from workbench.models.variables import check_exact
 from workbench.utils.call_scope import call_setup
 from workbench_loop.generators import SEEDS, SharedGenerators
@@ -163,7 +163,7 @@ def _load(config: ModelConfig) -> CustomModel:
             model: CustomModel = axes.call(partial(_describe, factory, config, axes))
             model = model._replace(draws_when_built=_read_global_generators() != generators_before)
     except ConfigError as error:
-        raise ConfigError(f"{part.name}: {error}", code=error.code, key=error.key) from error
+        raise ConfigError(f"{model_name(config)}: {error}", code=error.code, key=error.key) from error
     except Exception as error:
         raise ConfigError(
             f"{where('', part, error)} is not a model: {line_about(error)}; expected a function that returns a Flax "

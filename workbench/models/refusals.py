@@ -5,7 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from workbench.config import ModelConfig
+from workbench.config.registry import UNNAMED, read_part
 from workbench.errors import ConfigError
+
+
+def model_name(config: ModelConfig) -> str:
+    """Return what a message calls a model."""
+    if not config.own:
+        return config.pretrained or f"the {config.kind}"
+    name = read_part(config.own).name
+    return "the model" if name == UNNAMED else name
 
 
 def model_refusal(line: str) -> ConfigError:

@@ -18,6 +18,7 @@ from workbench.config.requirements import is_built_in
 from workbench.config.smallest_budget import check_token_budget, estimate_first_transfer_s
 from workbench.datasets.batches import largest_id
 from workbench.errors import ConfigError
+from workbench.models.refusals import model_name
 from workbench.training.attention import check_kernel
 from workbench.training.batch_tokens import count_largest_first_step
 from workbench.training.checkpoints.state_layout import DTYPES
@@ -32,7 +33,7 @@ from workbench.training.stages import split_into_stages
 from workbench.training.step import get_train_step
 from workbench.training.trial.verdict import make_trial
 from workbench.training.validation import scores
-from workbench.training.validation_checks import check_validation_set, model_name
+from workbench.training.validation_checks import check_validation_set
 
 
 def checked_weights(
@@ -109,7 +110,7 @@ def _check_step(program: TrainingProgram, batch: Any) -> None:
 
 def _check_loss(program: TrainingProgram, weights: list[np.ndarray]) -> None:
     model = program.config.model
-    name = model_name(program.config)
+    name = model_name(model)
     params = program.model_params(weights)
     program.validation_note = check_validation_set(program.config, params, program.heldout)
     if model.own and program.corpus.tokenized and not program.config.data.own:

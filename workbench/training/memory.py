@@ -11,10 +11,10 @@ import jax
 
 from workbench.config import RunConfig
 from workbench.config.footprint import Footprint, Work, estimate_footprint, least_footprint
-from workbench.config.registry import read_part
 from workbench.config.sizes import ModelSizes
 from workbench.errors import ConfigError
 from workbench.host.cores import total_memory
+from workbench.models.refusals import model_name
 from workbench.training.concurrency import state_bytes
 from workbench.training.device_groups import device_groups
 from workbench.training.devices.memory_remedies import (
@@ -58,8 +58,7 @@ def check_memory(program: TrainingProgram, learners: int, in_one_process: bool =
         return
     ladders = smaller_runs(config) if learners == config.learners else [smaller_steps(config)]
     remedy = first_remedy(config, ladders, budget.fits)
-    model = config.model
-    name = read_part(model.own).name if model.own else model.pretrained or f"the {model.kind}"
+    name = model_name(config.model)
     size = f"at least {byte_size(shortage.needed, 'GB')}" if math.isfinite(shortage.needed) else "more memory"
     if shortage.place == SHARE:
         problem = f"{size} for each learner, and {_share_of_gpu(shortage.limit)}"

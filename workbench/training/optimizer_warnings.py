@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from workbench.config import RunConfig
 from workbench.config.inner_optimizers import has_own_learning_rate, optimizer_name
-from workbench.config.registry import read_part
 from workbench.models.custom import custom_model
+from workbench.models.refusals import model_name
 from workbench.training.optimizer_traits import FLAT, MODEL, TREE_KEY, OptimizerTraits
 from workbench.training.optimizers import INNER_OPTIMIZERS, read_traits
 from workbench.training.program import TrainingProgram
@@ -19,8 +19,8 @@ def optimizer_warnings(program: Program) -> list[str]:
     config = program.config
     warnings = [program.validation_note, program.trial_note, _muon_head_warning(program)]
     if config.model.own:
-        model_name = read_part(config.model.own).name
-        warnings += [f"{model_name}: {note}" for note in sorted(custom_model(config.model).adapter.notes)]
+        notes = sorted(custom_model(config.model).adapter.notes)
+        warnings += [f"{model_name(config.model)}: {note}" for note in notes]
     if config.inner.optimizer not in INNER_OPTIMIZERS:
         traits = read_traits(config.model, config.inner, program.fragmentation.tensors)
         name = optimizer_name(config.inner.optimizer)

@@ -13,16 +13,12 @@ import numpy as np
 
 from workbench.config import RunConfig
 from workbench.config.examples import SPLIT_KEY, count_examples, count_split, names_examples, names_split
-from workbench.config.registry import line_about, read_part
+from workbench.config.registry import line_about
 from workbench.errors import ConfigError
 from workbench.models.building import Parameters, measured_loss
+from workbench.models.refusals import model_name
 from workbench.training.example_batches import split_indices
 from workbench.training.validation import scores
-
-
-def model_name(config: RunConfig) -> str:
-    model = config.model
-    return read_part(model.own).name if model.own else model.pretrained or f"the {model.kind}"
 
 
 def check_validation_set(config: RunConfig, params: Parameters, batches: Any) -> str | None:
@@ -31,6 +27,7 @@ def check_validation_set(config: RunConfig, params: Parameters, batches: Any) ->
     A fault after the first batch does not hinder training. So it is refused only in a validation split, which exists
     for nothing else, and otherwise returned as a warning.
     """
+    name = model_name(config.model)
     losses = {0: _score_batch(config, params, batches[0])}
     warning = None
     if config.data.own and config.eval_every:
@@ -40,13 +37,13 @@ def check_validation_set(config: RunConfig, params: Parameters, batches: Any) ->
             except Exception as error:
                 if names_split(config.data.validation):
                     raise
-                warning = f"{model_name(config)} fails on validation batch {index + 1} ({line_about(error)})"
+                warning = f"{name} fails on validation batch {index + 1} ({line_about(error)})"
 
     finite = [index for index, loss in losses.items() if math.isfinite(loss)]
     if not finite:
         place = f" on {_describe_batch(config, batches, 0)}" if config.data.own else ""
         raise ConfigError(
-            f"{model_name(config)} begins with a loss of {losses[0]}{place}; expected a finite one; look at its "
+            f"{name} begins with a loss of {losses[0]}{place}; expected a finite one; look at its "
             "initial weights, its loss and its data, such as token ids beyond its embedding"
         )
     for index in sorted(losses.keys() - finite):
@@ -54,8 +51,8 @@ def check_validation_set(config: RunConfig, params: Parameters, batches: Any) ->
         if math.isfinite(scores(config.model, params, [batches[finite[0]], batches[index]]).loss):
             continue
         line = (
-            f"{model_name(config)} begins with a loss of {losses[index]} on {_describe_batch(config, batches, index)}"
-            ", so no validation loss would be finite; correct those examples, or leave them out"
+            f"{name} begins with a loss of {losses[index]} on {_describe_batch(config, batches, index)}, "
+            "so no validation loss would be finite; correct those examples, or leave them out"
         )
         if names_split(config.data.validation):
             raise ConfigError(line, code="conflict", key=SPLIT_KEY)
@@ -132,7 +129,7 @@ def _score_batch(config: RunConfig, params: Parameters, batch: Any) -> float:
             raise
         which = "the short last validation batch" if size < config.eval_batch else "a validation batch"
         raise ConfigError(
-            f"{model_name(config)} fails on {which}, of size {size} ({line_about(error)}); let the loss take any "
+            f"{model_name(config.model)} fails on {which}, of size {size} ({line_about(error)}); let the loss take any "
             f"batch size, or {advice}",
             code="conflict",
             key="eval_batch",

@@ -10,11 +10,11 @@ import numpy as np
 
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.config import RunConfig
-from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 from workbench.models.adapters import Tensors
 from workbench.models.custom import CustomModel, custom_model
 from workbench.models.dataflow import fingerprints, trace
+from workbench.models.refusals import model_name
 from workbench.models.variables import from_tensor, is_key, to_tensor
 from workbench.training.custom_data import CustomLoader
 
@@ -47,7 +47,7 @@ def written_names(config: RunConfig) -> frozenset[str]:
 
 
 def _refusal(config: RunConfig, line: str) -> ConfigError:
-    return ConfigError(f"{read_part(config.model.own).name}: {line}", code="conflict", key="model")
+    return ConfigError(f"{model_name(config.model)}: {line}", code="conflict", key="model")
 
 
 def _step_arguments(config: RunConfig, model: CustomModel) -> tuple[Tensors, Any, Any]:

@@ -10,13 +10,13 @@ import jax
 import numpy as np
 
 from workbench.algorithms.logged.collector import LogCollector
-from workbench.config.registry import line_about, read_part
+from workbench.config.registry import line_about
 from workbench.errors import ConfigError
 from workbench.models.adapters import IN_COLLECTION, PARAMS
 from workbench.models.dataflow import depends_on, trace
 from workbench.models.freezing import summarise_names
 from workbench.models.numerics import numerics_of
-from workbench.models.refusals import ModelProblems, model_refusal
+from workbench.models.refusals import ModelProblems, model_name, model_refusal
 from workbench.training.optimizers import INNER_OPTIMIZERS
 from workbench.training.program import TrainingProgram
 from workbench.training.trial.initial_values import check_same_start
@@ -56,7 +56,7 @@ def make_trial(
         except Exception as error:  # the run's own step works, so this is no reason to refuse it
             findings.notes.append(f"{purpose} could not be checked ({line_about(error)})")
 
-    name = read_part(program.config.model.own).name
+    name = model_name(program.config.model)
     problems = ModelProblems()
     for problem in findings.problems:
         problems.add(problem)
