@@ -76,6 +76,8 @@ class NumericsFlags:
         """Each validation batch of a custom model has a random key of its own, the same in every evaluation."""
         self.keeps_returned_state: Final = is_fifth
         """State that a custom loss returns is kept in any pytree, with or without the name of its collection."""
+        self.groups_coupled_statistics: Final = is_fifth
+        """Statistics that a custom model's step combines, such as a sum and its count, lie in one fragment."""
         self.checks_frozen_dicts: Final = is_fifth
         """A dict as ``frozen`` is refused unless all its values are True; before, all its keys were frozen."""
         self.skips_random_divisors: Final = is_fifth

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import lru_cache
 
 from workbench.algorithms.companions import EVAL_OFFSET, WRITE
-from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec, fragment_model, split_tables
+from workbench.algorithms.fragments import STATISTIC, Fragmentation, TensorSpec, split_tables
 from workbench.algorithms.row_blocks import whole_name
 from workbench.config import ModelConfig, RunConfig
 from workbench.errors import ConfigError
@@ -17,6 +17,7 @@ from workbench.models.custom import custom_model
 from workbench.models.freezing import select_frozen, split_patterns
 from workbench.models.numerics import numerics_of
 from workbench.models.refusals import model_refusal
+from workbench.training.coupled_statistics import TensorGroups, find_coupled_statistics, fragment_with_groups
 from workbench.training.custom_parts import naming_the_part
 from workbench.training.optimizers import traits_of
 from workbench.training.written_tensors import written_names
@@ -58,7 +59,11 @@ def frozen_tensors_of(config: RunConfig) -> tuple[TensorSpec, ...]:
 def fragments_of(config: RunConfig) -> Fragmentation:
     """Return the fragments of a run with the built-in trainer."""
     written = _written_in(config)
-    fragmentation = _cut(config.model, written, config.fragments, config.fragmentation)
+    groups = coupled_statistics_of(config)
+    try:
+        fragmentation = _cut(config.model, written, groups, config.fragments, config.fragmentation)
+    except ConfigError:  # the user's number of fragments may need the groups apart, and then the trial warns
+        fragmentation = _cut(config.model, written, (), config.fragments, config.fragmentation)
     with naming_the_part(config):
         traits = traits_of(config.model, config.inner, fragmentation.tensors)
     params = {whole_name(spec.name) for spec in fragmentation.tensors if spec.kind != STATISTIC}
@@ -73,10 +78,20 @@ def count_filled_fragments(config: RunConfig) -> int:
     """Return the most fragments, up to ``config.fragments``, into which the run's rule can cut its model."""
     written = _written_in(config)
     trained_tensors(config.model, written)  # its errors are none of the cut
+    groups = coupled_statistics_of(config)
     for fragments in range(config.fragments, 1, -1):
         with suppress(ConfigError):
-            return _cut(config.model, written, fragments, config.fragmentation).fragments
+            return _cut(config.model, written, groups, fragments, config.fragmentation).fragments
     return 1
+
+
+def coupled_statistics_of(config: RunConfig) -> TensorGroups:
+    """Return the groups of statistics that a run's fragmentation must not split."""
+    if not config.model.own or config.fragments == 1 or not numerics_of(config.model).groups_coupled_statistics:
+        return ()
+    tensors = trained_tensors(config.model, _written_in(config))
+    with naming_the_part(config):
+        return find_coupled_statistics(config, tensors)
 
 
 def _written_in(config: RunConfig) -> frozenset[str]:
@@ -92,10 +107,10 @@ def _written_in(config: RunConfig) -> frozenset[str]:
 
 
 @lru_cache(maxsize=16)
-def _cut(model: ModelConfig, written: frozenset[str], fragments: int, rule: str) -> Fragmentation:
+def _cut(model: ModelConfig, written: frozenset[str], groups: TensorGroups, fragments: int, rule: str) -> Fragmentation:
     tensors = trained_tensors(model, written)
     splits = rule == "balanced" and numerics_of(model).splits_large_tables
-    return fragment_model(split_tables(tensors, fragments) if splits else tensors, fragments, rule)
+    return fragment_with_groups(split_tables(tensors, fragments) if splits else tensors, groups, fragments, rule)
 
 
 def _with_companions(fragmentation: Fragmentation, prefix: str, params: Collection[str]) -> Fragmentation:

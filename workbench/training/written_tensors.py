@@ -15,6 +15,7 @@ from workbench.models.adapters import Tensors
 from workbench.models.custom import CustomModel, custom_model
 from workbench.models.dataflow import fingerprints, trace
 from workbench.models.refusals import model_name
+from workbench.models.transformer import COLOURS, LABEL_BYTES
 from workbench.models.variables import from_tensor, is_key, to_tensor
 from workbench.training.custom_data import CustomLoader
 
@@ -35,7 +36,7 @@ def written_names(config: RunConfig) -> frozenset[str]:
             before[name] = to_tensor(from_tensor(tensor, adapter.variables.get(name, tensor)))
         return {name: before[name] for name in after}, after
 
-    _, nodes = trace(partial(model.axes.call, before_and_after), *_step_arguments(config, model))
+    _, nodes = trace(partial(model.axes.call, before_and_after), *step_arguments(config, model))
     before, after = fingerprints(nodes)
     written = frozenset(name for name in after if after[name] != before[name])
     if keys := sorted(name for name in written & adapter.variables.keys() if is_key(adapter.variables[name])):
@@ -50,11 +51,14 @@ def _refusal(config: RunConfig, line: str) -> ConfigError:
     return ConfigError(f"{model_name(config.model)}: {line}", code="conflict", key="model")
 
 
-def _step_arguments(config: RunConfig, model: CustomModel) -> tuple[Tensors, Any, Any]:
+def step_arguments(config: RunConfig, model: CustomModel) -> tuple[Tensors, Any, Any]:
     """Return tensors, one micro-batch and a key, or their shapes."""
     tensors = {spec.name: jax.ShapeDtypeStruct(spec.shape, spec.dtype) for spec in model.tensors}
-    batch = np.zeros((config.inner.batch, config.model.context + 1), np.int32)
     if config.data.own:
         with LogCollector():
             batch = CustomLoader(config).batch(0, 1, accumulation=1)
+    elif config.model.kind == "vit":
+        batch = np.zeros((config.inner.batch, config.data.pixels**2 * COLOURS + LABEL_BYTES), np.uint8)
+    else:
+        batch = np.zeros((config.inner.batch, config.model.context + 1), np.int32)
     return tensors, batch, jax.eval_shape(jax.random.key, 0)

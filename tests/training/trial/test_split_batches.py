@@ -117,13 +117,20 @@ def test_a_wrong_weight_without_effect_passes():
 def contrastive():
     def loss(params, batch):
         similarities = (batch["x"] * (1 + params["w"])) @ batch["x"].T
-        return optax.softmax_cross_entropy_with_integer_labels(similarities, jnp.arange(4)).mean()
+        return optax.softmax_cross_entropy_with_integer_labels(similarities, jnp.arange(len(similarities))).mean()
 
     return init, loss
 
 
 def test_a_loss_that_cannot_be_split_gets_one_note():
     assert trial_note(contrastive, data=padded, **ACCUMULATING, **VALIDATING).count("tokens") == 1
+
+
+def test_its_note_names_a_validation_batch_of_another_size_until_that_is_set():
+    examples = {"x": np.random.default_rng(0).standard_normal((32, 8), np.float32)}
+    settings = {"data": examples, "validation": examples, "inner.batch_size": 4, **VALIDATING}
+    assert "eval_batch=4" in trial_note(contrastive, **settings, eval_batch=8)
+    assert "eval_batch" not in trial_note(contrastive, **settings, eval_batch=4)
 
 
 def test_a_time_major_batch_passes():

@@ -67,6 +67,19 @@ def test_a_key_that_only_passes_through_a_loop_gets_none():
     assert trial_note(scanned_dropout, **VALIDATING) is None
 
 
+def test_a_loss_of_outside_params_gets_a_note_until_it_uses_its_argument():
+    def model(*, uses_argument=False):
+        outside = jnp.ones(4)
+
+        def loss(params, batch):
+            return mean_error((params if uses_argument else outside) * batch["x"], batch)
+
+        return lambda key: outside, loss
+
+    assert "grads" in trial_note(model)
+    assert trial_note(model, **{"model.custom.uses_argument": True}) is None
+
+
 def test_a_run_logs_the_note_once_and_has_the_same_bits_and_batches_without_a_trial(tmp_path, caplog, monkeypatch):
     calls = []
 

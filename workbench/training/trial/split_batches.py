@@ -29,6 +29,7 @@ from workbench.training.batch_splits import (
     shapes_of,
 )
 from workbench.training.custom_data import count_tokens
+from workbench.training.token_counts import has_data_function
 from workbench.training.trial.subject import TrialFindings, TrialSubject, compile_if_fits, trial_key
 from workbench.training.validation import compiled_count, compiled_loss, count_batches
 
@@ -137,6 +138,7 @@ def check_validation_weights(subject: TrialSubject, findings: TrialFindings) -> 
             return
         if verdict.count_index is None:
             findings.notes.append(_UNCHECKED)
+            _check_validation_batch_size(subject, findings)
             return
         all_weights, _ = count_batches(model, params, batches, loss_of)
 
@@ -145,6 +147,18 @@ def check_validation_weights(subject: TrialSubject, findings: TrialFindings) -> 
     true_weights = _list_true_weights([batches[index] for index in alike], numbers_of, verdict)
     if not _are_proportional(weights, true_weights):  # the steps are right, so the run trains
         findings.notes.append(_describe_wrong_weights("validation batches", weights, true_weights))
+
+
+def _check_validation_batch_size(subject: TrialSubject, findings: TrialFindings) -> None:
+    """Note validation batches of another size than a step's, for a loss whose examples may interact."""
+    config = subject.config
+    is_baseline = config.data.streams > 1  # it must keep the validation set of its run
+    if has_data_function(config) or is_baseline or config.eval_batch == config.inner.batch:
+        return
+    findings.notes.append(
+        f"such a loss depends on the batch size, which is {config.eval_batch} in validation; set "
+        f"eval_batch={config.inner.batch} for that of training"
+    )
 
 
 def _can_score(

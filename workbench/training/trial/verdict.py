@@ -17,8 +17,10 @@ from workbench.models.dataflow import depends_on, trace
 from workbench.models.freezing import summarise_names
 from workbench.models.numerics import numerics_of
 from workbench.models.refusals import ModelProblems, model_name, model_refusal
+from workbench.training.coupled_statistics import find_split_groups
 from workbench.training.optimizers import INNER_OPTIMIZERS
 from workbench.training.program import TrainingProgram
+from workbench.training.run_tensors import count_filled_fragments, coupled_statistics_of
 from workbench.training.trial.initial_values import check_same_start
 from workbench.training.trial.plain_loop import compare_with_plain_loop
 from workbench.training.trial.plain_optimizer import compare_with_plain_optimizer
@@ -76,9 +78,12 @@ def _choose_checks(subject: TrialSubject, in_one_process: bool) -> dict[str, Che
     checks: dict[str, Check] = {"its initial values": _check_finite}
     if numerics.keeps_returned_state:
         checks["its state"] = _check_trained_state
+    if config.learners > 1:
+        checks["the fragments of its state"] = _check_coupled_statistics
     checks["the seeding of its initial values"] = partial(check_same_start, in_one_process=in_one_process)
     if numerics.passes_train_flag:
         checks["its equality with a plain loop"] = compare_with_plain_loop
+        checks["the use of its params"] = _check_uses_params
     if numerics.passes_model_tree and config.inner.optimizer not in INNER_OPTIMIZERS:
         checks["its optimiser"] = compare_with_plain_optimizer
     if numerics.weighs_batches:
@@ -114,6 +119,32 @@ def _check_trained_state(subject: TrialSubject, findings: TrialFindings) -> None
             f"{summarise_names(names)} lies beside the params, but is trained like them, since the loss returns no new "
             'value for it; return all of a collection, as in loss, {"state": new_state}, or name it in model.frozen, '
             "or move it into the params"
+        )
+
+
+def _check_uses_params(subject: TrialSubject, findings: TrialFindings) -> None:
+    """Note a loss without grads. It equals its plain loop, in which it would learn nothing either."""
+
+    def train(tensors: Any, batch: Any, key: jax.Array) -> Any:
+        (loss, _), _ = subject.apply(tensors, batch, key, True)
+        return loss
+
+    loss = partial(subject.axes.call, train)
+    (tensor_nodes, *_), loss_node = trace(loss, subject.tensors, subject.batches[0], trial_key(0))
+    if subject.trained and not depends_on(loss_node, [tensor_nodes[name] for name in subject.trained]):
+        findings.notes.append(
+            "its loss depends on no trained param, so all grads are 0; let it use its first argument, and not a model "
+            "or params from outside"
+        )
+
+
+def _check_coupled_statistics(subject: TrialSubject, findings: TrialFindings) -> None:
+    """Note statistics that belong together, and that the user's number of fragments has split."""
+    config = subject.config
+    if groups := find_split_groups(subject.program.fragmentation, coupled_statistics_of(config)):
+        findings.notes.append(
+            f"a step combines {summarise_names(groups[0])}, which {config.fragments} fragments merge at different "
+            f"times; set fragments={count_filled_fragments(config)} to keep them together"
         )
 
 
