@@ -187,3 +187,17 @@ def count_tokens(batch: Any) -> int:
         return int(np.count_nonzero(mask))
     arrays = [leaf for leaf in jax.tree.leaves(batch) if np.ndim(leaf)]
     return max([leaf.size for leaf in arrays if _is_token_array(leaf)] or [len(leaf) for leaf in arrays[:1]] or [1])
+
+
+def has_doubtful_count(batch: Any) -> bool:
+    """Return whether `count_tokens` takes the length of a first array that none of the others has.
+
+    >>> times, series = np.zeros(10), np.zeros((32, 10))
+    >>> has_doubtful_count((times, series)), has_doubtful_count((series, series, times))
+    (True, False)
+    """
+    arrays = [leaf for leaf in jax.tree.leaves(batch) if np.ndim(leaf)]
+    if len(arrays) < 2 or mask_of(batch) is not None or any(map(_is_token_array, arrays)):
+        return False
+    first_length, *other_lengths = map(len, arrays)
+    return first_length not in other_lengths

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import jax
+from flax.errors import InvalidRngError
 
 from workbench.config import RunConfig
 from workbench.config.registry import line_about, read_part, where
@@ -39,4 +40,7 @@ def naming_the_part(config: RunConfig) -> Iterator[None]:
 def _with_advice(error: Exception) -> str:
     if isinstance(error, jax.errors.TracerBoolConversionError):
         return "the step is compiled, so a Python if cannot read ctx, the batch or the params; use jnp.where"
+    if isinstance(error, InvalidRngError):
+        advice = 'let the loss take an argument key, and call apply with rngs={"dropout": key}, or your stream\'s name'
+        return f"a Linen module lacks a random key; {advice} ({line_about(error)})"
     return line_about(error)

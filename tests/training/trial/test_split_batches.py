@@ -133,7 +133,22 @@ def test_its_note_names_a_validation_batch_of_another_size_until_that_is_set():
     assert "eval_batch" not in trial_note(contrastive, **settings, eval_batch=4)
 
 
-def test_a_time_major_batch_passes():
+def test_a_batch_that_begins_with_shared_times_gets_a_note_until_its_loss_counts():
+    def series(seed, learner, n):
+        return np.linspace(0, 1, 8, dtype=np.float32), np.ones((32, 8), np.float32)
+
+    def model(*, counts=False):
+        def loss(params, batch):
+            times, values = batch
+            return jnp.mean((params["w"] * times - values) ** 2), {"tokens": len(values)} if counts else {}
+
+        return init, loss
+
+    assert "8 tokens" in trial_note(model, data=series)
+    assert trial_note(model, data=series, **{"model.custom.counts": True}) is None
+
+
+def test_a_time_major_batch_is_weighted_rightly_and_only_its_count_is_noted():
     def sequences(seed, learner, n):
         x = np.random.default_rng([learner + 1, n]).standard_normal((6, 4, 8), np.float32)
         return x, x.sum(axis=(0, 2))
@@ -141,7 +156,9 @@ def test_a_time_major_batch_passes():
     def model():
         return init, lambda params, batch: jnp.mean((batch[0].mean(axis=0) @ params["w"] - batch[1]) ** 2)
 
-    assert trial_note(model, data=sequences, **ACCUMULATING, **VALIDATING) is None
+    note = trial_note(model, data=sequences, **ACCUMULATING, **VALIDATING)
+    assert "6 tokens" in note
+    assert note == trial_note(model, data=sequences)  # which weights no batches
 
 
 def one_example(*, is_masked=False, declares=False):

@@ -80,6 +80,21 @@ def test_a_loss_of_outside_params_gets_a_note_until_it_uses_its_argument():
     assert trial_note(model, **{"model.custom.uses_argument": True}) is None
 
 
+def test_linen_without_its_key_is_advised_to_take_one(tmp_path):
+    def init(key):
+        return Dropping().init(key, jnp.ones((1, 4)), True)
+
+    def with_rngs(params, batch, rngs):
+        return mean_error(Dropping().apply(params, batch["x"], False, rngs=rngs), batch)
+
+    def with_key(params, batch, key):
+        return with_rngs(params, batch, {"dropout": key})
+
+    with pytest.raises(ConfigError, match=r'rngs=\{"dropout": key\}'):
+        wb.train_virtual(out=tmp_path / "refused", model=(init, with_rngs), **SHORT)
+    assert wb.train_virtual(out=tmp_path / "advised", model=(init, with_key), **SHORT).merges == 2
+
+
 def test_a_run_logs_the_note_once_and_has_the_same_bits_and_batches_without_a_trial(tmp_path, caplog, monkeypatch):
     calls = []
 

@@ -28,7 +28,7 @@ from workbench.training.batch_splits import (
     repeat_example,
     shapes_of,
 )
-from workbench.training.custom_data import count_tokens
+from workbench.training.custom_data import count_tokens, has_doubtful_count
 from workbench.training.token_counts import has_data_function
 from workbench.training.trial.subject import TrialFindings, TrialSubject, compile_if_fits, trial_key
 from workbench.training.validation import compiled_count, compiled_loss, count_batches
@@ -43,6 +43,16 @@ _UNCHECKED = (
 )
 
 _are_proportional = partial(batch_splits.are_proportional, tolerance=COUNT_TOLERANCE)
+
+
+def check_token_count(subject: TrialSubject, findings: TrialFindings) -> None:
+    """Note a batch whose shapes do not tell its examples, such as one of padded graphs, unless the loss counts them."""
+    batch = subject.step_batches[0]
+    if has_doubtful_count(batch) and not _read_count(subject, batch).is_declared:
+        findings.notes.append(
+            f"a batch counts as {count_tokens(batch)} tokens, the length of its first array, but its other arrays have "
+            f"other lengths; if that is not the number of its examples, {_ADVICE}"
+        )
 
 
 def check_training_weights(subject: TrialSubject, findings: TrialFindings) -> None:

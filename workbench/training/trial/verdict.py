@@ -24,7 +24,7 @@ from workbench.training.run_tensors import count_filled_fragments, coupled_stati
 from workbench.training.trial.initial_values import check_same_start
 from workbench.training.trial.plain_loop import compare_with_plain_loop
 from workbench.training.trial.plain_optimizer import compare_with_plain_optimizer
-from workbench.training.trial.split_batches import check_training_weights, check_validation_weights
+from workbench.training.trial.split_batches import check_token_count, check_training_weights, check_validation_weights
 from workbench.training.trial.subject import TrialFindings, TrialSubject, compile_if_fits, trial_key
 
 Check = Callable[[TrialSubject, TrialFindings], None]
@@ -87,6 +87,7 @@ def _choose_checks(subject: TrialSubject, in_one_process: bool) -> dict[str, Che
     if numerics.passes_model_tree and config.inner.optimizer not in INNER_OPTIMIZERS:
         checks["its optimiser"] = compare_with_plain_optimizer
     if numerics.weighs_batches:
+        checks["its token count"] = check_token_count
         checks["the weight of its micro-batches"] = check_training_weights
     if numerics.weighs_batches and config.eval_every:
         checks["the weight of its validation batches"] = check_validation_weights
