@@ -70,17 +70,6 @@ claim that something costs nothing holds if the upper end of the interval is bel
 comparisons, so about one in twenty misses its true value."""
 
 
-def _predicted_lengths(results: Results) -> Iterator[str]:
-    """Yield a paragraph on the studies whose runs today's code would end otherwise."""
-    names = [f"`{name}`" for name, sides in STUDIES.items() if any(map(results.has_predicted_length, sides))]
-    if names:
-        yield f"""The maps, and some runs of these studies, have a learning rate schedule of a predicted length, and
-lack the [last rounds of a budget](../design/protocol.md#end-of-a-budget): {", ".join(names)}. Those of the studies make
-at least {STEPS} steps, with learners of equal speed. We trained other configurations of that kind both ways, with
-and without failures, and their mean losses differed by at most 0.004 between `findings.json` and that of
-`64ca9cec`."""
-
-
 def _tuning_error(results: Results) -> str:
     """Return a sentence on the largest gain that a neighbour of a tuned point had on the evaluation seeds."""
     pairs = [(side, failing(1, STEPS)) for side in DETUNED_ELASTIC]
@@ -108,7 +97,6 @@ To repeat a section from scratch and write its page beside a new results file, r
 [Ray cluster](../analyse/sweeps.md#on-several-machines)."""
     if waiting := [name for name, sides in STUDIES.items() if not results.has(sides)]:
         yield f"These studies are designed, and not trained to the end: {', '.join(f'`{name}`' for name in waiting)}."
-    yield from _predicted_lengths(results)
     if outdated := [f"`{name}`" for name, sides in STUDIES.items() if any(map(results.changed, sides))]:
         yield f"Outdated runs of these studies stay in the file, and are left out here: {', '.join(outdated)}."
     yield f"""- **Training.** Gradients are real, and time is virtual. Decoupled DiLoCo is

@@ -54,10 +54,6 @@ class Results:
         stored = self.sides[side.name]
         return wb.changed_inputs(stored["inputs"], self.inputs(side)) if "inputs" in stored else ["inputs"]
 
-    def has_predicted_length(self, side: Side) -> bool:
-        """Return whether a side was trained before 0.14.0, from which on budgets are measured and versions stored."""
-        return side.name in self.sides and "version" not in self.sides[side.name]
-
     def runs(self, side: Side) -> dict[str, Result]:
         """Return all results of a side by `run_key`, valid or not."""
         return dict(self.sides.get(side.name, {}).get("runs", {}))
