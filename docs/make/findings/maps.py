@@ -17,9 +17,9 @@ METHOD = """Three [maps](../analyse/sweeps.md#maps) show where the grace window,
 parameters, for 192 steps of 128 tokens each. Losses are in nats per byte of that preset's corpus. Both learning rates
 were tuned in every cell, by a local search on two seeds, and each cell was then trained with ten other seeds. The first
 row of a table has the loss, and the others their paired difference to it. The intervals hold for all pairs of a column
-at once, and do not include the error of tuning. Unlike a new run, those of the maps have a learning rate schedule of a
-predicted length, and lack the [last rounds of a budget](../design/protocol.md#end-of-a-budget). `wb.example_map`
-opens a map, and `data/make_maps.py` trains them again."""
+at once, and do not include the error of tuning. Unlike a new run, those of the first two maps have a learning rate
+schedule of a predicted length, and lack the [last rounds of a budget](../design/protocol.md#end-of-a-budget).
+`wb.example_map` opens a map, and `data/make_maps.py` trains them again."""
 RULES = {
     "grace": """**If the quorum leaves most learners out, wait for a whole step of the slowest.** Here the fast
 learners make the quorum, and all runs take the same time. With three stragglers and a quorum of 1, such a window lowers
