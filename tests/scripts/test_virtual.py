@@ -157,7 +157,7 @@ def test_a_replay_names_the_first_step_that_differs_and_a_changed_file(tmp_path)
 
 
 @pytest.mark.slow
-def test_a_run_with_a_budget_shows_no_total_and_replays_after_its_script_has_moved(tmp_path, monkeypatch, capsys):
+def test_a_run_with_a_budget_shows_its_tokens_and_replays_after_its_script_has_moved(tmp_path, monkeypatch, capsys):
     before = tmp_path / "before"
     after = tmp_path / "after"
     run = tmp_path / "run"
@@ -166,7 +166,7 @@ def test_a_run_with_a_budget_shows_no_total_and_replays_after_its_script_has_mov
     settings = [f"--set={key}={value}" for key, value in {"learners": 1, "fragments": 3, "script.cwd": before}.items()]
     monkeypatch.setattr("workbench.utils.progress.LINE_S", 0.0)
     assert main(["train", "--clock=virtual", "--until=tokens=400", f"--out={run}", *settings, "--", *script]) == 0
-    assert set(re.findall(r"merges \d+/(\S+)", capsys.readouterr().err)) == {"?"}
+    assert set(re.findall(r"tokens \d+/(\S+)", capsys.readouterr().err)) == {"400"}
 
     before.rename(after)
     for folder in ("", str(tmp_path / "nowhere")):
