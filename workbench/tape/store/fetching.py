@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
-from zarr.core.buffer import BufferPrototype, cpu
+from zarr.abc.buffer import BufferPrototype
+from zarr.buffer import cpu
 from zarr.core.sync import sync
 
 
