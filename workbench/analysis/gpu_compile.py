@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple
-from unittest import mock
 
 import jax
 import numpy as np
-from jax._src.cudnn import fused_attention_stablehlo
 from jax.experimental import topologies
 from jax.sharding import Mesh, NamedSharding, PartitionSpec, SingleDeviceSharding
 
@@ -19,7 +17,8 @@ from workbench.config.capabilities import knows_step_cost
 from workbench.errors import ConfigError
 from workbench.host.accelerators import CUDA
 from workbench.host.cores import DATA, parse_mesh, size_of
-from workbench.training.attention import check_kernel, cudnn_version
+from workbench.host.jax_internals import assume_compute_capability, read_cudnn_version
+from workbench.training.attention import check_kernel
 from workbench.training.concurrency import device_bytes, state_bytes
 from workbench.training.devices.process_setup import MEMORY_SHARE
 from workbench.training.devices.scheduler import CONTEXT_BYTES
@@ -76,7 +75,7 @@ def learners_that_fit(memory: int, gpu: Gpu) -> int:
 def _absent_devices(config: RunConfig, gpu: Gpu) -> list[Any]:
     jax.devices()  # loads the plugin and its libraries
     shape = f"1x1x{size_of(config.inner.mesh)}"
-    description = target_config(gpu, cudnn_version())
+    description = target_config(gpu, read_cudnn_version())
     return topologies.get_topology_desc(platform=CUDA, topology=shape, target_config=description).devices
 
 
@@ -112,10 +111,6 @@ def lower_step(config: RunConfig, gpu: Gpu, devices: Sequence[Any]) -> jax.stage
         options["out_shardings"] = (*step.shardings, None, None)
     jitted = jax.jit(step.get_function(kernel_on(config, gpu).kernel), **options)
 
-    def has_capability(capability: str) -> bool:
-        return gpu.compute_capability >= float(capability)
-
-    # JAX would ask this process's device which head sizes cuDNN takes.
-    with mock.patch.object(fused_attention_stablehlo, "check_compute_capability", has_capability):
+    with assume_compute_capability(gpu.compute_capability):
         traced = jitted.trace(*step.shapes, batch, ZERO_INPUTS, step.frozen_shapes)
         return traced.lower(lowering_platforms=(CUDA,))

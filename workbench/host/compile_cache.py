@@ -12,6 +12,7 @@ from typing import Any
 
 from workbench.errors import ConfigError
 from workbench.host.cores import user_cache
+from workbench.host.jax_internals import override_option
 from workbench.utils.call_scope import GuestCall, after_last_call, guest_call
 
 CACHE_BYTES_MAX = 2_000_000_000
@@ -121,9 +122,8 @@ def keep_compiled() -> None:
 
 
 def _use_during(call: GuestCall, settings: dict[str, Any]) -> None:
-    from jax._src.config import config_states  # these options have no public context managers
     from jax.experimental.compilation_cache.compilation_cache import reset_cache
 
     for name, value in settings.items():
-        call.contexts.enter_context(config_states[name](value))
+        call.contexts.enter_context(override_option(name, value))
     after_last_call(reset_cache)  # JAX keeps the first folder that it has opened, whatever its options say later

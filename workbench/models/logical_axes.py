@@ -16,6 +16,7 @@ import numpy as np
 from jax.sharding import AbstractMesh, AxisType, Mesh, PartitionSpec
 
 from workbench.host.cores import DATA
+from workbench.host.jax_internals import use_abstract_mesh_as_concrete
 from workbench.models.refusals import model_refusal
 from workbench.utils.call_scope import call_setup
 
@@ -92,7 +93,7 @@ def _call_in_mesh(function: Callable[..., Any], args: tuple[Any, ...], axes: _Ax
     def call_with_placements(*args: Any) -> Any:
         if not axes.is_concrete:
             return function(*args)
-        with _abstract_mesh_as_concrete():
+        with use_abstract_mesh_as_concrete():
             return function(*args)
 
     mesh = AbstractMesh(tuple(all_sizes.values()), tuple(all_sizes), (AxisType.Auto,) * len(all_sizes))
@@ -129,19 +130,6 @@ def _loading_mesh(axes: _Axes) -> Iterator[None]:
         device = jax.device_put(0).device
         with jax.set_mesh(Mesh(np.full(shape, device), names, axis_types)):
             yield
-
-
-@contextmanager
-def _abstract_mesh_as_concrete() -> Iterator[None]:
-    """Let ``jax.device_put`` take a spec in a trace, whose devices only the step's arguments will decide."""
-    from jax._src import config, mesh  # jax.set_mesh needs devices, and cannot be called in a trace
-
-    context = getattr(mesh, "device_context", None) or config.device_context  # type: ignore[attr-defined]
-    previous = context.swap_local(jax.sharding.get_abstract_mesh())
-    try:
-        yield
-    finally:
-        context.set_local(previous)
 
 
 def _axes_to_try(axes: _Axes, error: Exception) -> _Axes:

@@ -16,6 +16,7 @@ import jax
 from workbench.config import ModelConfig
 from workbench.config.attention import AUTO, CUDNN, XLA, DeviceFacts, KernelChoice, choose_kernel
 from workbench.errors import ConfigError
+from workbench.host.jax_internals import read_cudnn_version
 from workbench.training.devices.environment import is_deterministic
 from workbench.utils.call_scope import work_devices, work_variable
 
@@ -26,14 +27,7 @@ def device_here() -> DeviceFacts:
     if "cuda" not in device.client.platform_version:
         return DeviceFacts(device.device_kind)
     deterministic = is_deterministic(work_variable("XLA_FLAGS"))
-    return DeviceFacts(device.device_kind, float(device.compute_capability), cudnn_version(), deterministic)
-
-
-def cudnn_version() -> int:
-    """Return the version of the cuDNN that JAX's plugin has loaded, as 91002 for 9.10.2; 0 without the plugin."""
-    from jax._src.lib import cuda_versions
-
-    return cuda_versions.cudnn_get_version() if cuda_versions else 0
+    return DeviceFacts(device.device_kind, float(device.compute_capability), read_cudnn_version(), deterministic)
 
 
 def _choice_here(model: ModelConfig) -> KernelChoice:

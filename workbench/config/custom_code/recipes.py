@@ -15,6 +15,7 @@ from types import FunctionType, MappingProxyType, NoneType
 from typing import Any, NamedTuple
 
 from workbench.config.custom_code.inspection import closure_of
+from workbench.host.jax_internals import is_jitted, read_jit_keywords
 
 JAX_TRANSFORMS = {
     "vmap.<locals>.vmap_f": "vmap",
@@ -46,7 +47,7 @@ def recipe_of(value: Any) -> Recipe | None:
         return _typing_object(value)
     if isinstance(value, FunctionType):
         return _transformed(value)
-    if type(value).__name__ == "PjitFunction":
+    if is_jitted(value):
         return _jitted(value)
     if is_instance(value, "flax.linen", "Module") and value.scope is None:  # a copy would have the id of another module
         names = (field.name for field in dataclasses.fields(value) if field.init and field.name != "parent")
@@ -120,14 +121,9 @@ def _transformed(function: FunctionType) -> Recipe | None:
 
 
 def _jitted(function: Any) -> Recipe | None:
-    if (options := getattr(function, "_jit_info", None)) is None:
+    keywords = read_jit_keywords(function)
+    if keywords is None:
         return None
-    keywords = {name: given for name in ("static_argnums", "static_argnames") if (given := getattr(options, name))}
-    for name in ("in_shardings", "out_shardings"):
-        leaves = getattr(options, f"{name}_leaves")
-        shardings = [None if type(leaf).__name__ == "UnspecifiedValue" else leaf for leaf in leaves]
-        if any(sharding is not None for sharding in shardings):
-            keywords[name] = getattr(options, f"{name}_treedef").unflatten(shardings)
     return Recipe(sys.modules["jax"].jit, (function.__wrapped__,), keywords)
 
 

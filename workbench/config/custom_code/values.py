@@ -9,10 +9,10 @@ import math
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
-from types import FunctionType
 from typing import Any
 
 from workbench.errors import ConfigError
+from workbench.host.jax_internals import is_initializer
 
 ARRAY_MAX = 10_000
 """Largest number of elements of an array that is stored as text."""
@@ -27,7 +27,7 @@ def call_of(value: Any, expression: Callable[[Any], str]) -> str | None:
     if type(value) is partial:
         positional = [value.func, *value.args]
         keywords = dict(value.keywords)
-    elif isinstance(value, FunctionType) and value.__globals__.get("__name__") == "jax._src.nn.initializers":
+    elif is_initializer(value):
         maker = value.__globals__[value.__qualname__.partition(".")[0]]
         held = {name: parameter.default for name, parameter in inspect.signature(value).parameters.items()}
         held |= inspect.getclosurevars(value).nonlocals

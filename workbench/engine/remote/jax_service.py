@@ -7,15 +7,16 @@ import socket
 import sys
 import time
 from contextlib import suppress
-from functools import partial
 from threading import Thread
 
 import jax
+from jax.extend.backend import register_backend_factory
 
 from workbench.engine.remote.auth import host_and_port
 from workbench.engine.remote.handshake import NamedTimeout
 from workbench.errors import ConfigError
 from workbench.host.cores import size_of
+from workbench.host.jax_internals import build_gloo_client_factory
 
 TRY_EVERY_S = 0.25
 
@@ -52,7 +53,7 @@ def start_jax(number: int, count: int, address: str, mesh: str, limit: NamedTime
     )
     with socket.socket(_family(host), socket.SOCK_DGRAM) as probe:
         probe.connect((host, port))  # sends nothing, but chooses the interface
-        _sum_over(probe.getsockname()[0])
+        _bind_collectives(probe.getsockname()[0])
 
 
 def open_relay_port(host: str, port: int) -> int:
@@ -82,14 +83,10 @@ def open_relay_port(host: str, port: int) -> int:
     return int(listener.getsockname()[1])
 
 
-def _sum_over(own_address: str) -> None:
+def _bind_collectives(local_address: str) -> None:
     """Bind Gloo's CPU collectives to this address: by default JAX resolves the hostname, often to loopback."""
-    from jax._src import distributed, xla_bridge  # there is no public way
-    from jax._src.lib import _jax
-
-    sums = _jax.make_gloo_tcp_collectives(distributed_client=distributed.global_state.client, hostname=own_address)
-    make_client = partial(xla_bridge.make_cpu_client, sums)
-    xla_bridge.register_backend_factory("cpu", make_client, priority=0, fail_quietly=False)
+    make_client = build_gloo_client_factory(local_address)
+    register_backend_factory("cpu", make_client, priority=0, fail_quietly=False)
 
 
 def _service(address: str) -> tuple[str, int]:

@@ -17,6 +17,7 @@ from workbench.errors import ConfigError
 from workbench.host.accelerators import are_exclusive, plugin_versions, usable
 from workbench.host.apple import chip_name
 from workbench.host.cores import visible_cores
+from workbench.host.jax_internals import has_backends
 from workbench.host.libraries import LIBRARIES, library_versions
 from workbench.host.plugins import package_version
 from workbench.utils.call_scope import call_setup, work_variable
@@ -161,11 +162,7 @@ def use_threads(threads: int | None) -> None:
 
 def device_used() -> bool:
     """Return whether JAX has looked for its devices in this process, so that their threads exist."""
-    if "jax" not in sys.modules:
-        return False
-    from jax._src import xla_bridge  # the public interface has no question that does not make the device
-
-    return xla_bridge.backends_are_initialized()
+    return "jax" in sys.modules and has_backends()
 
 
 def holds_accelerator() -> bool:

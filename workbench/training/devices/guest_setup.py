@@ -16,9 +16,9 @@ from functools import cache
 from typing import Any
 
 import jax
-from jax._src.lib import xla_client  # the public interface has only one CPU client
 from jax.extend.backend import clear_backends
 
+from workbench.host import jax_internals
 from workbench.host.accelerators import CUDA, SELECTED_BY, Accelerator, are_exclusive, has_plugin, usable, why_unlisted
 from workbench.training.devices.environment import (
     DETERMINISTIC,
@@ -193,8 +193,7 @@ def _choose_cpu_devices(variables: Mapping[str, str], needed: int) -> tuple[Any,
 def _create_cpu_devices(threads: str, count: int) -> tuple[Any, ...]:
     """Return the devices of a further CPU client; it has a thread for each core if ``threads`` is empty."""
     with _setting_variables({VARIABLE: threads} if threads else {}):
-        client: Any = xla_client.make_cpu_client(num_devices=count)
-    return tuple(client.local_devices())
+        return jax_internals.create_cpu_devices(count)
 
 
 @contextmanager
