@@ -64,7 +64,7 @@ def _measure(results: Any) -> None:
     config = config if device.platform == "cpu" else config.set(LARGE)
     arithmetic = compiled_arithmetic(config, 0)
     weights = initial_weights(config)
-    arithmetic.load(weights)
+    arithmetic.state.load(weights)
     program = TrainingProgram(config, open_text(config.data))
     parameters = all_tensors(weights, program.fragmentation)
     state = program.fresh_state(parameters)
@@ -80,13 +80,13 @@ def _measure(results: Any) -> None:
     def learner() -> int:
         n = next(numbers)
         arithmetic.step(n, n)
-        arithmetic.publish()
+        arithmetic.publisher.publish()
         return n
 
     def copy(n: int) -> int:
         p = n % config.fragments
-        made = arithmetic.capture(p, n, "f32")
-        arithmetic.forget(p, n)
+        made = arithmetic.contributions.capture(p, n, "f32")
+        arithmetic.contributions.forget(p, n)
         return made.nbytes
 
     with ThreadPoolExecutor(1) as network:

@@ -70,7 +70,7 @@ def step_s(process):
 
 def serve(config):
     learner = compiled_arithmetic(config, 0)
-    learner.load(initial_weights(config))
+    learner.state.load(initial_weights(config))
     print(parameters(config), flush=True)
     for n, _ in enumerate(sys.stdin, 1):
         began = time.process_time()

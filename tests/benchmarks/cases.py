@@ -119,10 +119,10 @@ def losses(text: Corpus, config: RunConfig, program: TrainingProgram, weights: l
 def _alone(config: RunConfig, program: TrainingProgram, steps: int) -> dict[str, Any]:
     """One learner, no communication: data parallel over M learners if its batch is M times as large."""
     learner = LearnerArithmetic(config, 0, program, program.fragmentation)
-    learner.load(initial_weights(config))
+    learner.state.load(initial_weights(config))
     for n in range(1, steps + 1):
         learner.step(n, n)
-    return {"steps": [steps], "weights": learner.weights()}
+    return {"steps": [steps], "weights": learner.params.read_fragments()}
 
 
 def _together(config: RunConfig, program: TrainingProgram) -> dict[str, Any]:

@@ -42,17 +42,17 @@ def train_alone(program: TrainingProgram, learner: int, steps: int, every: int) 
     """
     config = program.config
     arithmetic = LearnerArithmetic(config, learner, program, program.fragmentation)
-    arithmetic.load(initial_weights(config))
-    curve = [(0, program.scores(arithmetic.weights()).loss)]
+    arithmetic.state.load(initial_weights(config))
+    curve = [(0, program.scores(arithmetic.params.read_fragments()).loss)]
     spent = 0.0
     for n in range(1, steps + 1):
         begin = time.perf_counter()
         arithmetic.step(n, n)
         spent += time.perf_counter() - begin
         if n % every == 0 or n == steps:
-            curve.append((n, program.scores(arithmetic.weights()).loss))
+            curve.append((n, program.scores(arithmetic.params.read_fragments()).loss))
     wide = heldout(program.corpus, WIDE_BATCHES, config.inner.batch, config.model.context)
-    parameters = all_tensors(arithmetic.weights(), program.fragmentation)
+    parameters = all_tensors(arithmetic.params.read_fragments(), program.fragmentation)
     return {
         "learner": learner,
         "steps": [n for n, _ in curve],

@@ -22,6 +22,7 @@ from workbench.protocol.actions import CopyState, Leave, StartStep
 from workbench.protocol.messages import Pull
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import NEWEST, flags_of
+from workbench.training.fragment_copies import copy_incoming
 
 
 def sleeper(*, step_s=3.0, compile_s=3.0):
@@ -81,10 +82,10 @@ def test_a_model_of_20m_parameters_with_default_settings(tmp_path):
 
 def test_an_update_goes_to_the_device_only_with_the_next_step():
     learner, _ = learner_of(config_of(DECODER))
-    theta = learner.weights()[0] + 1
+    theta = learner.params.read_fragments()[0] + 1
     with jax.transfer_guard_host_to_device("disallow_explicit"):
-        learner.fold(0, learner.copy_incoming(theta), 1, "overwrite", 0.0, None)
-        np.testing.assert_array_equal(learner.capture(0, 0, "f32").payload, theta)
+        learner.folds.fold(0, copy_incoming(theta), 1, "overwrite", 0.0, None)
+        np.testing.assert_array_equal(learner.contributions.capture(0, 0, "f32").payload, theta)
 
 
 def test_the_machine_is_woken_for_heartbeats_while_a_pull_waits_for_an_accelerator():
@@ -102,7 +103,8 @@ def test_the_machine_is_woken_for_heartbeats_while_a_pull_waits_for_an_accelerat
     state = SimpleNamespace(learner=0, fixed=fixed, flags=flags_of(NEWEST))
     machine = Mock(wake_at=0, handle=handle, start=lambda now: [], state=state)
     wire = Mock(poll=lambda ms: [(1, Mock(Pull, fragment=0))], opened=list, flows=list, closed=lambda: [1])
-    arithmetic = Mock(trainer=SimpleNamespace(in_host_memory=False), fetch=lambda p: transferred.wait(GUARD_S))
+    publisher = Mock(fetch=lambda p: transferred.wait(GUARD_S))
+    arithmetic = Mock(trainer=SimpleNamespace(in_host_memory=False), publisher=publisher)
     driver = LearnerDriver(machine, wire, arithmetic, 0)
     driver.begin()
     driver.turn()
@@ -126,7 +128,8 @@ def test_a_donor_gets_its_next_step_while_its_state_is_being_copied():
     step = StartStep(1, 0, 2, 1, 1.0, 0, 1.0)
     handle = Mock(side_effect=[[CopyState(1, False)], [step], []])
     machine = Mock(handle=handle, state=SimpleNamespace(learner=0))
-    driver = LearnerDriver(machine, Mock(wake=copied.set), Mock(hold=lambda captured: Mock(arrays=arrays)), 0)
+    arithmetic = Mock(state=Mock(hold=lambda captured: Mock(arrays=arrays)))
+    driver = LearnerDriver(machine, Mock(wake=copied.set), arithmetic, 0)
     driver.give(events.Woken())
     assert copying.wait(GUARD_S)
     driver.give(events.Woken())

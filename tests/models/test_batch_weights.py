@@ -74,7 +74,7 @@ def test_a_batch_without_tokens_counts_for_nothing():
     params = traverse_util.unflatten_dict(learner.trainer.params, sep=".")
     validation_loss, _ = kinds.layers_loss(params, kinds.masked(0, -1, 1))
     training_loss, _ = kinds.layers_loss(params, kinds.masked(0, 0, 1))
-    assert program.scores(learner.weights()).loss == pytest.approx(float(validation_loss), rel=1e-6)
+    assert program.scores(learner.params.read_fragments()).loss == pytest.approx(float(validation_loss), rel=1e-6)
     assert learner.step(1, 0).loss == pytest.approx(float(training_loss), rel=1e-6)
 
 
@@ -88,7 +88,7 @@ def with_metrics():
 
 def test_a_metric_that_is_a_mean_over_tokens_is_weighted_and_a_sum_is_not():
     learner, program = learner_of(config_of(with_metrics, data=kinds.masked, fragments=1, **{"inner.accumulation": 2}))
-    scores = program.scores(learner.weights())
+    scores = program.scores(learner.params.read_fragments())
     step = learner.step(1, 0)
     for loss, entries, stream in [(scores.loss, scores.logged, -1), (step.loss, step.measures["logged"], 0)]:
         count, mean = map(read_value, entries)

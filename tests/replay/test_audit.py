@@ -8,6 +8,7 @@ import pytest
 
 from tests.replay.runs import SECOND, config_of, live, replayed, tape_of
 from workbench.algorithms.corruption import Corruption
+from workbench.faults import active
 from workbench.faults.kinds import RESULT, Fault
 from workbench.protocol.actions import StartStep
 from workbench.protocol.records import Kind, Record
@@ -48,7 +49,7 @@ def test_an_error_that_nobody_injected_is_found_too(
 
     def broken(self: LearnerArithmetic, order: StartStep) -> StepResult:
         if (self.learner, order.step) == (2, 9):
-            self._result_faults.append((1, Corruption("miscompute", seed=3)))
+            self.faults.poison(1, Corruption("miscompute", seed=3), active.RESULT)
         return step(self, order)
 
     with monkeypatch.context() as patch:

@@ -17,7 +17,7 @@ from workbench.protocol import rules
 from workbench.protocol.records import Kind
 from workbench.protocol.traffic import traffic_of
 from workbench.replay.machines import rerun_machines
-from workbench.training.learner_arithmetic import LearnerArithmetic
+from workbench.training.learner.decoder import UpdateDecoder
 from workbench.virtual.jax_backend import JaxBackend
 
 FAULTS = (
@@ -44,18 +44,18 @@ def later_updates(records):
 def decoded(monkeypatch):
     """Fragment, version and digest of the merges that learners repeat, as real ones do; none may fail."""
     versions = []
-    updated = LearnerArithmetic.decode_update
+    updated = UpdateDecoder.decode_update
 
-    def noted(executor, p, base, payload, version):
+    def noted(decoder, p, base, payload, version):
         try:
-            incoming = updated(executor, p, base, payload, version)
+            incoming = updated(decoder, p, base, payload, version)
         except ValueError as error:
             pytest.fail(str(error))
         versions.append((p, version, digest(incoming.theta)))
         return incoming
 
     monkeypatch.setattr(JaxBackend, "repeats_merges", True)
-    monkeypatch.setattr(LearnerArithmetic, "decode_update", noted)
+    monkeypatch.setattr(UpdateDecoder, "decode_update", noted)
     return versions
 
 

@@ -62,10 +62,10 @@ def test_no_outer_step_is_applied_twice(corpus_path):
     config = config_of(corpus_path, fragments=2).set(fold=by_hand)
     program = TrainingProgram(config, open_text(config.data))
     learner = LearnerArithmetic(config, 0, program, program.fragmentation)
-    learner.load([np.zeros(size, np.float32) for size in program.fragmentation.sizes])
+    learner.state.load([np.zeros(size, np.float32) for size in program.fragmentation.sizes])
     rule, alpha = choose_fold_rule(learner_settings_of(config), 1, 0, {"reference": 3, "rebased": 1})
-    learner.fold(0, np.ones_like(learner.weights()[0]), 2, rule, alpha, 3)
-    assert (learner.weights()[0] == 1).all()
+    learner.folds.fold(0, np.ones_like(learner.params.read_fragments()[0]), 2, rule, alpha, 3)
+    assert (learner.params.read_fragments()[0] == 1).all()
     assert count_kept_work(rule, 4, 40, (2, 20), alpha) == (0, 0)
 
 

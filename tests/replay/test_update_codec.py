@@ -23,7 +23,7 @@ from workbench.protocol.records import Kind
 from workbench.protocol.traffic import traffic_of
 from workbench.replay.machines import rerun_machines
 from workbench.tape.checkpoints.resume_point import resumable, slots_are_whole
-from workbench.training.learner_arithmetic import LearnerArithmetic
+from workbench.training.learner.folds import FoldApplier
 from workbench.virtual.jax_backend import JaxBackend
 
 INT4 = {"codec": "int4", "update_codec": "int4"}
@@ -37,19 +37,19 @@ def of_kind(records, kind):
 def folded(monkeypatch):
     """Fragment, version and digest of what learners fold; every difference must really be decoded, and succeed."""
     folds = []
-    fold = LearnerArithmetic.fold
+    fold = FoldApplier.fold
     decode_update = JaxBackend.decode_update
 
-    def noted_fold(executor, p, theta, version, *arguments):
-        fold(executor, p, theta, version, *arguments)
-        folds.append((p, version, digest(executor.get_base(p)[0])))
+    def noted_fold(applier, p, theta, version, *arguments):
+        fold(applier, p, theta, version, *arguments)
+        folds.append((p, version, digest(applier._bases.get(p)[0])))
 
     def checked_decode(backend, learner, message):
         assert backend.payloads[message.handle].dtype == np.uint8
         assert decode_update(backend, learner, message)
         return True
 
-    monkeypatch.setattr(LearnerArithmetic, "fold", noted_fold)
+    monkeypatch.setattr(FoldApplier, "fold", noted_fold)
     monkeypatch.setattr(JaxBackend, "decode_update", checked_decode)
     return folds
 

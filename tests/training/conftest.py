@@ -51,5 +51,5 @@ def program(config: RunConfig, corpus: Corpus) -> TrainingProgram:
 @pytest.fixture
 def arithmetic(config: RunConfig, program: TrainingProgram) -> LearnerArithmetic:
     learner = LearnerArithmetic(config, 0, program, program.fragmentation)
-    learner.load(initial_weights(config))
+    learner.state.load(initial_weights(config))
     return learner

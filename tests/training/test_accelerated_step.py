@@ -91,7 +91,7 @@ def test_a_split_embedding_trains_as_a_whole_one(monkeypatch):
         learner, _ = learner_of(config_of(DECODER | {"layers": 1, "mlp": 6}, fragmentation=rule))
         learner.step(1, 1)
         assert ("embedding" in learner.trainer.params) == (rule == "tensor")
-        trained.append(flat_tensors.tensors_by_name(learner.fragmentation, learner.weights()))
+        trained.append(flat_tensors.tensors_by_name(learner.fragmentation, learner.params.read_fragments()))
     for name, expected in trained[1].items():
         np.testing.assert_allclose(trained[0][name], expected, atol=1e-6)
 
@@ -101,12 +101,12 @@ def test_donation_spares_a_state_that_a_checkpoint_holds():
     donated = jax.tree.leaves(learner.trainer._opt_state)
     learner.step(1, 1)
     assert all(leaf.is_deleted() for leaf in donated)
-    held = learner.hold()
-    weights = learner.weights()
-    learner.publish()
+    held = learner.state.hold()
+    weights = learner.params.read_fragments()
+    learner.publisher.publish()
     learner.step(2, 2)
     assert held.arrays(learner.fragmentation).moments[0] == 1  # Adam's count
-    np.testing.assert_array_equal(learner.capture(0, 1, "f32").payload, weights[0])
+    np.testing.assert_array_equal(learner.contributions.capture(0, 1, "f32").payload, weights[0])
 
 
 @pytest.mark.parametrize(("name", "params"), [("llama-20m", 20e6), ("llama-150m", 150e6), ("llama-1b", 1e9)])

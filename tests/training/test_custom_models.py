@@ -35,7 +35,7 @@ def config_of(model, **settings):
 def learner_of(config, learner=0):
     program = TrainingProgram(config, open_text(config.data))
     arithmetic = LearnerArithmetic(config, learner, program, program.fragmentation)
-    arithmetic.load(checked_weights(program, 1))
+    arithmetic.state.load(checked_weights(program, 1))
     return arithmetic, program
 
 
@@ -83,7 +83,9 @@ def test_dropout_differs_by_step_and_learner_and_is_off_in_validation(model):
     batch = points(0, 0, 1)
     normalised = (batch["x"] - params["norm.mean"]) / np.sqrt(params["norm.var"] + 1e-5)
     predicted = np.tanh(normalised @ params["layers.0.kernel"]) @ params["head.kernel"][:, 0]
-    assert program.scores(first.weights()).loss == pytest.approx(np.mean((predicted - batch["y"]) ** 2), rel=1e-4)
+    assert program.scores(first.params.read_fragments()).loss == pytest.approx(
+        np.mean((predicted - batch["y"]) ** 2), rel=1e-4
+    )
 
 
 @pytest.mark.slow
@@ -127,7 +129,7 @@ def test_a_step_trains_on_all_micro_batches_and_streams_and_counts_their_rows(se
     learner, _ = learner_of(config_of(linear, data=points, fragments=1, **sgd).set(settings))
     assert learner.step(2, 2).tokens == 64 * len(drawn)
     x, y = (np.concatenate([points(0, *index)[name] for index in drawn]) for name in "xy")
-    np.testing.assert_allclose(learner.weights()[0], 2 * x.T @ y / len(y), rtol=1e-4, atol=1e-5)
+    np.testing.assert_allclose(learner.params.read_fragments()[0], 2 * x.T @ y / len(y), rtol=1e-4, atol=1e-5)
 
 
 @pytest.mark.slow
@@ -139,7 +141,7 @@ def test_a_loss_may_count_its_tokens_and_take_key_and_mode():
         return lambda key: jnp.zeros(2), loss
 
     learner, program = learner_of(config_of(counting, data=points, fragments=1, **{"inner.accumulation": 2}))
-    assert program.scores(learner.weights()).loss == 0
+    assert program.scores(learner.params.read_fragments()).loss == 0
     result = learner.step(1, 1)
     assert 1 < result.loss < 2 and result.tokens == sum((points(0, 0, n)["y"] > 0).sum() for n in (1, 2))
 

@@ -166,7 +166,7 @@ def test_a_damaged_file_of_frozen_tensors_is_refused(config, run, damage, tmp_pa
 def test_an_orphan_saves_the_whole_model(config, tmp_path):
     program = TrainingProgram(config, open_text(config.data))
     arithmetic = LearnerArithmetic(config, 0, program, program.fragmentation)
-    arithmetic.load(initial_weights(config))
+    arithmetic.state.load(initial_weights(config))
     arithmetic.step(1, 1)
     params = load_file(save_orphan(arithmetic, "run", 1, tmp_path))
     assert unchanged_names(dict(sorted(params.items())), initial_model(config)) == FROZEN

@@ -13,7 +13,7 @@ from workbench.config import RunConfig
 from workbench.datasets import Corpus
 from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
 from workbench.training.checkpoints.states import from_bytes, learner_arrays, learner_state
-from workbench.training.fragment_copies import HostCopy
+from workbench.training.fragment_copies import HostCopy, copy_incoming
 from workbench.training.initial_weights import initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
@@ -33,22 +33,22 @@ def test_initial_weights_are_one_flat_array_per_fragment(config: RunConfig, prog
 
 def test_load_and_weights_are_inverse(arithmetic: LearnerArithmetic, config: RunConfig) -> None:
     weights = initial_weights(config)
-    assert all(np.array_equal(a, b) for a, b in zip(arithmetic.weights(), weights, strict=True))
-    assert arithmetic.digest() == digest(np.concatenate(weights))
+    assert all(np.array_equal(a, b) for a, b in zip(arithmetic.params.read_fragments(), weights, strict=True))
+    assert arithmetic.params.digest() == digest(np.concatenate(weights))
 
 
 def test_loaded_arrays_may_be_overwritten_afterwards(arithmetic: LearnerArithmetic, config: RunConfig) -> None:
     weights = initial_weights(config)
-    arithmetic.load(weights)
-    before = arithmetic.digest()
+    arithmetic.state.load(weights)
+    before = arithmetic.params.digest()
     for flat in weights:
         flat[:] = 0
-    assert arithmetic.digest() == before
+    assert arithmetic.params.digest() == before
 
 
 def test_fragment_of_the_wrong_size_is_refused(arithmetic: LearnerArithmetic) -> None:
     with pytest.raises(ValueError, match=r"shape \(3,\) and type float32 came; expected"):
-        arithmetic.fold(0, np.zeros(3, np.float32), 1, "overwrite", 0.0, None)
+        arithmetic.folds.fold(0, np.zeros(3, np.float32), 1, "overwrite", 0.0, None)
 
 
 def test_step_says_what_it_did(arithmetic: LearnerArithmetic) -> None:
@@ -66,9 +66,9 @@ def test_learners_draw_different_batches(config: RunConfig, program: TrainingPro
     digests = set()
     for learner in (0, 1):
         arithmetic = LearnerArithmetic(config, learner, program, program.fragmentation)
-        arithmetic.load(initial_weights(config))
+        arithmetic.state.load(initial_weights(config))
         arithmetic.step(1, 1)
-        digests.add(arithmetic.digest())
+        digests.add(arithmetic.params.digest())
     assert len(digests) == 2
 
 
@@ -79,9 +79,9 @@ def test_rate_scale_and_inner_rate_scale_the_step(config: RunConfig, corpus: Cor
     def moved(rate: float, scale: float) -> np.ndarray:
         rated = replace(plain, inner=replace(plain.inner, rate=rate))
         learner = LearnerArithmetic(rated, 0, program, program.fragmentation)
-        learner.load(initial_weights(plain))
+        learner.state.load(initial_weights(plain))
         learner.step(1, 1, scale)
-        return np.concatenate(learner.weights()) - np.concatenate(initial_weights(plain))
+        return np.concatenate(learner.params.read_fragments()) - np.concatenate(initial_weights(plain))
 
     assert np.array_equal(moved(0.5, 1.0), moved(1.0, 0.5))
     np.testing.assert_allclose(moved(1.0, 1.0), 2 * moved(0.5, 1.0), rtol=1e-3, atol=1e-6)
@@ -89,72 +89,72 @@ def test_rate_scale_and_inner_rate_scale_the_step(config: RunConfig, corpus: Cor
 
 
 def test_schedule_follows_the_global_step(arithmetic: LearnerArithmetic, config: RunConfig) -> None:
-    before = arithmetic.digest()
+    before = arithmetic.params.digest()
     arithmetic.step(1, 0)
-    assert arithmetic.digest() == before  # the rate at g = 0 is 0
+    assert arithmetic.params.digest() == before  # the rate at g = 0 is 0
     arithmetic.step(2, config.inner.warmup)
-    assert arithmetic.digest() != before
+    assert arithmetic.params.digest() != before
 
 
 def test_capture_sees_the_published_copy_and_not_a_newer_step(arithmetic: LearnerArithmetic) -> None:
     arithmetic.step(1, 1)
-    arithmetic.publish()
-    published = arithmetic.weights()[2]
+    arithmetic.publisher.publish()
+    published = arithmetic.params.read_fragments()[2]
     arithmetic.step(2, 2)
-    captured = arithmetic.capture(2, 1, "f32")
+    captured = arithmetic.contributions.capture(2, 1, "f32")
     assert captured.digest == digest(published)
     assert captured.nbytes == published.nbytes
     assert captured.sound
     with pytest.raises(LookupError, match="step 1, not 2"):
-        arithmetic.capture(2, 2, "f32")
+        arithmetic.contributions.capture(2, 2, "f32")
 
 
 def test_fold_renews_parameters_and_host_copy_of_its_fragment_only(
     arithmetic: LearnerArithmetic, config: RunConfig
 ) -> None:
     arithmetic.step(1, 1)
-    arithmetic.publish()
-    before = arithmetic.weights()
+    arithmetic.publisher.publish()
+    before = arithmetic.params.read_fragments()
     theta = fragment_like(config, 1, 0.25)
-    arithmetic.fold(1, theta, 7, "overwrite", 0.0, None)
-    after = arithmetic.weights()
+    arithmetic.folds.fold(1, theta, 7, "overwrite", 0.0, None)
+    after = arithmetic.params.read_fragments()
     assert np.array_equal(after[1], theta)
     assert all(np.array_equal(after[p], before[p]) for p in (0, 2, 3))
-    assert arithmetic.capture(1, 1, "f32").digest == digest(theta)
-    assert arithmetic.base_versions == [-1, 7, -1, -1]
+    assert arithmetic.contributions.capture(1, 1, "f32").digest == digest(theta)
+    assert arithmetic.bases.versions == [-1, 7, -1, -1]
 
 
 def test_folded_array_may_be_overwritten_afterwards(arithmetic: LearnerArithmetic, config: RunConfig) -> None:
     theta = fragment_like(config, 0, 0.5)
-    arithmetic.fold(0, theta, 1, "overwrite", 0.0, None)
+    arithmetic.folds.fold(0, theta, 1, "overwrite", 0.0, None)
     arithmetic.step(1, 1)
     theta[:] = np.nan
     arithmetic.step(2, 2)
-    arithmetic.publish()
-    assert np.isfinite(arithmetic.capture(0, 2, "bf16").payload.view(np.uint8)).all()
-    assert all(np.isfinite(flat).all() for flat in arithmetic.weights())
+    arithmetic.publisher.publish()
+    assert np.isfinite(arithmetic.contributions.capture(0, 2, "bf16").payload.view(np.uint8)).all()
+    assert all(np.isfinite(flat).all() for flat in arithmetic.params.read_fragments())
 
 
 def test_blend_keeps_a_share_of_the_learners_own(arithmetic: LearnerArithmetic, config: RunConfig) -> None:
-    own = arithmetic.weights()[0]
+    own = arithmetic.params.read_fragments()[0]
     theta = fragment_like(config, 0, 1.0)
-    arithmetic.fold(0, theta, 1, "blend", 0.25, None)
-    np.testing.assert_allclose(arithmetic.weights()[0], 0.25 * own + 0.75 * theta, rtol=1e-5, atol=1e-6)
+    arithmetic.folds.fold(0, theta, 1, "blend", 0.25, None)
+    np.testing.assert_allclose(arithmetic.params.read_fragments()[0], 0.25 * own + 0.75 * theta, rtol=1e-5, atol=1e-6)
 
 
 def test_delay_corrected_fold_keeps_the_steps_since_the_captured_copy(
     arithmetic: LearnerArithmetic, config: RunConfig
 ) -> None:
     arithmetic.step(1, 5)
-    arithmetic.publish()
-    reference = arithmetic.weights()[3]
-    arithmetic.capture(3, 1, "f32")
+    arithmetic.publisher.publish()
+    reference = arithmetic.params.read_fragments()[3]
+    arithmetic.contributions.capture(3, 1, "f32")
     arithmetic.step(2, 5)
-    arithmetic.publish()
-    now = arithmetic.weights()[3]
+    arithmetic.publisher.publish()
+    now = arithmetic.params.read_fragments()[3]
     theta = fragment_like(config, 3, 2.0)
-    arithmetic.fold(3, theta, 1, "delay_corrected", 0.0, 1)
-    np.testing.assert_allclose(arithmetic.weights()[3], theta + (now - reference), rtol=1e-5, atol=1e-6)
+    arithmetic.folds.fold(3, theta, 1, "delay_corrected", 0.0, 1)
+    np.testing.assert_allclose(arithmetic.params.read_fragments()[3], theta + (now - reference), rtol=1e-5, atol=1e-6)
     assert np.abs(now - reference).max() > 1e-4
 
 
@@ -163,53 +163,53 @@ def test_delay_corrected_fold_without_contribution_counts_from_the_base(
 ) -> None:
     base = fragment_like(config, 0, 0.1)
     theta = fragment_like(config, 0, 0.3)
-    arithmetic.fold(0, base, 1, "overwrite", 0.0, None)
+    arithmetic.folds.fold(0, base, 1, "overwrite", 0.0, None)
     arithmetic.step(1, 5)
-    now = arithmetic.weights()[0]
-    arithmetic.fold(0, theta, 2, "delay_corrected", 0.0, None)
-    np.testing.assert_allclose(arithmetic.weights()[0], theta + (now - base), rtol=1e-5, atol=1e-6)
+    now = arithmetic.params.read_fragments()[0]
+    arithmetic.folds.fold(0, theta, 2, "delay_corrected", 0.0, None)
+    np.testing.assert_allclose(arithmetic.params.read_fragments()[0], theta + (now - base), rtol=1e-5, atol=1e-6)
 
 
 def test_delay_corrected_fold_without_base_overwrites(arithmetic: LearnerArithmetic, config: RunConfig) -> None:
     arithmetic.step(1, 5)
     theta = fragment_like(config, 0, 0.3)
-    arithmetic.fold(0, theta, 1, "delay_corrected", 0.0, None)
-    assert np.array_equal(arithmetic.weights()[0], theta)
+    arithmetic.folds.fold(0, theta, 1, "delay_corrected", 0.0, None)
+    assert np.array_equal(arithmetic.params.read_fragments()[0], theta)
 
 
 def test_captured_copies_outlive_folds_until_released(arithmetic: LearnerArithmetic, config: RunConfig) -> None:
     theta = fragment_like(config, 0, 0.3)
     for n in (1, 2):
         arithmetic.step(n, n)
-        arithmetic.publish()
-        arithmetic.capture(0, n, "f32")
-        arithmetic.fold(0, theta, n, "overwrite", 0.0, None)
-    arithmetic.forget(0, 1)
-    arithmetic.fold(0, theta, 3, "delay_corrected", 0.0, 2)
+        arithmetic.publisher.publish()
+        arithmetic.contributions.capture(0, n, "f32")
+        arithmetic.folds.fold(0, theta, n, "overwrite", 0.0, None)
+    arithmetic.contributions.forget(0, 1)
+    arithmetic.folds.fold(0, theta, 3, "delay_corrected", 0.0, 2)
     with pytest.raises(LookupError, match=r"step 1 is kept.*steps \[2\]"):
-        arithmetic.fold(0, theta, 4, "delay_corrected", 0.0, 1)
+        arithmetic.folds.fold(0, theta, 4, "delay_corrected", 0.0, 1)
 
 
 def test_fault_acts_on_what_is_sent_and_not_on_the_learner(arithmetic: LearnerArithmetic) -> None:
     arithmetic.step(1, 1)
-    arithmetic.publish()
-    before = arithmetic.weights()[0]
-    captured = arithmetic.capture(0, 1, "f32", poison=Corruption("nan"))
+    arithmetic.publisher.publish()
+    before = arithmetic.params.read_fragments()[0]
+    captured = arithmetic.contributions.capture(0, 1, "f32", poison=Corruption("nan"))
     assert captured.sound and not np.isfinite(captured.payload).all()
-    assert np.array_equal(arithmetic.weights()[0], before)
-    assert arithmetic.capture(0, 1, "f32").digest == digest(before)
+    assert np.array_equal(arithmetic.params.read_fragments()[0], before)
+    assert arithmetic.contributions.capture(0, 1, "f32").digest == digest(before)
 
 
 def test_opt_state_is_kept_across_folds_and_forgotten_on_request(
     arithmetic: LearnerArithmetic, config: RunConfig
 ) -> None:
     arithmetic.step(1, 1)
-    before = [leaf.copy() for leaf in arithmetic.read_opt_state()]
-    arithmetic.fold(0, fragment_like(config, 0, 0.3), 1, "overwrite", 0.0, None)
-    assert all(np.array_equal(a, b) for a, b in zip(arithmetic.read_opt_state(), before, strict=True))
+    before = [leaf.copy() for leaf in arithmetic.state.read_opt_state()]
+    arithmetic.folds.fold(0, fragment_like(config, 0, 0.3), 1, "overwrite", 0.0, None)
+    assert all(np.array_equal(a, b) for a, b in zip(arithmetic.state.read_opt_state(), before, strict=True))
     assert any(leaf.any() for leaf in before)
-    arithmetic.reset_opt_state()
-    assert not any(leaf.any() for leaf in arithmetic.read_opt_state())
+    arithmetic.state.reset_opt_state()
+    assert not any(leaf.any() for leaf in arithmetic.state.read_opt_state())
 
 
 def test_state_of_a_peer_continues_like_the_peer(
@@ -217,17 +217,17 @@ def test_state_of_a_peer_continues_like_the_peer(
 ) -> None:
     arithmetic.step(1, 1)
     joiner = LearnerArithmetic(config, 0, program, program.fragmentation)
-    joiner.load(initial_weights(config))
-    for p, flat in enumerate(arithmetic.weights()):
-        joiner.adopt(p, flat)
-    joiner.load_opt_state(arithmetic.read_opt_state())
+    joiner.state.load(initial_weights(config))
+    for p, flat in enumerate(arithmetic.params.read_fragments()):
+        joiner.state.adopt(p, flat)
+    joiner.state.load_opt_state(arithmetic.state.read_opt_state())
     assert joiner.step(2, 2) == arithmetic.step(2, 2)
-    assert joiner.digest() == arithmetic.digest()
+    assert joiner.params.digest() == arithmetic.params.digest()
 
 
 def test_opt_state_of_another_optimizer_is_refused(arithmetic: LearnerArithmetic) -> None:
     with pytest.raises(ValueError, match=r"moments with 1 arrays came; expected .* 'adamw'"):
-        arithmetic.load_opt_state([np.zeros(3, np.float32)])
+        arithmetic.state.load_opt_state([np.zeros(3, np.float32)])
 
 
 def test_memory_of_a_device_is_copied_and_that_of_the_host_is_not(
@@ -237,11 +237,11 @@ def test_memory_of_a_device_is_copied_and_that_of_the_host_is_not(
     for backend in ("cpu", "gpu"):
         monkeypatch.setattr("jax.default_backend", lambda backend=backend: backend)
         learner = LearnerArithmetic(config, 0, program, program.fragmentation)
-        learner.load(initial_weights(config))
+        learner.state.load(initial_weights(config))
         learner.step(1, 1)
-        learner.publish()
-        learner.fold(1, fragment_like(config, 1, 0.5), 1, "overwrite", 0.0, None)
-        made.append([learner.capture(p, 1, "f32").digest for p in range(config.fragments)])
+        learner.publisher.publish()
+        learner.folds.fold(1, fragment_like(config, 1, 0.5), 1, "overwrite", 0.0, None)
+        made.append([learner.contributions.capture(p, 1, "f32").digest for p in range(config.fragments)])
     assert made[0] == made[1]
 
 
@@ -255,12 +255,12 @@ def test_update_that_was_prepared_folds_like_one_that_was_not(config: RunConfig,
     digests = set()
     for prepare in (False, True):
         learner = LearnerArithmetic(config, 0, program, program.fragmentation)
-        learner.load(initial_weights(config))
+        learner.state.load(initial_weights(config))
         for p, rule in enumerate(("overwrite", "blend", "delay_corrected")):
             theta = fragment_like(config, p, 0.25)
-            learner.fold(p, learner.copy_incoming(theta) if prepare else theta, 1, rule, 0.5, None)
+            learner.folds.fold(p, copy_incoming(theta) if prepare else theta, 1, rule, 0.5, None)
         theta[:] = 0.0
-        digests.add(learner.digest())
+        digests.add(learner.params.digest())
     assert len(digests) == 1
 
 
@@ -269,64 +269,66 @@ def test_a_renewed_learner_has_what_it_last_folded_and_a_fresh_opt_state(
 ) -> None:
     theta = fragment_like(config, 0, 0.3)
     first = initial_weights(config)
-    fresh = arithmetic.read_opt_state()
+    fresh = arithmetic.state.read_opt_state()
     arithmetic.step(1, 1)
-    arithmetic.fold(0, theta, 1, "overwrite", 0.0, None)
-    arithmetic.poison(1, Corruption("nan"))
+    arithmetic.folds.fold(0, theta, 1, "overwrite", 0.0, None)
+    arithmetic.faults.poison(1, Corruption("nan"))
     assert not np.isfinite(arithmetic.step(2, 2).loss)
-    assert not any(np.isfinite(flat).all() for flat in arithmetic.weights()), "one fragment spoils them all"
-    arithmetic.renew()
-    for flat, expected in zip(arithmetic.weights(), [theta, *first[1:]], strict=True):
+    assert not any(np.isfinite(flat).all() for flat in arithmetic.params.read_fragments()), (
+        "one fragment spoils them all"
+    )
+    arithmetic.state.renew()
+    for flat, expected in zip(arithmetic.params.read_fragments(), [theta, *first[1:]], strict=True):
         np.testing.assert_array_equal(flat, expected)
-    assert all(map(np.array_equal, arithmetic.read_opt_state(), fresh))
+    assert all(map(np.array_equal, arithmetic.state.read_opt_state(), fresh))
     assert np.isfinite(arithmetic.step(3, 3).loss)
 
 
 @pytest.mark.parametrize("part", [WEIGHTS, OPT_STATE, GRADIENT])
 def test_a_state_with_a_nonfinite_part_is_unsound(arithmetic: LearnerArithmetic, part: int) -> None:
     def is_sound() -> bool:
-        return arithmetic.is_sound(arithmetic.hold().arrays(arithmetic.fragmentation))
+        return arithmetic.state.is_sound(arithmetic.state.hold().arrays(arithmetic.fragmentation))
 
     arithmetic.step(1, 1)
     assert is_sound()
-    arithmetic.poison(0, Corruption("inf"), part)
+    arithmetic.faults.poison(0, Corruption("inf"), part)
     arithmetic.step(2, 2)
     assert not is_sound()
 
 
 def test_a_mean_of_squares_below_zero_is_no_state(arithmetic: LearnerArithmetic) -> None:
     arithmetic.step(1, 1)
-    state = arithmetic.hold().arrays(arithmetic.fragmentation)
+    state = arithmetic.state.hold().arrays(arithmetic.fragmentation)
     turned = [-leaf if leaf.dtype == np.float32 and leaf.min() >= 0 else leaf for leaf in state.moments]
-    assert arithmetic.is_sound(state) and not arithmetic.is_sound(state._replace(moments=turned))
+    assert arithmetic.state.is_sound(state) and not arithmetic.state.is_sound(state._replace(moments=turned))
 
 
 def test_a_codec_remembers_what_was_taken(config: RunConfig, program: TrainingProgram) -> None:
     arithmetic = LearnerArithmetic(config, 0, program, program.fragmentation)
-    arithmetic.load(initial_weights(config))
-    arithmetic.fold(0, initial_weights(config)[0], 1, "overwrite", 0.0, None)
+    arithmetic.state.load(initial_weights(config))
+    arithmetic.folds.fold(0, initial_weights(config)[0], 1, "overwrite", 0.0, None)
 
     def sent(n: int) -> bytes:
-        return bytes(arithmetic.capture(0, n, "topk(share=0.1)").payload)
+        return bytes(arithmetic.contributions.capture(0, n, "topk(share=0.1)").payload)
 
     arithmetic.step(1, 1)
-    arithmetic.publish()
+    arithmetic.publisher.publish()
     first = sent(1)
-    arithmetic.forget(0, 1)
+    arithmetic.contributions.forget(0, 1)
     assert sent(1) == first, "it was dropped: nothing is owed"
-    state = arithmetic.hold([(0, 1)]).arrays(program.fragmentation)
-    arithmetic.forget(0, 1, taken=True)
+    state = arithmetic.state.hold([(0, 1)]).arrays(program.fragmentation)
+    arithmetic.contributions.forget(0, 1, taken=True)
     second = sent(1)
     assert second != first, "what the first left out comes with the second"
     data = state.to_bytes()
     assert from_bytes(data).to_bytes().tobytes() == data.tobytes()
-    arithmetic.restore(learner_state(learner_arrays(from_bytes(data))), 1, [1, *arithmetic.base_versions[1:]])
+    arithmetic.state.restore(learner_state(learner_arrays(from_bytes(data))), 1, [1, *arithmetic.bases.versions[1:]])
     assert sent(1) == first
-    arithmetic.restore(from_bytes(data), 1, [1, *arithmetic.base_versions[1:]])
-    arithmetic.forget(0, 1, taken=True)
+    arithmetic.state.restore(from_bytes(data), 1, [1, *arithmetic.bases.versions[1:]])
+    arithmetic.contributions.forget(0, 1, taken=True)
     assert sent(1) == second
-    arithmetic.renew()
-    assert arithmetic.hold([]).coded == {}
+    arithmetic.state.renew()
+    assert arithmetic.state.hold([]).coded == {}
 
 
 def tensors(value: float) -> list[np.ndarray]:

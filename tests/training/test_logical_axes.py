@@ -47,7 +47,7 @@ def explicit(rngs):
 def losses_of(model, mesh=""):
     config = config_of(model, data=masked, fragments=1, **{"inner.mesh": mesh, "inner.accumulation": 2})
     learner, program = learner_of(config)
-    return [*(learner.step(n, n).loss for n in (1, 2)), program.scores(learner.weights()).loss]
+    return [*(learner.step(n, n).loss for n in (1, 2)), program.scores(learner.params.read_fragments()).loss]
 
 
 def test_constraints_change_nothing_on_one_device():

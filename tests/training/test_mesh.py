@@ -37,9 +37,9 @@ for mesh in ("data=4", "", "data=2,model=2"):  # the first makes four devices
     config = wb.RunConfig().set({**small, "inner.mesh": mesh})
     program = TrainingProgram(config, open_text(config.data))
     learner = LearnerArithmetic(config, 0, program, program.fragmentation)
-    learner.load(initial_weights(config))
+    learner.state.load(initial_weights(config))
     losses = [learner.step(n, n).loss for n in range(1, 5)]
-    learner.fold(0, learner.weights()[0], 1, "blend", 0.5, None)
+    learner.folds.fold(0, learner.params.read_fragments()[0], 1, "blend", 0.5, None)
     losses += [learner.step(n, n).loss for n in range(5, 9)]
     leaves = jax.tree.leaves(learner.trainer._opt_state)
     parts = max(leaf.size // leaf.addressable_shards[0].data.size for leaf in leaves)
@@ -47,10 +47,10 @@ for mesh in ("data=4", "", "data=2,model=2"):  # the first makes four devices
     compilations.clear()
 from unittest import mock
 from workbench.training import validation
-report["validation"] = [program.scores(learner.weights()).loss]
+report["validation"] = [program.scores(learner.params.read_fragments()).loss]
 with mock.patch.object(validation, "work_platform", lambda: "tpu"):
     assert validation.evaluation_mesh(config).size == 4
-    report["validation"].append(program.scores(learner.weights()).loss)
+    report["validation"].append(program.scores(learner.params.read_fragments()).loss)
 run = train_virtual(config, sys.argv[1])
 report["replay"] = wb.replay(sys.argv[1]).bit_exact
 from tests.training.test_custom_models import config_of, learner_of, points

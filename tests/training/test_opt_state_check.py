@@ -37,7 +37,7 @@ def stepped_learner(optimizer, **settings):
 
 
 def is_sound(learner):
-    return learner.is_sound(learner.hold().arrays(learner.fragmentation))
+    return learner.state.is_sound(learner.state.hold().arrays(learner.fragmentation))
 
 
 @pytest.mark.parametrize("optimizer", [optax.sm3, adam_on_plateau])
@@ -45,7 +45,7 @@ def is_sound(learner):
 def test_a_fault_in_opt_state_is_caught_before_any_step(optimizer, fault):
     learner = stepped_learner(optimizer)
     assert is_sound(learner)
-    learner.poison(0, fault, OPT_STATE)
+    learner.faults.poison(0, fault, OPT_STATE)
     assert not is_sound(learner)
 
 
@@ -112,7 +112,7 @@ def test_an_optimiser_with_a_key_draws_as_in_a_plain_loop():
         updates, opt_state = optimizer.update(jax.grad(loss)(params, points(0, 0, g + 1)), opt_state)
         params = optax.apply_updates(params, updates)
         learner.step(g + 1, g)
-        learner.load_opt_state(learner.read_opt_state())
+        learner.state.load_opt_state(learner.state.read_opt_state())
     np.testing.assert_allclose(learner.trainer.params["kernel"], params["kernel"], rtol=1e-5)
 
 

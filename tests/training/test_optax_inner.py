@@ -50,7 +50,7 @@ def test_steps_and_gradient_norms_are_those_of_a_plain_loop(inner, optimizer):
         updates, opt_state = optimizer.update(grads, opt_state, params)
         params = optax.apply_updates(params, updates)
         assert learner.step(g + 1, g).measures["grad_norm"] == pytest.approx(np.linalg.norm(grads["w"]), rel=1e-4)
-    np.testing.assert_allclose(learner.weights()[0], params["w"], rtol=1e-4, atol=1e-6)
+    np.testing.assert_allclose(learner.params.read_fragments()[0], params["w"], rtol=1e-4, atol=1e-6)
 
 
 def test_warmup_stable_decay():

@@ -263,9 +263,9 @@ def test_a_python_branch_on_the_context_is_refused_with_its_line():
     with pytest.raises(ConfigError, match=f"branching, line {branching.__code__.co_firstlineno + 1}"):
         learner_of(config_with(branching))
     learner, _ = learner_of(config_with(choosing), learner=1)
-    before = learner.digest()
+    before = learner.params.digest()
     learner.step(1, 0)
-    assert learner.digest() == before
+    assert learner.params.digest() == before
 
 
 @pytest.mark.slow
@@ -318,4 +318,4 @@ def test_stages_keep_their_schedules_and_evaluation_params():
 def test_a_fault_finds_the_opt_state_of_a_fragment_in_the_models_tree():
     learner, program = learner_of(config_with(kinds.frozen_trunk))
     learner.trainer.poison_opt_state(program.fragmentation.layout(0), Corruption("nan"))
-    assert not all(np.isfinite(leaf).all() for leaf in learner.read_opt_state())
+    assert not all(np.isfinite(leaf).all() for leaf in learner.state.read_opt_state())

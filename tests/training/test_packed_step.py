@@ -27,12 +27,12 @@ def train(program):
     """Return the results of steps around a fold and a restored opt_state, and the bytes of the last state."""
     learner = LearnerArithmetic(program.config, 0, program, program.fragmentation)
     weights = program.initial_weights(program.config)
-    learner.load(weights)
+    learner.state.load(weights)
     results = [learner.step(n, n) for n in range(1, 6)]
-    learner.fold(1, weights[1], 1, "overwrite", 0.0, None)
-    learner.load_opt_state(learner.read_opt_state())
+    learner.folds.fold(1, weights[1], 1, "overwrite", 0.0, None)
+    learner.state.load_opt_state(learner.state.read_opt_state())
     results += [learner.step(n, n) for n in range(6, 12)]
-    return results, learner.hold().arrays(program.fragmentation).to_bytes()
+    return results, learner.state.hold().arrays(program.fragmentation).to_bytes()
 
 
 @pytest.mark.parametrize("settings", [{}, *(pytest.param(each, marks=pytest.mark.slow) for each in VARIANTS)])

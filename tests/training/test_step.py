@@ -58,11 +58,11 @@ def test_programs_that_differ_in_schedule_and_rate_share_one_compiled_step(confi
 
 def test_the_same_step_gives_the_same_bits_again(arithmetic: LearnerArithmetic, config: RunConfig) -> None:
     def digests() -> list[int]:
-        arithmetic.load(initial_weights(config))
+        arithmetic.state.load(initial_weights(config))
         result = []
         for n in (1, 2, 3):
             arithmetic.step(n, n)
-            result.append(arithmetic.digest())
+            result.append(arithmetic.params.digest())
         return result
 
     first = digests()
@@ -80,10 +80,10 @@ from workbench.training.initial_weights import initial_weights
 config = from_toml(sys.argv[1])
 program = TrainingProgram(config, open_text(config.data))
 learner = LearnerArithmetic(config, 0, program, program.fragmentation)
-learner.load(initial_weights(config))
+learner.state.load(initial_weights(config))
 for n in (1, 2, 3):
     learner.step(n, n)
-print(learner.digest())
+print(learner.params.digest())
 """
 
 
@@ -96,25 +96,25 @@ def test_a_fresh_process_gives_the_same_bits(arithmetic: LearnerArithmetic, conf
     command = [sys.executable, "-c", SCRIPT, to_toml(config)]
     output = subprocess.run(command, env=environment, cwd=REPOSITORY, capture_output=True, text=True, timeout=120)
     assert output.returncode == 0, output.stderr
-    assert int(output.stdout) == arithmetic.digest()
+    assert int(output.stdout) == arithmetic.params.digest()
 
 
 def test_loss_falls_on_text_whose_next_byte_follows(config: RunConfig, corpus: Corpus) -> None:
     quick = replace(config, inner=replace(config.inner, rate=2e-2, schedule="constant"))
     program = TrainingProgram(quick, corpus)
     learner = LearnerArithmetic(quick, 0, program, program.fragmentation)
-    learner.load(initial_weights(quick))
-    before = program.scores(learner.weights()).loss
+    learner.state.load(initial_weights(quick))
+    before = program.scores(learner.params.read_fragments()).loss
     losses = [learner.step(n, n).loss for n in range(1, 201)]
     assert before == pytest.approx(np.log(256), abs=0.5)
-    assert program.scores(learner.weights()).loss < 0.5 * before
+    assert program.scores(learner.params.read_fragments()).loss < 0.5 * before
     assert np.mean(losses[-10:]) < 0.5 * losses[0]
 
 
 def test_warm_up_changes_nothing(arithmetic: LearnerArithmetic, program: TrainingProgram) -> None:
-    before = arithmetic.digest()
+    before = arithmetic.params.digest()
     program.warm_up()
-    assert arithmetic.digest() == before
+    assert arithmetic.params.digest() == before
 
 
 @pytest.mark.slow
@@ -125,7 +125,7 @@ def test_a_learner_has_compiled_the_batches_of_planned_outages(
     monkeypatch.setattr(learner_process, "_rehearse", lambda *_: None)
     outages = [Fault("shrink", 0, 0, share=0.5), Fault("shrink", 0, 1, share=2.0)]
     learner = learner_process.compiled_arithmetic(config, 0, corpus, outages)
-    learner.load(initial_weights(config))
+    learner.state.load(initial_weights(config))
     compiled = program.packed_step.jitted._cache_size()
     for n, batch in enumerate((2, 1, 2), 1):
         assert learner.step(n, n, batch=batch).batch == batch

@@ -11,6 +11,7 @@ import pytest
 from tests.replay.runs import FAULTS, SECOND, config_of, live
 from workbench.datasets import open_text
 from workbench.faults.kinds import Fault
+from workbench.protocol.actions import StartStep
 from workbench.training import concurrency
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
@@ -38,7 +39,7 @@ def program(config):
 
 def new_learner(program):
     learner = LearnerArithmetic(program.config, 0, program, program.fragmentation)
-    learner.load(program.initial_weights(program.config))
+    learner.state.load(program.initial_weights(program.config))
     return learner
 
 
@@ -74,20 +75,20 @@ def test_each_learner_has_a_step_on_the_device_during_a_merge_if_all_have_room(p
 def test_a_begun_step_is_made_again_after_a_change_of_its_inputs(program):
     begun = new_learner(program)
     plain = new_learner(program)
-    before = begun.digest()
-    begun.begin_step(1, 1, 1.0, 2, 1)
-    assert begun.digest() == before
+    before = begun.params.digest()
+    begun.dispatch_step(StartStep(step=1, global_step=1, batch=2, accumulation=1, rate_scale=1.0))
+    assert begun.params.digest() == before
     for learner in (begun, plain):
-        learner.fold(0, np.full(program.fragmentation.sizes[0], 0.5, np.float32), 1, "overwrite", 0.0, None)
-    assert (begun.step(1, 1), begun.digest()) == (plain.step(1, 1), plain.digest())
-    begun.begin_step(2, 2, 1.0, 2, 1)
-    assert (begun.step(2, 3), begun.digest()) == (plain.step(2, 3), plain.digest())
+        learner.folds.fold(0, np.full(program.fragmentation.sizes[0], 0.5, np.float32), 1, "overwrite", 0.0, None)
+    assert (begun.step(1, 1), begun.params.digest()) == (plain.step(1, 1), plain.params.digest())
+    begun.dispatch_step(StartStep(step=2, global_step=2, batch=2, accumulation=1, rate_scale=1.0))
+    assert (begun.step(2, 3), begun.params.digest()) == (plain.step(2, 3), plain.params.digest())
 
 
 def test_the_error_of_a_begun_step_comes_at_its_end(program):
     learner = new_learner(program)
     program.batch = lambda *_: [][0]
-    learner.begin_step(1, 1, 1.0, 2, 1)
+    learner.dispatch_step(StartStep(step=1, global_step=1, batch=2, accumulation=1, rate_scale=1.0))
     with pytest.raises(IndexError):
         learner.step(1, 1)
 

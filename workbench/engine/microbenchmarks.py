@@ -295,8 +295,8 @@ def _make(toml: str, learner: int) -> LearnerArithmetic:
 
     config = from_toml(toml)
     arithmetic = compiled_arithmetic(config, learner)
-    arithmetic.load(initial_weights(config))
-    arithmetic.publish()
+    arithmetic.state.load(initial_weights(config))
+    arithmetic.publisher.publish()
     return arithmetic
 
 

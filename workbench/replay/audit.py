@@ -114,14 +114,14 @@ class _AuditedLearner(ReplayedLearner):
         # The run went on from the faulty result, so the audit does too, once it has the digests of the right one.
         for fault in self._injected:
             assert fault.poison is not None
-            self.executor.poison(fault.record.fragment, fault.poison)
-            self.executor.keep_due(step.record.global_step)
+            self.executor.faults.poison(fault.record.fragment, fault.poison)
+            self.executor.publisher.keep_due(step.record.global_step)
         if recorded is not None and computed is not None:
             self.noted += 1
             names = sorted(spec.name for spec in self.program.fragmentation.tensors)
             unlike = tuple(name for name, a, b in zip(names, recorded, computed, strict=True) if a != b)
             if self._injected:
-                done.measures[TENSORS] = self.executor.digest_tensors()
+                done.measures[TENSORS] = self.executor.params.digest_tensors()
             if unlike:
                 self._note(step, n, unlike, injected=done.measures[TENSORS] == recorded)
             self.right = n

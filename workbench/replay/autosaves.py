@@ -24,7 +24,7 @@ class ReplayedAutosaves:
     def after_step(self, r: Record, executor: LearnerArithmetic) -> None:
         """Keep the opt_state after the step of a record, if it will be taken."""
         if (r.process, r.step) in self._wanted:
-            self._saved[r.process, r.step] = SavedOptState(r.step, move_to_disk(executor.read_opt_state()))
+            self._saved[r.process, r.step] = SavedOptState(r.step, move_to_disk(executor.state.read_opt_state()))
 
     def taken(self, adoption: Record) -> SavedOptState | None:
         """Return the opt_state that a record takes; None if its step was not computed."""

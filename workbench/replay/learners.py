@@ -87,7 +87,7 @@ def state_bytes(executor: LearnerArithmetic, step: ProgramStep, copies: Replayed
     held = None
     if step.record.kind == Kind.SNAPSHOT_RECORDED:
         held = sorted({(p, copy.n) for p, own in copies.before(step.event).items() for copy in own})
-    return executor.hold(held).arrays(executor.fragmentation).to_bytes()
+    return executor.state.hold(held).arrays(executor.fragmentation).to_bytes()
 
 
 def recorded_order(step_ended: Record, rate_scale: float) -> StartStep:
@@ -109,8 +109,8 @@ def recorded_order(step_ended: Record, rate_scale: float) -> StartStep:
 
 def adopt_copied(executor: LearnerArithmetic, r: Record, copied: CopiedState) -> list[int]:
     """Take a copied opt_state, and from a peer also the fragments that the syncer had not sent; return these."""
-    unsent = [p for p, base in enumerate(executor.base_versions) if base < 0] if r.reason == "peer" else []
-    executor.adopt_peer(copied.arrays, unsent)
+    unsent = [p for p, base in enumerate(executor.bases.versions) if base < 0] if r.reason == "peer" else []
+    executor.state.adopt_peer(copied.arrays, unsent)
     return unsent
 
 
@@ -211,22 +211,22 @@ class ReplayedLearner:
     def on_state_adopted(self, step: ProgramStep, r: Record) -> None:
         """Take the first weights, opt_state from a peer or a checkpoint, or a state in place of a corrupt one."""
         if r.reason == "initial":
-            self._begin(step, r.step).load(self.initial)
+            self._begin(step, r.step).state.load(self.initial)
             # A standalone learner's script begins with weights of its own, on which it makes no step.
             if not self.config.script.command:
-                self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, self.executor.digest())
+                self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, self.executor.params.digest())
             return
         self.findings.values(step, "tape", "local step of the adoption", r.step, self.n)
         if r.reason == RENEWED:
-            self.executor.renew()
-            self.findings.digests(step, PLACE, "hash of the renewed state", r.digest, self.executor.digest())
+            self.executor.state.renew()
+            self.findings.digests(step, PLACE, "hash of the renewed state", r.digest, self.executor.params.digest())
             return
         if r.reason not in ("peer", "snapshot"):
             expected = f"expected 'initial', 'peer', 'snapshot' or {RENEWED!r}"
             raise self.findings.impossible(step, PLACE, f"a state from {r.reason!r}; {expected}")
         if adopts_autosave(r) and (saved := self.syncer.states.autosaves.taken(r)) is not None:
             self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, saved.digest)
-            self.executor.load_opt_state(saved.leaves)
+            self.executor.state.load_opt_state(saved.leaves)
             return
         copied = self.syncer.states.taken(r)
         if copied is None:
@@ -240,7 +240,7 @@ class ReplayedLearner:
         if self.syncer.states.wants(r):
             data = state_bytes(self.executor, step, self._copies)
             waiting = self._copies.before(step.event)
-            self.syncer.states.put(r, CopiedState(data, self.n, list(self.executor.base_versions), waiting))
+            self.syncer.states.put(r, CopiedState(data, self.n, list(self.executor.bases.versions), waiting))
 
     on_snapshot_recorded = on_state_copied
 
@@ -248,7 +248,7 @@ class ReplayedLearner:
         copied = self.syncer.states.taken(r)
         if copied is None:
             raise self.findings.impossible(step, PLACE, f"nothing was recorded for checkpoint {r.value:g}")
-        self._begin(step, copied.n).restore(copied.arrays, copied.n, copied.base_versions)
+        self._begin(step, copied.n).state.restore(copied.arrays, copied.n, copied.base_versions)
         self._copies = ReplayedCaptures({p: [replace(copy) for copy in held] for p, held in copied.waiting.items()})
         self.findings.digests(step, PLACE, "hash of the restored state", r.digest, copied.digest)
 
@@ -291,9 +291,9 @@ class ReplayedLearner:
     def on_update_folded(self, step: ProgramStep, r: Record) -> None:
         p = r.fragment
         self.findings.values(step, "tape", "local step n of the fold", r.step, self.n)
-        self.findings.values(step, "tape", "version folded before", r.base_version, self.executor.base_versions[p])
+        self.findings.values(step, "tape", "version folded before", r.base_version, self.executor.bases.versions[p])
         reference = r.detail["reference"] if r.detail["reference"] >= 0 else None
-        self.executor.fold(
+        self.executor.folds.fold(
             p,
             self.syncer.take_theta(step),
             r.version,
@@ -304,7 +304,7 @@ class ReplayedLearner:
             r.detail.get("time_s"),
             r.detail.get("elapsed"),
         )
-        self._copies.release(p, self.executor.forget)
+        self._copies.release(p, self.executor.contributions.forget)
         if r.version != r.base_version:
             self._without_last_update.discard(p)
         # no copy may be left whose base is too old for any later merge: copies would pile up
@@ -318,11 +318,11 @@ class ReplayedLearner:
 
     def on_fragment_captured(self, step: ProgramStep, r: Record) -> None:
         p = r.fragment
-        base = self.executor.base_versions[p]
+        base = self.executor.bases.versions[p]
         self.findings.values(step, "tape", "base version of the copy", r.base_version, base)
         # The run published every fragment after every step; a replay copies only those that are captured.
-        self.executor.publish_fragment(p)
-        captured = self.executor.capture(
+        self.executor.publisher.publish_fragment(p)
+        captured = self.executor.contributions.capture(
             p, r.step, r.reason, step.poison, r.detail.get("time_s"), r.detail.get("elapsed")
         )
         self.captures += self.findings.compares(step.event)
@@ -346,7 +346,7 @@ class ReplayedLearner:
     def on_fault_applied(self, step: ProgramStep, r: Record) -> None:
         """A numeric fault on the learner's own state."""
         assert step.poison is not None
-        self.executor.poison(r.fragment, step.poison, r.detail["round"])
+        self.executor.faults.poison(r.fragment, step.poison, r.detail["round"])
 
     def on_setting_applied(self, step: ProgramStep, r: Record) -> None:
         self.rate_scale = r.detail["values"]["rate_scale"]

@@ -3,7 +3,8 @@
 - `step` is the jitted train step, with `optimizers` and `schedules`.
 - `optax_optimizer` calls a custom optimiser as its `optimizer_traits` say.
 - `program` holds what the learners of a process share, such as `run_tensors` and `validation`.
-- `jax_trainer` holds one learner's params and opt_state, and `learner_arithmetic` its `fragment_copies`.
+- `jax_trainer` holds one learner's params and opt_state.
+- `learner_arithmetic` makes its steps, and joins the jobs of the subpackage `learner`, such as captures and folds.
 - `mesh` and `multihost` shard a learner.
 - `checks` and `memory` refuse a run before it starts.
 

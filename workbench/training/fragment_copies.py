@@ -88,6 +88,12 @@ class IncomingFragment(NamedTuple):
     theta: np.ndarray
 
 
+def copy_incoming(theta: np.ndarray) -> IncomingFragment:
+    """Copy a fragment of the syncer (size,) for a later fold; this touches no device."""
+    values = np.asarray(theta, np.float32)
+    return IncomingFragment(copy_aligned(values))
+
+
 def copy_aligned(flat: np.ndarray) -> np.ndarray:
     """Return a copy in aligned memory, whose tensors a CPU device can use in place."""
     copy = aligned(flat.shape, flat.dtype)

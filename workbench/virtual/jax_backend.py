@@ -134,9 +134,9 @@ class JaxBackend(PayloadStore):
 
     def adopt(self, learner: int, source: str) -> int:
         arithmetic = self._new_learner(learner)
-        arithmetic.load(self.initial)
+        arithmetic.state.load(self.initial)
         self.learners[learner] = arithmetic
-        return arithmetic.digest()
+        return arithmetic.params.digest()
 
     def drop(self, learner: int) -> None:
         if (dropped := self.learners.pop(learner, None)) is None:
@@ -162,7 +162,7 @@ class JaxBackend(PayloadStore):
             self._last_to_leave = None
         for learner in self.learners.values():
             if isinstance(learner.trainer, ScriptTrainer):
-                learner.trainer = learner.trainer.suspend()  # type: ignore[assignment]
+                learner.params.trainer = learner.trainer.suspend()  # type: ignore[assignment]
 
     def _new_learner(self, learner: int) -> LearnerArithmetic:
         """Return a learner without weights, after the end of the processes that it replaces."""
@@ -171,14 +171,14 @@ class JaxBackend(PayloadStore):
                 replaced.close()
         self._last_to_leave = None
         arithmetic = LearnerArithmetic(self.config, learner, self.program, self.fragmentation)
-        arithmetic.seed = self._seed
+        arithmetic.contexts.seed = self._seed
         return arithmetic
 
     def reseed(self, seed: int) -> None:
         """Derive ``ctx.key`` from another seed from now on, in the learners' parts and the syncer's inner optimiser."""
         self._seed = seed
         for arithmetic in self.learners.values():
-            arithmetic.seed = seed
+            arithmetic.contexts.seed = seed
         if self._inner_step is not None:
             self._inner_step.seed = seed
 
@@ -193,7 +193,7 @@ class JaxBackend(PayloadStore):
     def publish(self, learner: int, fragment: int) -> None:
         """See `Backend.publish`; a fold renews the host copy of its fragment itself."""
         if fragment < 0:
-            self.learners[learner].publish()
+            self.learners[learner].publisher.publish()
 
     def capture(
         self,
@@ -207,10 +207,10 @@ class JaxBackend(PayloadStore):
     ) -> CaptureOutput:
         executor = self.learners[learner]
         try:
-            captured = executor.capture(fragment, step, codec, poison, time_s, elapsed)
+            captured = executor.contributions.capture(fragment, step, codec, poison, time_s, elapsed)
         except RuleFailed as error:
             return CaptureOutput(0, 0, -1, True, str(error))
-        base_version = executor.base_versions[fragment]
+        base_version = executor.bases.versions[fragment]
         handle = self.keep(
             InFlightContribution(fragment, base_version, codec, captured.payload, captured.digest, learner)
         )
@@ -224,7 +224,7 @@ class JaxBackend(PayloadStore):
         )
 
     def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
-        self.learners[learner].poison(fragment, poison, part)
+        self.learners[learner].faults.poison(fragment, poison, part)
 
     def fold(self, learner: int, order: Fold) -> None:
         theta = self.payloads[order.handle]
@@ -232,7 +232,7 @@ class JaxBackend(PayloadStore):
         reference = order.reference if order.reference >= 0 else None
         # Nobody writes a committed version, so all learners can have the same array as their base.
         update = IncomingFragment(theta) if theta is self.current[order.fragment] else theta
-        self.learners[learner].fold(
+        self.learners[learner].folds.fold(
             order.fragment,
             update,
             order.version,
@@ -246,7 +246,7 @@ class JaxBackend(PayloadStore):
 
     def forget(self, learner: int, fragment: int, step: int, taken: bool = False) -> None:
         if learner in self.learners:
-            self.learners[learner].forget(fragment, step, taken)
+            self.learners[learner].contributions.forget(fragment, step, taken)
 
     def update(self, fragment: int, version: int, learner: int = -1) -> tuple[int, int]:
         """See `Backend.update`; addressees without a row share one copy, made when the version was committed."""
@@ -269,10 +269,10 @@ class JaxBackend(PayloadStore):
         executor = self.learners.get(learner)
         if payload.dtype == np.float32:  # the version is in place of its differences
             return True
-        if executor is None or (base := executor.get_base(message.fragment)) is None:
+        if executor is None or (base := executor.bases.get(message.fragment)) is None:
             return False
         try:
-            self.payloads[message.handle] = executor.decode_update(
+            self.payloads[message.handle] = executor.decoder.decode_update(
                 message.fragment, base, payload, message.version
             ).theta
         except ValueError:
@@ -311,9 +311,9 @@ class JaxBackend(PayloadStore):
 
     def copy_state(self, learner: int, order: CopyState) -> CaptureOutput:
         executor = self.learners[learner]
-        arrays = executor.hold(order.captured if order.snapshot else None).arrays(self.fragmentation)
+        arrays = executor.state.hold(order.captured if order.snapshot else None).arrays(self.fragmentation)
         data = self.snapshots.stage(arrays) if order.snapshot and self.snapshots is not None else arrays.to_bytes()
-        copied = CaptureOutput(arrays.digest, data.nbytes, self.keep(data), executor.is_sound(arrays))
+        copied = CaptureOutput(arrays.digest, data.nbytes, self.keep(data), executor.state.is_sound(arrays))
         del arrays
         if is_large(data.nbytes):
             trim_heap()
@@ -322,16 +322,16 @@ class JaxBackend(PayloadStore):
     def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
         executor = self.learners.get(learner)
         if order.source == RENEWED and executor is not None:
-            executor.renew()
-            return executor.digest(), True
+            executor.state.renew()
+            return executor.params.digest(), True
         if order.source == "peer":
             data = self.payloads.get(order.handle)
             if not isinstance(data, np.ndarray) or state_digest(data) != order.digest or executor is None:
                 return 0, False
             given = from_bytes(data)
-            if not executor.is_sound(given):
+            if not executor.state.is_sound(given):
                 return 0, False
-            executor.adopt_peer(given, order.fragments)
+            executor.state.adopt_peer(given, order.fragments)
             return order.digest, True
         state = self._stored(order.snapshot, learner)
         if state is None:
@@ -340,10 +340,10 @@ class JaxBackend(PayloadStore):
             executor = self._new_learner(learner)
         if order.source == "own":
             facts = self.facts(order.snapshot, learner)
-            executor.restore(state, facts["n"], facts["base"])
+            executor.state.restore(state, facts["n"], facts["base"])
             self.learners[learner] = executor
-        elif executor.is_sound(state):
-            executor.load_opt_state(state.moments)
+        elif executor.state.is_sound(state):
+            executor.state.load_opt_state(state.moments)
         else:
             return 0, False
         return state.digest, True

@@ -35,7 +35,8 @@ class OptStateSaver:
     def hold(self, process: VirtualLearner, step: int) -> None:
         """Take the opt_state of a wanted learner, whose local ``step`` has just been computed."""
         self.wanted.remove(process.learner)
-        self.held[process.learner] = (process, SavedOptState(step, self._executor(process.learner).read_opt_state()))
+        leaves = self._executor(process.learner).state.read_opt_state()
+        self.held[process.learner] = (process, SavedOptState(step, leaves))
 
     def confirm(self) -> None:
         """Save the held opt_states whose steps are in the journal."""
@@ -53,9 +54,9 @@ class OptStateSaver:
 
         opt_state = self.saved.get(learner)
         executor = self._executor(learner)
-        if opt_state is None or not executor.is_sound(StateArrays([], opt_state.leaves, {}, {})):
+        if opt_state is None or not executor.state.is_sound(StateArrays([], opt_state.leaves, {}, {})):
             return Adopted(0, whole=False, absent=opt_state is None)
-        executor.load_opt_state(opt_state.leaves)
+        executor.state.load_opt_state(opt_state.leaves)
         return Adopted(opt_state.digest, saved_step=opt_state.step)
 
     def _executor(self, learner: int) -> LearnerArithmetic:

@@ -35,9 +35,9 @@ def test_a_held_state_is_off_the_device_during_the_next_steps(learner, monkeypat
     monkeypatch.setattr(learner.program, "step", lambda *inputs: at_steps.append(device_bytes()) or step(*inputs))
     gc.collect()
     learner.step(2, 2)
-    expected = learner.hold().arrays(learner.fragmentation).to_bytes()
+    expected = learner.state.hold().arrays(learner.fragmentation).to_bytes()
     donated = jax.tree.leaves(learner.trainer._opt_state)
-    held = learner.hold()
+    held = learner.state.hold()
     learner.step(3, 3)
     learner.step(4, 4)
     assert at_steps == [at_steps[0]] * 3 and all(leaf.is_deleted() for leaf in donated)
@@ -45,21 +45,23 @@ def test_a_held_state_is_off_the_device_during_the_next_steps(learner, monkeypat
 
 
 def test_a_held_state_is_off_the_device_before_another_is_adopted(learner):
-    expected = learner.read_opt_state()
+    expected = learner.state.read_opt_state()
     gc.collect()
     before = device_bytes()
-    held = learner.hold()
-    learner.load_opt_state([np.zeros_like(leaf) for leaf in expected])
+    held = learner.state.hold()
+    learner.state.load_opt_state([np.zeros_like(leaf) for leaf in expected])
     assert device_bytes() == before
     assert all(map(np.array_equal, held.moments, expected))
 
 
 def test_a_trainer_that_has_lent_its_state_can_be_forked(learner):
-    held = learner.hold()
+    held = learner.state.hold()
     program = learner.program
     twin = copy.deepcopy(learner.trainer, {id(program): program})
     twin.step(2, 2, 1.0, program.config.inner.batch, 1, lambda: None)
-    assert [int(np.asarray(leaves[0])) for leaves in (held.moments, learner.read_opt_state(), twin.opt_state())] == [
+    assert [
+        int(np.asarray(leaves[0])) for leaves in (held.moments, learner.state.read_opt_state(), twin.opt_state())
+    ] == [
         1,
         1,
         2,

@@ -80,7 +80,7 @@ def validation_of(form, **settings):
     )
     whole = jax.tree.map(lambda *rows: np.concatenate(rows), *program.heldout)
     expected = np.mean(np.square(whole["x"]), where=whole["labels"] != 0)
-    return program.trial_note, program.scores(learner.weights()).loss, pytest.approx(expected, rel=1e-5)
+    return program.trial_note, program.scores(learner.params.read_fragments()).loss, pytest.approx(expected, rel=1e-5)
 
 
 @pytest.mark.slow_except("chunked")
@@ -104,7 +104,7 @@ def test_the_returned_count_gives_the_loss_of_the_whole():
     options = {"model.custom.form": "chunked", "model.custom.declares": True}
     learner, program = learner_of(config_of(masked_mean, data=padded, fragments=1, **options, **ACCUMULATING))
     assert program.trial_note is None
-    for loss, stream in [(program.scores(learner.weights()).loss, -1), (learner.step(1, 0).loss, 0)]:
+    for loss, stream in [(program.scores(learner.params.read_fragments()).loss, -1), (learner.step(1, 0).loss, 0)]:
         whole = jax.tree.map(lambda *rows: np.concatenate(rows), padded(0, stream, 1), padded(0, stream, 2))
         assert loss == pytest.approx(np.mean(np.square(whole["x"]), where=whole["labels"] != 0), rel=1e-5)
 

@@ -170,7 +170,7 @@ class LearnerDriver:
         # Whole states, to and from peers and checkpoints
         self._copier = StateCopier(
             fragmentation=arithmetic.fragmentation,
-            is_sound=arithmetic.is_sound,
+            is_sound=arithmetic.state.is_sound,
             stage=wire.stage,
             done=self._on_state_copied,
             failed=self._on_thread_error,
@@ -389,7 +389,7 @@ class LearnerDriver:
                     return
                 if isinstance(event, ev.Received) and isinstance(event.message, Pull):
                     # Wait for the device before taking the lock, which heartbeats need.
-                    self.arithmetic.fetch(event.message.fragment)
+                    self.arithmetic.publisher.fetch(event.message.fragment)
                 self._route_event(event)
                 self.wire.wake()  # so that the network thread sends any answer
         except BaseException as error:
@@ -442,12 +442,12 @@ class LearnerDriver:
         """Rebuild an UPDATE's fragment from its differences, and keep it for the fold. Return whether that worked."""
         payload = self._encoded_updates.pop(message.handle, None)
         with self._lock:  # a fold replaces the base's values and its version one after the other
-            base = self.arithmetic.get_base(message.fragment)  # values and number of the version folded last
+            base = self.arithmetic.bases.get(message.fragment)  # values and number of the version folded last
         if payload is None or base is None:  # the learner has halted, or is still restoring its state
             return False
 
         try:
-            incoming = self.arithmetic.decode_update(message.fragment, base, payload, message.version)
+            incoming = self.arithmetic.decoder.decode_update(message.fragment, base, payload, message.version)
         except ValueError as error:
             if not self._has_warned_of_decoding:
                 logger.warning("an update is dropped, and will come whole if that goes on: %s", error)
@@ -506,20 +506,21 @@ class LearnerDriver:
             self._training_jobs.put(action)
         elif kind is act.Publish:  # lets PULLs read the present params
             if action.fragment == ALL_FRAGMENTS:  # a single one has been published by its fold already
-                self.arithmetic.publish()
+                self.arithmetic.publisher.publish()
         elif kind is act.CopyToHost:
-            self.arithmetic.copy_to_host(action.fragments)
+            self.arithmetic.publisher.copy_to_host(action.fragments)
         elif kind is act.Capture:
             caused_events.extend(self._capture_fragment(action))
         elif kind is act.Fold:
             self._fold_update(action)
         elif kind is act.CopyState:
             captured = action.captured if action.snapshot else None
-            self._copier.put(action.number, self.arithmetic.hold(captured))
+            self._copier.put(action.number, self.arithmetic.state.hold(captured))
         elif kind is act.CancelState:
             self._network_work.messages.append(action)  # behind the state that it cancels, which may still wait there
         elif kind is act.ForgetCapture:
-            self.arithmetic.forget(action.fragment, action.step, action.taken)  # taken: the syncer has merged it
+            # taken: the syncer has merged it
+            self.arithmetic.contributions.forget(action.fragment, action.step, action.taken)
         elif kind is act.Release:
             self._release_payload(action.handle)
         elif kind is act.Connect:
@@ -552,7 +553,7 @@ class LearnerDriver:
         if self._checkpoint_dir is not None:  # the PULL may name a new custom codec
             load_part_source(order.codec, run=self._checkpoint_dir.parent)
         try:
-            captured = self.arithmetic.capture(
+            captured = self.arithmetic.contributions.capture(
                 order.fragment, order.step, order.codec, poison, order.time_s, order.elapsed
             )
         except RuleFailed as error:
@@ -575,7 +576,7 @@ class LearnerDriver:
         """Fold the received fragment under the order's handle into the params. The machine orders it between steps."""
         # The rule's reference is the copy kept after this local step, or with None the version folded last.
         reference_step = None if order.reference == NO_REFERENCE else order.reference
-        self.arithmetic.fold(
+        self.arithmetic.folds.fold(
             fragment=order.fragment,
             theta=self._updates[order.handle],
             version=order.version,
@@ -647,7 +648,7 @@ class LearnerDriver:
         num_fragments = self.machine.state.fixed.fragments
         for part, fragment, poison, fault_acted in self.poisons.before_step(num_fragments, order.step):
             self.give(fault_acted)
-            self.arithmetic.poison(fragment, poison, part)  # corrupts numbers
+            self.arithmetic.faults.poison(fragment, poison, part)  # corrupts numbers
 
         start_ns = self.now()
         if not config.data.own:  # a fault may shrink the batch, but a custom one has the size that its function gives

@@ -175,7 +175,7 @@ class LearnerProcess:
             with suppress(Exception):  # the first evaluation reports it
                 arithmetic.program.warm_up_evaluation(load_initial(self.run_folder, arithmetic.fragmentation.sizes))
         self._evaluations: LearnerEvaluations | None = None
-        arithmetic.load(load_initial(self.run_folder, arithmetic.fragmentation.sizes))
+        arithmetic.state.load(load_initial(self.run_folder, arithmetic.fragmentation.sizes))
         # After compiling, so that XLA's threads stay on the step's cores; before the wire starts its own threads.
         step_cores = child.move_aside(arguments["beside"])
         sizes = list(arithmetic.fragmentation.sizes)

@@ -108,10 +108,10 @@ class StateProvider:
     def take(self, order: Adopt, data: np.ndarray | None) -> Adopted:
         """Take a state; ``data`` is a peer's bytes (nbytes,), None if they did not arrive whole."""
         if order.source == "initial":
-            return Adopted(self._arithmetic.digest())
+            return Adopted(self._arithmetic.params.digest())
         if order.source == RENEWED:
-            self._arithmetic.renew()
-            return Adopted(self._arithmetic.digest())
+            self._arithmetic.state.renew()
+            return Adopted(self._arithmetic.params.digest())
         try:
             return self._from_peer(order, data) if order.source == "peer" else self._from_checkpoint(order)
         except (ValueError, CheckpointDamaged) as error:
@@ -125,9 +125,9 @@ class StateProvider:
         if data is None or state_digest(data) != order.digest:
             return NOT_WHOLE
         state = from_bytes(data)
-        if not self._arithmetic.is_sound(state):
+        if not self._arithmetic.state.is_sound(state):
             return NOT_WHOLE
-        self._arithmetic.adopt_peer(state, order.fragments)
+        self._arithmetic.state.adopt_peer(state, order.fragments)
         return Adopted(order.digest)
 
     def _from_checkpoint(self, order: Adopt) -> Adopted:
@@ -138,9 +138,9 @@ class StateProvider:
             return Adopted(0, whole=False, absent=True)
         state = self._read(order.snapshot)
         if order.source == "own":
-            self._arithmetic.restore(state, self._state.n, self._state.base)
-        elif self._arithmetic.is_sound(state):
-            self._arithmetic.load_opt_state(state.moments)
+            self._arithmetic.state.restore(state, self._state.n, self._state.base)
+        elif self._arithmetic.state.is_sound(state):
+            self._arithmetic.state.load_opt_state(state.moments)
         else:
             return NOT_WHOLE
         return Adopted(state.digest)

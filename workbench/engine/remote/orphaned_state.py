@@ -22,11 +22,11 @@ def save_orphan(arithmetic: LearnerArithmetic, run_id: str, step: int, parent: P
     """
     parent.mkdir(parents=True, exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix=f"L{arithmetic.learner}-step-{step}-", dir=parent))
-    tensors = tensors_by_name(arithmetic.fragmentation, arithmetic.weights())
+    tensors = tensors_by_name(arithmetic.fragmentation, arithmetic.params.read_fragments())
     params = add_frozen_tensors(with_eval_offsets(tensors), arithmetic.program.frozen)
-    merges = sum(max(version, 0) for version in arithmetic.base_versions)
-    weights = RunWeights(params, arithmetic.config, run_id, merges, f"{arithmetic.digest():016x}")
+    merges = sum(max(version, 0) for version in arithmetic.bases.versions)
+    weights = RunWeights(params, arithmetic.config, run_id, merges, f"{arithmetic.params.digest():016x}")
     write_safetensors(weights, folder / PARAMS_FILE)
-    leaves = {f"{index:05d}": leaf for index, leaf in enumerate(arithmetic.read_opt_state())}
+    leaves = {f"{index:05d}": leaf for index, leaf in enumerate(arithmetic.state.read_opt_state())}
     save_tensors(leaves, folder / OPT_STATE_FILE, {"run_id": run_id, "step": str(step)})
     return folder / PARAMS_FILE

@@ -305,7 +305,7 @@ class StandaloneLearner:
             program = MultiHostProgram(config, corpus, hosts=hosts.count, send=hosts.send)
         arithmetic = compiled_arithmetic(config, learner, corpus, program_of=lambda config, corpus: program)
         weights = initial_weights(config)
-        arithmetic.load(weights)
+        arithmetic.state.load(weights)
         return arithmetic, weights_claim(initial_digest(weights, arithmetic.program.frozen))
 
     def _script_arithmetic(self, corpus: Corpus) -> tuple[LearnerArithmetic, dict[str, str]]:
@@ -332,7 +332,7 @@ class StandaloneLearner:
         self._agree(length)
         logger.info("the script's log and files are in %s", folder, extra=NO_PREFIX)
         arithmetic = compiled_arithmetic(config, learner, corpus, program_of=lambda config, corpus: program)
-        arithmetic.load(program.initial_weights(config))
+        arithmetic.state.load(program.initial_weights(config))
         return arithmetic, length
 
     def _compare_script(self, program: Program) -> None:
@@ -374,7 +374,7 @@ class StandaloneLearner:
                 line = str(error)
                 break
             # The successor resumes from its own weights, and this learner joins it as a new process would.
-            arithmetic.load(arithmetic.program.initial_weights(self.config))
+            arithmetic.state.load(arithmetic.program.initial_weights(self.config))
             limit = patience
         return code, f"{line}; {self._save(arithmetic)}" if staying.orphaned else line
 

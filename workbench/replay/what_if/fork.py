@@ -207,7 +207,7 @@ class _WorldBuilder:
         state = present.machine.state
         offset = self.times.measured.offsets[process.learner]
         if process.learner in self.numbers.learners and state.n:
-            self.numbers.learners[process.learner].publish()
+            self.numbers.learners[process.learner].publisher.publish()
         self._held(state)
         if state.stepping:
             since, order = present.orders[act.StartStep]

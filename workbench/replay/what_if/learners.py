@@ -326,7 +326,7 @@ class RecomputedLearner:
         if adopts_autosave(r):
             saved = self._handed_on.states.autosaves.taken(r)
             assert saved is not None, "the step stands before the record that takes its opt_state"
-            self._numbers.learners[self.learner].load_opt_state(saved.leaves)
+            self._numbers.learners[self.learner].state.load_opt_state(saved.leaves)
             self._count(r)
             return {"digest": saved.digest}
         if r.reason == RENEWED:  # work since the last folds is lost
@@ -355,7 +355,7 @@ class RecomputedLearner:
         names = ("round", "step", "base_version", "total_tokens", "decided", "taken")
         for p, copies in facts["captures"].items():
             self._copies[int(p)] = [ReplayedCapture(-1, *(copy[name] for name in names)) for copy in copies]
-        self._numbers.learners[self.learner].logged = self._logged_by_earlier_folds()
+        self._numbers.learners[self.learner].folds.logged = self._logged_by_earlier_folds()
         return {"digest": digest}
 
     def _logged_by_earlier_folds(self) -> list[LogEntry]:
@@ -407,7 +407,7 @@ class RecomputedLearner:
             detail["time_s"] = time_s
         before = (self._c_steps[p], self._c_tokens[p])
         n = r.detail["reference"]
-        executor.fold(
+        executor.folds.fold(
             p,
             self._theta(p, r.version),
             r.version,
@@ -421,7 +421,7 @@ class RecomputedLearner:
         copy = next((c for c in self._copies[p] if c.n == n), None)
         since = (self._n - copy.n, self._total - copy.total) if copy is not None else None
         self._c_steps[p], self._c_tokens[p] = count_kept_work(rule, *before, since, alpha)
-        self._copies.release(p, executor.forget)
+        self._copies.release(p, executor.contributions.forget)
         self._count(r)
         return {"reason": rule, "value": alpha, "steps": before[0], "tokens": before[1], "detail": detail}
 
@@ -436,7 +436,7 @@ class RecomputedLearner:
         """Fold an update whose record was lost with the process."""
         reference = r.detail["reference"] if r.detail["reference"] >= 0 else None
         executor = self._numbers.learners[self.learner]
-        executor.fold(
+        executor.folds.fold(
             r.fragment,
             theta,
             r.version,
@@ -447,7 +447,8 @@ class RecomputedLearner:
             r.detail.get("time_s"),
             r.detail.get("elapsed"),
         )
-        self._copies.release(r.fragment, executor.forget)  # a codec's memory follows the copy that was taken
+        # A codec's memory follows the copy that was taken.
+        self._copies.release(r.fragment, executor.contributions.forget)
 
     def acknowledge_unrecorded(self, r: Record) -> None:
         """Note the fate of a copy whose record was lost with the process."""
@@ -455,7 +456,7 @@ class RecomputedLearner:
 
     def on_fragment_captured(self, step: ProgramStep, r: Record) -> RecordColumns:
         p = r.fragment
-        self._numbers.learners[self.learner].publish_fragment(p)
+        self._numbers.learners[self.learner].publisher.publish_fragment(p)
         captured = self._numbers.capture(
             self.learner, p, r.step, r.reason, step.poison, r.detail.get("time_s"), r.detail.get("elapsed")
         )
