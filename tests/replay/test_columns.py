@@ -17,8 +17,10 @@ from workbench.config import VirtualConfig
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import FIRST_LEARNER, LEARNER_PROGRAM, SYNCER, SYNCER_PROGRAM, Kind, Record
 from workbench.replay.exact import replay
-from workbench.replay.program import ALWAYS_READ, COLUMNS_READ
+from workbench.replay.program import COLUMNS_READ
 
+ALWAYS_READ = ("kind", "process", "seq")
+"""Columns that are read of every record: its program and its place there."""
 ITSELF = "itself"
 LATER = "later"
 SOON = 80

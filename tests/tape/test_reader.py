@@ -16,6 +16,7 @@ import xarray as xr
 
 from tests.tape.examples import RECORDS
 from tests.tape.test_recorder import written
+from workbench._compat.released_schema import describe_schema
 from workbench.config import ConfigError
 from workbench.protocol.records import Kind, Record
 from workbench.tape import (
@@ -29,7 +30,7 @@ from workbench.tape import (
     open_tape,
     reader,
 )
-from workbench.tape.schema import GROUPS, describe
+from workbench.tape.schema import GROUPS
 from workbench.tape.store import repository as store
 
 
@@ -47,7 +48,7 @@ def test_plain_xarray_opens_a_tape_without_a_warning(closed: Path) -> None:
 
 def test_every_variable_has_cf_attributes(closed: Path) -> None:
     tree = open_tape(closed)
-    text = describe()
+    text = describe_schema()
     for group in GROUPS.values():
         for variable in group.variables:
             stored = tree[group.where].dataset[variable.name]

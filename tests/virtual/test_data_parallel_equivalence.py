@@ -11,6 +11,7 @@ import pytest
 
 from tests.virtual.worlds import config_of, contributors, finished, of_kind, world_of
 from workbench import analysis
+from workbench._compat.released_step import get_step_fn, init_opt_state
 from workbench.analysis.tables import tables_of_records
 from workbench.config import DataConfig, InnerConfig, ModelConfig, RunConfig
 from workbench.datasets import batch, open_text
@@ -19,7 +20,6 @@ from workbench.protocol.records import Kind, process_of
 from workbench.protocol.rules import FIRST
 from workbench.training.initial_weights import all_tensors, flatten, fragmentation_of, initial_weights
 from workbench.training.program import TrainingProgram
-from workbench.training.step import get_step_fn, init_opt_state
 from workbench.virtual.jax_backend import JaxBackend
 from workbench.virtual.world import World
 

@@ -29,8 +29,6 @@ FEWER_OUTAGES = "shorten the run, or take fewer chips"
 WINDOW_FAILURES = 200_000
 """Number of failures in memory at a time, unless the events are kept."""
 
-SHARES = ("goodput", "away", "detect", "resize", "restart", "redo", "repair_wait", "sync_wait")
-"""Uses of the chips' time; the shares add up to 1."""
 SPENT = {
     "goodput": renewal.USEFUL,
     "away": renewal.SHORT,
@@ -40,18 +38,18 @@ SPENT = {
     "redo": renewal.REDONE,
     "repair_wait": renewal.WAITED,
 }
-"""Entry of a learner's state that holds the time of each use."""
+"""Entry of a learner's state that holds each use of the chips' time."""
 
 
 @dataclass(frozen=True)
 class ClusterRun:
     """Result of one run; its ``cluster`` has one learner if the method has only one.
 
-    ``shares`` are those of the chips' time by `SHARES`, ``uptime`` is the share of the time in which some learner
-    stepped. ``failures`` counts interruptions of chips, racks and sites, ``stops`` those of learners. ``relative_time``
-    is that for the same work, over that without scavenged chips. If events are kept, ``stop_table`` has for each
-    learner (start of a stop [s], its end [s], slices after it), ``loss_table`` (loss of slices [s], their return [s],
-    their number).
+    ``shares`` divide the chips' time among the keys of `SPENT` and ``sync_wait``, and add up to 1. ``uptime`` is the
+    share of the time in which some learner stepped. ``failures`` counts interruptions of chips, racks and sites,
+    ``stops`` those of learners. ``relative_time`` is that for the same work, over that without scavenged chips. If
+    events are kept, ``stop_table`` has for each learner (start of a stop [s], its end [s], slices after it),
+    ``loss_table`` (loss of slices [s], their return [s], their number).
     """
 
     cluster: Cluster

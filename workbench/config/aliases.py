@@ -84,8 +84,6 @@ def documented_keys(keys: Iterable[str]) -> str:
     return ", ".join(map(documented_key, keys))
 
 
-usual_name = documented_key  # released name
-
 _SLOT_OF_NAME = {documented_key(key): key for key, setting in _DECLARATIONS.items() if setting.slot and setting.name}
 """Stored keys of slots by their documented spelling, below which their options are typed: ``model.custom.width``."""
 

@@ -40,8 +40,6 @@ if TYPE_CHECKING:
     from workbench.engine.run import Run
     from workbench.views.status import Alert
 
-PAGE_NICE = 0
-"""Pages outrank batch work (`workbench.host.priority`). Like `Site.be_nice`, this is a name of earlier releases."""
 RECORDINGS_MAX = 4
 """Most tapes that are kept open."""
 GUARD_EVERY_S = 10.0

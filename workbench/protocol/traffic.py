@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
-from workbench.protocol.records import Kind, Record
+from workbench.protocol.records import Record
 
 
 class Traffic(NamedTuple):
@@ -18,14 +18,3 @@ class Traffic(NamedTuple):
 def update_bytes(sent: Record, sizes: Sequence[int]) -> int:
     """Return the payload of the UPDATE of an UPDATE_SENT record [bytes]; ``sizes`` are parameters by fragment."""
     return int(sent.detail.get("bytes", 4 * sizes[sent.fragment]))
-
-
-def traffic_of(records: Iterable[Record], sizes: Sequence[int]) -> Traffic:
-    """Return the traffic of a run with fragments of these ``sizes`` [parameters]."""
-    up = down = 0
-    for record in records:
-        if record.kind == Kind.FRAGMENT_CAPTURED:
-            up += record.detail["bytes"]
-        elif record.kind == Kind.UPDATE_SENT:
-            down += update_bytes(record, sizes)
-    return Traffic(up, down)

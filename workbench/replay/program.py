@@ -14,9 +14,6 @@ from workbench.tape import TapeError
 if TYPE_CHECKING:
     from workbench.replay.checkpoint_start import CheckpointStart
 
-ALWAYS_READ = ("kind", "process", "seq")
-"""Columns that are read of every record: its program and its place there."""
-
 COLUMNS_READ: dict[Kind, tuple[str, ...]] = {
     Kind.STATE_ADOPTED: ("reason", "digest", "step", "peer", "version", "value"),
     Kind.STEP_ENDED: ("step", "global_step", "tokens", "value", "detail.batch", "detail.accumulation"),

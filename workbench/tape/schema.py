@@ -420,15 +420,3 @@ def attributes(variable: VariableSpec, words: list[str]) -> dict[str, Any]:
         if variable.words:
             attrs["words"] = list(words)
     return attrs
-
-
-def describe() -> str:
-    """Return the schema as text: one line for each group and variable."""
-    lines = []
-    for group in GROUPS.values():
-        lines.append(f"/{group.where} (dim {group.dim}): {group.title}")
-        for v in group.variables:
-            dims = f"{group.dim} x {v.axis}" if v.axis else group.dim
-            unit = "" if v.units == "1" else f" [{v.units}]"
-            lines.append(f"    {v.name} ({dims}, {v.dtype}): {v.long_name}{unit}")
-    return "\n".join(lines) + "\n"

@@ -553,21 +553,3 @@ def _build_train_step(
 ) -> TrainStep:
     """Build a step. ``_setup`` is only a key of the cache, which keeps calls with other set-ups of JAX apart."""
     return TrainStep(model, inner, tensors, mesh)
-
-
-def get_step_fn(model: ModelConfig, inner: InnerConfig) -> Callable[..., StepOutput]:
-    """Return `TrainStep.step` for whole tensors as it was released, with a learning rate in place of the inputs."""
-    train_step = get_train_step(model, inner)
-
-    def step(
-        params: Parameters, opt_state: Any, batch: Any, learning_rate: Any, frozen: Parameters | None = None
-    ) -> StepOutput:
-        return train_step.step(params, opt_state, batch, OptimizerInputs(learning_rate), frozen)
-
-    return step
-
-
-def init_opt_state(inner: InnerConfig, params: Parameters) -> Any:
-    """Return the opt_state of a built-in model before its first step with `get_step_fn`."""
-    optimizer = delayed(optimizer_of(inner, kinds=None), inner.gradient_delay)
-    return jax.jit(optimizer.init)(params)

@@ -116,7 +116,7 @@ def test_more_captures_than_slots_travel_in_chunks() -> None:
             np.testing.assert_array_equal(both.syncer.payload(message.handle), values(0, k))
         for _, message in both.up:
             both.syncer.release(message.handle)
-        until(lambda: both.turn().learner._captures.used_slots == 0)
+        until(lambda: not both.turn().learner._captures._generation_by_used_slot)
 
 
 @pytest.mark.parametrize("transport", ["mapped", "tcp"])

@@ -107,7 +107,8 @@ def test_changes_are_classed_as_arithmetic_or_schedule() -> None:
         "rounds": "schedule",
     }
     assert [key for key, made in kinds.items() if made.from_start] == ["lead"]
-    assert kinds["codec"].bytes_ratio == 0.5
+    recorded_share, new_share = kinds["codec"].contribution_shares
+    assert new_share / recorded_share == 0.5
     assert changes_of(config, {"merge": "mean", "quorum": 2}).kind == "schedule"
     assert changes_of(config, {"merge": config.merge}).values == {}
     assert kinds["rounds"].config.inner.horizon == 200, "the learning rates of the tape"

@@ -20,8 +20,6 @@ from workbench.config.keys import COMMAND
 
 STEPS_WITHIN = 2
 """Steps by which the tokens and the steps of runs may always differ, however short they are."""
-HELD = ("tokens", "joint_batch", "steps", "time_s", "yardstick")
-"""Names of the checked quantities, as ``--json`` has them."""
 
 
 class HeldQuantity(TypedDict):
@@ -38,7 +36,7 @@ class HeldQuantity(TypedDict):
 def check_held_equal(
     tapes: Sequence[xr.DataTree], settings: Sequence[Settings | None], figures: Sequence[RunStatistics]
 ) -> dict[str, HeldQuantity]:
-    """Return for each of `HELD` whether it is equal in all runs, given the tape, settings and figures of each.
+    """Return for each quantity whether it is equal in all runs, given the tape, settings and figures of each.
 
     These are the tokens processed; the tokens of one step of all learners; the mean number of a learner's own steps;
     the time from the start of training on each run's own clock [s]; the digest of the validation set.

@@ -45,7 +45,6 @@ DEFINITIONS = {
 }
 """Staleness and the metrics beside it, by their key in Datasets and reports."""
 METRICS = {key: metric.meaning for key, metric in DEFINITIONS.items()}
-UNITS = {key: metric.unit for key, metric in DEFINITIONS.items()}
 
 
 @once

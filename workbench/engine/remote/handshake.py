@@ -78,8 +78,6 @@ READINGS = 8
 DATA = "data manifest"
 WEIGHTS = "initial weights"
 
-CLAIMS_MAX = 256
-CLAIM_CHARACTERS_MAX = 2000
 TENSOR_CLAIMS = 100
 """Tensors of a script that are claimed in one request."""
 TENSOR = "the script's tensor"

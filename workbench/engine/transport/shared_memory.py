@@ -52,10 +52,6 @@ class MappedCaptures:
         self._writer: BlockWriter | None = None
         self._generation_by_used_slot: dict[int, int] = {}
 
-    @property
-    def used_slots(self) -> int:
-        return len(self._generation_by_used_slot)
-
     def put(self, payload: np.ndarray) -> BlockDescriptor | None:
         """Copy a payload, uint8 (nbytes,), into a free slot. Return its place, or None if it must go by socket."""
         if self._path is None or payload.nbytes > self._slot_bytes:

@@ -109,8 +109,6 @@ class LearnerStatus(msgspec.Struct):
     where: str = ""
 
 
-STATUS_KEYS = ("starved", "loss", "tokens_per_s", "stepped", "starts", "where")
-"""Fields of `LearnerStatus` that earlier releases copied into the status; a released name."""
 CHECKPOINT_KINDS = (Kind.SNAPSHOT_RECORDED, Kind.SNAPSHOT_COMPLETED, Kind.SNAPSHOT_ABANDONED, Kind.STATE_UNAVAILABLE)
 RECENT_CHECKPOINTS = 8
 """Checkpoints whose results, times and notices are kept."""

@@ -93,12 +93,6 @@ class Changes(NamedTuple):
     update_shares: tuple[float, float] = (1.0, 1.0)  # the same of an update
 
     @property
-    def bytes_ratio(self) -> float:
-        """New size of a contribution over the recorded one."""
-        recorded, new = self.contribution_shares
-        return new / recorded
-
-    @property
     def is_twin(self) -> bool:
         """Whether another method runs on the recorded speeds, links and failures."""
         return METHOD in self.values
