@@ -10,12 +10,12 @@ import workbench as wb
 from tests.replay import checkpointed
 from tests.replay.runs import SECOND, config_of, live, replayed, tape_of
 from tests.replay.what_if.test_from_checkpoint import both
+from workbench._compat.released_traffic import traffic_of
 from workbench.algorithms.digest import digest
 from workbench.cli.main import main
 from workbench.faults.kinds import Fault
 from workbench.protocol import rules
 from workbench.protocol.records import Kind
-from workbench.protocol.traffic import traffic_of
 from workbench.replay.machines import rerun_machines
 from workbench.training.learner.decoder import UpdateDecoder
 from workbench.virtual.jax_backend import JaxBackend

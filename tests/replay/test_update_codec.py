@@ -14,13 +14,13 @@ from tests.replay.runs import FAULTS, SECOND, config_of, live, replayed
 from tests.replay.test_from_checkpoint import check_every_checkpoint
 from tests.replay.what_if.conftest import check, train_parent
 from tests.replay.what_if.test_from_checkpoint import both
+from workbench._compat.released_traffic import traffic_of
 from workbench.algorithms.digest import digest
 from workbench.analysis.tables import tables_of
 from workbench.config import VirtualConfig, flatten, from_toml, to_toml
 from workbench.config.validate import idle_notes
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
-from workbench.protocol.traffic import traffic_of
 from workbench.replay.machines import rerun_machines
 from workbench.tape.checkpoints.resume_point import resumable, slots_are_whole
 from workbench.training.learner.folds import FoldApplier

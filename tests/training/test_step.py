@@ -13,6 +13,7 @@ import jax
 import numpy as np
 import pytest
 
+from workbench._compat.released_step import get_step_fn, init_opt_state
 from workbench.config import InnerConfig, RunConfig, to_toml
 from workbench.datasets import Corpus
 from workbench.engine.learner import process as learner_process
@@ -21,7 +22,7 @@ from workbench.models.building import measured_loss
 from workbench.training.initial_weights import all_tensors, initial_weights
 from workbench.training.learner_arithmetic import LearnerArithmetic
 from workbench.training.program import TrainingProgram
-from workbench.training.step import get_step_fn, get_train_step, init_opt_state
+from workbench.training.step import get_train_step
 
 REPOSITORY = Path(__file__).parents[2]
 
