@@ -75,7 +75,7 @@ def inject_faults(watcher: RunWatcher) -> list[Record]:
     wait_until(lambda: state_of(run.status()["learners"][KILLED]) == "training")
     run.wait(rounds=run.status()["merges"] + RECOVERY_MERGES)
     with watcher.lock:
-        recent = watcher.history.recent(watcher.history.end_s)
+        recent = watcher.history.summarize_recent_merges(watcher.history.end_s)
     watcher.send(ACTIONS["delay"].command(DELAYED, delay_s=stale_delay_s(watcher.config, recent)))
     while len(faults := [record for record in run.tape.wb.records() if record.kind == Kind.FAULT_INJECTED]) < 2:
         time.sleep(4)

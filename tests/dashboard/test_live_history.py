@@ -144,7 +144,7 @@ def test_a_crash_is_drawn_as_a_fault_until_the_learner_is_removed() -> None:
 
 @pytest.mark.parametrize("hz", [10, 400])
 def test_the_recent_merges_are_described_at_any_merge_rate(hz: int) -> None:
-    merges = folded([*steady(0, 2, hz, [0], 2.0), *steady(2, 14, hz, [0, 1], 1.5, 2)]).recent(14.0)
+    merges = folded([*steady(0, 2, hz, [0], 2.0), *steady(2, 14, hz, [0, 1], 1.5, 2)]).summarize_recent_merges(14.0)
     assert (merges.staleness, merges.participation, merges.merges_per_s) == pytest.approx((2, 2 / 3, hz))
 
 

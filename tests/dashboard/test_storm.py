@@ -27,15 +27,15 @@ def test_a_storm_ends_with_its_rate_and_with_its_run() -> None:
 
     stormer = StormThread(Storm(2), inject, going.is_set)
     stormer.storm.advance(0.0)
-    stormer.turn(1e9, ("kill", "no such kind"))
+    stormer.set_rate(1e9, ("kill", "no such kind"))
     assert stormer.storm.rate == RATE_MAX and stormer.storm.kinds == ("kill",)
     until(lambda: len(injected) >= 2, "it has struck")
-    stormer.turn(0.0, ("kill",))
+    stormer.set_rate(0.0, ("kill",))
     until(lambda: stormer._thread is None, "it is calm")
     assert (stormer.injected, stormer.missed) == (len(injected) - 1, 1)
-    stormer.turn(30.0, ())
+    stormer.set_rate(30.0, ())
     assert stormer.storm.rate == 0.0
-    stormer.turn(30.0, ("stall",))
+    stormer.set_rate(30.0, ("stall",))
     going.clear()
     until(lambda: stormer._thread is None and stormer.storm.rate == 0.0, "it ends with the run")
 
@@ -49,4 +49,4 @@ def test_a_kind_that_is_ticked_before_the_next_update_keeps_the_rate() -> None:
         form._kinds.value = ["nan"]
         assert (storm_thread.storm.rate, storm_thread.storm.kinds) == (30.0, ("nan",))
     finally:
-        storm_thread.turn(0.0, ())
+        storm_thread.set_rate(0.0, ())

@@ -70,7 +70,7 @@ class StormForm:
 
     def _turn(self, rate: int) -> None:
         if self._session.may_control:
-            self._watcher.storm_thread.turn(float(rate), tuple(self._kinds.value))
+            self._watcher.storm_thread.set_rate(float(rate), tuple(self._kinds.value))
 
 
 OF_FIELDS: dict[str, dict[str, Any]] = {

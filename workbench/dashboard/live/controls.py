@@ -174,7 +174,7 @@ class Controls:
         watcher = self._watcher
         if name == "delay":  # its length depends on the pace of the run
             with watcher.lock:
-                recent_merges = watcher.history.recent(watcher.history.end_s)
+                recent_merges = watcher.history.summarize_recent_merges(watcher.history.end_s)
             delay_s = stale_delay_s(watcher.config, recent_merges)
             self.send(ACTIONS[name].command(learner, delay_s=delay_s))
         elif name in ACTIONS:

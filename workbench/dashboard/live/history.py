@@ -172,7 +172,7 @@ class RunHistory:
         merges_s = np.array([merge.time_s - origin_s for merge in merges])
         return [summarize_learner(work, learner, merges_s, fragments) for learner in sorted(self.merges.members)]
 
-    def recent(self, now_s: float) -> MergeStats | None:
+    def summarize_recent_merges(self, now_s: float) -> MergeStats | None:
         """Summarize the merges of the last `WINDOW_S` seconds, or the last few of a slow run; None without any."""
         start_s = self.merges.find_window_start_s(now_s, WINDOW_S, merges_min=FEWEST)
         start_s = max(start_s, self.origin_s)

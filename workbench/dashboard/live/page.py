@@ -343,7 +343,7 @@ class LiveView:
             return vitals.RecentMetrics(shares=WindowGoodput(goodput=None, tokens_per_s=None, unheard={}))
         return vitals.RecentMetrics(
             shares=history.goodput.shares(clock_s, history.began_s, watcher.learner_statuses),
-            merges=history.recent(clock_s),
+            merges=history.summarize_recent_merges(clock_s),
             tokens_processed=history.tokens_processed,
         )
 

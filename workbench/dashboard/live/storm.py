@@ -29,7 +29,7 @@ class StormThread:
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
 
-    def turn(self, rate: float, kinds: tuple[str, ...]) -> None:
+    def set_rate(self, rate: float, kinds: tuple[str, ...]) -> None:
         """Change rate and kinds, and start the thread if need be. A rate of 0 or no valid kind ends the storm."""
         valid_kinds = tuple(kind for kind in kinds if kind in STORM_KINDS)
         with self._lock:

@@ -236,7 +236,9 @@ class ParentRun:
 
     def checkpoint_store(self) -> TemporaryCheckpointStore:
         """Return an empty store for a counterfactual; it keeps the checkpoints to which the run returned."""
-        return TemporaryCheckpointStore(self.config.snapshots_kept, frozenset(loss.snapshot for loss in self.losses))
+        return TemporaryCheckpointStore(
+            self.config.snapshots_kept, frozenset(resume.snapshot for resume in self.losses)
+        )
 
     def decoded(self, number: int) -> Any:
         """Return an input of the syncer's machine; raises `TapeError` if the tape is of another version."""
@@ -380,20 +382,20 @@ def incarnations_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
     first = 0
     parts = set[int]()
     snapshot = -1
-    for loss in (*parent.losses, None):
-        incarnations = _incarnations_in(parent.records[first : loss.event if loss is not None else None])
+    for resume in (*parent.losses, None):
+        incarnations = _incarnations_in(parent.records[first : resume.event if resume is not None else None])
         for learner, own in incarnations.items():
             if learner in parts:
                 own[0] = own[0]._replace(snapshot=snapshot)
             by_learner.setdefault(learner, []).extend(own)
-        if loss is not None:
+        if resume is not None:
             for own in by_learner.values():
                 own[:] = [
-                    _ended(incarnation, loss.at_ns) if incarnation.seen_ns < 0 else incarnation for incarnation in own
+                    _ended(incarnation, resume.at_ns) if incarnation.seen_ns < 0 else incarnation for incarnation in own
                 ]
-            first = loss.event
-            snapshot = loss.snapshot
-            parts = {int(m) for m in loss.cut["parts"]} if loss.cut is not None else set()
+            first = resume.event
+            snapshot = resume.snapshot
+            parts = {int(m) for m in resume.cut["parts"]} if resume.cut is not None else set()
     return by_learner
 
 

@@ -50,12 +50,12 @@ def end_again(world: World, end: RecordedExit) -> None:
     lifecycle.kill_learner(world, end.learner, end.how)
 
 
-def resume_again(world: World, loss: RecordedResume, times: RecordedDurations) -> None:
+def resume_again(world: World, resume: RecordedResume, times: RecordedDurations) -> None:
     """Resume the run as recorded: from that checkpoint, the newest one, or the last merge."""
     cut = None
-    if loss.cut is not None:
+    if resume.cut is not None:
         cuts = world.recovery().cuts
-        cut = restart.chosen_cut(cuts, loss.snapshot) or restart.chosen_cut(cuts)
+        cut = restart.chosen_cut(cuts, resume.snapshot) or restart.chosen_cut(cuts)
     if cut is not None:
         times.epoch += 1
         times.sent.clear()
@@ -74,10 +74,10 @@ def come_again(
 ) -> None:
     """Repeat external events at their time: losses of all processes and resumes, and commands from an input on."""
     world.outlasting = (end_again, lifecycle.lose_everything, resume_again, world.opt_states.request)
-    for loss in parent.losses:  # first, since a resume may bring other settings at the same time
-        if loss.again_ns > after_ns:
-            world.at(min(loss.at_ns + 1, loss.again_ns), lifecycle.lose_everything, (world,))
-            world.at(loss.again_ns, resume_again, (world, loss, times))
+    for resume in parent.losses:  # first, since a resume may bring other settings at the same time
+        if resume.again_ns > after_ns:
+            world.at(min(resume.at_ns + 1, resume.again_ns), lifecycle.lose_everything, (world,))
+            world.at(resume.again_ns, resume_again, (world, resume, times))
     left_out = {change.request for change in undone}
     for number, command in parent.commands.items():
         if number < first or number in left_out or (not settings and isinstance(command, ev.SettingsRequested)):
@@ -112,7 +112,7 @@ def _is_idle(parent: ParentRun, number: int, event: Any) -> bool:
 def goes_on(world: World) -> bool:
     """Return whether an ended run is resumed; one with all of its merges only resumes to return to a checkpoint."""
     pending_resumes = (arguments[1] for _, _, what, arguments in world.heap if what is resume_again)
-    return any(world.finished not in REACHED or loss.cut is not None for loss in pending_resumes)
+    return any(world.finished not in REACHED or resume.cut is not None for resume in pending_resumes)
 
 
 NO_MERGES = "no merges"
