@@ -146,7 +146,6 @@ def _locate_clauses(regimes: Sequence[Regime]) -> dict[Caveat, list[str]]:
     names_by_clause: dict[Caveat, list[str]] = defaultdict(list)
     for regime in regimes:
         for caveat in regime.finding.caveats:
-            distinct_texts = dict.fromkeys(caveat.text.split("; "))  # the separator of `join_caveats`
-            for text in distinct_texts:
+            for text in dict.fromkeys(caveat.clauses):
                 names_by_clause[Caveat(caveat.code, text)].append(regime.name)
     return names_by_clause

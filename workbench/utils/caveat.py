@@ -114,15 +114,29 @@ CODES = (*NOT_COMPARABLE, *OF_COMPARISONS, *OF_WHAT_IFS, *OF_EFFECTS)
 class Caveat(NamedTuple("Caveat", [("code", str), ("text", str)])):
     """A limit of an answer: one of `CODES` for programs, and a text for people."""
 
+    _clauses: tuple[str, ...] | None = None  # no field, since a caveat unpacks and is stored as (code, text)
+
     def __new__(cls, code: str, text: str) -> Self:
         if code not in CODES:
             raise ValueError(f"the caveat {code!r} is not declared; add it to a table of {__name__}")
         return super().__new__(cls, code, text)
 
+    @classmethod
+    def from_clauses(cls, code: str, *clauses: str) -> Self:
+        """Return a caveat of several statements, such as a flaw and its remedy. Its text joins them by semicolons."""
+        caveat = cls(code, "; ".join(clauses))
+        caveat._clauses = clauses
+        return caveat
+
+    @property
+    def clauses(self) -> tuple[str, ...]:
+        """The statements that it was built from. A map or a trend says each once, however many regimes have it."""
+        return self._clauses or (self.text,)
+
 
 def join_caveats(caveats: Iterable[Caveat]) -> tuple[Caveat, ...]:
     """Return one caveat for each code, with its distinct texts, in the given order."""
-    texts: dict[str, list[str]] = {}
-    for code, text in dict.fromkeys(caveats):
-        texts.setdefault(code, []).append(text)
-    return tuple(Caveat(code, "; ".join(parts)) for code, parts in texts.items())
+    clauses_by_code: dict[str, list[str]] = {}
+    for caveat in dict.fromkeys(caveats):
+        clauses_by_code.setdefault(caveat.code, []).extend(caveat.clauses)
+    return tuple(Caveat.from_clauses(code, *clauses) for code, clauses in clauses_by_code.items())

@@ -39,16 +39,16 @@ class SideEffects(NamedTuple):
     def caveats(self) -> Iterator[Caveat]:
         """Yield for each side effect how to ask without it."""
         if self.reset:
-            yield Caveat(
+            yield Caveat.from_clauses(
                 "state_reset",
-                f"only the changed run loses the state of {self._parts}; to compare the parts alone, change "
-                "them from the start of the run",
+                f"only the changed run loses the state of {self._parts}",
+                "to compare the parts alone, change them from the start of the run",
             )
         if self.step_length:
-            yield Caveat(
+            yield Caveat.from_clauses(
                 "untuned",
-                "this may also change the effective outer learning rate, so an early lead may reverse; to tune it "
-                "for each configuration, sweep with tune=True (--tune)",
+                "this may also change the effective outer learning rate, so an early lead may reverse",
+                "to tune it for each configuration, sweep with tune=True (--tune)",
             )
 
     @property

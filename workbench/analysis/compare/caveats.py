@@ -94,8 +94,8 @@ def check_seed_noise(variable: str, difference: ConfidenceInterval, seeds: int) 
     if not math.isfinite(difference.middle) or difference.middle == 0:
         return
     if seeds < 2:
-        text = "with one seed, the difference may be seed noise; sweep over several seeds to find out"
-        yield Caveat("within_seed_noise", text)
+        text = "with one seed, the difference may be seed noise"
+        yield Caveat.from_clauses("within_seed_noise", text, "sweep over several seeds to find out")
     elif difference.low <= 0 <= difference.high:
         half_width = (difference.high - difference.low) / 2
         size = plus_minus(abs(difference.middle), half_width)
@@ -106,15 +106,22 @@ def check_no_effect(sides: SideTables, variable: str, key: str) -> Iterator[Cave
     """Yield a caveat if the setting ``key`` is switched off by another, or if two sides have equal values."""
     first, second = sides.values()
     setting = documented_key(key)
-
-    # A Dataset stores one note for each idle setting, after its key. Earlier releases wrote the stored key there.
-    all_notes = read_lines(first, "no_effect") | read_lines(second, "no_effect")
-    notes = sorted(note for note in all_notes if note.startswith((f"{setting} ", f"{key} ")))
+    notes = sorted(_read_idle_notes(first, key) | _read_idle_notes(second, key))
     if notes:
-        yield Caveat("no_effect", "; ".join(notes))
+        yield Caveat.from_clauses("no_effect", *notes)
     elif np.array_equal(first[variable].values, second[variable].values):
         text = f"{setting} had no effect: {variable} is the same in both configurations for every seed"
         yield Caveat("no_effect", text)
+
+
+def _read_idle_notes(table: xr.Dataset, key: str) -> set[str]:
+    """Return the stored notes that say why the setting ``key`` has no effect in some runs.
+
+    The variable ``no_effect`` has a line for each idle setting, which begins with its documented key and a space.
+    Earlier releases wrote the stored key there.
+    """
+    openings = (f"{documented_key(key)} ", f"{key} ")
+    return {note for note in read_lines(table, "no_effect") if note.startswith(openings)}
 
 
 def _check_confounders(sides: SideTables, key: str) -> Iterator[Caveat]:

@@ -167,7 +167,7 @@ def _check_tokens(sides: Sequence[Side]) -> Iterator[Caveat]:
 
     if mean_tokens and min(mean_tokens.values()) < (1 - WITHIN) * max(mean_tokens.values()):
         counts = listed([f"{count:,.0f} for {name}" for name, count in mean_tokens.items()])
-        yield Caveat("unequal_tokens", f"token counts differ: {counts}; {_advise_on_tokens(sides)}")
+        yield Caveat.from_clauses("unequal_tokens", f"token counts differ: {counts}", _advise_on_tokens(sides))
 
 
 def _advise_on_tokens(sides: Sequence[Side]) -> str:
@@ -242,7 +242,7 @@ def _check_schedules_at_cut(first: _FinishedArm, second: _FinishedArm) -> Iterat
         yield Caveat("other_lengths", "the runs differ only in their length, and so in their learning rate schedules")
     else:
         text = "the runs are compared at different stages of their learning rate schedules, which can bias the ranking"
-        yield Caveat("schedule_stages", f"{text}; give them the same until.tokens")
+        yield Caveat.from_clauses("schedule_stages", text, "give them the same until.tokens")
 
 
 def _has_decayed(run: SideRun) -> bool:
@@ -319,7 +319,7 @@ def _check_schedules(arms: Sequence[_FinishedArm]) -> Iterator[Caveat]:
         advice = "write the length of the script's schedule as {steps} in its command"
     else:
         advice = "a new run with until.tokens and without inner.decay_steps fits the schedule to its tokens"
-    yield Caveat("schedule_stages", "; ".join([*texts, advice]))
+    yield Caveat.from_clauses("schedule_stages", *texts, advice)
 
 
 def _check_unmerged_work(arms: Sequence[_FinishedArm]) -> Iterator[Caveat]:
@@ -327,7 +327,7 @@ def _check_unmerged_work(arms: Sequence[_FinishedArm]) -> Iterator[Caveat]:
     if unequal_arms := _find_unequal_arms(arms, _has_left_more_unmerged):
         shares = _format_shares({arm.name: arm.received.unmerged_share for arm in unequal_arms})
         advice = "a new run that ends by until.tokens merges its last work"
-        yield Caveat("unmerged_work", f"the share of tokens left unmerged at the end is {shares}; {advice}")
+        yield Caveat.from_clauses("unmerged_work", f"the share of tokens left unmerged at the end is {shares}", advice)
 
 
 def _may_have_unfitted_script_schedule(first: _FinishedArm, second: _FinishedArm) -> bool:

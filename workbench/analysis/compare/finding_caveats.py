@@ -47,7 +47,9 @@ def collect_caveats(judge: Judge, rulings: Sequence[Ruling]) -> tuple[Caveat, ..
     pair_caveats = []
     for caveat, rivals in rivals_by_caveat.items():
         if len(rivals) < len(rulings) and caveat.code not in SELF_NAMING_CODES:
-            pair_caveats.append(Caveat(caveat.code, f"{listed(rivals)} vs {reference.name}: {caveat.text}"))
+            flaw, *further_clauses = caveat.clauses
+            pairs = f"{listed(rivals)} vs {reference.name}"
+            pair_caveats.append(Caveat.from_clauses(caveat.code, f"{pairs}: {flaw}", *further_clauses))
         else:
             pair_caveats.append(caveat)
     return sort_caveats(*joint_caveats, *pair_caveats)

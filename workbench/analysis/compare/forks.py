@@ -104,8 +104,9 @@ def check_losses_after_fork(names: Sequence[str], past: SharedPast) -> Iterator[
     """Yield a caveat for each of two runs, by name, that trained on after their fork but has no loss from there."""
     for name, lacks_loss in zip(names, past.lacks_later_loss, strict=True):
         if lacks_loss:
-            yield Caveat(
+            yield Caveat.from_clauses(
                 BEFORE_FORK,
                 f"the last loss of {name} is from the {past.merges:,} merges that both runs share, so it says nothing "
-                "about their difference; workbench evaluate RUN --at=-1 measures its end",
+                "about their difference",
+                "workbench evaluate RUN --at=-1 measures its end",
             )

@@ -181,7 +181,7 @@ class Judge:
 
         if gap.is_coarse:
             text = "evaluations are too sparse to estimate tokens to target"
-            caveats.append(Caveat("coarse_curves", f"{text}; {advise_evaluations([first, second])}"))
+            caveats.append(Caveat.from_clauses("coarse_curves", text, advise_evaluations([first, second])))
         if not gap.has_failures:
             caveats += check_seed_noise(self.criterion.variable, gap.difference, gap.seeds)
         return Ruling(gap=gap, caveats=sort_caveats(*caveats))
@@ -229,8 +229,8 @@ class Judge:
         variable = self.criterion.variable
         is_logged_mean = LOGGED_AS in first.table[variable].attrs and self.judged_as not in OF_LOSS
         if is_logged_mean:
-            text = f"{variable} is a mean over each whole run; {variable}_by_tokens compares them at one point"
-            yield Caveat("uncut", text)
+            text = f"{variable} is a mean over each whole run"
+            yield Caveat.from_clauses("uncut", text, f"{variable}_by_tokens compares them at one point")
         elif self.judged_as == LAST_LOSS and (_needs_missing_folders(first) or _needs_missing_folders(second)):
             text = "final losses are compared at unequal token counts, because the runs' folders were not found"
             yield Caveat("uncut", text)
@@ -240,10 +240,10 @@ class Judge:
         are_paired = _should_pair_seeds(self.contenders[first.label], self.contenders[second.label])
         all_runs = [*first.runs, *second.runs]
         if not are_paired and any(run.header.get("validation_by_seed") for run in all_runs):
-            yield Caveat(
+            yield Caveat.from_clauses(
                 "validation_by_seed",
-                "the configurations have different seeds, and the validation batches of data.custom depend on the "
-                "seed; give them the same seeds, or let the function ignore the seed where learner is -1",
+                "the configurations have different seeds, and the validation batches of data.custom depend on the seed",
+                "give them the same seeds, or let the function ignore the seed where learner is -1",
             )
         for first_run, second_run in pair_runs(first, second):
             yield from check_same_start(first_run, second_run)
@@ -272,7 +272,7 @@ class Judge:
 
         fork_place = past.places[axis]
         if place <= fork_place:
-            yield Caveat(BEFORE_FORK, f"the runs are identical up to {axis} = {fork_place:,.10g}; {advice}")
+            yield Caveat.from_clauses(BEFORE_FORK, f"the runs are identical up to {axis} = {fork_place:,.10g}", advice)
 
     def _allow_for_faults(self, first: Side, second: Side, gap: Gap, caveats: list[Caveat]) -> tuple[Gap, list[Caveat]]:
         """Return the gap and the caveats of two sides that differ only in their faults, without what would mislead."""
@@ -313,10 +313,10 @@ class Judge:
 
         if self.point is not None and (is_unreadable or self.point.place == 0):
             text = "the runs differ in length, and no evaluation is close enough to the end of the shortest"
-            yield Caveat("distant_evaluations", f"{text}; set until.tokens, or run workbench evaluate")
+            yield Caveat.from_clauses("distant_evaluations", text, "set until.tokens, or run workbench evaluate")
         elif is_unreadable:
             text = f"evaluations are too sparse to resolve a difference in {self.criterion.variable}"
-            yield Caveat("distant_evaluations", f"{text}; {advise_evaluations([first, second])}")
+            yield Caveat.from_clauses("distant_evaluations", text, advise_evaluations([first, second]))
 
 
 def _measure_side(side: Side, variable: str, point: CommonPoint | None) -> Contender:

@@ -64,10 +64,10 @@ def check_same_start(run: SideRun, other: SideRun) -> Iterator[Caveat]:
     if not digest or not other_digest:
         return
     if digest != other_digest and _should_start_alike(run, other):
-        yield Caveat(
+        yield Caveat.from_clauses(
             "unequal_start",
-            "runs of one model and seed started from different weights; seed the initialisation, and let no run load "
-            "a checkpoint that another one writes",
+            "runs of one model and seed started from different weights",
+            "seed the initialisation, and let no run load a checkpoint that another one writes",
         )
     if digest == other_digest and _differ_in_loss_function(run, other):
         yield Caveat("loss_functions", "the same weights have different losses, so the loss functions differ")

@@ -36,6 +36,7 @@ class _SideFlaw(NamedTuple):
 
     code: str
     predicate: str
+    further_clauses: tuple[str, ...] = ()
 
 
 def check_sides(sides: SideTables, variable: str) -> Iterator[Caveat]:
@@ -60,7 +61,7 @@ def _report_flaws(sides: SideTables, find_flaws: Callable[[xr.Dataset], Iterator
         for flaw in find_flaws(table):
             names_by_flaw.setdefault(flaw, []).append(name)
     for flaw, names in names_by_flaw.items():
-        yield Caveat(flaw.code, f"{listed(names)} {flaw.predicate}")
+        yield Caveat.from_clauses(flaw.code, f"{listed(names)} {flaw.predicate}", *flaw.further_clauses)
 
 
 def _find_incomplete_runs(table: xr.Dataset, variable: str) -> Iterator[_SideFlaw]:
@@ -98,7 +99,7 @@ def _add_seed_count(verb: str, table: xr.Dataset, is_marked: xr.DataArray) -> st
 def _find_emulation(table: xr.Dataset) -> Iterator[_SideFlaw]:
     """Yield a flaw if some runs only emulated a part of their method."""
     if emulations := sorted(read_lines(table, "emulated")):
-        yield _SideFlaw("emulated", f"ran emulated: {'; '.join(emulations)}")
+        yield _SideFlaw("emulated", f"ran emulated: {emulations[0]}", further_clauses=tuple(emulations[1:]))
 
 
 def _find_affected_sides(sides: SideTables, variable: str) -> dict[str, set[str]]:
@@ -125,10 +126,10 @@ def _find_affected_sides(sides: SideTables, variable: str) -> dict[str, set[str]
 def _check_part_failures(sides: SideTables) -> Iterator[Caveat]:
     """Yield a caveat for the sides that went on although their merge rule, or another part, failed at times."""
     if names := list(_find_affected_sides(sides, "part_failures")):
-        yield Caveat(
+        yield Caveat.from_clauses(
             "part_failed",
-            f"a merge rule or another part failed in {listed(names)}, which can skip rounds or "
-            "contributions; workbench inspect shows the error",
+            f"a merge rule or another part failed in {listed(names)}, which can skip rounds or contributions",
+            "workbench inspect shows the error",
         )
 
 
@@ -160,7 +161,7 @@ def _check_run_lengths(sides: SideTables) -> Iterator[Caveat]:
     subject = "the runs"
     if len(names) < len(sides):
         subject = f"the runs of {listed(names)}"
-    yield Caveat("too_short", f"{subject} are too short ({reason}); longer ones may rank differently")
+    yield Caveat.from_clauses("too_short", f"{subject} are too short ({reason})", "longer ones may rank differently")
 
 
 def _check_same_data(sides: SideTables, variable: str) -> Iterator[Caveat]:

@@ -39,14 +39,15 @@ def _check_untuned_rates(sides: SideTables, chosen: Collection[str]) -> Iterator
     texts = []
     if tunable_keys:
         rates = documented_keys(tunable_keys)
-        texts.append(f"not tuned for each configuration: {rates}; sweep with tune=True (--tune)")
+        texts.append(f"not tuned for each configuration: {rates}")
+        texts.append("sweep with tune=True (--tune)")
     if UNKNOWN_OUTER in untuned_keys:
         texts.append(
             "an outer optimiser was not tuned, because it has no float option named learning_rate, lr or rate, "
             "nor a schedule with one named peak"
         )
     if texts:
-        yield Caveat("untuned", "; ".join(texts))
+        yield Caveat.from_clauses("untuned", *texts)
 
 
 def check_tuned_edges(sides: SideTables) -> Iterator[Caveat]:
@@ -92,4 +93,6 @@ def check_swept_edge(runs: xr.Dataset, rate_key: str, side_name: str | None = No
     subject = f"the best {documented_key(rate_key)}"
     if side_name is not None:
         subject += f" of {side_name}"
-    yield Caveat("grid_edge", f"{subject}, {rates_at_edge[0]}, is at the edge of its grid; widen the grid")
+    yield Caveat.from_clauses(
+        "grid_edge", f"{subject}, {rates_at_edge[0]}, is at the edge of its grid", "widen the grid"
+    )

@@ -46,4 +46,5 @@ def make_guard_caveat(where: str, exclusions: Iterable[str]) -> Caveat:
     lines = sorted(set(exclusions))
     if len(lines) > NAMED_MAX:
         lines[NAMED_MAX:] = [f"{len(lines) - NAMED_MAX} more"]
-    return Caveat("guard_excluded", f"a guard excluded a learner's work in {where}: {'; '.join(lines)}")
+    opening = f"a guard excluded a learner's work in {where}: {lines[0]}"
+    return Caveat.from_clauses("guard_excluded", opening, *lines[1:])
