@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import holoviews as hv
@@ -31,28 +31,46 @@ from workbench.views.sources import plain_name
 DASHES = ("solid", "dashed", "dotted", "dashdot")
 SIDE_BY_SIDE = 0.3
 """Share of the room between two named values over which the series are spread."""
+ValueNames = Mapping[str, Sequence[str]]
+"""By dimension, a name for each of its values, in the order of its coordinate."""
 
 
-def by_setting(runs: xr.Dataset, apart: tuple[str, ...]) -> Iterator[tuple[str, xr.Dataset]]:
-    """Yield a label and the runs of each combination along the dimensions ``apart``."""
-    named = [dim for dim in apart if runs.sizes[dim] > 1]
+def by_setting(
+    runs: xr.Dataset, apart: tuple[str, ...], value_names: ValueNames | None = None
+) -> Iterator[tuple[str, xr.Dataset]]:
+    """Yield a label and the runs of each combination along the dimensions ``apart``.
+
+    The label names each value that varies: as in ``value_names``, or else as "key=value" or by its run's folder.
+    """
+    varied_dims = [dim for dim in apart if runs.sizes[dim] > 1]
     for index in np.ndindex(*(runs.sizes[dim] for dim in apart)):
-        cell = runs.isel(dict(zip(apart, index, strict=True)))
-        labels = [
-            str(cell[RUN].item()).rpartition("/")[2] if dim == RUN else f"{documented_key(dim)}={cell[dim].item()}"
-            for dim in named
-        ]
+        position_by_dim = dict(zip(apart, index, strict=True))
+        cell = runs.isel(position_by_dim)
+        labels = []
+        for dim in varied_dims:
+            if value_names is not None and dim in value_names:
+                labels.append(value_names[dim][position_by_dim[dim]])
+            elif dim == RUN:
+                labels.append(str(cell[RUN].item()).rpartition("/")[2])
+            else:
+                labels.append(f"{documented_key(dim)}={cell[dim].item()}")
         yield plain_name(", ".join(labels)), cell
 
 
 def loss_of_runs(
-    runs: xr.Dataset, x: str, x_label: str, style: FigureStyle, colour_by: str = "", logged: str = ""
+    runs: xr.Dataset,
+    x: str,
+    x_label: str,
+    style: FigureStyle,
+    colour_by: str = "",
+    logged: str = "",
+    value_names: ValueNames | None = None,
 ) -> hv.Overlay:
     """Draw the mean validation loss of each setting in a band from its lowest to its highest seed.
 
     A line ends with its shortest seed: beyond that the mean would jump. Failed runs are left out, and counted.
     With ``colour_by`` the colour tells that setting's value, and the dashes tell the others.
-    The variable ``logged`` is drawn in place of the loss.
+    The variable ``logged`` is drawn in place of the loss. ``value_names`` replace "key=value" in the legend.
     """
     if x not in CURVES:
         raise ConfigError(f"x = {x!r}; allowed for many runs: {', '.join(CURVES)}")
@@ -64,7 +82,7 @@ def loss_of_runs(
     points = runs[x].values
     apart = tuple(str(dim) for dim in runs[name].dims if dim not in (SEED, x))
     lines = {}
-    for number, (label, cell) in enumerate(by_setting(runs, apart)):
+    for number, (label, cell) in enumerate(by_setting(runs, apart, value_names)):
         seeds = np.atleast_2d(cell[name].transpose(..., x).values)
         curves = seeds[np.isfinite(seeds).any(1)]
         shared = np.isfinite(curves).all(0)

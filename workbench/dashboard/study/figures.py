@@ -7,13 +7,13 @@ from typing import Any, NamedTuple
 import holoviews as hv
 import numpy as np
 import xarray as xr
-from bokeh.core.properties import value
 
 from workbench.analysis.compare.judge import Judge
+from workbench.analysis.run_sets.grid import RUN, SEED
 from workbench.analysis.run_sets.logged import SUFFIXES
 from workbench.analysis.tables import Array
 from workbench.dashboard.study.reading import WHAT_IF
-from workbench.dashboard.study.results import SETTING_NAMES, format_label
+from workbench.dashboard.study.results import SETTING_NAMES, format_label, name_in_legend
 from workbench.utils.finding import Finding
 from workbench.views.curves import X_LABELS
 from workbench.views.figure_style import FigureStyle, rendered
@@ -46,21 +46,29 @@ class FigureChoice(NamedTuple):
 
 def study_figures(runs: xr.Dataset, choice: FigureChoice, answer: Finding | None = None) -> dict[str, Any]:
     """Return Bokeh figures by name: ``curves``, ``differences`` along a setting, and its ``answer``'s ``savings``."""
+    value_names = _name_legend_values(runs) if choice.over else None
     texts = [dim for dim in runs["val_loss"].dims if runs[dim].dtype.kind in "UOT"]
     runs = runs.assign_coords({dim: [format_label(str(label)) for label in runs[dim].values] for dim in texts})
     style = FigureStyle.of(None, HEIGHT, choice.theme)
     logged = choice.variable if choice.variable + SUFFIXES[choice.x] in runs else ""
-    figures = {"curves": loss_of_runs(runs, choice.x, X_LABELS[choice.x], style, choice.over, logged)}
+    figures = {"curves": loss_of_runs(runs, choice.x, X_LABELS[choice.x], style, choice.over, logged, value_names)}
     if choice.over and np.isfinite(runs[choice.variable]).any():
         reference = runs[choice.over].values.tolist()[0] if choice.is_map or choice.over == WHAT_IF else None
         figures["differences"] = differences_of_runs(runs, choice.variable, choice.over, style, reference)
     if answer is not None and answer.tokens_saved:
-        figures["savings"] = savings_figure(answer.tokens_saved, style)
+        savings = [curve._replace(name=format_label(curve.name)) for curve in answer.tokens_saved]
+        figures["savings"] = savings_figure(savings, style)
     drawn = {name: _compact(rendered(figure), choice.over) for name, figure in figures.items()}
     drawn["curves"].title.text = "Logged value by setting" if logged else "Loss by setting"
     curves = runs[(logged or "loss") + SUFFIXES[choice.x]].transpose(..., choice.x)
     _zoom_to_the_end(drawn["curves"], curves[choice.x].values, curves.values)
     return drawn
+
+
+def _name_legend_values(runs: xr.Dataset) -> dict[str, list[str]]:
+    """Return the legend's name for each value of each setting, in the order of its coordinate."""
+    keys = [str(dim) for dim in runs["val_loss"].dims if dim not in (RUN, SEED)]
+    return {key: [name_in_legend(key, str(label)) for label in runs[key].values.tolist()] for key in keys}
 
 
 def comparison_figures(judge: Judge, finding: Finding, choice: FigureChoice) -> dict[str, Any]:
@@ -90,9 +98,6 @@ def _compact(figure: Any, over: str) -> Any:
         if legend in figure.right:
             figure.right.remove(legend)
             figure.add_layout(legend, "center")
-        for item in legend.items if over else ():
-            label = format_label(item.label.value.replace("=", " = "))
-            item.label = value(label.replace(" = ", " ").replace("(n ", "(n="))
         corner = "bottom_right" if figure.y_range.start < -figure.y_range.end else "top_right"  # far from zero
         legend.update(location=corner, label_text_font_size="11px", background_fill_alpha=0.7)
     if hasattr(ticker := figure.xaxis[0].ticker, "desired_num_ticks"):

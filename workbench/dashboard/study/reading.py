@@ -24,7 +24,7 @@ from workbench.config.aliases import documented_key
 from workbench.config.keys import as_typed
 from workbench.dashboard.site import SWEEP, refuse_code
 from workbench.dashboard.study.finding import Study, lineage_of
-from workbench.dashboard.study.results import SETTING_NAMES, UNTRAINED
+from workbench.dashboard.study.results import SETTING_NOUNS, UNTRAINED
 from workbench.sweeps.maps import StudyMap, is_map, judge_map, list_page_trends, list_varied
 from workbench.sweeps.outdated import OUTDATED_BY
 from workbench.sweeps.plan import SweepPlan
@@ -160,7 +160,7 @@ def _question(folder: Path, settings: list[str]) -> str:
 def _ask_about(settings: list[str]) -> str:
     if not settings:
         return "How much does the validation loss vary between seeds?"
-    names = " and ".join(SETTING_NAMES.get(key, documented_key(key)).removesuffix(" [s]") for key in settings)
+    names = " and ".join(SETTING_NOUNS.get(key, documented_key(key)) for key in settings)
     return f"How does the validation loss depend on {names}?"
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import xarray as xr
 from workbench.analysis.run_sets.records import MISSING
 from workbench.analysis.run_sets.sweep_files import CHAOS
 from workbench.analysis.statistics import mean_interval
+from workbench.config.aliases import documented_key
 from workbench.dashboard.components import style
 from workbench.dashboard.components.fields import LABELS
 from workbench.dashboard.new.experiment import MTBF
@@ -27,7 +27,12 @@ from workbench.views.markup import html, join, table_cell
 
 UNTRAINED = ["", MISSING, "running"]
 """Outcomes of a run that has no result yet."""
-SETTING_NAMES = {**LABELS, CHAOS: "failures", "grace_s": "grace window [s]", "merge": "merge rule"}
+SETTING_NOUNS = {**LABELS, CHAOS: "failures", "grace_s": "grace window", "merge": "merge rule"}
+"""Settings as a sentence names them."""
+SETTING_NAMES = {**SETTING_NOUNS, "grace_s": "grace window [s]"}
+"""Settings as a column or an axis names them, with their units."""
+KEY_WORDS = {"grace_s": "grace window", "inner.rate": LABELS["inner.rate"], "outer_rate": LABELS["outer_rate"]}
+"""The words that stand for a stored key before its value."""
 POLL_EVERY_MS = 2000
 STRONGEST = 35
 """Strength of the colour of the best cell [percent]."""
@@ -36,17 +41,52 @@ LinkBuilder = Callable[[list[str]], str]
 
 
 def format_label(label: str) -> str:
-    """Return the label of a row or a curve, a value or "key = value", with the page's words for stored keys.
+    """Return a label of a study's coordinate in the page's words.
+
+    This is the page's one reader of such labels, which are all that a Dataset has of its values. A label is a value,
+    or assignments "key = value" with ", " between them.
 
     >>> format_label("mtbi=40s,kinds=kill"), format_label("chaos = none"), format_label("inner.rate = 0.01")
     ('MTBF 40s', 'no failures', 'inner.learning_rate = 0.01')
     """
-    label = label.replace("val_loss", "validation loss")
-    label = label.replace("grace_s ", "grace window ")
-    label = re.sub(r"\binner\.rate\b|\bouter_rate\b", lambda match: LABELS[match[0]], label)
-    label = label.replace(f"{CHAOS} = none", "no failures")
-    label = MTBF.sub(r"MTBF \1", label)
-    return label.replace(f"{CHAOS} = MTBF", "MTBF")
+    texts = []
+    for part in label.split(", "):
+        key, equals, value = part.partition(" = ")
+        if not equals:
+            texts.append(_name_mtbf(part) or part)
+        elif key == CHAOS:
+            texts.append(_name_failures(value) or part)
+        else:
+            texts.append(f"{KEY_WORDS.get(key, key)} = {value}")
+    return ", ".join(texts)
+
+
+def name_in_legend(key: str, label: str) -> str:
+    """Return a setting with one label of its coordinate, as a legend names a curve.
+
+    >>> name_in_legend("grace_s", "0.3"), name_in_legend("chaos", "none"), name_in_legend("merge", "trimmed(k=1)")
+    ('grace window 0.3', 'no failures', 'merge trimmed(k=1)')
+    """
+    if key == CHAOS and (failures := _name_failures(label)):
+        return failures
+    setting = KEY_WORDS.get(key, documented_key(key))
+    return f"{setting} {format_label(label)}"
+
+
+def _name_failures(chaos: str) -> str | None:
+    """Return a specification of random faults in words that need no key before them; None if there are none."""
+    if chaos == "none":
+        return "no failures"
+    return _name_mtbf(chaos)
+
+
+def _name_mtbf(chaos: str) -> str | None:
+    """Return a specification of random kills by its mean time between failures; None for any other text."""
+    match = MTBF.match(chaos)
+    if match is None:
+        return None
+    further_options = chaos[match.end() :]
+    return f"MTBF {match[1]}{further_options}"
 
 
 def combinations(results: xr.Dataset) -> Iterator[tuple[list[str], xr.Dataset]]:
