@@ -58,12 +58,24 @@ class Plan:
     @property
     def sentence(self) -> str:
         """Recommendation with its reason, as text."""
+        return f"{self.advice}: {self.reason}"
+
+    @property
+    def advice(self) -> str:
+        """The recommendation alone, such as "Use 8 learners"."""
+        if self.learners == 1:
+            return "Use one learner"
+        return f"Use {self.learners} learners"
+
+    @property
+    def reason(self) -> str:
+        """The goodput that the recommendation gives, and what more learners would add."""
         gain = f"{self.goodput:.0%} goodput, vs {self.single:.0%} with one elastic learner"
         if self.learners == 1:
             most = int(self.curve.learners[-1])
             points = 100 * (float(self.curve.goodput[-1]) - self.goodput)
             rest = f"; {most} would add {points:.1f} points" if points >= 0.05 else ", and splitting adds nothing"
-            return f"Use one learner: {self.goodput:.0%} goodput{rest}."
+            return f"{self.goodput:.0%} goodput{rest}."
         later = self.curve.learners.values.tolist().index(self.learners) + 1
         if later < self.curve.sizes["learners"]:
             more = float(self.curve.goodput[later]) - self.goodput
@@ -72,7 +84,7 @@ class Plan:
         else:
             twice = "more were not tried"
         link = f"{two_digits(self.bandwidth_gbit_s)} Gbit/s for each learner"
-        return f"Use {self.learners} learners: {gain}; {twice}. They need {link}."
+        return f"{gain}; {twice}. They need {link}."
 
     def _repr_html_(self) -> str:
         return display.html(self)

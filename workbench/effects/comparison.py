@@ -11,11 +11,12 @@ from typing import NamedTuple
 from workbench.analysis.tables import unit_of
 from workbench.effects.band import estimate_band
 from workbench.effects.caveats import find_caveats
-from workbench.effects.codes import LEVEL, OUTDATED, OUTDATED_MARK
+from workbench.effects.codes import LEVEL, OUTDATED
 from workbench.effects.design import Design
 from workbench.effects.differences import compute_differences
 from workbench.effects.equivalents import Calibration, add_equivalents
 from workbench.effects.findings import CostBand, CostRow, EffectFinding, write_finding
+from workbench.effects.grammar import state_claim
 from workbench.effects.incidents import changes_settings, identify_incident, list_left_out
 from workbench.effects.job import EffectJob
 from workbench.effects.result import CAVEAT_PREFIX, Effect
@@ -162,10 +163,8 @@ class PairedComparison(NamedTuple):
         sentence = ""
         summary = ""
         if self.pairs:
-            sentence = description.claim
+            sentence = state_claim(description.claim, is_outdated=is_outdated)
             summary = summarize_cost(effect)
-            if is_outdated:
-                sentence = OUTDATED_MARK + sentence
 
         return EffectFinding(
             run_id=parent.header["run_id"],

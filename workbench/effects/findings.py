@@ -14,7 +14,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from workbench.analysis.run_sets.sweep_files import is_outdated
-from workbench.effects.codes import LEVEL, NO_CHANGE, OUTDATED_MARK
+from workbench.effects.codes import LEVEL, NO_CHANGE
+from workbench.effects.grammar import state_claim
 from workbench.effects.store import FORMAT_WITH_OWN_DRAWS, SHARED_DRAWS
 from workbench.faults.incident_name import CHANGE
 from workbench.protocol.records import SYNCER
@@ -226,7 +227,7 @@ def _mark_if_outdated(finding: EffectFinding) -> EffectFinding:
     return msgspec.structs.replace(
         finding,
         is_outdated=True,
-        sentence=OUTDATED_MARK + finding.sentence,
+        sentence=state_claim(finding.sentence, is_outdated=True),
         caveats=[outdated_text(changed_names), *finding.caveats],
     )
 

@@ -11,8 +11,9 @@ import xarray as xr
 
 from workbench import display
 from workbench.analysis.statistics import mean_interval
-from workbench.effects.codes import BETTER, LEVEL, OUTDATED, OUTDATED_MARK, PENDING, UNDECIDED, WORSE
+from workbench.effects.codes import BETTER, LEVEL, OUTDATED, PENDING, UNDECIDED, WORSE
 from workbench.effects.costs import is_while_it_lasted
+from workbench.effects.grammar import state_claim
 from workbench.effects.metric_effect import MetricEffect, judge_metric
 from workbench.effects.savings import estimate_tokens_saved
 from workbench.effects.store import ARMS, FINISHED
@@ -204,9 +205,8 @@ class Effect(OwnName, xr.Dataset):
         return self.isel(pair=is_trained)
 
     def _mark_if_outdated(self, sentence: str) -> str:
-        if CAVEAT_PREFIX + OUTDATED in self.attrs:
-            return OUTDATED_MARK + sentence
-        return sentence
+        is_outdated = CAVEAT_PREFIX + OUTDATED in self.attrs
+        return state_claim(sentence, is_outdated=is_outdated)
 
     def _can_show_finding(self) -> bool:
         """Return whether a selection still has the finding's variables and dimensions, both arms and the last merge."""

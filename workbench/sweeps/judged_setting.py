@@ -14,7 +14,7 @@ from workbench.analysis.compare.finding_table import Wording, rank_sides, tabula
 from workbench.analysis.compare.findings import report_ranking
 from workbench.analysis.compare.judge import Criterion, Judge
 from workbench.analysis.compare.sides import Side
-from workbench.analysis.run_sets.logged import LOGGED_AS
+from workbench.analysis.run_sets.logged import LOGGED_AS, STANDS_FOR
 from workbench.config.aliases import documented_keys
 from workbench.sweeps.contenders import build_sides, name_missing_data
 from workbench.sweeps.value_names import name_setting
@@ -139,6 +139,8 @@ def _list_setting_caveats(inputs: VerdictInputs, key: str, first: Side, second: 
 def _name_variable(column: xr.DataArray) -> str:
     """Return a variable as a sentence names it."""
     if LOGGED_AS in column.attrs:
-        return str(column.attrs["long_name"]).removesuffix(" at the end")  # the judge may take an earlier point
+        if STANDS_FOR in column.attrs:  # a validation metric, which the judge may read before the end
+            return str(column.attrs[LOGGED_AS])
+        return str(column.attrs["long_name"])
     variable = str(column.name)
     return FIGURES.get(variable, variable)

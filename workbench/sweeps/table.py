@@ -104,11 +104,20 @@ def _format_mean(column: xr.DataArray, number_format: str) -> str:
     return format(float(np.mean(values)), number_format)
 
 
+def _read_failure_event(stored_failure: str) -> str:
+    """Return what happened to a run, from the "EVENT: CAUSE" or "EVENT" that its result stores.
+
+    >>> _read_failure_event("diverged at merge 3: the loss is NaN"), _read_failure_event("diverged at merge 3")
+    ('diverged at merge 3', 'diverged at merge 3')
+    """
+    event, _, _cause = stored_failure.partition(":")
+    return event
+
+
 def _describe_failures(runs: xr.Dataset) -> str:
     """Return how the runs of one combination failed, as in "2 of 5 diverged"; empty if none did."""
     outcomes = runs["outcome"].values.tolist()
-    if len(outcomes) == 1:  # a single run has room for when it failed; its message is stored as "event: cause"
-        event, _, _cause = str(runs["failure"].item()).partition(":")
-        return event
+    if len(outcomes) == 1:  # a single run has room for when it failed
+        return _read_failure_event(str(runs["failure"].item()))
     failures = sorted(set(outcomes) - {"", FINISHED})  # a run that has not ended has no outcome
     return ", ".join(f"{outcomes.count(outcome)} of {len(outcomes)} {outcome}" for outcome in failures)

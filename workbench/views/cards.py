@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import xarray as xr
@@ -238,15 +238,28 @@ def names_of(comparison: Comparison, names: Sequence[str], *, as_data: bool = Fa
     for number in range(len(own)):
         parts = {key: text for key, values in varied.items() if (text := DIGEST.sub("", _value(key, values, number)))}
         if 0 < len(listed := ", ".join(parts.values())) <= NAME_MAX:
-            own[number] = listed if as_data or len(parts) < 2 else _phrase(parts)
+            own[number] = listed if as_data or len(parts) < 2 else _phrase({key: varied[key] for key in parts}, number)
     return own
 
 
-def _phrase(parts: dict[str, str]) -> str:
-    """Join the parts of a name, given by key, as in "rounds 16 with grace adaptive"."""
-    faults = [text for key, text in parts.items() if key in (WITHOUT, ADDED)]
-    settings = {f"{documented_key(key)} ": text for key, text in parts.items() if text not in faults}
-    return " ".join([" with ".join(key + text.removeprefix(key) for key, text in settings.items()), *faults]).strip()
+def _phrase(varied: Mapping[str, Sequence[Any]], number: int) -> str:
+    """Name one run by several settings, given the values of all runs, as in "rounds 16 with grace adaptive"."""
+    settings = []
+    faults = []
+    for key, values in varied.items():
+        text = DIGEST.sub("", _value(key, values, number))
+        if key in (WITHOUT, ADDED):
+            faults.append(text)
+        elif _is_name(values[number]):
+            settings.append(f"{documented_key(key)} {text}")
+        else:
+            settings.append(text)
+    return " ".join([" with ".join(settings), *faults]).strip()
+
+
+def _is_name(value: Any) -> bool:
+    """Return whether a value is a name such as ``rda``, which `_value` gives without its key."""
+    return isinstance(value, str) and value[:1].isalpha()
 
 
 def _value(key: str, values: Sequence[Any], number: int) -> str:
@@ -256,7 +269,7 @@ def _value(key: str, values: Sequence[Any], number: int) -> str:
         return name_sides_by_faults([names or () for names in values], key == WITHOUT)[number]
     if value is None or value == "":
         return ""
-    return value if isinstance(value, str) and value[:1].isalpha() else f"{documented_key(key)} {as_typed(key, value)}"
+    return value if _is_name(value) else f"{documented_key(key)} {as_typed(key, value)}"
 
 
 def verdict(comparison: Comparison, names: Sequence[str]) -> str:

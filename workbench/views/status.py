@@ -98,8 +98,13 @@ def mirror_lag(status: RunStatus) -> str:
     mirror = status.get("mirror")
     if not mirror or mirror.get("standby") or not (mirror["error"] or mirror["lag_s"] > MIRROR_LAG_S):
         return ""
-    cause = mirror["error"].rpartition("cannot be used: ")[2]
+    cause = _read_mirror_cause(mirror["error"])
     return f"{mirror['lag_s']:.0f} s behind" + (f": {cause}" if cause else "")
+
+
+def _read_mirror_cause(stored_error: str) -> str:
+    """Return the cause in a status file's "the mirror URL cannot be used: CAUSE"; any other error is returned whole."""
+    return stored_error.rpartition("cannot be used: ")[2]
 
 
 def last_merge(status: RunStatus) -> str:

@@ -18,13 +18,14 @@ from workbench.views.seed_groups import seed_groups
 from workbench.views.sources import FigureSource, marks, tables
 
 METRICS = {
-    "train_loss": ("Training loss", "loss [{unit}]"),
-    "val_loss": ("Validation loss", "loss [{unit}]"),
+    "train_loss": ("Training loss", "loss"),
+    "val_loss": ("Validation loss", "loss"),
     "learning_rate": ("Learning rate", "learning rate"),
     "grad_norm": ("Gradient norm", "norm before clipping"),
     "throughput": ("Throughput", "tokens/s, all learners"),
 }
 """Title and y label of each metric."""
+LOSSES = ("train_loss", "val_loss")
 NOISY = ("train_loss", "grad_norm", "throughput")
 LOGARITHMIC = ("train_loss", "val_loss", "grad_norm")
 HEIGHT = 260
@@ -108,7 +109,8 @@ def training_curves(
         title, label = METRICS[metric]
         values = np.concatenate([[], *(bound for entry in entries for bound in (entry.low, entry.high))])
         scalable = metric in LOGARITHMIC
-        label = label.format(unit=unit).removesuffix(" [nats]")  # a custom or imported loss may be anything
+        if metric in LOSSES and unit != "nats":  # that default also stands for a custom or imported loss of any unit
+            label = f"{label} [{unit}]"
         axes = x_axis, axis(metric, label, values, zero=not scalable, log=log and scalable)
         layers = [layer for entry in entries for layer in series_layers(entry, axes, style.theme)]
         more: dict[str, Any] = {"legend_position": "bottom_right"} if metric == "throughput" else {}

@@ -134,7 +134,8 @@ def judge_fairness(sides: Sequence[Side], variable: str, is_cut: bool) -> Fairne
         if token_caveats and _differ_in_tokens_by_accident(first, second):
             accidents += [*token_caveats, *cut_caveats]
     if any(_may_have_unfitted_script_schedule(first, second) for first, second in pairs):
-        caveats.append(Caveat("schedule_stages", UNFITTED_SCHEDULE))
+        advice = "if that decays, write its length as {steps} in the command"
+        caveats.append(Caveat.from_clauses("schedule_stages", UNFITTED_SCHEDULE, advice))
 
     return Fairness(
         caveats=tuple(dict.fromkeys(caveats)),

@@ -17,7 +17,7 @@ from workbench.dashboard.session import Session
 from workbench.dashboard.urls import COMPARE
 from workbench.effects.findings import ProposedChange
 from workbench.errors import ConfigError
-from workbench.protocol.records import label_of
+from workbench.protocol.records import learner_of
 from workbench.tape.causality.state_at import moments_of
 from workbench.views.markup import data_table, html, table_cell
 
@@ -192,8 +192,10 @@ class ForkForm:
 
     def _name(self, event: int) -> str:
         record = self._recording.record(event)
-        label = label_of(record.peer)
-        return f"{record.reason}:{label[1:]}" if label.startswith("L") else record.reason
+        learner = learner_of(record.peer)
+        if learner < 0:
+            return record.reason
+        return f"{record.reason}:{learner}"
 
     def questions(self) -> list[WhatIfRequest]:
         """Return the questions in the fields, one for each value. Raises ConfigError: the questions are not possible

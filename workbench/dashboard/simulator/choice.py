@@ -295,14 +295,17 @@ SHOWN_FROM = 0.0005
 
 def answer_html(plan: Plan, case: PlanningCase, *, exact: bool, wrong: bool) -> str:
     """Return the recommendation with its uncertainty; with a ``wrong`` field it is the previous one."""
-    head, _, rest = plan.sentence.partition(":")
     note = "Quick estimate with wider intervals. The full simulation is running."
     if wrong:
         note = "Showing the last valid cluster. Correct the marked field."
     elif exact:
         note = f"{SEEDS} runs of {case.days:g} days for each number of learners; ± is a 95 % interval."
     return html(
-        '<p class="answer"{}><b>{}:</b>{}</p><p class="quiet">{}</p>', " role=status" if exact else "", head, rest, note
+        '<p class="answer"{}><b>{}:</b> {}</p><p class="quiet">{}</p>',
+        " role=status" if exact else "",
+        plan.advice,
+        plan.reason,
+        note,
     )
 
 
