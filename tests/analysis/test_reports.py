@@ -1,11 +1,12 @@
 from __future__ import annotations
 
 import sys
-from typing import Any
+from typing import Any, get_type_hints
 
 import pytest
 
 from tests.analysis.runs import CONFIG, FAULTS, SECOND, began, ended, joined, simulated, step, with_evals
+from tests.typed_dicts import mismatches
 from workbench.analysis import ACCESSORS, summary
 from workbench.analysis.metrics.windows import WINDOWS_MAX
 from workbench.analysis.reports import REPORTS, ROWS
@@ -135,3 +136,10 @@ def _calls(tables: Any) -> int:
     finally:
         sys.setprofile(None)
     return count
+
+
+@pytest.mark.parametrize("name", ROWS)
+def test_a_report_has_its_declared_type(name: str) -> None:
+    declared = get_type_hints(REPORTS[name])["return"]
+    for records in ([], with_evals(simulated())):
+        assert mismatches(REPORTS[name](tables_of_records(records, CONFIG)), declared) == []

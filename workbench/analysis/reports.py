@@ -223,7 +223,7 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
     }
 
 
-REPORTS: dict[str, Callable[..., Any]] = {
+REPORTS: dict[str, Callable[..., Mapping[str, Any]]] = {
     "overview": overview,
     **{name: metric.report for name, metric in METRIC_REPORTS.items()},
 }

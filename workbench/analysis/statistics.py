@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypedDict
 
 import numpy as np
 
 from workbench.analysis.tables import Array
 
-SummaryStatistics = dict[str, Any]
-"""``count``, ``median``, ``p95``, ``max``; None instead of numbers if there is no value."""
+
+class SummaryStatistics(TypedDict):
+    """Number, median, 95th percentile and maximum of some values; the last three are None without any."""
+
+    count: int
+    median: float | None
+    p95: float | None
+    max: float | None
 
 
 def spread(values: Array) -> SummaryStatistics:

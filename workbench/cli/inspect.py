@@ -56,7 +56,7 @@ def run_inspect(arguments: argparse.Namespace) -> int:
         raise TapeError(f"{path} has no {table}: {reason}")
     if table is not None:
         more: dict[str, Any] = {"losses": losses} if table == "validation" else {}
-        report = REPORTS[table](tape, **more)
+        report = dict(REPORTS[table](tape, **more))
     else:
         report = imported(tape) if tape.attrs.get("imported") else overview(tape, written=written)
     about = report.get("run") or facts(tape, written=written)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise, zip_longest
-from typing import Any
+from typing import Any, TypedDict
 
 import numpy as np
 import xarray as xr
@@ -336,7 +336,34 @@ BINS = 40
 """Parts of the run for the useful time over time."""
 
 
-def report(source: TableSource) -> dict[str, Any]:
+class GoodputShares(TypedDict):
+    """Useful time, and lost time by cause: in seconds, and as shares of the allocated time."""
+
+    allocated_s: float
+    useful_s: float
+    goodput: float | None
+    badput: dict[str, float | None]
+    badput_s: dict[str, float]
+
+
+class LearnerGoodput(GoodputShares):
+    """The shares of one learner, and its goodput in each part of the run."""
+
+    learner: int
+    over_time: list[float]
+
+
+class GoodputReport(GoodputShares):
+    """The result of `report`, which explains its keys."""
+
+    duration_s: float
+    uptime: float | None
+    causes: list[str]
+    by_learner: list[LearnerGoodput]
+    edges_s: list[float]
+
+
+def report(source: TableSource) -> GoodputReport:
     """Report goodput and badput by cause, which add up to 1; for each learner too.
 
     ``over_time`` holds useful time over the length of each part of the run between ``edges_s``.
@@ -362,7 +389,7 @@ def report(source: TableSource) -> dict[str, Any]:
     }
 
 
-def _shares_row(shares: TimeShares) -> dict[str, Any]:
+def _shares_row(shares: TimeShares) -> GoodputShares:
     """Return goodput and badput of all learners together, as shares and in seconds."""
     return {
         "allocated_s": float(shares.allocated_ns.sum()) * NS,

@@ -6,7 +6,7 @@ See docs/analyse/metrics.md.
 from __future__ import annotations
 
 import math
-from typing import Any
+from typing import Any, TypedDict
 
 import numpy as np
 import xarray as xr
@@ -107,7 +107,41 @@ def ledger(source: TableSource) -> dict[str, Any]:
     return token_ledger.totals()
 
 
-def report(source: TableSource) -> dict[str, Any]:
+class TokensByReason(TypedDict):
+    """The tokens that met one fate for one reason, and their share of all processed ones."""
+
+    fate: str
+    reason: str
+    tokens: float
+    share: float | None
+
+
+class LearnerTokens(TypedDict):
+    """The tokens that one learner processed, and their fates."""
+
+    learner: int
+    processed: float
+    fates: dict[str, float]
+    merged_share: float | None
+
+
+class LedgerReport(TypedDict):
+    """The result of `report`, which explains its keys."""
+
+    balanced: bool
+    fault: str
+    books: int
+    learners: int
+    fragments: int
+    processed: float
+    fates: dict[str, float]
+    shares: dict[str, float | None]
+    difference: float
+    reasons: list[TokensByReason]
+    by_learner: list[LearnerTokens]
+
+
+def report(source: TableSource) -> LedgerReport:
     """Report the token ledger at the end of the tape.
 
     ``fault`` says what does not balance, ``difference`` is ``processed`` less the sum of the ``fates``. ``reasons`` has
@@ -126,7 +160,7 @@ def report(source: TableSource) -> dict[str, Any]:
         fault = str(error)
     if not fault and abs(processed - accounted) > 1e-9 * max(processed, 1.0):
         fault = f"{processed:,.1f} tokens processed, but the outcomes add up to {accounted:,.1f}"
-    reasons = [
+    reasons: list[TokensByReason] = [
         {"fate": fate, "reason": reason, "tokens": tokens, "share": _part(tokens, processed)}
         for fate, reasons in ledger.by_reason().items()
         for reason, tokens in reasons.items()
@@ -151,7 +185,7 @@ def _part(tokens: float, processed: float) -> float | None:
     return tokens / processed if processed else None
 
 
-def by_learner(ledger: Ledger) -> list[dict[str, Any]]:
+def by_learner(ledger: Ledger) -> list[LearnerTokens]:
     """Return the tokens of each learner, its fragments weighted by their share of the model.
 
     A row has ``learner``, ``processed``, ``fates``, which add up to it, and ``merged_share``.
@@ -167,5 +201,5 @@ def by_learner(ledger: Ledger) -> list[dict[str, Any]]:
             for fate in (*CLOSED_FATES, LOCAL)
         }
         share = _part(fates["merged"], processed)
-        rows.append({"learner": learner, "processed": processed, "fates": fates, "merged_share": share})
+        rows.append(LearnerTokens(learner=learner, processed=processed, fates=fates, merged_share=share))
     return rows

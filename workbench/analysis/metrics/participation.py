@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import TypedDict
 
 import numpy as np
 import xarray as xr
@@ -251,7 +251,50 @@ BINS = 20
 """Parts of the run for the shares over time."""
 
 
-def report(source: TableSource) -> dict[str, Any]:
+class ParticipationCounts(TypedDict):
+    """The counts and shares that `report` gives both for the run and for each learner."""
+
+    merges: int
+    of_possible: float | None
+    contributed: int
+    participation: float | None
+    expected: int
+    included: int
+    left_out: dict[str, int]
+    not_expected: dict[str, int]
+
+
+class LearnerParticipation(ParticipationCounts):
+    """The counts of one learner, and its attendance in each part of the run."""
+
+    learner: int
+    left_out_count: int
+    included_unexpected: int
+    not_expected_count: int
+    alive: int
+    reachable: int
+    over_time: list[float | None]
+
+
+class ParticipationOverTime(TypedDict):
+    """Attendance and contributors in each part of the run between ``edges_s``."""
+
+    edges_s: list[float]
+    participation: list[float | None]
+    contributors: list[float | None]
+
+
+class ParticipationReport(ParticipationCounts):
+    """The result of `report`, which explains its keys."""
+
+    possible: int
+    remedies: dict[str, str]
+    remedy_settings: dict[str, Changes]
+    by_learner: list[LearnerParticipation]
+    over_time: ParticipationOverTime
+
+
+def report(source: TableSource) -> ParticipationReport:
     """Report participation (``of_possible``) and attendance (``participation``), with the counts behind them.
 
     ``left_out`` counts the causes for which expected learners were left out, in the syncer's words, with ``remedies``
@@ -266,8 +309,8 @@ def report(source: TableSource) -> dict[str, Any]:
     standing = standings(tables, masks)
     standing_counts = counts(standing)
     by_time, share, contributors = participation_over_time(tables, masks, BINS)
-    learners: list[dict[str, Any]] = [
-        _of_learner(learner, learner_counts, masks) | {"over_time": list(map(or_none, by_time[learner]))}
+    learners = [
+        _of_learner(learner, learner_counts, masks, by_time[learner])
         for learner, learner_counts in enumerate(standing_counts)
     ]
     left_out = _sum(row["left_out"] for row in learners)
@@ -299,7 +342,9 @@ def report(source: TableSource) -> dict[str, Any]:
     }
 
 
-def _of_learner(learner: int, standing_counts: Mapping[str, int], masks: Participation) -> dict[str, Any]:
+def _of_learner(
+    learner: int, standing_counts: Mapping[str, int], masks: Participation, attendance_over_time: Array
+) -> LearnerParticipation:
     not_expected = {reason: standing_counts[reason] for reason in ABSENCES if reason in standing_counts}
     left_out = Counter[str]()
     known = (INCLUDED, UNEXPECTED_BUT_INCLUDED, *ABSENCES)
@@ -321,6 +366,7 @@ def _of_learner(learner: int, standing_counts: Mapping[str, int], masks: Partici
         "alive": int(masks.alive[:, learner].sum()),
         "reachable": int(masks.reachable[:, learner].sum()),
         "contributed": int(masks.included[:, learner].sum()),
+        "over_time": list(map(or_none, attendance_over_time)),
     }
 
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
+from typing import Any, TypedDict
 
 import numpy as np
 import xarray as xr
 
 from workbench.analysis import spans
 from workbench.analysis.metrics.availability import MergeGaps, fault_waits, gaps, self_stops, shortest_bound_s
-from workbench.analysis.statistics import grouped_spread, spread
+from workbench.analysis.statistics import SummaryStatistics, grouped_spread, spread
 from workbench.analysis.tables import (
     NS,
     Array,
@@ -164,7 +164,34 @@ def breakdown(source: TableSource) -> xr.Dataset:
 GAPS_SHOWN = 5
 
 
-def report(source: TableSource) -> dict[str, Any]:
+class MergeGapsReport(TypedDict):
+    """The times in which a merge was due: their number, the longest ones, and the time beyond their bounds."""
+
+    merge_availability: float | None
+    late_s: float
+    gaps_found: int
+    gaps: list[dict[str, float]]
+
+
+class RoundsReport(MergeGapsReport):
+    """The result of `report`, which explains its keys."""
+
+    opened: int
+    outcomes: dict[str, int]
+    skipped: dict[str, int]
+    aborted: dict[str, int]
+    restarted: int
+    quorums_again: int
+    durations_s: dict[str, SummaryStatistics]
+    contributors: list[dict[str, Any]]
+    between_merges_s: SummaryStatistics
+    longest_between: list[dict[str, float]]
+    gaps_from_s: float
+    at_faults: list[dict[str, Any]]
+    self_stopped_s: float
+
+
+def report(source: TableSource) -> RoundsReport:
     """Report the rounds.
 
     ``skipped`` and ``aborted`` count by reason; rounds passed over without having been opened are among the skipped.
@@ -216,7 +243,7 @@ def _contributors(tables: Tables) -> list[dict[str, Any]]:
     ]
 
 
-def _gaps(tables: Tables, merge_gaps: MergeGaps) -> dict[str, Any]:
+def _gaps(tables: Tables, merge_gaps: MergeGaps) -> MergeGapsReport:
     columns = {
         "start_s": tables.since_began(merge_gaps.start_ns),
         "gap_s": (merge_gaps.end_ns - merge_gaps.start_ns) * NS,

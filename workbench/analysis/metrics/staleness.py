@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import Any, TypedDict, cast
+from typing import Any, TypedDict
 
 import numpy as np
 import xarray as xr
@@ -27,7 +27,7 @@ from workbench.analysis.metrics.sync_intervals import (
 from workbench.analysis.metrics.versions_behind import (
     measure_versions_behind,
 )
-from workbench.analysis.statistics import grouped_spread, spread
+from workbench.analysis.statistics import SummaryStatistics, grouped_spread, spread
 from workbench.analysis.tables import Array, Tables, TableSource, dataset, tables_of, variable
 from workbench.tape.slices.merged_work import has_entered_merge
 
@@ -146,28 +146,19 @@ def _summarize_grid(tables: Tables, cells: Array, sizes: Mapping[str, int], coor
     return xr.Dataset(variables, coords={"measure": list(METRICS), "statistic": list(STATISTICS), **coords})
 
 
-class ValueSpread(TypedDict):
-    """Number, median, 95th percentile and maximum of some values; the last three are None without any."""
-
-    count: int
-    median: float | None
-    p95: float | None
-    max: float | None
-
-
-class DroppedStaleness(ValueSpread):
+class DroppedStaleness(SummaryStatistics):
     """Staleness of the dropped contributions [versions]."""
 
     mean: float | None
 
 
-class LearnerVersionsBehind(ValueSpread):
+class LearnerVersionsBehind(SummaryStatistics):
     """Versions by which a learner was behind after the merges at which it was connected."""
 
     learner: int
 
 
-class LearnerSyncIntervals(ValueSpread):
+class LearnerSyncIntervals(SummaryStatistics):
     """A learner's steps between two folds of a fragment.
 
     below, above: numbers of intervals on either side of the usual range
@@ -183,11 +174,11 @@ class LearnerSyncIntervals(ValueSpread):
 class MetricSpreads(TypedDict):
     """Spread of each of `METRICS` over some merged contributions."""
 
-    versions: ValueSpread
-    steps: ValueSpread
-    rounds: ValueSpread
-    seconds: ValueSpread
-    lag: ValueSpread
+    versions: SummaryStatistics
+    steps: SummaryStatistics
+    rounds: SummaryStatistics
+    seconds: SummaryStatistics
+    lag: SummaryStatistics
 
 
 class LearnerSpreads(MetricSpreads):
@@ -222,7 +213,7 @@ class StalenessReport(TypedDict):
     by_learner: list[LearnerSpreads]
     by_fragment: list[FragmentSpreads]
     behind: list[LearnerVersionsBehind]
-    behind_all: ValueSpread
+    behind_all: SummaryStatistics
     period: int
     effective_period: list[LearnerSyncIntervals]
 
@@ -245,7 +236,7 @@ def report(source: TableSource) -> StalenessReport:
     for learner in range(tables.learners):
         is_from_learner = columns["learner"] == learner
         by_learner.append({"learner": learner, **_summarize_metrics(columns, is_merged & is_from_learner)})
-        behind_by_learner.append({"learner": learner, **_summarize_values(behind_while_connected[:, learner])})
+        behind_by_learner.append({"learner": learner, **spread(behind_while_connected[:, learner])})
 
     by_fragment: list[FragmentSpreads] = []
     for fragment in range(tables.fragments):
@@ -256,32 +247,27 @@ def report(source: TableSource) -> StalenessReport:
         contributions=int(is_merged.sum()),
         stale=stale_count,
         mean=average_finite_values(work.merged_staleness),
-        dropped={**_summarize_values(work.dropped_staleness), "mean": average_finite_values(work.dropped_staleness)},
+        dropped={**spread(work.dropped_staleness), "mean": average_finite_values(work.dropped_staleness)},
         learners=[row.copy() for row in summarize_learners(tables)],  # the originals are cached
         varies=tables.config.anchor != "current" or stale_count > 0,
         all=_summarize_metrics(columns, is_merged),
         by_learner=by_learner,
         by_fragment=by_fragment,
         behind=behind_by_learner,
-        behind_all=_summarize_values(behind_while_connected),
+        behind_all=spread(behind_while_connected),
         period=tables.config.sync_interval,
         effective_period=_summarize_sync_intervals(tables),
     )
 
 
-def _summarize_values(values: Array) -> ValueSpread:
-    """Return the number, median, 95th percentile and maximum of the values that are not NaN."""
-    return cast("ValueSpread", spread(values))
-
-
 def _summarize_metrics(columns: Mapping[str, Array], is_selected: Array) -> MetricSpreads:
     """Return the spread of each metric of `measure_contributions` over the contributions in a mask (contribution,)."""
     return MetricSpreads(
-        versions=_summarize_values(columns["versions"][is_selected]),
-        steps=_summarize_values(columns["steps"][is_selected]),
-        rounds=_summarize_values(columns["rounds"][is_selected]),
-        seconds=_summarize_values(columns["seconds"][is_selected]),
-        lag=_summarize_values(columns["lag"][is_selected]),
+        versions=spread(columns["versions"][is_selected]),
+        steps=spread(columns["steps"][is_selected]),
+        rounds=spread(columns["rounds"][is_selected]),
+        seconds=spread(columns["seconds"][is_selected]),
+        lag=spread(columns["lag"][is_selected]),
     )
 
 
@@ -292,7 +278,7 @@ def _summarize_sync_intervals(tables: Tables) -> list[LearnerSyncIntervals]:
     rows = []
     for learner in range(tables.learners):
         steps = intervals["steps"][intervals["learner"] == learner]
-        steps_spread = _summarize_values(steps)
+        steps_spread = spread(steps)
         median = steps_spread["median"]
         row: LearnerSyncIntervals = {
             "learner": learner,
