@@ -25,10 +25,12 @@ PLACEHOLDERS = {BATCH_SCALE: "{batch:N}", STEPS: "{steps}"}
 AS_TEXT = 0
 """Value of either setting with which its placeholder stays text."""
 BATCH_ADVICE = "write its batch size or its accumulation as {batch:N} in the command, as in --batch-size {batch:32}"
-UNFITTED_SCHEDULE = (
+UNFITTED_SCHEDULE_CLAUSES = (
     "the arms make different numbers of steps in the same time, so they end at different stages of the script's "
-    "learning rate schedule; if that decays, write its length as {steps} in the command"
+    "learning rate schedule",
+    "if that decays, write its length as {steps} in the command",
 )
+UNFITTED_SCHEDULE = "; ".join(UNFITTED_SCHEDULE_CLAUSES)
 
 # ``${steps}`` belongs to a shell or to Hydra, and ``{{steps}}`` to a template.
 _PATTERNS = {

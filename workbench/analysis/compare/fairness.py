@@ -31,7 +31,7 @@ from workbench.analysis.run_sets.received import SAME_RATE, SPARE_STEPS, Receive
 from workbench.analysis.run_sets.sweep_files import FINISHED
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
 from workbench.config.keys import COMMAND
-from workbench.config.placeholders import BATCH_SCALE, STEPS, UNFITTED_SCHEDULE
+from workbench.config.placeholders import BATCH_SCALE, STEPS, UNFITTED_SCHEDULE_CLAUSES
 from workbench.utils.caveat import Caveat
 from workbench.utils.formatting import listed
 
@@ -134,8 +134,7 @@ def judge_fairness(sides: Sequence[Side], variable: str, is_cut: bool) -> Fairne
         if token_caveats and _differ_in_tokens_by_accident(first, second):
             accidents += [*token_caveats, *cut_caveats]
     if any(_may_have_unfitted_script_schedule(first, second) for first, second in pairs):
-        advice = "if that decays, write its length as {steps} in the command"
-        caveats.append(Caveat.from_clauses("schedule_stages", UNFITTED_SCHEDULE, advice))
+        caveats.append(Caveat.from_clauses("schedule_stages", *UNFITTED_SCHEDULE_CLAUSES))
 
     return Fairness(
         caveats=tuple(dict.fromkeys(caveats)),
