@@ -143,3 +143,36 @@ def test_a_simulated_what_if_without_a_change_has_no_other_records(corpus_path, 
     config = config_of(corpus_path).set(method="noloco").set({"rounds": 4, "virtual.step_model": "fixed"})
     run = wb.train_virtual(config, tmp_path / "run", faults=[{"kind": "flip", "learner": 1, "at_s": 0.234}])
     assert wb.what_if(run.path, out=tmp_path / "same").unlike == 0
+
+
+@pytest.fixture(scope="module")
+def replaced_kills(corpus_path, tmp_path_factory):
+    """A run with a planned kill, and what-ifs that remove it and add one at the same time."""
+    folder = tmp_path_factory.mktemp("replaced")
+    config = config_of(corpus_path, rounds=20, eval_every=4)
+    tapes = {"planned": wb.train_virtual(config, folder / "planned", faults=[KILL]).tape}
+    for name, parent, question in (
+        ("spared", "planned", {"without": ["kill"]}),
+        ("restored", "spared", {"added": [KILL]}),
+        ("longer", "spared", {"added": [KILL | {"down_s": 0.8}]}),
+        ("replaced", "planned", {"without": ["kill"], "added": [KILL | {"down_s": 0.2}]}),
+    ):
+        tapes[name] = wb.what_if(folder / parent, out=folder / name, **question).tape
+    return tapes
+
+
+@pytest.mark.parametrize(
+    ("names", "groups"),
+    [
+        ("planned longer", [[0], [1]]),
+        ("planned spared longer", [[0], [1], [2]]),
+        ("spared restored longer", [[0], [1], [2]]),
+        ("spared replaced longer", [[0], [1], [2]]),
+        ("replaced spared", [[0], [1]]),
+        ("planned restored spared", [[0], [2]]),  # a repeat of a run counts once
+    ],
+)
+def test_a_fault_that_is_added_again_is_the_planned_one_only_if_it_lasts_as_long(replaced_kills, names, groups):
+    comparison = wb.compare(*(replaced_kills[name] for name in names.split()))
+    assert [group["runs"] for group in comparison.groups] == groups
+    assert {WITHOUT, ADDED} & set(comparison.settings)

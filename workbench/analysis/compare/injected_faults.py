@@ -7,6 +7,7 @@ what-if is described by how its records differ from those of a related run.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -16,8 +17,8 @@ from workbench.analysis.compare.setting_history import Settings
 from workbench.analysis.presence import acted
 from workbench.analysis.tables import NS, Tables, tables_of
 from workbench.faults.incident_name import CHANGE, END, IncidentName
-from workbench.faults.kinds import FAULTS, Fault, injected_fault
-from workbench.protocol.records import Kind, Record
+from workbench.faults.kinds import ENDING_KINDS, FAULTS, Fault, injected_fault
+from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.utils.files import parse_toml
 
 WITHOUT = "what-if without"
@@ -30,6 +31,8 @@ SAME_TIME_S = 0.001
 """Largest offset of one fault in two runs of the same seed [s]."""
 SAME_PLANNED_TIME_S = 0.5
 """Largest offset in runs of different seeds, whose supervisors each had a delay [s]."""
+SAME_DURATION_S = 0.05
+"""Largest difference in the duration of one fault in two runs of the same seed; a real supervisor ends it late [s]."""
 
 
 class InjectedFault(NamedTuple):
@@ -37,6 +40,7 @@ class InjectedFault(NamedTuple):
 
     fault: its kind, target and values
     time_s: from the start of training
+    lasted_s: until it ended or its target restarted; as asked for if the tape has neither
     number: among the faults of its run, from 1
     has_effect: whether it acted on its target
     is_planned: whether the record marks it as part of the plan, which those that a what-if simulated do not
@@ -45,6 +49,7 @@ class InjectedFault(NamedTuple):
 
     fault: Fault
     time_s: float
+    lasted_s: float
     number: int
     has_effect: bool
     is_planned: bool
@@ -101,6 +106,7 @@ def read_injected_faults(tables: Tables, scenario: str = "") -> list[InjectedFau
         injection = InjectedFault(
             fault=fault,
             time_s=tables.since_began(record.time_ns),
+            lasted_s=_measure_duration_s(tables, fault, event, detail.get("fault")),
             number=detail.get("fault", len(faults) + 1),
             has_effect=acted(detail),
             is_planned=is_planned,
@@ -108,6 +114,25 @@ def read_injected_faults(tables: Tables, scenario: str = "") -> list[InjectedFau
         )
         faults.append(injection)
     return faults
+
+
+def _measure_duration_s(tables: Tables, fault: Fault, event: int, number: int | None) -> float:
+    """Return how long the fault at ``event`` really lasted; as long as was asked for if the tape lacks its end."""
+    events = tables.events
+    target = events["peer"][event]
+    if fault.kind not in ENDING_KINDS:
+        ends = [end for end, detail in tables.details_of(Kind.FAULT_ENDED).items() if detail.get("fault") == number]
+    elif target == SYNCER:
+        ends = tables.events_of(Kind.SYNCER_STARTED).tolist()
+    else:
+        starts = tables.events_of(Kind.PROCESS_STARTED)
+        ends = starts[events["peer"][starts] == target].tolist()
+
+    for end in ends:
+        end_ns = int(events["time_ns"][end])
+        if end_ns > fault.at_ns:
+            return (end_ns - fault.at_ns) * NS
+    return fault.for_ns * NS
 
 
 def _find_trigger(
@@ -200,6 +225,17 @@ class _RunFaults(NamedTuple):
             return 0
         return int(self.lineage.get("generation", 1))
 
+    @property
+    def replacements(self) -> list[InjectedFault]:
+        """Its faults with the kind, target and time of one that it left out."""
+        left_out_names = [_drop_number(stored) for stored in self.left_out]
+        return [fault for fault in self.faults if fault.name.unnumbered in left_out_names]
+
+    @property
+    def distance_from_plan(self) -> tuple[int, int, int]:
+        """A key that sorts the least changed run first."""
+        return self.generation, len(self.left_out), len(self.replacements)
+
     def could_have(self, injected: InjectedFault) -> bool:
         """Return whether this run lasted until the fault of another, and had its target."""
         return injected.time_s <= self.end_s and injected.fault.learner < self.learners
@@ -207,6 +243,13 @@ class _RunFaults(NamedTuple):
     def is_child_of(self, other: _RunFaults) -> bool:
         """Return whether this run is a what-if of another, and has kept its plan."""
         return self.lineage.get("run_id") == other.run_id and self.plan == other.plan
+
+    def has_added(self, injected: InjectedFault, other: _RunFaults) -> bool:
+        """Return whether this what-if certainly added one of its faults itself, given another run that lacks it.
+
+        It did if that run is its parent, or if it left out the parent's fault of that kind, target and time.
+        """
+        return self.is_child_of(other) or injected in self.replacements
 
 
 class _DescribedRun(NamedTuple):
@@ -233,7 +276,7 @@ def correct_fault_settings(
             runs[position] = _RunFaults.from_tape(tape)
 
     # The runs that are closest to their plan come first, and each what-if is described by one before it.
-    positions = sorted(runs, key=lambda position: (runs[position].generation, len(runs[position].left_out)))
+    positions = sorted(runs, key=lambda position: runs[position].distance_from_plan)
     described: list[_DescribedRun] = []
     for position in positions:
         run = runs[position]
@@ -268,7 +311,8 @@ def _derive_fault_settings(what_if: _RunFaults, described: Sequence[_DescribedRu
         if not removed and not added:
             return other_settings
         if relative_settings is None and other.plan == what_if.plan:
-            relative_settings = _apply_differences(other_settings, removed, added)
+            inherited = [fault for fault in added if not what_if.has_added(fault, other)]
+            relative_settings = _apply_differences(other_settings, removed, added, inherited)
             # A what-if inherits the faults that its parent added, but not those that a sibling added.
             if not what_if.is_child_of(other):
                 lacking = [fault for fault in other.faults if fault.name.stored in removed]
@@ -276,17 +320,24 @@ def _derive_fault_settings(what_if: _RunFaults, described: Sequence[_DescribedRu
     return relative_settings
 
 
-def _apply_differences(relative_settings: Settings, removed: Sequence[str], added: Sequence[InjectedFault]) -> Settings:
+def _apply_differences(
+    relative_settings: Settings,
+    removed: Sequence[str],
+    added: Sequence[InjectedFault],
+    inherited: Sequence[InjectedFault],
+) -> Settings:
     """Return a relative's settings of faults, with further faults ``removed``, by stored name, and ``added``.
 
     A relative is a run with the same plan of faults. A stored name reads "kill of L3 at 28.29 s (fault 1)".
-    A fault that the relative left out and that is now added is back as planned, so it ends up in neither list. It is
+    ``inherited`` are those of ``added`` that the what-if may have from its parent.
+    Such a fault that the relative left out is there as planned, so it ends up in neither list. It is
     recognised by kind, target and time: its number differs between runs, and a stored name has no parameters.
     """
     left_out = {_drop_number(stored): stored for stored in relative_settings.get(WITHOUT, ())}
-    added_names = [fault.name.unnumbered for fault in added]
-    still_left_out = [stored for name, stored in left_out.items() if name not in added_names]
-    newly_added = [fault.description for fault in added if fault.name.unnumbered not in left_out]
+    restored = [fault for fault in inherited if fault.name.unnumbered in left_out]
+    restored_names = [fault.name.unnumbered for fault in restored]
+    still_left_out = [stored for name, stored in left_out.items() if name not in restored_names]
+    newly_added = [fault.description for fault in added if fault not in restored]
     return _replace_fault_lists(
         relative_settings,
         left_out=list(dict.fromkeys([*still_left_out, *removed])),
@@ -362,6 +413,16 @@ def _names_an_injection(stored: str) -> bool:
     return name is not None and name.kind not in (END, CHANGE)
 
 
+def _acted_alike(first: InjectedFault, second: InjectedFault) -> bool:
+    """Return whether two faults have equal values, and one was asked to last about as long as the other really did."""
+    first_with_second_duration = first._replace(fault=replace(first.fault, for_ns=second.fault.for_ns))
+    if first_with_second_duration.parameters != second.parameters:
+        return False
+    first_repeats_second = abs(first.fault.for_ns * NS - second.lasted_s) <= SAME_DURATION_S
+    second_repeats_first = abs(second.fault.for_ns * NS - first.lasted_s) <= SAME_DURATION_S
+    return first_repeats_second or second_repeats_first
+
+
 def _is_same_fault(
     injection: InjectedFault, what_if: _RunFaults, other_injection: InjectedFault, other: _RunFaults
 ) -> bool:
@@ -380,8 +441,12 @@ def _is_same_fault(
     is_planned = injection.is_planned or other_injection.is_planned
     may_descend_from_other = what_if.is_child_of(other) or not other.lineage
     may_be_inherited = has_same_plan and (is_planned or may_descend_from_other)
-    if injection.parameters != other_injection.parameters and not may_be_inherited:
-        return False
+    if injection.parameters != other_injection.parameters:
+        if not may_be_inherited:
+            return False
+        # A run of another seed had delays of its own, so its durations say nothing about these.
+        if what_if.seed == other.seed and not _acted_alike(injection, other_injection):
+            return False
     if has_same_plan and injection.trigger is not None and injection.trigger == other_injection.trigger:
         return True
 
