@@ -42,14 +42,14 @@ def result_while_turning(supervisor, call, *arguments):
 
 
 def test_an_answer_that_is_larger_than_the_socket_buffer_arrives(supervisor):
-    supervisor.driver.model_note = LARGE
+    supervisor.driver.preparation.model_note = LARGE
     answer = result_while_turning(supervisor, control.ask, supervisor.folder.path, {"verb": "status"}, GUARD_S)
     assert len(answer["status"]["model_note"]) == len(LARGE)
 
 
 def test_a_large_order_reaches_a_learner_without_waiting_for_the_next_turns(supervisor, monkeypatch):
     monkeypatch.setattr(process, "TURN_S", GUARD_S)
-    learner = supervisor.driver.learners[0]
+    learner = supervisor.driver.machine.learners[0]
     learner.link, child_end = pair()
     supervisor.watch(learner.link, learner)
     with closing(learner.link), closing(ProcessLink(child_end)) as child:

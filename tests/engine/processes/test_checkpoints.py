@@ -73,7 +73,9 @@ class Supervisor:
 
 def test_a_checkpoint_whose_writer_died_is_written_by_the_next_one() -> None:
     supervisor = Supervisor()
-    coordinator = CheckpointCoordinator(supervisor)
+    coordinator = CheckpointCoordinator(
+        supervisor.machine.checkpoint_writer, start=supervisor.start, send_to_syncer=supervisor.send_to_syncer
+    )
     coordinator.write({"write_snapshot": 7})
     assert supervisor.lines[0].sent == [{"write_snapshot": 7}]
     coordinator.checkpoint_writer.alive = False

@@ -39,13 +39,24 @@ class Fleet(SimpleNamespace):
         self.messages: list[Any] = []
         super().__init__(
             evaluator=SimpleNamespace(send=self.asked.append, number=1),
-            record=lambda process, kind, **columns: self.recorded.append(columns),
+            learners=[],
+            outbox=SimpleNamespace(record=lambda process, kind, **columns: self.recorded.append(columns)),
             dispatch=self.messages.append,
         )
 
     def send_to_syncer(self, message: dict[str, Any]) -> bool:
         self.to_syncer.append(message)
         return True
+
+
+def build_coordinator(fleet: Fleet) -> EvaluationCoordinator:
+    return EvaluationCoordinator(
+        fleet.evaluator,
+        fleet.learners,
+        outbox=fleet.outbox,
+        send_to_syncer=fleet.send_to_syncer,
+        dispatch=fleet.dispatch,
+    )
 
 
 def asked(merges: int) -> dict[str, Any]:
@@ -58,7 +69,7 @@ def evaluated(merges: int) -> dict[str, Any]:
 
 def test_the_end_waits_for_all_requests_and_a_new_evaluator_gets_the_open_ones() -> None:
     fleet = Fleet()
-    evaluations = EvaluationCoordinator(fleet)  # type: ignore[arg-type]
+    evaluations = build_coordinator(fleet)
     evaluations.asked(asked(0))
     evaluations.on_message({"up": True})
     for merges in (5, 10, 15):
@@ -96,7 +107,7 @@ def test_requests_wait_with_their_weights_within_limits_of_number_age_and_memory
 def test_the_same_versions_are_not_evaluated_again() -> None:
     """The syncer's own request at the end of a run may cross the supervisor's request for its current versions."""
     fleet = Fleet()
-    evaluations = EvaluationCoordinator(fleet)  # type: ignore[arg-type]
+    evaluations = build_coordinator(fleet)
     evaluations.on_message({"up": True})
     evaluations.asked(asked(17))
     evaluations.asked(asked(17))
@@ -108,7 +119,7 @@ def test_the_same_versions_are_not_evaluated_again() -> None:
 
 def test_another_follows_at_once_where_the_loss_falls_fast() -> None:
     fleet = Fleet()
-    evaluations = EvaluationCoordinator(fleet)  # type: ignore[arg-type]
+    evaluations = build_coordinator(fleet)
     for merges, loss in ((0, 5.6), (10, 5.3), (20, 4.0), (23, 3.8)):
         evaluations.on_message({**evaluated(merges), "loss": loss})
     assert fleet.to_syncer == [{"evaluate_soon": True}], "from 5.3 to 4.0"
@@ -121,7 +132,7 @@ def test_requests_follow_a_running_learner_and_each_is_recorded_once() -> None:
         ManagedProcess("learner", f"L{m}", number=1, alive=True, ready=True, link=SimpleNamespace(send=inbox.append))
         for m, inbox in enumerate(inboxes)
     ]
-    evaluations = EvaluationCoordinator(fleet)
+    evaluations = build_coordinator(fleet)
     evaluations.in_learner = True
     evaluations.asked(asked(0))
     fleet.learners[1].stops = 1

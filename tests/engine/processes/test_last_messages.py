@@ -61,7 +61,14 @@ def test_an_evaluator_sends_a_large_answer_before_it_waits_for_the_next_request(
 
 @pytest.mark.parametrize(("keys", "code"), [(["finish_begun", "finish_done"], DONE), (["finish_begun"], AGAINST)])
 def test_a_finisher_that_exits_with_code_0_must_have_answered(keys, code):
-    scripts = ScriptCoordinator(Mock())
+    scripts = ScriptCoordinator(
+        Supervisor(1, 0),
+        has_script=True,
+        syncer_client=Mock(),
+        start_finisher=Mock(),
+        hand_over=Mock(),
+        dispatch=Mock(),
+    )
     for key in keys:
         scripts.on_message(scripts.finisher, {key: True})
     scripts.finisher_ended("exit 0")
@@ -69,8 +76,16 @@ def test_a_finisher_that_exits_with_code_0_must_have_answered(keys, code):
 
 
 def test_a_mirror_that_always_ends_in_its_last_upload_is_given_up_and_named(tmp_path):
-    driver = Mock(machine=Supervisor(1, 0), folder=Mock(logs=tmp_path))
-    mirror = MirrorCoordinator(driver, MirrorSettings("file:///mirror", lease_s=1.0))
+    mirror = MirrorCoordinator(
+        MirrorSettings("file:///mirror", lease_s=1.0),
+        setup=Mock(folder=Mock(logs=tmp_path)),
+        machine=Supervisor(1, 0),
+        clock=Mock(),
+        syncer_reports=Mock(),
+        storage=Mock(),
+        start_process=Mock(),
+        dispatch=Mock(),
+    )
     mirror.process.number = 1
     for _ in range(CRASHES_MAX):
         assert not mirror.is_closed()

@@ -8,18 +8,17 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
-from sched import scheduler
 
 import msgspec
 import numpy as np
 import pytest
 
 from tests.engine.real_runs import until
-from workbench.config import ConfigError, RunConfig
+from workbench.config import ConfigError
 from workbench.engine.processes.child import how_ended, thread_exists
 from workbench.engine.run_files import PLAN_FILE, read_plan
+from workbench.engine.supervisor.clock import RunClock
 from workbench.engine.supervisor.coordinators import StartBarrier
-from workbench.engine.supervisor.driver import SupervisorDriver
 from workbench.engine.transport.sockets import wait_ms
 from workbench.faults.kinds import NO_FAULTS, Fault, FaultPlan
 from workbench.supervisor.events import ManagedProcess
@@ -42,18 +41,18 @@ from workbench.utils.files import write_private
 def test_the_first_learners_wait_for_each_other_but_for_none_that_is_late_or_over(
     states: dict[int, str], late: tuple[int, ...], goes: bool
 ) -> None:
-    driver = SupervisorDriver.__new__(SupervisorDriver)
-    driver.learners = [ManagedProcess("learner", f"L{m}", learner=m, number=1, ready=m not in states) for m in range(3)]
+    machine = Supervisor(3, 0)
+    machine.learners = [
+        ManagedProcess("learner", f"L{m}", learner=m, number=1, ready=m not in states) for m in range(3)
+    ]
     for m, state in states.items():
-        driver.learners[m].state = state
-    driver.machine = Supervisor(3, 0)
-    driver.machine.injector.late = {m: Fault("late", 0, m) for m in late}
-    driver.config = RunConfig(learners=3)
-    driver.timers = scheduler()
-    line = StartBarrier(driver)
-    line.ready(driver.learners[2])
+        machine.learners[m].state = state
+    machine.injector.late = {m: Fault("late", 0, m) for m in late}
+    clock = RunClock()
+    line = StartBarrier(machine, clock, start_limit_s=60.0)
+    line.ready(machine.learners[2])
     assert line.away == goes
-    assert driver.timers.empty() == goes, "the start limit runs while somebody is waited for"
+    assert (clock.run_due_timers() is None) == goes, "the start limit runs while somebody is waited for"
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs unnamed semaphores and Linux's thread ids")

@@ -33,17 +33,17 @@ JOINED = TRAINS | {"stepped": 0}
 )
 def test_only_a_learner_that_never_trained_and_is_still_expected_counts(second, facts, code, tmp_path):
     driver = multihost_driver(tmp_path)
-    driver._status(status({"0": TRAINS}))
-    driver._status(status({"0": TRAINS} | ({"1": second} if second else {}), **facts))
+    send_as_syncer(driver, status=status({"0": TRAINS}))
+    send_as_syncer(driver, status=status({"0": TRAINS} | ({"1": second} if second else {}), **facts))
     assert driver.machine.ending.outcome()[0] == code
 
 
 @pytest.mark.parametrize(("waited_s", "code"), [(1.0, DONE), (31.0, AGAINST)])
 def test_a_run_that_nobody_joined_may_be_stopped_within_the_start_limit(waited_s, code, tmp_path):
     driver = multihost_driver(tmp_path)
-    driver._syncer_is_up("tcp://127.0.0.1:1")
-    driver._listens_since_s -= waited_s
-    driver._status(status({}, began=False))
+    send_as_syncer(driver, up="tcp://127.0.0.1:1")
+    driver.syncer_reports._listens_since_s -= waited_s
+    send_as_syncer(driver, status=status({}, began=False))
     assert driver.machine.ending.outcome()[0] == code
 
 
@@ -53,6 +53,11 @@ def multihost_driver(place):
     folder = create_run_folder(place / "run", to_toml(config))
     save(folder.path / LISTENING_FILE, new_listening("tcp://127.0.0.1:0", None))
     return SupervisorDriver(folder, place, config, NO_FAULTS, lambda link, owner: None)
+
+
+def send_as_syncer(driver, **message):
+    syncer = driver.machine.syncer
+    driver.on_message(syncer, message, syncer.link)
 
 
 def status(learners, **facts):

@@ -6,6 +6,7 @@ import logging
 import os
 import secrets
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,7 +18,7 @@ from workbench.errors import ConfigError
 from workbench.supervisor import events as ev
 from workbench.supervisor.events import EVICTIONS
 from workbench.supervisor.lease import LeaseState
-from workbench.supervisor.machine import AGAINST, DONE, LOST
+from workbench.supervisor.machine import AGAINST, DONE, LOST, Supervisor
 from workbench.supervisor.messages import FromMirror, MirrorBeatMessage, MirrorReport
 from workbench.supervisor.status import MirrorStatus
 from workbench.tape.mirror.bucket import PROBES, Bucket, folder_of, mirror_url
@@ -29,7 +30,10 @@ from workbench.utils.ownership import layout_at, remove_own
 from workbench.utils.run_layout import RUN_LAYOUT, is_run_file
 
 if TYPE_CHECKING:
-    from workbench.engine.supervisor.driver import SupervisorDriver
+    from workbench.engine.supervisor.clock import RunClock
+    from workbench.engine.supervisor.run_setup import RunSetup
+    from workbench.engine.supervisor.storage import StorageWatch
+    from workbench.engine.supervisor.syncer_reports import SyncerReports
 
 logger = logging.getLogger(__name__)
 
@@ -196,8 +200,25 @@ class MirrorCoordinator:
     Training never waits for it. It is ``standby`` until the lease is won and the weights are downloaded.
     """
 
-    def __init__(self, driver: SupervisorDriver, settings: MirrorSettings) -> None:
-        self._driver = driver
+    def __init__(
+        self,
+        settings: MirrorSettings,
+        setup: RunSetup,
+        *,
+        machine: Supervisor,
+        clock: RunClock,
+        syncer_reports: SyncerReports,
+        storage: StorageWatch,
+        start_process: Callable[[ev.ManagedProcess], None],
+        dispatch: Callable[[object], None],
+    ) -> None:
+        self._setup = setup
+        self._machine = machine
+        self._clock = clock
+        self._syncer_reports = syncer_reports
+        self._storage = storage
+        self._start_process = start_process
+        self._dispatch = dispatch
         self._url = settings.url
         self.standby = settings.standby
         self.process = ev.ManagedProcess("mirror", "mirror")
@@ -216,28 +237,26 @@ class MirrorCoordinator:
 
     def _spawn(self) -> None:
         self.process.number += 1
-        self._driver.start_process(self.process)
+        self._start_process(self.process)
 
     def _beat(self) -> None:
         """Send a heartbeat with the full state, not a delta, so that a restarted mirror process needs nothing else."""
-        driver = self._driver
-        ending = self._driver.machine.ending
-        driver.after(BEAT_S, self._beat)
+        ending = self._machine.ending
+        syncer = self._machine.syncer
+        self._clock.after(BEAT_S, self._beat)
         # A hung syncer must stop the renewals of the lease although its host is up, so that a standby takes over.
-        hangs = driver.syncer.state == "running" and driver.status_at_s >= 0
-        hangs = hangs and time.monotonic() - driver.status_at_s > SILENT_S and not ending.finished
-        listening = driver.listening if driver.standalone and driver.address else None
-        message: MirrorBeatMessage = {
-            "alive": not hangs,
-            "address": reachable(driver.address) if listening else "",
-            "instance": listening.instance if listening else "",
-        }
+        hangs = syncer.state == "running" and self._syncer_reports.silent_s > SILENT_S and not ending.finished
+        message: MirrorBeatMessage = {"alive": not hangs, "address": "", "instance": ""}
+        listening = self._setup.listening
+        if listening is not None and self._setup.is_standalone and self._syncer_reports.address:
+            message["address"] = reachable(self._syncer_reports.address)
+            message["instance"] = listening.instance
         # The final bundle needs the local slots back in the folder. With a syncer that hangs there is none.
-        if ending.over and (driver.syncer.alive or not driver.has_local_slots):
-            in_order = ending.finished not in ("", "lost") and not driver.syncer.alive
+        if ending.over and (syncer.alive or not self._storage.has_local_slots):
+            in_order = ending.finished not in ("", "lost") and not syncer.alive
             state: LeaseState = "ended" if in_order and ending.finished not in EVICTIONS else "released"
             # Also of a lost run whose disk is still there: a resume checks these weights against the journal.
-            at_rest = not driver.syncer.alive and driver.recorder.state == "ended" and driver.folder.slots.exists()
+            at_rest = not syncer.alive and self._machine.recorder.state == "ended" and self._setup.folder.slots.exists()
             message |= {"close": state, "final": at_rest and not ending.hurry}
         elif ending.stopping in EVICTIONS:
             message["evicted"] = True
@@ -252,11 +271,11 @@ class MirrorCoordinator:
                 self._crashes = 0
         elif "taken_over" in message:
             self.standby = False
-            self._driver.machine.preparer.send({"go": True})
+            self._machine.preparer.send({"go": True})
         elif "done" in message:
             self._finished = True
             if message["done"]:  # it ends the run: this syncer is fenced, or this standby is not needed
-                self._driver.dispatch(ev.RunAborted(message["code"], message["done"]))
+                self._dispatch(ev.RunAborted(message["code"], message["done"]))
 
     def ended(self, how: str) -> None:
         """Start another process after a crash; a run whose mirror cannot work trains on, and says so."""
@@ -264,28 +283,26 @@ class MirrorCoordinator:
         if self._finished:
             return
         self._crashes += 1
-        self._report["error"] = f"its process ended ({how}); see {self._driver.folder.logs / 'mirror.log'}"
+        self._report["error"] = f"its process ended ({how}); see {self._setup.folder.logs / 'mirror.log'}"
         if self._closing_since is None or self._crashes < CRASHES_MAX:
-            self._driver.after(RESTART_S * min(self._crashes, CRASHES_MAX), self._spawn)
+            self._clock.after(RESTART_S * min(self._crashes, CRASHES_MAX), self._spawn)
         else:
             self._finished = True
         if self.standby and self._crashes >= CRASHES_MAX:
-            self._driver.dispatch(
-                ev.RunAborted(LOST, f"the standby cannot follow {self._url}: {self._report['error']}")
-            )
+            self._dispatch(ev.RunAborted(LOST, f"the standby cannot follow {self._url}: {self._report['error']}"))
 
     def is_closed(self) -> bool:
         """Return whether nothing more will be uploaded of a run that is over."""
         if self._closing_since is None:
             self._closing_since = time.monotonic()
-        hurried = self._driver.machine.ending.hurry and time.monotonic() - self._closing_since > HURRY_S
+        hurried = self._machine.ending.hurry and time.monotonic() - self._closing_since > HURRY_S
         return self._finished or hurried or self.standby or not self.process.number
 
     def outcome(self, code: int, line: str) -> tuple[int, str]:
         """Return the run's exit code and last line, with a warning if the mirror lacks its end."""
         if code != DONE or not self._report["error"] or self.standby:
             return code, line
-        return AGAINST, f"the run is complete in {self._driver.folder.path}, but not mirrored: {self._report['error']}"
+        return AGAINST, f"the run is complete in {self._setup.folder.path}, but not mirrored: {self._report['error']}"
 
     def note_cuts(self, cuts_s: dict[str, float]) -> None:
         """Keep the times of the syncer's recent checkpoints: a mirror that fails falls behind all of them."""
@@ -300,7 +317,7 @@ class MirrorCoordinator:
             "url": self._url,
             "standby": self.standby,
             "lag_s": time.monotonic() - report["synced_at"],
-            "checkpoint_age_s": None if cut_s is None else max(self._driver.now() / 1e9 - cut_s, 0.0),
+            "checkpoint_age_s": None if cut_s is None else max(self._clock.now() / 1e9 - cut_s, 0.0),
             "error": report["error"],
             "checkpoint": report["checkpoint"],
             "term": report["term"],

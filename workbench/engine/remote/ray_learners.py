@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from workbench.config import registry, to_toml
 from workbench.datasets import corpus_of
@@ -56,9 +56,6 @@ from workbench.training.script.process import CopyPlace, pass_on_signal
 from workbench.training.script.start import description_path
 from workbench.utils.files import private, write_private
 
-if TYPE_CHECKING:
-    from workbench.engine.supervisor.driver import SupervisorDriver
-
 logger = logging.getLogger(__name__)
 
 TURN_S = 0.1
@@ -80,9 +77,8 @@ class RemoteLearnerHandle(NamedTuple):
 class RayLauncher:
     """Launcher for learners on the cluster; their pids mean nothing on this host, so ``pid`` stays 0."""
 
-    def __init__(self, driver: SupervisorDriver, elastic: bool) -> None:
-        self._driver = driver
-        self._log = driver.folder.logs / "ray.log"
+    def __init__(self, logs: Path, elastic: bool) -> None:
+        self._log = logs / "ray.log"
         self.link: ProcessLink[ToCluster, FromCluster]
         self.link, child_end = pair()
         with child_end:
@@ -102,19 +98,6 @@ class RayLauncher:
     def signal(self, managed: ManagedProcess, name: str) -> None:
         """Signal a learner; SIGKILL also cancels an actor that is still pending."""
         self.link.send({"learner": managed.learner, "signal": int(signal.Signals[name])})
-
-    def on_message(self, message: FromCluster) -> None:
-        """Handle what a learner has said or what became of it, or that a node has joined the cluster."""
-        if "joined" in message:
-            self._driver.ask_syncer({"add": True, "who": "ray"}, lambda answer: None)
-            return
-        managed = self._driver.learners[message["learner"]]
-        if "said" in message:
-            self._driver.on_message(managed, message["said"], managed.link)
-        elif "started" in message:
-            self._driver.started(managed, message["started"])
-        else:
-            self._driver.ended(managed, message["ended"])
 
     def stop(self) -> None:
         self.link.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -29,13 +29,16 @@ from workbench.supervisor.messages import (
     EvaluateMessage,
     FromLearner,
     FromProcess,
+    ToSyncer,
     WriteMessage,
     WrittenMessage,
 )
 from workbench.utils.unvalidated import Unvalidated
 
 if TYPE_CHECKING:
-    from workbench.engine.supervisor.driver import SupervisorDriver
+    from workbench.engine.supervisor.clock import RunClock
+    from workbench.engine.supervisor.outbox import RecordOutbox
+    from workbench.supervisor.machine import Supervisor
 
 EVALUATION_ANSWERS = frozenset({"evaluated", "missed", "evaluation_failed"})
 CHECKPOINT_WRITERS_MAX = 2
@@ -56,8 +59,20 @@ class EvaluationCoordinator:
     earlier requests too. While no device is vacant, a learner takes the evaluator's place (``in_learner``).
     """
 
-    def __init__(self, driver: SupervisorDriver) -> None:
-        self.driver = driver
+    def __init__(
+        self,
+        evaluator: ManagedProcess,
+        learners: Sequence[ManagedProcess],
+        *,
+        outbox: RecordOutbox,
+        send_to_syncer: Callable[[ToSyncer], bool],
+        dispatch: Callable[[object], None],
+    ) -> None:
+        self._evaluator = evaluator
+        self._learners = learners  # the machine's list, which grows when a learner is added
+        self._outbox = outbox
+        self._send_to_syncer = send_to_syncer
+        self._dispatch = dispatch
         self.pending: list[EvaluateMessage] = []  # kept for an evaluator that starts, or starts again
         self.waits = False  # for the syncer's answer to ``evaluate_now``
         self._ready_process: int | None = None  # number of the evaluator's last start that came up
@@ -79,8 +94,8 @@ class EvaluationCoordinator:
             self.pending.append(message)
             if self._learner_start is not None:
                 self._learner_start[0].send(message)
-            elif self._ready_process == self.driver.evaluator.number:
-                self.driver.evaluator.send(message)
+            elif self._ready_process == self._evaluator.number:
+                self._evaluator.send(message)
         self._report_status()
 
     def choose_learner(self) -> None:
@@ -88,7 +103,7 @@ class EvaluationCoordinator:
         if not self.in_learner:
             self._learner_start = None
             return
-        running = [learner for learner in self.driver.learners if learner.alive and learner.ready and not learner.stops]
+        running = [learner for learner in self._learners if learner.alive and learner.ready and not learner.stops]
         starts = [(learner, learner.number) for learner in running]
         if self._learner_start in starts:
             return
@@ -101,26 +116,26 @@ class EvaluationCoordinator:
         """Handle a learner's answer. One that was stopped may answer what another has settled meanwhile."""
         if "evaluation_failed" in message:
             cause = f"an evaluation failed in {learner.label} ({message['evaluation_failed']})"
-            self.driver.dispatch(EvaluationFailed(f"{cause}; see logs/{learner.label}.log"))
+            self._dispatch(EvaluationFailed(f"{cause}; see logs/{learner.label}.log"))
         elif message.get("evaluated", message.get("missed")) in [request["evaluate"] for request in self.pending]:
             self.on_message(message)
 
     def on_message(self, message: FromProcess) -> None:
         if "missed" not in message:
-            self.driver.dispatch(EvaluationProgressed())
+            self._dispatch(EvaluationProgressed())
         if "evaluating" in message:
             return
         if "up" in message:
-            self._ready_process = self.driver.evaluator.number
+            self._ready_process = self._evaluator.number
             for request in self.pending:
-                self.driver.evaluator.send(request)
+                self._evaluator.send(request)
             return
         fast = False
         if "missed" in message:
             self._settle(message["missed"])
         elif "evaluated" in message:
             self._settle(message["evaluated"])
-            self.driver.dispatch(ProcessHealthy(self.driver.evaluator))
+            self._dispatch(ProcessHealthy(self._evaluator))
             fast = falls_fast(self.last["loss"] if self.last else None, message["loss"])
             self.last = message
             detail: Detail = {"versions": message["versions"], "seconds": message["seconds"]}
@@ -128,7 +143,7 @@ class EvaluationCoordinator:
                 detail["accuracy"] = message["accuracy"]
             if "logged" in message:
                 detail["logged"] = message["logged"]
-            self.driver.record(
+            self._outbox.record(
                 EVALUATOR,
                 Kind.EVALUATED,
                 value=message["loss"],
@@ -138,20 +153,20 @@ class EvaluationCoordinator:
             )
         # Ask the syncer for its current versions: the slots of those requested earlier may have been overwritten.
         if "missed" in message and not self.pending:
-            self.waits = self.driver.send_to_syncer({"evaluate_now": True})
+            self.waits = self._send_to_syncer({"evaluate_now": True})
         elif fast and not self.pending:
-            self.driver.send_to_syncer({"evaluate_soon": True})
+            self._send_to_syncer({"evaluate_soon": True})
         self._report_status()
 
     def _report_status(self) -> None:
         """Tell the machine whether the end of the run has to wait."""
         pending = bool(self.pending) or self.waits
-        self.driver.dispatch(EvaluationStatus(pending, self.last["seconds"] if self.last else 0.0))
+        self._dispatch(EvaluationStatus(pending, self.last["seconds"] if self.last else 0.0))
 
     def again(self) -> None:
         """Repeat a pending request for an evaluation to a restarted syncer, which does not know of it."""
         if self.waits:
-            self.driver.send_to_syncer({"evaluate_now": True})
+            self._send_to_syncer({"evaluate_now": True})
 
     def _settle(self, merges: int) -> None:
         self.pending = [request for request in self.pending if request["evaluate"] > merges]
@@ -160,21 +175,28 @@ class EvaluationCoordinator:
 class CheckpointCoordinator:
     """Link between the syncer's checkpoints and the checkpoint writer, which is started with the first."""
 
-    def __init__(self, driver: SupervisorDriver) -> None:
-        self.driver = driver
-        self.checkpoint_writer = driver.machine.checkpoint_writer
+    def __init__(
+        self,
+        checkpoint_writer: ManagedProcess,
+        *,
+        start: Callable[[ManagedProcess], None],
+        send_to_syncer: Callable[[ToSyncer], bool],
+    ) -> None:
+        self._start = start
+        self._send_to_syncer = send_to_syncer
+        self.checkpoint_writer = checkpoint_writer
         self._orders: dict[int, WriteMessage] = {}
         self._deaths: Counter[int] = Counter()
 
     def write(self, message: WriteMessage) -> None:
         self._orders[message["write_snapshot"]] = message
-        self.driver.start(self.checkpoint_writer)  # unless it is there
+        self._start(self.checkpoint_writer)  # unless it is there
         self.checkpoint_writer.send(message)
 
     def written(self, message: WrittenMessage) -> None:
         """Tell the syncer that a checkpoint is on disk, or why not."""
         del self._orders[message["snapshot_written"]]
-        self.driver.send_to_syncer(message)
+        self._send_to_syncer(message)
 
     def ended(self) -> None:
         """Retry the checkpoints of a dead writer; abandon those with which `CHECKPOINT_WRITERS_MAX` writers died."""
@@ -190,27 +212,28 @@ class CheckpointCoordinator:
 class StartBarrier:
     """Barrier at which the initial learners wait for each other; once it is open (``away``), others start at once."""
 
-    def __init__(self, driver: SupervisorDriver) -> None:
-        self._driver = driver
+    def __init__(self, machine: Supervisor, clock: RunClock, start_limit_s: float) -> None:
+        self._machine = machine
+        self._clock = clock
+        self._start_limit_s = start_limit_s
         self.away = False
         self._waiting = False
 
     def ready(self, managed: ManagedProcess) -> None:
         """Handle a learner that has compiled; after the start limit the others are not waited for."""
-        driver = self._driver
         managed.ready = True
         managed.overdue = False
         if self.away:
             self._go((managed,))
-        elif not any(self._awaited(learner) for learner in driver.learners):
-            self._go(driver.learners)
+        elif not any(self._awaited(learner) for learner in self._machine.learners):
+            self._go(self._machine.learners)
         elif not self._waiting:
             self._waiting = True
-            driver.after(driver.config.start_limit_s, self._go, driver.learners)
+            self._clock.after(self._start_limit_s, self._go, self._machine.learners)
 
     def _awaited(self, learner: ManagedProcess) -> bool:
         """Return whether a learner is one of the first and not ready yet; late and ended ones are not waited for."""
-        late = learner.learner in self._driver.machine.injector.late
+        late = learner.learner in self._machine.injector.late
         return not (learner.ready or late or learner.state in ("ended", "failed", REMOVED) or not learner.number)
 
     def _go(self, learners: Sequence[ManagedProcess]) -> None:

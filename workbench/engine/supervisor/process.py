@@ -12,7 +12,6 @@ import selectors
 import signal
 import socket
 import sys
-import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -81,7 +80,7 @@ def main() -> int:
         with placed_run(run):
             supervisor = SupervisorProcess(run, owned)
             code, line = supervisor.supervise()
-            if (checkpoint := supervisor.driver.status.get("checkpoint")) and checkpoint["failed"]:
+            if (checkpoint := supervisor.driver.syncer_reports.status.get("checkpoint")) and checkpoint["failed"]:
                 failures[CHECKPOINT_FAILED] = checkpoint["failed"]
     except (ConfigError, TapeError) as error:
         code = WRONG
@@ -172,10 +171,10 @@ class SupervisorProcess:
             unwritten = ""
             while not (ending.over and (mirror is None or mirror.is_closed()) and self.driver.scripts.is_finished()):
                 self._turn()
-                if ending.over and self.driver.has_local_slots and not self.driver.syncer.alive:
+                if ending.over and self.driver.storage.has_local_slots and not self.driver.machine.syncer.alive:
                     unwritten = self._write_back_while_serving()
             code, line = self.driver.scripts.outcome(*ending.outcome())
-            if self.driver.syncer.state == "failed" and registry.stored(self.folder.path):
+            if self.driver.machine.syncer.state == "failed" and registry.stored(self.folder.path):
                 replace = f"workbench resume {typed(self.folder.path)} --trust --set merge=mean"
                 line += f"; if a custom part crashes it, replace that, as in: {replace}"
             if unwritten:
@@ -198,7 +197,7 @@ class SupervisorProcess:
 
     def _write_back(self) -> str:
         """Bring local slots into the run's folder; return why that failed, "" if it did not."""
-        if not self.driver.has_local_slots:
+        if not self.driver.storage.has_local_slots:
             return ""
         # It loads numba, which would delay the control socket and the handlers of signals at the start.
         from workbench.engine.syncer.slot_copier import describe_lost_slots, write_back
@@ -213,11 +212,11 @@ class SupervisorProcess:
                 f"{read_link(self.folder)}, so export or resume the run there"
             )
         finally:
-            self.driver.has_local_slots = False
+            self.driver.storage.has_local_slots = False
         return ""
 
     def _turn(self) -> None:
-        next_s = self.driver.timers.run(blocking=False)
+        next_s = self.driver.clock.run_due_timers()
         timeout_s = TURN_S if next_s is None else min(TURN_S, next_s)
         self._flush()
         # Exits are handled after the sockets are read: the last message of a process may say why it ended.
@@ -293,7 +292,7 @@ class RequestHandler:
                 client.send({"error": f"{which}{answer['why_not']}", **cause})
 
         asked.message["who"] = str(request.get("who", "control"))
-        if not self.driver.ask_syncer(asked.message, answered):
+        if not self.driver.syncer_client.ask(asked.message, answered):
             client.send({"error": "the syncer is not running at the moment; try again", "code": NO_SYNCER})
 
     def _status(self, request: ControlRequest) -> ControlAnswer:
@@ -301,19 +300,19 @@ class RequestHandler:
 
     def _fault(self, request: ControlRequest) -> ControlAnswer:
         try:
-            fault = fault_of(request.get("fault"), "fault", len(self.driver.learners), now=True)
-            check_for_script([fault], self.driver.config)
+            fault = fault_of(request.get("fault"), "fault", len(self.driver.machine.learners), now=True)
+            check_for_script([fault], self.driver.setup.config)
         except ConfigError as error:
             raise RequestRefused(str(error)) from error
-        target = self.driver.learners[fault.learner] if fault.learner >= 0 else self.driver.syncer
+        target = self.driver.machine.learners[fault.learner] if fault.learner >= 0 else self.driver.machine.syncer
         if fault.kind in ROSTER_KINDS:
             raise RequestRefused(
                 f"{fault.kind} is a fault in scenarios only; here type workbench control RUN {fault.kind}"
             )
         if fault.kind == "late":
             raise RequestRefused("late works in scenarios only: this learner has already started")
-        if fault.learner >= 0 and (out_of_reach := self.driver.why_not(target)):
-            raise RequestRefused(out_of_reach)  # before it is recorded as a fault whose target was gone
+        if fault.learner >= 0:
+            self._refuse_standalone(target)  # before it is recorded as a fault whose target was gone
         injector = self.driver.machine.injector
         if fault.kind in LASTING_KINDS and len(injector.acting.of(fault.learner)) >= CONCURRENT_FAULTS_MAX:
             raise RequestRefused(f"{target.label} is under {CONCURRENT_FAULTS_MAX:,} faults, the limit; heal it first")
@@ -344,18 +343,26 @@ class RequestHandler:
     def _target(self, request: ControlRequest) -> ManagedProcess:
         """Return the process that a request names, if it is within reach."""
         if request.get("target") == "syncer":
-            return self.driver.syncer
+            return self.driver.machine.syncer
         learner = self._learner(request)
-        if out_of_reach := self.driver.why_not(learner):
-            raise RequestRefused(out_of_reach)
+        self._refuse_standalone(learner)
         return learner
+
+    def _refuse_standalone(self, learner: ManagedProcess) -> None:
+        """Refuse to act on a learner that the user starts: its process is out of the supervisor's reach."""
+        if not self.driver.setup.is_standalone:
+            return
+        reported = self.driver.syncer_reports.status.get("learners", {})
+        if where := reported.get(str(learner.learner), {}).get("where"):
+            raise RequestRefused(f"{learner.label} is started by hand (last on {where}): act on it there")
+        raise RequestRefused(f"{learner.label} is started by hand")
 
     def _learner(self, request: ControlRequest) -> ManagedProcess:
         target = request.get("target")
-        last = len(self.driver.learners) - 1
+        last = len(self.driver.machine.learners) - 1
         if isinstance(target, bool) or not isinstance(target, int) or not 0 <= target <= last:
             raise RequestRefused(f"target = {target!r}; allowed: a learner 0 to {last}")
-        return self.driver.learners[target]
+        return self.driver.machine.learners[target]
 
     def _release(self, request: ControlRequest) -> SyncerRequest:
         learner = self._learner(request)
@@ -363,7 +370,7 @@ class RequestHandler:
 
     def _add(self, request: ControlRequest) -> SyncerRequest:
         self._refuse_at_the_end()
-        if self.driver.listening is None and not self.driver.device_slots.has_room():
+        if not self.driver.setup.is_remote and not self.driver.device_slots.has_room():
             raise RequestRefused("every device has a learner, and serves one process; remove a learner first")
         return SyncerRequest({"add": True}, lambda answer: {"learner": answer["added"][-1]})
 
@@ -397,30 +404,28 @@ class RequestHandler:
 
 
 def _phase(driver: SupervisorDriver) -> str:
-    if driver.status.get("storage_full"):
+    if driver.syncer_reports.status.get("storage_full"):
         return "storage_full"
     if driver.machine.ending.finished or driver.machine.ending.stopping:
         return "ending"
-    return "running" if driver.status.get("began") and not driver.status.get("gathers") else "starting"
+    return "running" if driver.syncer_reports.is_training else "starting"
 
 
 def _syncer(driver: SupervisorDriver) -> SyncerProcessStatus:
-    syncer = driver.syncer
+    syncer = driver.machine.syncer
     return {
         "state": "stopped" if syncer.alive and (syncer.stops or child.is_stopped(syncer.pid)) else syncer.state,
         "pid": syncer.pid,
         "number": syncer.number,
-        "silent_s": 0.0
-        if driver.status_at_s < 0 or driver.machine.ending.finished
-        else time.monotonic() - driver.status_at_s,
+        "silent_s": 0.0 if driver.machine.ending.finished else driver.syncer_reports.silent_s,
     }
 
 
 def status_of(driver: SupervisorDriver) -> RunStatus:
     """Return the state of the run for people and programs."""
-    seen = driver.status.get("learners", {})
+    seen = driver.syncer_reports.status.get("learners", {})
     learners: list[LearnerProcessStatus] = []
-    for managed in driver.learners:
+    for managed in driver.machine.learners:
         facts = seen.get(str(managed.learner), {})
         halted = managed.alive and (managed.stops or child.is_stopped(managed.pid))
         acting = [active.fault.kind for active in driver.machine.injector.acting.of(managed.learner)]
@@ -431,45 +436,46 @@ def status_of(driver: SupervisorDriver) -> RunStatus:
                 "label": managed.label,
                 "state": "stopped" if halted else managed.state,
                 "pid": managed.pid,
-                "device": driver.device_of(managed.learner),
+                "device": driver.starter.name_devices(managed),
                 "number": managed.number,
                 "faults": acting,
                 "line": managed.line,
                 "line_of": managed.line_of,
                 "how": managed.how,
                 "acting": acting,
-                "log": str(driver.folder.logs / f"{managed.label}.log"),
+                "log": str(driver.setup.folder.logs / f"{managed.label}.log"),
             }
         )
-    reported = driver.status.copy()
+    reported = driver.syncer_reports.status.copy()
     reported.pop("learners", None)
     rest: TrainingStatus = reported
     evaluation = driver.evaluations.last
-    merges = driver.status.get("merges", 0)
-    elapsed_s = driver.now() / 1e9
-    progress = RunLength.of(driver.config).progress(count_spent(reported, elapsed_s))
+    merges = driver.syncer_reports.status.get("merges", 0)
+    elapsed_s = driver.clock.now() / 1e9
+    progress = RunLength.of(driver.setup.config).progress(count_spent(reported, elapsed_s))
+    processes = (driver.machine.syncer, driver.machine.recorder, driver.machine.evaluator, *driver.machine.learners)
     return {
         **rest,
         "merges": merges,
         "rounds": progress.expect_merges(merges),
         "progress": {"unit": progress.unit, "done": progress.done, "total": progress.total},
         "phase": _phase(driver),
-        "run": str(driver.folder.path),
-        "address": driver.address,
+        "run": str(driver.setup.folder.path),
+        "address": driver.syncer_reports.address,
         "mirror": None if driver.mirror is None else driver.mirror.status(),
         "elapsed_s": elapsed_s,
         "skipped": list(driver.machine.injector.skipped),
-        "skipped_files": driver.skipped_files,
-        "model_note": driver.model_note,
+        "skipped_files": driver.preparation.skipped_files,
+        "model_note": driver.preparation.model_note,
         "script_finishing": driver.scripts.is_finishing,
         "evaluating": driver.machine.ending.awaits_evaluation,
         "evaluation_failed": driver.machine.evaluation.failure or "",
-        "writing_back": driver.has_local_slots and driver.machine.ending.over,
+        "writing_back": driver.storage.has_local_slots and driver.machine.ending.over,
         "val_loss": None if evaluation is None else evaluation["loss"],
         "val_merges": None if evaluation is None else evaluation["evaluated"],
-        "loss_unit": loss_unit(driver.config.model, driver.config.data, driver.config.script),
+        "loss_unit": loss_unit(driver.setup.config.model, driver.setup.config.data, driver.setup.config.script),
         "syncer": _syncer(driver),
-        "processes": [m.pid for m in (driver.syncer, driver.recorder, driver.evaluator, *driver.learners) if m.pid],
+        "processes": [managed.pid for managed in processes if managed.pid],
         "learners": learners,
     }
 

@@ -9,17 +9,18 @@ A standalone learner exits when its copy fails. An evaluation and the code after
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
 from workbench.protocol.syncer.budget import REACHED
 from workbench.supervisor.events import REMOVED, ManagedProcess, RunAborted
-from workbench.supervisor.machine import AGAINST, DONE, UNFINISHED, WRONG
+from workbench.supervisor.machine import AGAINST, DONE, UNFINISHED, WRONG, Supervisor
 from workbench.supervisor.messages import FromProcess, SyncerAnswer
 from workbench.training.script import errors
 
 if TYPE_CHECKING:
-    from workbench.engine.supervisor.driver import SupervisorDriver
+    from workbench.engine.supervisor.syncer_client import SyncerClient
 
 SCRIPT_MESSAGES = frozenset({"script_error", "offers_finish", "finish_begun", "finish_done", "finish_failed"})
 WHO = "script"
@@ -27,10 +28,28 @@ WHO = "script"
 
 
 class ScriptCoordinator:
-    """Handler of the `SCRIPT_MESSAGES` about a script. ``finisher`` is the process whose copy leaves its loop."""
+    """Handler of the `SCRIPT_MESSAGES` about a script. ``finisher`` is the process whose copy leaves its loop.
 
-    def __init__(self, driver: SupervisorDriver) -> None:
-        self._driver = driver
+    ``hand_over(learner, finisher)`` gives the finisher a learner's process, and reports the learner's end.
+    ``start_finisher(finisher)`` gives it a new process instead.
+    """
+
+    def __init__(
+        self,
+        machine: Supervisor,
+        *,
+        has_script: bool,
+        syncer_client: SyncerClient,
+        start_finisher: Callable[[ManagedProcess], None],
+        hand_over: Callable[[ManagedProcess, ManagedProcess], None],
+        dispatch: Callable[[object], None],
+    ) -> None:
+        self._machine = machine
+        self._has_script = has_script
+        self._syncer_client = syncer_client
+        self._start_finisher = start_finisher
+        self._hand_over = hand_over
+        self._dispatch = dispatch
         self.finisher = ManagedProcess("finisher", "finisher")
         self.is_finishing = False
         self._has_begun = False  # whether the finisher may have left its loop, so that no other must
@@ -51,7 +70,7 @@ class ScriptCoordinator:
     def ended(self, managed: ManagedProcess) -> None:
         """Handle the end of a process, after the machine has. One whose script raised or hung is restarted."""
         code = self._failures.get(managed.label)
-        if code is None or managed.line_of != managed.number or self._driver.machine.ending.finished:
+        if code is None or managed.line_of != managed.number or self._machine.ending.finished:
             return
         if code in (errors.DIFFERS, errors.REFUSED) or self._never_works(managed):
             self._abort(managed.line)
@@ -64,20 +83,20 @@ class ScriptCoordinator:
         """Return whether the script has failed at its first evaluation, or in all learners before their first step."""
         if managed.learner < 0:
             return not managed.proven
-        learners = [learner for learner in self._driver.learners if learner.state != REMOVED]
+        learners = [learner for learner in self._machine.learners if learner.state != REMOVED]
         return all(learner.label in self._failures and not learner.proven for learner in learners)
 
     def _remove(self, learner: ManagedProcess) -> None:
         """Take a learner off the roster, so that no round waits for it; end the run if it cannot do without."""
-        if not self._driver.ask_syncer({"remove": learner.learner, "who": WHO}, partial(self._answered, learner)):
+        if not self._syncer_client.ask({"remove": learner.learner, "who": WHO}, partial(self._answered, learner)):
             self._abort(learner.line)
 
     def _answered(self, learner: ManagedProcess, answer: SyncerAnswer) -> None:
-        if answer["why_not"] is not None and not self._driver.machine.ending.finished:
+        if answer["why_not"] is not None and not self._machine.ending.finished:
             self._abort(learner.line)
 
     def _abort(self, line: str) -> None:
-        self._driver.dispatch(RunAborted(WRONG, line))
+        self._dispatch(RunAborted(WRONG, line))
 
     def _take_offer(self, learner: ManagedProcess) -> None:
         """Keep the process of the first learner that has left at the planned end; for the run it has ended."""
@@ -86,8 +105,7 @@ class ScriptCoordinator:
             return
         self.finisher.link = learner.link
         self.finisher.alive = True
-        self._driver.local.hand_over(learner, self.finisher)
-        self._driver.ended(learner, "exit 0")
+        self._hand_over(learner, self.finisher)
 
     def finisher_ended(self, how: str) -> None:
         self.finisher.alive = False
@@ -100,9 +118,8 @@ class ScriptCoordinator:
 
     def is_finished(self) -> bool:
         """Return whether nothing is left to do for the script of a run that is over; else see that it is done."""
-        driver = self._driver
-        ending = self._driver.machine.ending
-        if not driver.config.script.command or ending.finished not in REACHED or ending.code != DONE or ending.hurry:
+        ending = self._machine.ending
+        if not self._has_script or ending.finished not in REACHED or ending.code != DONE or ending.hurry:
             return True
         if not self.is_finishing:
             self.is_finishing = True
@@ -110,7 +127,7 @@ class ScriptCoordinator:
                 self.finisher.send({"finish": True})
             else:
                 self.finisher.alive = self._has_begun = True
-                driver.start_finisher(self.finisher)
+                self._start_finisher(self.finisher)
         return not self.finisher.alive
 
     def outcome(self, code: int, line: str) -> tuple[int, str]:
