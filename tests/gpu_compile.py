@@ -12,8 +12,8 @@ from collections.abc import Iterator
 import jax
 
 import workbench as wb
-from workbench.analysis.gpu_compile import compile_step, usable_bytes
-from workbench.analysis.gpu_facts import GPUS
+from workbench.accelerator_cost.gpu_compile import compile_step, usable_bytes
+from workbench.accelerator_cost.gpu_facts import GPUS
 from workbench.cli.selftest import ON_ACCELERATOR
 from workbench.config import RunConfig
 from workbench.config.presets import PRESETS

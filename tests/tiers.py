@@ -26,7 +26,7 @@ MARKER_OF_FIXTURE = {"kernel": "notebook", "browser": "browser", "real_processes
 
 WITHOUT_CLUSTER = (
     "tests/algorithms",
-    "tests/analysis/test_gpu_compile.py",
+    "tests/accelerator_cost/test_gpu_compile.py",
     "tests/analysis/test_new_metric.py",
     "tests/cli/test_doctor.py",
     "tests/cli/test_interrupted_runs.py",

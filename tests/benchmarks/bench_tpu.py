@@ -1,6 +1,6 @@
 """Estimated memory and utilisation of ``llama-1b`` on a TPU v6e, and the same estimate for two published runs.
 
-Nothing is compiled or timed: `workbench.analysis.roofline` counts in the traced step. So no row has a budget, which
+Nothing is compiled or timed: `workbench.accelerator_cost.roofline` counts in the traced step. So no row has a budget, which
 only a measurement could meet.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 import workbench as wb
 from tests.benchmarks.published_tpu_runs import PUBLISHED
 from tests.benchmarks.rows import Row
-from workbench.analysis.step_estimate import GIB, TARGETS, StepEstimate, estimate_step
+from workbench.accelerator_cost.step_estimate import GIB, TARGETS, StepEstimate, estimate_step
 
 CHIP = TARGETS["v6e"]
 VARIANTS = {

@@ -7,9 +7,9 @@ import json
 import jax
 import pytest
 
-from workbench.analysis import gpu_compile
-from workbench.analysis.gpu_facts import GPUS
-from workbench.analysis.step_estimate import TARGETS
+from workbench.accelerator_cost import gpu_compile
+from workbench.accelerator_cost.gpu_facts import GPUS
+from workbench.accelerator_cost.step_estimate import TARGETS
 from workbench.cli import doctor_target
 from workbench.cli.main import main
 from workbench.host.accelerators import INSTALL

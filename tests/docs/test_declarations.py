@@ -20,10 +20,10 @@ from workbench.config.learning_rates import learning_rates
 from workbench.config.methods import METHODS
 from workbench.faults.kinds import Fault
 from workbench.faults.scenario import check_for_script
+from workbench.reporting.caveat import CODES
 from workbench.sweeps.conditions import Conditions, with_length
 from workbench.sweeps.duration import cpu_seconds
 from workbench.training.token_counts import TokenCounter, TokenSample, counting_tokens
-from workbench.utils.caveat import CODES
 from workbench_loop.codes import REFUSALS, WARNINGS
 
 

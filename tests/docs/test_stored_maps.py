@@ -5,9 +5,9 @@ import pytest
 import workbench as wb
 from tests.docs.blocks import ROOT
 from workbench.analysis.compare.finding_table import IDENTICAL
+from workbench.reporting.result_table import INCONCLUSIVE
 from workbench.sweeps.maps import judge_map
 from workbench.sweeps.regimes import BETTER, WORSE
-from workbench.utils.result_table import INCONCLUSIVE
 
 OUTCOMES = {
     "grace": [[INCONCLUSIVE, INCONCLUSIVE]] * 2 + [[BETTER, BETTER]] * 3,

@@ -7,7 +7,7 @@ import workbench as wb
 from workbench.effects import comparison
 from workbench.effects.result import Effect
 from workbench.effects.stacking import stack_effects
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 
 
 def make_effect(change, tokens_text):

@@ -31,7 +31,7 @@ from workbench.engine.run_files import read_config
 from workbench.protocol.rules import flags_of, recorded_rules
 from workbench.replay.machines import rerun_machines
 from workbench.replay.report import ReplayReport
-from workbench.utils.finding import SavingCurve
+from workbench.reporting.finding import SavingCurve
 from workbench.virtual.resume import resume_virtual
 
 WITH_IMPORTS = [commit for commit in sorted(FROZEN) if "imports" in FROZEN[commit]]

@@ -4,7 +4,7 @@ import pytest
 
 from tests.released import headings, surface
 from tests.released.releases import FROZEN
-from workbench.utils.result_table import RELEASED_HEADS
+from workbench.reporting.result_table import RELEASED_HEADS
 
 WITH_HEADINGS = {commit: frozen["headings"] for commit, frozen in FROZEN.items() if "headings" in frozen}
 READERS = headings.readers(surface.run_json)

@@ -1,4 +1,4 @@
-"""The lease machine's timing; tests/virtual/test_failover.py has its races."""
+"""The lease machine's timing; tests/virtual/fuzz/test_failover.py has its races."""
 
 from __future__ import annotations
 

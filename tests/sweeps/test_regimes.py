@@ -3,8 +3,8 @@
 import pickle
 from types import SimpleNamespace
 
+from workbench.reporting.caveat import Caveat, join_caveats
 from workbench.sweeps.regimes import Regime, gather_caveats
-from workbench.utils.caveat import Caveat, join_caveats
 
 
 def gather_text(**caveat_by_regime):

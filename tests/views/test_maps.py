@@ -19,8 +19,8 @@ from workbench.dashboard.study.figures import FigureChoice, study_figures
 from workbench.dashboard.study.finding import find_studies, study_named
 from workbench.dashboard.study.page import StudyView
 from workbench.dashboard.urls import STUDY, PageAddress
+from workbench.reporting.finding import INEQUALITIES, PROVISOS
 from workbench.sweeps.maps import judge_map
-from workbench.utils.finding import INEQUALITIES, PROVISOS
 from workbench.views.map_answer import find_notable_row, state_map_answer
 from workbench.views.sources import plain_name
 

@@ -15,8 +15,12 @@ MOVED_MODULES: dict[str, str] = {
     "analysis.comparing.settings": "analysis.compare.settings",
     "analysis.export": "exporters.api",
     "analysis.facts": "analysis.run_summary",
+    "analysis.gpu_compile": "accelerator_cost.gpu_compile",
+    "analysis.gpu_facts": "accelerator_cost.gpu_facts",
     "analysis.perfetto": "exporters.perfetto",
     "analysis.recomputed": "analysis.evaluation",
+    "analysis.roofline": "accelerator_cost.roofline",
+    "analysis.step_estimate": "accelerator_cost.step_estimate",
     "analysis.trained": "inference",
     "analysis.trained.checkpoints": "exporters.model",
     "analysis.trained.loading": "inference.loading",
@@ -215,7 +219,7 @@ MOVED_MODULES: dict[str, str] = {
     "simulate.arithmetic": "virtual.backend",
     "simulate.drawing": "virtual.fuzz.random_schedules",
     "simulate.explorer": "virtual.fuzz.fuzzer",
-    "simulate.failover": "virtual.failover",
+    "simulate.failover": "virtual.fuzz.failover",
     "simulate.invariants": "virtual.fuzz.invariants",
     "simulate.journal_checks": "virtual.fuzz.journal_checks",
     "simulate.lives": "virtual.lifecycle",
@@ -288,6 +292,11 @@ MOVED_MODULES: dict[str, str] = {
     "training.validity": "tape.validity",
     "training.workload": "training.devices.workload",
     "training.write_errors": "training.checkpoints.write_errors",
+    "utils.caveat": "reporting.caveat",
+    "utils.finding": "reporting.finding",
+    "utils.forest": "reporting.forest",
+    "utils.result_table": "reporting.result_table",
+    "utils.result_text": "reporting.result_text",
     "views.drawing": "views.static",
     "views.frame": "views.figure_style",
     "views.in_words": "views.alt_text",
@@ -296,6 +305,7 @@ MOVED_MODULES: dict[str, str] = {
     "views.states": "views.status",
     "views.svg_renderer": "views.static",
     "views.words": "views.tape_text",
+    "virtual.failover": "virtual.fuzz.failover",
 }
 """Today's module by released module."""
 
@@ -735,6 +745,10 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "Resumed": "ResumeInfo",
         "Snapshots": "CheckpointCoordinator",
         "StartLine": "StartBarrier",
+    },
+    "engine.supervisor.driver": {
+        "FOLDER_EVERY_S": "engine.supervisor.storage.FOLDER_EVERY_S",
+        "LOADING_S": "engine.supervisor.starter.LOADING_S",
     },
     "engine.supervisor.process": {
         "ForSyncer": "SyncerRequest",
@@ -1452,7 +1466,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "StepNumbers": "StepOutput",
         "Work": "SymbolicContribution",
     },
-    "virtual.failover": {
+    "virtual.fuzz.failover": {
         "Failover": "FailoverSimulation",
         "Host": "SimulatedHost",
         "LateStarts": "SuccessorDurations",

@@ -35,11 +35,11 @@ from workbench.analysis.patterns import find
 from workbench.analysis.run_summary import summary, within
 from workbench.analysis.tables import yardstick
 from workbench.replay import weights
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.finding import Finding
 from workbench.tape.accessor import TapeAccessor, described
 from workbench.tape.causality import queries, state_at
 from workbench.tape.errors import TapeError
-from workbench.utils.caveat import Caveat
-from workbench.utils.finding import Finding
 
 P = ParamSpec("P")
 R = TypeVar("R")

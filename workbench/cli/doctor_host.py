@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable
 from typing import NamedTuple
 
-from workbench.analysis.step_estimate import TARGETS, estimate_step
+from workbench.accelerator_cost.step_estimate import TARGETS, estimate_step
 from workbench.cli.doctor_report import Diagnostic
 from workbench.config import RunConfig
 from workbench.config.capabilities import knows_step_cost, steps_in_process

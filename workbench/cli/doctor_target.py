@@ -7,10 +7,10 @@ from typing import Any
 
 import jax
 
-from workbench.analysis import gpu_compile
-from workbench.analysis.gpu_facts import GPUS, Gpu
-from workbench.analysis.roofline import KERNELS, OTHER, PRODUCTS, Chip
-from workbench.analysis.step_estimate import GIB, MEASURED_SHARE, TARGETS, StepEstimate, estimate_step
+from workbench.accelerator_cost import gpu_compile
+from workbench.accelerator_cost.gpu_facts import GPUS, Gpu
+from workbench.accelerator_cost.roofline import KERNELS, OTHER, PRODUCTS, Chip
+from workbench.accelerator_cost.step_estimate import GIB, MEASURED_SHARE, TARGETS, StepEstimate, estimate_step
 from workbench.cli.doctor_host import DeviceHost, diagnose_host
 from workbench.cli.doctor_report import Diagnostic
 from workbench.config import RunConfig

@@ -22,10 +22,10 @@ from rich.text import Text
 
 from workbench.cli.fitted_table import FittedTable
 from workbench.config import registry
+from workbench.reporting.finding import UNFAIR, Finding
+from workbench.reporting.result_text import format_table
 from workbench.utils import formatting
 from workbench.utils.files import typed
-from workbench.utils.finding import UNFAIR, Finding
-from workbench.utils.result_text import format_table
 
 if TYPE_CHECKING:
     import xarray as xr

@@ -16,8 +16,8 @@ from workbench.config.custom_code.sources import sources_in
 from workbench.config.keys import METHOD, parse
 from workbench.config.load import NAMED_BY, SCRIPT, TYPED
 from workbench.errors import ConfigError
+from workbench.reporting.finding import Finding, without_repeats
 from workbench.utils.files import typed
-from workbench.utils.finding import Finding, without_repeats
 
 if TYPE_CHECKING:
     import xarray as xr

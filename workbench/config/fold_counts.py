@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from workbench.config.custom_code.sources import own_names
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 
 KEEPS_STEPS = "keeps_steps"
 """Option by which a custom fold declares whether it keeps a learner's unmerged steps."""

@@ -284,7 +284,7 @@ def _drop_final_stop(world: World, parent: ParentRun) -> None:
 
     A stop after which the run was resumed stays in the world's queue.
     """
-    last_resume_ns = max((resume.again_ns for resume in parent.losses), default=-math.inf)
+    last_resume_ns = max((resume.again_ns for resume in parent.resumes), default=-math.inf)
     remaining_events = []
     for event in world.heap:
         time_ns, _order, call, arguments = event

@@ -123,7 +123,7 @@ def _build_calibration_question(parent: ParentRun) -> WhatIfQuestion | None:
     """
     settings = shorten_settings(parent.config, parent.rules)
     is_replanned = any(change.values.keys() & settings.keys() for change in live_changes_of(parent))
-    has_rollback = any(resume.cut is not None for resume in parent.losses)  # a cut is the checkpoint it returned to
+    has_rollback = any(resume.cut is not None for resume in parent.resumes)  # a cut is the checkpoint it returned to
     if not settings or is_replanned or has_rollback:
         return None
     # An incident keeps its time, so it would take a larger share of the shorter arm, or miss it.

@@ -22,7 +22,7 @@ from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import SIMULATE, WhatIfPlan
 from workbench.replay.what_if.side_effects import side_effect_caveats
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import plural
 
 TOKENS_GAP_MAX = 0.1
@@ -266,7 +266,7 @@ def _check_against_recording(parent: ParentRun, unchanged_arms: list[ArmCurve]) 
 
 def _convert_to_tape_ns(plan: WhatIfPlan, time_s: float) -> int:
     """Return a time of the arms [s from the start of training] on the tape's clock, plus downtime after the fork."""
-    later_resumes = [resume for resume in plan.parent.losses if resume.again_ns > plan.fork_ns]
+    later_resumes = [resume for resume in plan.parent.resumes if resume.again_ns > plan.fork_ns]
     downtime_ns = sum(resume.again_ns - resume.at_ns for resume in later_resumes)
     return plan.parent.began_ns + int(time_s * 1e9) + downtime_ns
 

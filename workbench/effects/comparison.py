@@ -37,6 +37,8 @@ from workbench.protocol.records import Kind
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
 from workbench.replay.what_if.side_effects import side_effects_of
+from workbench.reporting.caveat import join_caveats
+from workbench.reporting.result_table import ResultRow
 from workbench.sweeps.inputs import devices_of
 from workbench.tape.validity import (
     ARITHMETIC,
@@ -48,8 +50,6 @@ from workbench.tape.validity import (
     outdated_text,
     refuse_mixed,
 )
-from workbench.utils.caveat import join_caveats
-from workbench.utils.result_table import ResultRow
 
 logger = logging.getLogger(__name__)
 

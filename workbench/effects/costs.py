@@ -12,7 +12,7 @@ from workbench.analysis.statistics import mean_interval
 from workbench.effects.codes import BETTER, NO_DIFFERENCE, PENDING, UNDECIDED, WORSE
 from workbench.effects.store import CHANGED, UNCHANGED
 from workbench.protocol.divergence import FAILED
-from workbench.utils.result_table import INCONCLUSIVE
+from workbench.reporting.result_table import INCONCLUSIVE
 
 if TYPE_CHECKING:
     from workbench.effects.result import Effect

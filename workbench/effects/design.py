@@ -189,7 +189,7 @@ def _read_recorded_merges(plan: WhatIfPlan) -> _RecordedMerges:
 
 def _find_fork_event(plan: WhatIfPlan) -> int:
     """Return how many of the run's records precede the fork. A resume at the time of the fork precedes it."""
-    for resume in plan.parent.losses:
+    for resume in plan.parent.resumes:
         if resume.again_ns == plan.fork_ns:
             return resume.event + 1
     for event, record in enumerate(plan.parent.records):

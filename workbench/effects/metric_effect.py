@@ -16,8 +16,8 @@ from workbench.effects.grammar import conjugate
 from workbench.effects.store import ARMS, CHANGED, UNCHANGED
 from workbench.effects.verdict import HIGHER, LOWER, find_direction
 from workbench.errors import ConfigError
+from workbench.reporting.result_table import INCONCLUSIVE
 from workbench.utils.formatting import plus_minus
-from workbench.utils.result_table import INCONCLUSIVE
 
 UNMEASURED = "unmeasured"
 

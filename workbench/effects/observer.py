@@ -60,7 +60,7 @@ class ArmObserver:
         self._draft = draft
         self._fork_ns = plan.fork_ns
         self._first_recorded_loss = _find_first_loss(plan.parent)
-        self._downtimes_ns = [(resume.at_ns, resume.again_ns) for resume in plan.parent.losses]
+        self._downtimes_ns = [(resume.at_ns, resume.again_ns) for resume in plan.parent.resumes]
         self._last_rollback_ns = _find_last_rollback_ns(plan.parent, design.last_merge)
 
         self._records_read = 0
@@ -228,7 +228,7 @@ def _find_first_loss(parent: ParentRun) -> float:
 def _find_last_rollback_ns(parent: ParentRun, last_merge: int) -> int:
     """Return when the run last returned to a checkpoint with fewer merges than ``last_merge``; 0 if it never did."""
     rollbacks_ns = []
-    for resume in parent.losses:
+    for resume in parent.resumes:
         if resume.cut is not None and sum(resume.cut["versions"]) < last_merge:
             rollbacks_ns.append(resume.again_ns)
     return max(rollbacks_ns, default=0)

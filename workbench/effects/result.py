@@ -20,9 +20,9 @@ from workbench.effects.store import ARMS, FINISHED
 from workbench.effects.verdict import judge_loss_differences
 from workbench.effects.wording import describe_change, describe_changes, describe_logged, state_cost_and_side_effects
 from workbench.protocol.divergence import FAILED
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.finding import Finding, SavingCurve
 from workbench.tape.own_names import OwnName
-from workbench.utils.caveat import Caveat
-from workbench.utils.finding import Finding, SavingCurve
 
 CAVEAT_PREFIX = "caveat_"
 """Prefix of the attributes that hold caveats, before their code."""

@@ -9,7 +9,7 @@ from workbench.analysis.compare.gaps import Contender, measure_gap
 from workbench.analysis.compare.settings import WITHIN
 from workbench.analysis.reach_costs import TokenCurve
 from workbench.effects.store import CHANGED, UNCHANGED
-from workbench.utils.finding import SavingCurve
+from workbench.reporting.finding import SavingCurve
 
 
 def estimate_tokens_saved(row: xr.Dataset, level: float) -> SavingCurve | None:

@@ -85,7 +85,7 @@ def _fit_arm(arm: ArmCurve, plan: WhatIfPlan, design: Design, spec: ArmSpec) -> 
     if arm.spec == spec:
         return arm
     # The horizon decides whether a script is restored at the fork, and a rollback passes the same merges twice.
-    was_resumed = bool(plan.parent.losses)
+    was_resumed = bool(plan.parent.resumes)
     if plan.parent.config.script.command or was_resumed or design.to_the_end:
         return None
     return _shorten_arm(arm, design)

@@ -38,9 +38,9 @@ from workbench.effects.metric_effect import list_metrics
 from workbench.effects.store import CHANGED, UNCHANGED
 from workbench.faults.incident_name import IncidentName
 from workbench.protocol.divergence import FAILED
-from workbench.utils.finding import Finding
+from workbench.reporting.finding import Finding
+from workbench.reporting.result_table import INCONCLUSIVE, ResultRow, ResultTable
 from workbench.utils.formatting import listed, plural, plus_minus
-from workbench.utils.result_table import INCONCLUSIVE, ResultRow, ResultTable
 
 if TYPE_CHECKING:
     from workbench.effects.result import Effect

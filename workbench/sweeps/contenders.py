@@ -21,9 +21,9 @@ from workbench.analysis.run_sets.logged import LOGGED_AS, judged_as
 from workbench.analysis.run_sets.records import RunRecord
 from workbench.analysis.run_sets.run_entries import decode_entry, list_texts
 from workbench.analysis.run_sets.saved import JUDGED
+from workbench.reporting.caveat import Caveat
 from workbench.sweeps.value_names import name_values
 from workbench.sweeps.verdict_inputs import VerdictInputs
-from workbench.utils.caveat import Caveat
 from workbench.utils.formatting import listed
 
 

@@ -16,13 +16,13 @@ from workbench.analysis.compare.judge import Criterion, Judge
 from workbench.analysis.compare.sides import Side
 from workbench.analysis.run_sets.logged import LOGGED_AS, STANDS_FOR
 from workbench.config.aliases import documented_keys
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.finding import Finding
+from workbench.reporting.result_table import TextTable
 from workbench.sweeps.contenders import build_sides, name_missing_data
 from workbench.sweeps.value_names import name_setting
 from workbench.sweeps.verdict_inputs import VerdictInputs, list_varied_keys
 from workbench.sweeps.verdict_result import Verdict
-from workbench.utils.caveat import Caveat
-from workbench.utils.finding import Finding
-from workbench.utils.result_table import TextTable
 
 FIGURES = {
     "val_loss": "validation loss",

@@ -11,10 +11,10 @@ from workbench.analysis.compare.finding_table import BEHIND, name_outcome
 from workbench.analysis.compare.gaps import Contender, Gap
 from workbench.analysis.compare.judge import Judge, Ruling
 from workbench.analysis.run_sets.grid import SEED
-from workbench.utils.caveat import Caveat, join_caveats
-from workbench.utils.finding import Finding
+from workbench.reporting.caveat import Caveat, join_caveats
+from workbench.reporting.finding import Finding
+from workbench.reporting.result_table import ResultRow
 from workbench.utils.formatting import quote_labels
-from workbench.utils.result_table import ResultRow
 
 BETTER = "better"
 WORSE = "worse"

@@ -9,14 +9,14 @@ from typing import Any, NamedTuple
 from workbench.analysis.compare.finding_table import Wording
 from workbench.analysis.compare.findings import CUT_SHORT
 from workbench.analysis.compare.judge import Judge
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.finding import Finding
+from workbench.reporting.result_table import ResultRow, ResultTable
 from workbench.sweeps.regimes import FAILED, Regime, gather_caveats, name_against_reference
 from workbench.sweeps.trend_fit import POINTS_MIN
 from workbench.sweeps.trends import PairedGaps, Trend, TrendPoint, explain_no_trend
 from workbench.sweeps.varied_settings import VariedSetting, describe_varied
-from workbench.utils.caveat import Caveat
-from workbench.utils.finding import Finding
 from workbench.utils.formatting import listed, number, plural, plus_minus
-from workbench.utils.result_table import ResultRow, ResultTable
 
 AT_EDGE = "tuned at an edge"
 

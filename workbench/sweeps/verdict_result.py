@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from workbench import display
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.finding import Finding
+from workbench.reporting.result_table import TextTable
 from workbench.sweeps.trends import Trend
-from workbench.utils.caveat import Caveat
-from workbench.utils.finding import Finding
-from workbench.utils.result_table import TextTable
 
 LEVEL = 0.95
 """Default coverage of a verdict's intervals."""

@@ -13,13 +13,13 @@ from workbench.analysis.run_sets.grid import SEED
 from workbench.analysis.run_sets.points import find_axis
 from workbench.analysis.statistics import widened_level
 from workbench.errors import ConfigError
+from workbench.reporting.finding import Finding
 from workbench.sweeps.judged_setting import JudgedSetting
 from workbench.sweeps.pairs import find_dimension, find_pair
 from workbench.sweeps.parity import check_margin, read_margin
 from workbench.sweeps.trend_verdict import judge_along
 from workbench.sweeps.verdict_inputs import VerdictInputs, count_pairs, list_settings, list_varied_keys, open_inputs
 from workbench.sweeps.verdict_result import LEVEL, Verdict
-from workbench.utils.finding import Finding
 
 VERDICTS_MAX = 3
 """Largest number of values of a setting to compare with the best one."""

@@ -36,9 +36,9 @@ from workbench.config.aliases import documented_key
 from workbench.config.emulation import emulated
 from workbench.config.keys import as_typed
 from workbench.config.length import RunProgress
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.finding import Finding
 from workbench.utils import formatting
-from workbench.utils.caveat import Caveat
-from workbench.utils.finding import Finding
 from workbench.views import incident_text, markup
 from workbench.views.fault_text import contrast_faults
 from workbench.views.palette import GREEN, ORANGE, SKY, VERMILLION

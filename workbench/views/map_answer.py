@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from workbench.reporting.finding import PROVISOS, Finding
+from workbench.reporting.result_table import INCONCLUSIVE
 from workbench.sweeps.maps import StudyMap
 from workbench.sweeps.regimes import BETTER, FAILED, WORSE
-from workbench.utils.finding import PROVISOS, Finding
 from workbench.utils.formatting import quote_labels
-from workbench.utils.result_table import INCONCLUSIVE
 from workbench.views.study_text import name_setting
 
 PREDICATES = {BETTER: "is better than “{}”", FAILED: "fails", WORSE: "is worse than “{}”"}

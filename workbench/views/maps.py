@@ -9,10 +9,10 @@ from typing import Any
 
 import holoviews as hv
 
+from workbench.reporting.finding import PROVISOS
+from workbench.reporting.result_table import ResultRow
 from workbench.sweeps.maps import StudyMap, judge_map
 from workbench.sweeps.regimes import BETTER, FAILED, WORSE
-from workbench.utils.finding import PROVISOS
-from workbench.utils.result_table import ResultRow
 from workbench.views.figure_style import AxisSpec, FigureStyle, chart
 from workbench.views.palette import BLUE, PURPLE, VERMILLION, Theme
 from workbench.views.run_sets import open_study, require_number

@@ -10,10 +10,10 @@ from collections.abc import Iterator, Sequence
 
 from markupsafe import Markup
 
-from workbench.utils.caveat import Caveat
-from workbench.utils.finding import UNFAIR, Finding
-from workbench.utils.forest import Forest, ForestMark, fit_forest
-from workbench.utils.result_table import WORD_COLUMNS, ResultRow, ResultTable
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.finding import UNFAIR, Finding
+from workbench.reporting.forest import Forest, ForestMark, fit_forest
+from workbench.reporting.result_table import WORD_COLUMNS, ResultRow, ResultTable
 from workbench.views.markup import FAINT, LINE, html, join
 from workbench.views.palette import ORANGE
 

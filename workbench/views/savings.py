@@ -10,8 +10,8 @@ import numpy as np
 
 from workbench.effects.result import Effect
 from workbench.errors import ConfigError
+from workbench.reporting.finding import Finding, SavingCurve
 from workbench.sweeps.verdicts import Verdict, verdict
-from workbench.utils.finding import Finding, SavingCurve
 from workbench.views.figure_style import FigureStyle, Series, axis, chart, line, series_layers
 from workbench.views.sources import plain_name
 

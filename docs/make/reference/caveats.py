@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from docs.make.reference.markdown import MADE, code_list
-from workbench.utils.caveat import NOT_COMPARABLE, OF_COMPARISONS, OF_EFFECTS, OF_WHAT_IFS
+from workbench.reporting.caveat import NOT_COMPARABLE, OF_COMPARISONS, OF_EFFECTS, OF_WHAT_IFS
 
 
 def caveats() -> Iterator[str]:

@@ -19,11 +19,11 @@ from workbench.effects.store import ARMS, FINISHED, ArmCurve, ArmMetric, ArmPoin
 from workbench.protocol import divergence
 from workbench.replay import stored_checkpoints
 from workbench.replay.what_if import plan
+from workbench.reporting.finding import Finding, SavingCurve
 from workbench.sweeps.conditions import CONDITIONS, NO_CONDITIONS, Conditions
 from workbench.sweeps.results import build_dataset
 from workbench.sweeps.trends import Trend, TrendPoint
 from workbench.sweeps.verdicts import Verdict
-from workbench.utils.finding import Finding, SavingCurve
 
 OF_RUNS = ("run", "seed")
 """Dimensions along which the runs themselves lie."""

@@ -23,7 +23,7 @@ from workbench.config import load
 from workbench.dashboard.study.results import answers_html
 from workbench.protocol.rules import MEASURED_BUDGETS
 from workbench.protocol.syncer import machine
-from workbench.utils.finding import without_repeats
+from workbench.reporting.finding import without_repeats
 
 FITTED = ReceivedTraining(
     step_share=0.001, unmerged_share=0.0, end_rate=0.1, late_rate=0.1, final_rate_share=0.0, has_chosen_decay=0.0

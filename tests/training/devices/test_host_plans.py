@@ -8,8 +8,8 @@ from tests import fake_accelerators
 from tests.engine.real_runs import tiny
 from tests.messages import assert_mentions
 from tests.training.devices.test_process_setup import host  # noqa: F401
-from workbench.analysis.gpu_facts import GPUS
-from workbench.analysis.step_estimate import TARGETS
+from workbench.accelerator_cost.gpu_facts import GPUS
+from workbench.accelerator_cost.step_estimate import TARGETS
 from workbench.cli.doctor_host import DeviceHost, diagnose_host, diagnose_placement
 from workbench.config import ConfigError, load, preset
 from workbench.config.footprint import Work

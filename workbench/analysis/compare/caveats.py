@@ -24,7 +24,7 @@ from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.learning_rates import LEARNING_RATES
 from workbench.config.methods import METHODS
 from workbench.config.placeholders import BATCH_SCALE
-from workbench.utils.caveat import CODES, Caveat
+from workbench.reporting.caveat import CODES, Caveat
 from workbench.utils.formatting import plus_minus
 
 _SINGLE_FAULT_KEYS = (WITHOUT, ADDED, "clock")

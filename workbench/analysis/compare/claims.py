@@ -18,8 +18,8 @@ from workbench.analysis.compare.gaps import Contender, Gap
 from workbench.analysis.compare.judge import Judge
 from workbench.analysis.compare.point import TOKENS
 from workbench.protocol.divergence import FAILED
+from workbench.reporting.result_table import INCONCLUSIVE
 from workbench.utils.formatting import listed, plus_minus, two_digits
-from workbench.utils.result_table import INCONCLUSIVE
 
 NAMED_MAX = 3
 """Most sides that a sentence lists; it counts any more."""

@@ -36,7 +36,7 @@ from workbench.analysis.metrics.evaluations import read_approximation_mark
 from workbench.analysis.metrics.loss_curves import check_axis
 from workbench.analysis.tables import RunLike, on_one_validation_set, opened, or_none, unit_of
 from workbench.errors import ConfigError
-from workbench.utils.caveat import NOT_COMPARABLE, Caveat
+from workbench.reporting.caveat import NOT_COMPARABLE, Caveat
 from workbench.utils.formatting import plural
 
 RUNS_MIN = 2

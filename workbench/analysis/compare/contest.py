@@ -31,9 +31,9 @@ from workbench.analysis.tables import unit_of
 from workbench.config.aliases import documented_key
 from workbench.config.keys import SETTINGS, as_typed
 from workbench.config.learning_rates import LEARNING_RATES
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.finding import Finding
 from workbench.tape.run_files import folder_of
-from workbench.utils.caveat import Caveat
-from workbench.utils.finding import Finding
 
 if TYPE_CHECKING:  # it loads JAX
     from workbench.replay.what_if.result import WhatIf

@@ -8,7 +8,7 @@ from workbench.analysis.compare.sides import Side, SideRun
 from workbench.config.custom_code.sources import own_names
 from workbench.config.fold_counts import fold_caveats
 from workbench.protocol.records import KEPT_ALPHA, UNKNOWN_ALPHA
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 
 
 def may_understate_merged_share(side: Side) -> bool:

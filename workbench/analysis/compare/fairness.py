@@ -32,7 +32,7 @@ from workbench.analysis.run_sets.sweep_files import FINISHED
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY
 from workbench.config.keys import COMMAND
 from workbench.config.placeholders import BATCH_SCALE, STEPS, UNFITTED_SCHEDULE_CLAUSES
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import listed
 
 FINAL_RATE_SHARE_WITHIN = 0.1

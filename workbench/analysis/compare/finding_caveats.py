@@ -11,7 +11,7 @@ from workbench.analysis.compare.judge import Judge, Ruling
 from workbench.analysis.compare.side_caveats import SIDE_CODES, check_sides
 from workbench.analysis.compare.side_tables import SideTables
 from workbench.analysis.compare.tuning_caveats import check_tuned_edges
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import listed
 
 SELF_NAMING_CODES = ("grid_edge", "custom_fold")

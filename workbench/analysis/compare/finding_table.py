@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 from workbench.analysis.compare.gaps import Contender, Gap
 from workbench.analysis.compare.judge import Judge, Ruling
+from workbench.reporting.result_table import INCONCLUSIVE, RELEASED_HEADS, RELEASED_TOKENS_HEAD, ResultRow, ResultTable
 from workbench.utils.formatting import percent, plural
-from workbench.utils.result_table import INCONCLUSIVE, RELEASED_HEADS, RELEASED_TOKENS_HEAD, ResultRow, ResultTable
 
 AHEAD = "ahead"
 BEHIND = "behind"

@@ -32,9 +32,9 @@ from workbench.analysis.compare.gaps import Contender, Gap
 from workbench.analysis.compare.judge import Judge, Ruling
 from workbench.analysis.compare.other_causes import find_other_causes, name_side_effects, read_side_effects
 from workbench.analysis.statistics import PAIRED
-from workbench.utils.caveat import Caveat, join_caveats
-from workbench.utils.finding import PROVISOS, Finding, SavingCurve
-from workbench.utils.result_table import INCONCLUSIVE
+from workbench.reporting.caveat import Caveat, join_caveats
+from workbench.reporting.finding import PROVISOS, Finding, SavingCurve
+from workbench.reporting.result_table import INCONCLUSIVE
 
 PARENT = 0
 WHAT_IF = 1

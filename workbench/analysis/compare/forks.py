@@ -12,8 +12,8 @@ from workbench.analysis.metrics.evaluations import read_evaluations
 from workbench.analysis.metrics.merge_costs import count_costs_at_merges, count_merges_in_weights, find_merge_times_s
 from workbench.analysis.metrics.shared_evaluations import count_common_merges
 from workbench.analysis.tables import Array, Tables, tables_of
+from workbench.reporting.caveat import Caveat
 from workbench.tape.causality.rollbacks import is_undone
-from workbench.utils.caveat import Caveat
 
 BEFORE_FORK = "before_fork"
 STORED_AXES = ("tokens_processed", "time_s")

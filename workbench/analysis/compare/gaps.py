@@ -12,7 +12,7 @@ import numpy as np
 from workbench.analysis.interpolation import loss_at
 from workbench.analysis.reach_costs import ReachCosts, SideCurves, TokenCurve, align_curves, read_costs
 from workbench.analysis.statistics import PAIRED, UNKNOWN, ConfidenceInterval, mean_difference, t_power, t_quantile
-from workbench.utils.finding import SavingCurve
+from workbench.reporting.finding import SavingCurve
 
 SEEDS_SUGGESTED_MAX = 1000
 POWER = 0.8

@@ -40,7 +40,7 @@ from workbench.analysis.run_sets.grid import RUN
 from workbench.analysis.run_sets.logged import LOGGED_AS, judged_as
 from workbench.analysis.run_sets.sweep_files import CHAOS
 from workbench.analysis.statistics import UNKNOWN, mean_difference, widened_level
-from workbench.utils.caveat import NOT_COMPARABLE, Caveat
+from workbench.reporting.caveat import NOT_COMPARABLE, Caveat
 
 LAST_LOSS = "val_loss"
 AXIS_BY_VARIABLE = {variable: axis for axis, variable in (*CURVES.items(), *COSTS.items())}

@@ -11,7 +11,7 @@ from workbench.analysis.compare.sides import Side
 from workbench.config.aliases import documented_key
 from workbench.config.learning_rates import OUTER_LEARNING_RATES, UNKNOWN_OUTER
 from workbench.config.outer_step import step_length_change
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import listed
 from workbench.utils.side_effects import PARTS, SideEffects
 

@@ -10,8 +10,8 @@ import xarray as xr
 from workbench.analysis.compare.caveats import select_caveats
 from workbench.analysis.metrics.logged_series import LoggedSeries, logged_series
 from workbench.analysis.tables import tables_of
-from workbench.utils.caveat import OF_WHAT_IFS
-from workbench.utils.finding import Finding
+from workbench.reporting.caveat import OF_WHAT_IFS
+from workbench.reporting.finding import Finding
 from workbench.utils.formatting import listed
 
 NAMED_MAX = 5

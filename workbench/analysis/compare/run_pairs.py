@@ -11,7 +11,7 @@ from workbench.analysis.compare.settings import SCRIPT_FILES
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.run_sets.collecting import may_have_other_loss, may_share_past
 from workbench.analysis.run_sets.run_entries import RunEntry
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 
 _INITIALISATION_PREFIXES = ("seed", "model.", "script.command", SCRIPT_FILES)
 """Prefixes of the settings that decide the initial weights."""

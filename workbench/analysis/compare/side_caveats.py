@@ -22,7 +22,7 @@ from workbench.analysis.run_sets.curves import COSTS
 from workbench.analysis.run_sets.logged import judged_as
 from workbench.analysis.run_sets.records import FAILURES, MISSING
 from workbench.analysis.run_sets.sweep_files import FINISHED
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import listed
 
 SIDE_CODES = frozenset(

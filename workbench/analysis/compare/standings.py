@@ -23,8 +23,8 @@ from workbench.analysis.compare.setting_history import describe_new_value
 from workbench.analysis.compare.settings import NEUTRAL_KEYS, drop_keys
 from workbench.config.aliases import documented_key
 from workbench.config.keys import as_typed
-from workbench.utils.caveat import NOT_COMPARABLE
-from workbench.utils.finding import Finding
+from workbench.reporting.caveat import NOT_COMPARABLE
+from workbench.reporting.finding import Finding
 from workbench.utils.formatting import two_digits
 
 UNKNOWN_VALIDATION_SETS = "Their validation sets were not recorded, and may differ."

@@ -10,7 +10,7 @@ import xarray as xr
 from workbench.analysis.compare.side_tables import SideTables, read_keys
 from workbench.config.aliases import documented_key, documented_keys
 from workbench.config.learning_rates import LEARNING_RATES, UNKNOWN_OUTER
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 from workbench.utils.formatting import listed
 
 

@@ -10,7 +10,7 @@ import numpy as np
 from workbench.analysis.tables import Tables
 from workbench.protocol.records import Kind, label_of
 from workbench.protocol.syncer.guards import BAD_CONTENT_REASONS, GUARD
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 
 CHECKS = {"nonfinite": "the guard against NaN and infinity", "shape": "the guard against wrong shapes"}
 """The guards that have no setting, by the reason of their refusals."""

@@ -20,8 +20,8 @@ from workbench.dashboard.components import style
 from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
 from workbench.dashboard.urls import REPLAY
+from workbench.reporting.finding import Finding
 from workbench.tape.causality.queries import MEANINGS
-from workbench.utils.finding import Finding
 from workbench.views.cards import DIGEST, names_of, setting_texts
 from workbench.views.markup import html, join, table_cell
 from workbench.views.staleness_text import STALENESS_NOTE, format_staleness_cells

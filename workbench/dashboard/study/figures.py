@@ -14,7 +14,7 @@ from workbench.analysis.run_sets.logged import SUFFIXES
 from workbench.analysis.tables import Array
 from workbench.dashboard.study.reading import WHAT_IF
 from workbench.dashboard.study.results import SETTING_NAMES, format_label, name_in_legend
-from workbench.utils.finding import Finding
+from workbench.reporting.finding import Finding
 from workbench.views.curves import X_LABELS
 from workbench.views.figure_style import FigureStyle, rendered
 from workbench.views.run_sets import differences_of_runs, loss_of_runs

@@ -25,6 +25,9 @@ from workbench.config.keys import as_typed
 from workbench.dashboard.site import SWEEP, refuse_code
 from workbench.dashboard.study.finding import Study, lineage_of
 from workbench.dashboard.study.results import SETTING_NOUNS, UNTRAINED
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.finding import Finding
+from workbench.reporting.result_table import INCONCLUSIVE, ResultRow, ResultTable
 from workbench.sweeps.maps import StudyMap, is_map, judge_map, list_page_trends, list_varied
 from workbench.sweeps.outdated import OUTDATED_BY
 from workbench.sweeps.plan import SweepPlan
@@ -34,10 +37,7 @@ from workbench.sweeps.spec import QUESTION, read_sweep
 from workbench.sweeps.verdicts import Verdict, findings, verdict
 from workbench.tape.notes import read_note
 from workbench.tape.validity import outdated_text
-from workbench.utils.caveat import Caveat
 from workbench.utils.files import read_head
-from workbench.utils.finding import Finding
-from workbench.utils.result_table import INCONCLUSIVE, ResultRow, ResultTable
 
 WHAT_IF = "what-if"
 RECORDED = "as recorded"

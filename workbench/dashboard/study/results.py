@@ -16,12 +16,12 @@ from workbench.config.aliases import documented_key
 from workbench.dashboard.components import style
 from workbench.dashboard.components.fields import LABELS
 from workbench.dashboard.new.experiment import MTBF
+from workbench.reporting.finding import Finding, without_repeats
 from workbench.sweeps.arms import PAPER
 from workbench.sweeps.published import PAPER_HEAD, paper_note
 from workbench.sweeps.table import list_finite, split_combinations
 from workbench.sweeps.verdict_inputs import list_settings
 from workbench.tape.run_folder import RunFolder
-from workbench.utils.finding import Finding, without_repeats
 from workbench.utils.formatting import mean_text
 from workbench.views.markup import html, join, table_cell
 

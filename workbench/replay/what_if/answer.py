@@ -27,12 +27,12 @@ from workbench.replay.what_if.result import (
 from workbench.replay.what_if.routes import MergeCallback, program_of, reach_fork
 from workbench.replay.what_if.side_effects import side_effect_caveats, side_effects_of
 from workbench.replay.what_if.simulation import run_to_end
+from workbench.reporting.caveat import Caveat
 from workbench.tape import open_tape
 from workbench.tape.branch import share_checkpoint
 from workbench.tape.run_files import folder_of
 from workbench.tape.run_folder import RunFolder
 from workbench.training.trainer import Program
-from workbench.utils.caveat import Caveat
 
 RECOMPUTED_PARENT = "recomputed-parent"
 """Folder, within the answer, of the parent as this device computes it."""

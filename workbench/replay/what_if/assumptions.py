@@ -18,7 +18,7 @@ from workbench.replay.what_if.changes import Changes, ChildFaults
 from workbench.replay.what_if.length import follows_budget
 from workbench.replay.what_if.measured import MeasuredRun
 from workbench.replay.what_if.parent import ParentRun
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 
 NOTICEABLE = 0.05
 """Share of a step, or of a run, from which an uncertain time is worth a caveat."""

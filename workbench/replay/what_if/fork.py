@@ -164,7 +164,7 @@ class _WorldBuilder:
         incarnations = self.parent.incarnations.get(learner, [])
         begun = [recorded for recorded in incarnations if recorded.started_ns <= self.past]
         gone = not begun or begun[-1].has_ended(self.past)
-        lost_ns = min((loss.at_ns for loss in self.parent.losses if loss.again_ns > self.past), default=FOREVER)
+        lost_ns = min((resume.at_ns for resume in self.parent.resumes if resume.again_ns > self.past), default=FOREVER)
         next_incarnation = next(
             (recorded for recorded in incarnations if self.past < recorded.started_ns <= lost_ns), None
         )

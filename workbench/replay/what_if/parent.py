@@ -144,7 +144,7 @@ class ParentRun:
         return [i for i, r in enumerate(self.records) if r.process == SYNCER and r.kind == Kind.SYNCER_STARTED]
 
     @cached_property
-    def losses(self) -> list[RecordedResume]:
+    def resumes(self) -> list[RecordedResume]:
         """Every resume of the run."""
         resumes = []
         for event in self.starts:
@@ -237,7 +237,7 @@ class ParentRun:
     def checkpoint_store(self) -> TemporaryCheckpointStore:
         """Return an empty store for a counterfactual; it keeps the checkpoints to which the run returned."""
         return TemporaryCheckpointStore(
-            self.config.snapshots_kept, frozenset(resume.snapshot for resume in self.losses)
+            self.config.snapshots_kept, frozenset(resume.snapshot for resume in self.resumes)
         )
 
     def decoded(self, number: int) -> Any:
@@ -382,7 +382,7 @@ def incarnations_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
     first = 0
     parts = set[int]()
     snapshot = -1
-    for resume in (*parent.losses, None):
+    for resume in (*parent.resumes, None):
         incarnations = _incarnations_in(parent.records[first : resume.event if resume is not None else None])
         for learner, own in incarnations.items():
             if learner in parts:

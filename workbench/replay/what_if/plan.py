@@ -48,8 +48,8 @@ from workbench.replay.what_if.live_changes import steered_among
 from workbench.replay.what_if.parent import ParentRun, read_parent
 from workbench.replay.what_if.recompute import LearnerDecidesOtherwise, MissingInputs
 from workbench.replay.what_if.renumbering import ChangePoint, can_remove, in_force, openings, turn_of
+from workbench.reporting.caveat import Caveat
 from workbench.tape.checkpoints.machine_states import merges_at_states
-from workbench.utils.caveat import Caveat
 
 Result = TypeVar("Result")
 

@@ -22,6 +22,8 @@ from workbench.protocol.learner.input_log import InputRow
 from workbench.protocol.records import Kind, Record, label_of, same
 from workbench.replay.starting_point import FROM_THE_START, StartingPoint
 from workbench.replay.what_if.parent import ParentRun
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.finding import Finding
 from workbench.tape import Input, create_run_folder, open_tape
 from workbench.tape.branch import share_past
 from workbench.tape.errors import is_full, no_room
@@ -30,8 +32,6 @@ from workbench.tape.run_files import folder_of
 from workbench.tape.run_folder import RunFolder
 from workbench.training.program import run_header
 from workbench.training.trainer import Program
-from workbench.utils.caveat import Caveat
-from workbench.utils.finding import Finding
 from workbench.utils.interrupts import sigterm_as_interrupt
 from workbench.utils.ownership import layout_at, remove_own
 from workbench.utils.run_layout import ANSWERS_LAYOUT

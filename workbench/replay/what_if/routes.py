@@ -86,7 +86,7 @@ class Fork:
         world = assemble(plan.parent, self.replay, state, times, journal, alone=is_last)
         if plan.question.paired and plan.changes.values:  # the fork serves both arms, so it lacks the request
             request = SettingsRequested(dict(plan.changes.values), WHO)
-            if now < plan.fork_ns or any(resume.again_ns == now for resume in plan.parent.losses):
+            if now < plan.fork_ns or any(resume.again_ns == now for resume in plan.parent.resumes):
                 world.at(plan.fork_ns, world.ask, (request,))  # behind the resume, which would take it back
             else:
                 world.ask(request)  # before the input that opens the round

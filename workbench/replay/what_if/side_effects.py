@@ -33,7 +33,7 @@ from workbench.protocol.settings import MERGE_KEYS, is_another_part, live_value
 from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
 from workbench.replay.what_if.renumbering import changes_up_to, in_force
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
 from workbench.utils.side_effects import PARTS, SideEffects
 
 

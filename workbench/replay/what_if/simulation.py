@@ -74,7 +74,7 @@ def come_again(
 ) -> None:
     """Repeat external events at their time: losses of all processes and resumes, and commands from an input on."""
     world.outlasting = (end_again, lifecycle.lose_everything, resume_again, world.opt_states.request)
-    for resume in parent.losses:  # first, since a resume may bring other settings at the same time
+    for resume in parent.resumes:  # first, since a resume may bring other settings at the same time
         if resume.again_ns > after_ns:
             world.at(min(resume.at_ns + 1, resume.again_ns), lifecycle.lose_everything, (world,))
             world.at(resume.again_ns, resume_again, (world, resume, times))

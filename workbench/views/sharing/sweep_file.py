@@ -22,13 +22,13 @@ from workbench.analysis.run_sets.run_entries import decode_entry, list_texts
 from workbench.analysis.run_sets.saved import is_saved
 from workbench.analysis.run_sets.sweep_files import ALONG
 from workbench.config.aliases import documented_key
+from workbench.reporting.finding import Finding, without_repeats
 from workbench.sweeps.maps import is_map, judge_map, list_page_trends, list_varied
 from workbench.sweeps.published import annotate_from_folder, paper_note
 from workbench.sweeps.table import summary_rows
 from workbench.sweeps.verdicts import findings
 from workbench.tape import TapeError, open_tape
 from workbench.tape.notes import read_note
-from workbench.utils.finding import Finding, without_repeats
 from workbench.utils.formatting import plural
 from workbench.views.markup import data_table, html, join
 from workbench.views.page_parts import KeyFigure, heading_html

@@ -9,9 +9,9 @@ import xarray as xr
 
 from workbench.analysis.tables import tables_of
 from workbench.effects.findings import PAIRS, CostRow, EffectFinding, read_findings
+from workbench.reporting.result_table import ResultRow, ResultTable
 from workbench.tape.run_files import folder_of
 from workbench.tape.run_folder import RunFolder
-from workbench.utils.result_table import ResultRow, ResultTable
 from workbench.views.result import table_html
 from workbench.views.timeline.model import EffectTrack
 

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from itertools import zip_longest
 from typing import NamedTuple
 
-from workbench.utils.forest import Forest, fit_forest
+from workbench.reporting.forest import Forest, fit_forest
+from workbench.reporting.result_table import WORD_COLUMNS, ResultRow, ResultTable, TextColumn
 from workbench.utils.formatting import printable
-from workbench.utils.result_table import WORD_COLUMNS, ResultRow, ResultTable, TextColumn
 
 LINE_WIDTH = 80
 FOREST_WIDTH_MIN = 13

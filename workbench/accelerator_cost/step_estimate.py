@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import jax
 import numpy as np
 
-from workbench.analysis.roofline import Chip, program_cost
+from workbench.accelerator_cost.roofline import Chip, program_cost
 from workbench.analysis.utilisation import PEAK_BF16, flops_per_token
 from workbench.config import RunConfig
 from workbench.config.attention import DeviceFacts, KernelChoice, choose_kernel
@@ -45,7 +45,7 @@ class StepEstimate(NamedTuple):
     """One chip's part of a step.
 
     ``state`` is params, frozen tensors and opt_state, ``memory`` the peak with them [bytes]. ``seconds`` is the time by
-    kind of pass (`workbench.analysis.roofline`), and ``traffic`` what they read and write [bytes]. ``utilisation`` is
+    kind of pass (`workbench.accelerator_cost.roofline`), and ``traffic`` what they read and write [bytes]. ``utilisation`` is
     the MFU at that time, from 0 to 1. It is optimistic: vector arithmetic and the exchange between chips are free.
     """
 

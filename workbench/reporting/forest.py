@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from statistics import median_low
 from typing import NamedTuple
 
-from workbench.utils.result_table import ResultRow
+from workbench.reporting.result_table import ResultRow
 
 RANGE_MAX = 20
 """A row leaves the axis if it reaches so many times further from zero than the median row."""

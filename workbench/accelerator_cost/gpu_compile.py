@@ -10,7 +10,7 @@ import numpy as np
 from jax.experimental import topologies
 from jax.sharding import Mesh, NamedSharding, PartitionSpec, SingleDeviceSharding
 
-from workbench.analysis.gpu_facts import Gpu, target_config
+from workbench.accelerator_cost.gpu_facts import Gpu, target_config
 from workbench.config import RunConfig
 from workbench.config.attention import DeviceFacts, KernelChoice, choose_kernel
 from workbench.config.capabilities import knows_step_cost

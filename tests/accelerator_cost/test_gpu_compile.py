@@ -12,8 +12,8 @@ import pytest
 from jax._src.cudnn import fused_attention_stablehlo
 
 from tests.gpu_compile import SELFTEST, cases
-from workbench.analysis.gpu_compile import learners_that_fit, lower_step
-from workbench.analysis.gpu_facts import GPUS, target_config
+from workbench.accelerator_cost.gpu_compile import learners_that_fit, lower_step
+from workbench.accelerator_cost.gpu_facts import GPUS, target_config
 from workbench.config.presets import PRESETS
 from workbench.host.cores import size_of
 

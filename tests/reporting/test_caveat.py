@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import workbench
-from workbench.utils.caveat import CODES, Caveat
+from workbench.reporting.caveat import CODES, Caveat
 
 
 def test_an_undeclared_caveat_cannot_be_made() -> None:

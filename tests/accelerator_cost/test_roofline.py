@@ -8,8 +8,8 @@ import pytest
 
 import workbench as wb
 from tests.benchmarks.published_tpu_runs import PUBLISHED
-from workbench.analysis.roofline import KERNELS, OTHER, PRODUCTS, Chip, program_cost
-from workbench.analysis.step_estimate import GIB, TARGETS, estimate_step
+from workbench.accelerator_cost.roofline import KERNELS, OTHER, PRODUCTS, Chip, program_cost
+from workbench.accelerator_cost.step_estimate import GIB, TARGETS, estimate_step
 from workbench.analysis.utilisation import datasheet_peak, flops_per_token
 from workbench.models.flash_attention import causal_share, flash_attention
 

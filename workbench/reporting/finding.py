@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from typing import Any, NamedTuple
 
-from workbench.utils.caveat import Caveat
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.result_table import ResultTable
+from workbench.reporting.result_text import format_table
 from workbench.utils.formatting import listed, printable
-from workbench.utils.result_table import ResultTable
-from workbench.utils.result_text import format_table
 
 PROVISOS = {
     "part_failed": "a part failed intermittently",

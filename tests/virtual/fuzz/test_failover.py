@@ -6,7 +6,7 @@ import pytest
 
 from workbench.protocol.syncer import unrecorded_steps
 from workbench.supervisor.lease import Lease
-from workbench.virtual.failover import run_failover
+from workbench.virtual.fuzz.failover import run_failover
 
 
 def check(seeds):

@@ -6,11 +6,11 @@ import re
 import numpy as np
 import pytest
 
-from workbench.utils.caveat import Caveat
-from workbench.utils.finding import Finding
-from workbench.utils.forest import fit_forest
-from workbench.utils.result_table import ResultRow, ResultTable
-from workbench.utils.result_text import format_table
+from workbench.reporting.caveat import Caveat
+from workbench.reporting.finding import Finding
+from workbench.reporting.forest import fit_forest
+from workbench.reporting.result_table import ResultRow, ResultTable
+from workbench.reporting.result_text import format_table
 from workbench.views.result import FOREST_WIDTH_PX, result_html, table_html
 
 
