@@ -225,13 +225,13 @@ def test_every_command_format_and_button_has_a_case():
 
 
 def test_a_checkpoint_with_foreign_files_is_still_thinned_out(root, tmp_path):
-    snapshots = root / "runs/stopped/snapshots"
-    (first,) = list_checkpoints(snapshots)
-    planted = plant(snapshots, tmp_path / "elsewhere")
+    checkpoints = root / "runs/stopped/snapshots"
+    (first,) = list_checkpoints(checkpoints)
+    planted = plant(checkpoints, tmp_path / "elsewhere")
     wb.resume("runs/stopped")
     assert changed(planted) == []
-    assert not list(snapshots.glob(f"{first}/*/state.safetensors"))
-    assert min(list_checkpoints(snapshots)) > first
+    assert not list(checkpoints.glob(f"{first}/*/state.safetensors"))
+    assert min(list_checkpoints(checkpoints)) > first
 
 
 @pytest.mark.parametrize("name", ["logs/train.log", "snapshots/best.pt", "uv.lock"])

@@ -14,6 +14,7 @@ from workbench.tape.checkpoints.resume_point import resumable, with_corpus_at
 from workbench.tape.mirror.bucket import is_mirror
 from workbench.utils.call_scope import call_scope
 from workbench.utils.paths import PathArgument, path_text
+from workbench.utils.released_keywords import resolve_checkpoint
 
 if TYPE_CHECKING:
     from workbench.engine.remote.auth import Listening
@@ -35,11 +36,13 @@ def resume(
     out: str | Path | None = None,
     listening: Listening | None = None,
     mirror: str | Path | None = None,
+    *,
+    checkpoint: int | None = None,
     **settings: Unpack[LiveKeywords],
 ) -> Run | TrainedRun:
     """Resume a run that ended, or was lost, before its last merge.
 
-    Nothing that was merged is lost if the run's committed fragments are intact. Otherwise, or with ``snapshot``,
+    Nothing that was merged is lost if the run's committed fragments are intact. Otherwise, or with ``checkpoint``,
     everything returns to a checkpoint. Journal and tape continue, and so does the plan of faults: its times are those
     of the run's own clock, which stands still while nothing runs.
 
@@ -47,8 +50,10 @@ def resume(
     ----------
     run : path or str
         Its folder, or the URL of its mirror (`docs/deploy/mirror.md`).
-    snapshot : int, optional
+    checkpoint : int, optional
         Number of a checkpoint to which the run returns.
+    snapshot : int, optional
+        Another name for ``checkpoint``.
     detach : bool
         As in `launch`.
     faults : bool
@@ -86,22 +91,23 @@ def resume(
     virtual time goes back to its autosave if that is newer. Later events then leave the tape, and the whole journal is
     kept as ``journal.ahead-1``.
     """
+    checkpoint = resolve_checkpoint(checkpoint, snapshot)
     run = path_text(run)
     changes = collect_live_settings(**settings)
     if is_mirror(run) or out is not None or listening is not None:
         real.refuse_mirror(mirror)
-        return real.resume(run, snapshot, detach, faults, trust, data, out, listening, **changes)
-    stored = resumable(run, snapshot)
+        return real.resume(run, checkpoint, detach, faults, trust, data, out, listening, **changes)
+    stored = resumable(run, checkpoint)
     is_virtual = stored.header.get("clock") == "virtual"
     if is_virtual and detach:
         raise ConfigError("detach goes with real processes; a run in virtual time trains in this process")
     stored = with_corpus_at(stored, data)
     if not is_virtual:
-        return real.resume_stored(stored, real.ResumeRequest(snapshot, faults), detach, trust, changes, mirror=mirror)
+        return real.resume_stored(stored, real.ResumeRequest(checkpoint, faults), detach, trust, changes, mirror=mirror)
     real.refuse_mirror(mirror)
     from workbench.virtual.resume import resume_virtual  # loads JAX
     from workbench.virtual.train import report_incidents  # loads JAX
 
-    trained = resume_virtual(stored, snapshot, None, faults, logger.info, trust, changes)
+    trained = resume_virtual(stored, checkpoint, None, faults, logger.info, trust, changes)
     report_incidents(trained)
     return trained

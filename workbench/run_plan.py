@@ -211,6 +211,6 @@ def _check_faults(fault_plan: FaultPlan, config: RunConfig) -> None:
     check_fault_counts(fault_plan.faults, config, estimate_seconds(config) if is_length_counted else None)
     check_for_script(fault_plan.faults, config)
 
-    has_custom_batches = bool(config.data.own)
+    has_custom_batches = bool(config.data.custom)
     if has_custom_batches and any(fault.kind == "shrink" for fault in fault_plan.faults):
         logger.warning("shrink has no effect, because your data function sets the batch size; use slow instead")

@@ -23,7 +23,7 @@ def schedule_counts(opt_state: Any) -> Iterator[Any]:
 
 
 def require_separate_state(params: Any, opt_state: Any) -> None:
-    """Refuse moments among the params, which an outer step would spoil, and weights among the moments."""
+    """Refuse opt_state among the params, which an outer step would corrupt, and params in the opt_state."""
     for _, node in _nodes(opt_state):
         if type(node).__name__ in WEIGHT_COPY_STATES:
             raise refuse_weight_copies(type(node).__name__)

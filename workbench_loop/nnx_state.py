@@ -47,7 +47,7 @@ class NnxState:
             else:
                 self._local[name] = variable
         in_model = {id(variable) for _, variable in variables}
-        self._moments = {
+        self._opt_variables = {
             ".".join(map(str, (index, *path))): variable
             for index, each in enumerate(optimizers)
             for path, variable in _variables(each)
@@ -64,7 +64,7 @@ class NnxState:
         self.listing = TensorListing(self._pytrees.listing.shapes, statistics, {}, local)
 
     def _values(self) -> tuple[dict[str, Any], dict[str, Any]]:
-        return _values_of(self._merged), _values_of(self._moments)
+        return _values_of(self._merged), _values_of(self._opt_variables)
 
     def take(self, state: Any) -> None:
         self._pytrees.take(self._values())
@@ -89,17 +89,17 @@ class NnxState:
 
     def set_opt_state(self, description: Any, leaves: list[np.ndarray]) -> None:
         self._pytrees.set_opt_state(description, leaves)
-        self._assign_moments()
+        self._assign_opt_state()
 
-    def _assign_moments(self) -> None:
+    def _assign_opt_state(self) -> None:
         for name, value in self._pytrees.current()[1].items():
-            if value is not _value(self._moments[name]):
-                _assign(self._moments[name], value)
+            if value is not _value(self._opt_variables[name]):
+                _assign(self._opt_variables[name], value)
 
     def move_schedules(self, progress: LoopProgress) -> None:
         if any(self.cadences()):
             self._pytrees.move_schedules(progress)
-            self._assign_moments()
+            self._assign_opt_state()
 
     def observe_step(self, progress: LoopProgress) -> float | None:
         return self._pytrees.observe_step(progress)

@@ -61,6 +61,6 @@ def begin_transfer(state: Any, name: str) -> Transfer:
         from workbench_loop.torch_tensors import begin_to_host
 
         return begin_to_host(state.leaf(tensor), rows)
-    snapshot = (state.leaf(tensor) if rows is ALL_ROWS else state.leaf(tensor)[rows]).copy()
-    snapshot.copy_to_host_async()
-    return lambda: np.asarray(snapshot).astype(np.float32, copy=False)
+    checkpoint = (state.leaf(tensor) if rows is ALL_ROWS else state.leaf(tensor)[rows]).copy()
+    checkpoint.copy_to_host_async()
+    return lambda: np.asarray(checkpoint).astype(np.float32, copy=False)

@@ -44,7 +44,7 @@ class StartCheck:
             files={path: digest for digests in files for path, digest in digests.items()},
         )
         self._first = plan.start or self.own
-        self._has_loaded_moments = plan.is_trial and bool(self.own.files) and _are_trained(leaves)
+        self._has_loaded_opt_state = plan.is_trial and bool(self.own.files) and _are_trained(leaves)
 
     def before_step(self) -> None:
         """Refuse a step that would follow from another past than the run's."""
@@ -70,7 +70,7 @@ class StartCheck:
         if is_other_count and differing_files(self._first.files, self.own.files):
             raise self._refusal(f"its loop has {alone} {unit}, and the run's {length}")
         # Some scripts step a new scheduler once before their loop.
-        is_resumed = self._has_loaded_moments or max(self.own.schedules, default=0) > 1
+        is_resumed = self._has_loaded_opt_state or max(self.own.schedules, default=0) > 1
         if self._plan.is_trial and is_resumed and not isinstance(alone, range):
             source = f" (it has read {files_text(self.own.files)})" if self.own.files else ""
             warn(

@@ -60,15 +60,15 @@ def to_host(tensor: Any, rows: Any = ALL_ROWS) -> np.ndarray:
 
 def begin_to_host(tensor: Any, rows: Any) -> Callable[[], np.ndarray]:
     """Start the transfer of a float32 snapshot of rows; the returned function waits for it."""
-    snapshot = tensor.detach()[rows].to(torch.float32, copy=True)
-    if not snapshot.is_cuda:
-        return lambda: snapshot.cpu().numpy()
-    pinned = torch.empty(snapshot.shape, dtype=torch.float32, device="cpu", pin_memory=True)
-    stream = _transfer_stream(snapshot.device)
-    stream.wait_stream(torch.cuda.current_stream(snapshot.device))
+    checkpoint = tensor.detach()[rows].to(torch.float32, copy=True)
+    if not checkpoint.is_cuda:
+        return lambda: checkpoint.cpu().numpy()
+    pinned = torch.empty(checkpoint.shape, dtype=torch.float32, device="cpu", pin_memory=True)
+    stream = _transfer_stream(checkpoint.device)
+    stream.wait_stream(torch.cuda.current_stream(checkpoint.device))
     with torch.cuda.stream(stream):
-        pinned.copy_(snapshot, non_blocking=True)
-    snapshot.record_stream(stream)  # else the step could reuse its memory during the transfer
+        pinned.copy_(checkpoint, non_blocking=True)
+    checkpoint.record_stream(stream)  # else the step could reuse its memory during the transfer
     transferred = stream.record_event()
 
     def wait() -> np.ndarray:

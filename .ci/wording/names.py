@@ -37,10 +37,8 @@ RETIRED_WORDS = {
 """The word to use, by word that is refused in any name. Words that also have a plain sense, as "own", are not here."""
 
 KEPT_NAMES = {
-    "snapshot snapshots": "public argument and method, field of messages, column and group of the tape, folder",
+    "snapshot snapshots": "released argument, method and path; key of stored dicts; column of the tape",
     "snapshot_every snapshot_every_s snapshots_kept": "settings",
-    "snapshot_every_merges snapshot_every_ns": "fields of the journaled settings",
-    "snapshot_at snapshot_done snapshot_merges snapshot_serial snapshot_steps snapshot_wanted": "the syncer's state",
     "SNAPSHOT_RECORDED SNAPSHOT_COMPLETED SNAPSHOT_ABANDONED": "kinds of record, stored by name",
     "on_snapshot_recorded on_snapshot_abandoned": "called by the name of the kind of record",
     "add_snapshot run_snapshot _snapshot": "called by the name of the verb",

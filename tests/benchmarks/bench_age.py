@@ -129,9 +129,9 @@ def lost_run(path: Path, merges: int) -> RunFolder:
     folder = RunFolder(path)
     if not path.exists():
         subprocess.run([sys.executable, "-m", "tests.benchmarks.long_runs", str(path), str(merges)], check=True)
-    newest = list_checkpoints(folder.snapshots)[-1]
+    newest = list_checkpoints(folder.checkpoints)[-1]
     if stored_history(folder, newest) is None:
-        (folder.snapshots / str(newest) / HISTORY).write_bytes(history_to_store(folder, newest))
+        (folder.checkpoints / str(newest) / HISTORY).write_bytes(history_to_store(folder, newest))
     store_machine_states(folder)
     return folder
 
@@ -206,7 +206,7 @@ def takeover(source: RunFolder, work: Path) -> Cost:
 
 def write_mirror(source: RunFolder, log: MirrorLog) -> tuple[int, LeaseEntry]:
     """Write the mirror of a syncer that holds its lease; return the last entry and its number."""
-    newest = list_checkpoints(source.snapshots)[-1]
+    newest = list_checkpoints(source.checkpoints)[-1]
     files = {SETUP: bundles.SETUP_FILES, f"{CHECKPOINT}{newest}": (f"snapshots/{newest}",)}
     prefixes = {
         name: bundles.BundleUpload(log.bucket, name, 1).run(source.path, bundles.files_in(source.path, paths))

@@ -1,7 +1,7 @@
 """Estimated memory and utilisation of ``llama-1b`` on a TPU v6e, and the same estimate for two published runs.
 
-Nothing is compiled or timed: `workbench.accelerator_cost.roofline` counts in the traced step. So no row has a budget, which
-only a measurement could meet.
+Nothing is compiled or timed: `workbench.accelerator_cost.roofline` counts in the traced step. So no row has a
+budget, which only a measurement could meet.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ def make_lost_run(path: Path, merges: int) -> None:
     config = program.config
     header = run_header(config, program.corpus, program, REAL, facts_of(NO_FAULTS, config, REAL))
     folder = plan_run(config, "virtual", NO_FAULTS).create_folder(path)
-    backend = JaxBackend(config, program, folder.snapshots, folder.slots)
+    backend = JaxBackend(config, program, folder.checkpoints, folder.slots)
     save_initial(folder.path, backend.initial)
     writer = TapeWriter(folder, header)
     identity = {"fingerprint": header["fingerprint"]}

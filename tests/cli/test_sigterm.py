@@ -39,6 +39,6 @@ def test_sigterm_to_the_command_or_to_every_process_saves_and_ends_the_run(tmp_p
     config.write_text(to_toml(tiny(2, period=12)))
     for words, everyone in ((["train", "--config", config, "--out", run], False), (["resume", run], True)):
         records = terminate_when_training(run, words, everyone)
-        (checkpoint,) = of_kind(records, Kind.SNAPSHOT_COMPLETED)
+        (checkpoint,) = of_kind(records, Kind.CHECKPOINT_COMPLETED)
         (end,) = of_kind(records, Kind.RUN_ENDED)
         assert (list(checkpoint.detail["parts"]), end.reason) == (["0", "1"], "SIGTERM")

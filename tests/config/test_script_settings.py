@@ -63,7 +63,7 @@ def test_a_script_has_longer_to_start_unless_a_limit_is_chosen():
 def test_a_command_survives_toml_and_is_no_custom_part():
     config = stored_config()
     assert from_toml(to_toml(config)) == config == pickle.loads(pickle.dumps(config))
-    assert registry.own_names(to_toml(config)) == []
+    assert registry.list_custom_names(to_toml(config)) == []
     assert "script" not in to_toml(RunConfig())
 
 

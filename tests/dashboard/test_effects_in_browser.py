@@ -102,11 +102,11 @@ def test_a_replay_draws_what_a_kill_and_a_merge_rule_cost(visit, runs, pictures,
         down_s = 32  # five pairs do not resolve a short outage
         change_s = 24.03
     run = runs / f"recorded-{size}"
-    snapshots = runs / ".files" / size / "snapshots"
+    checkpoints = runs / ".files" / size / "snapshots"
     kill = Fault("kill", kill_s * SECOND, learner=3, for_ns=down_s * SECOND)
-    tape_of(live(config, [kill], [(change_s, {"merge": "mean"})], snapshots), run)
-    if snapshots.exists():
-        snapshots.rename(run / "snapshots")
+    tape_of(live(config, [kill], [(change_s, {"merge": "mean"})], checkpoints), run)
+    if checkpoints.exists():
+        checkpoints.rename(run / "snapshots")
     page = visit("replay", run)
     data = timeline_data(wb.open_tape(run), explained=0)
     page.locator(".run-heading", has_text="merge = mean").wait_for()

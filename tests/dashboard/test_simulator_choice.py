@@ -15,7 +15,7 @@ from workbench.cluster_sim.hardware import PRESETS, Cluster, cluster_of
 from workbench.config import RunConfig
 from workbench.dashboard.auth import new_access
 from workbench.dashboard.folders import RunDirectories
-from workbench.dashboard.simulator.choice import SimulatorInputs, case_of, choice_in, codes, shown
+from workbench.dashboard.simulator.choice import SimulatorInputs, build_field_states, case_of, choice_in, codes
 from workbench.dashboard.site import Site
 from workbench.dashboard.urls import PageAddress, address_in
 from workbench.tape.outages import outages, read_simulated
@@ -113,7 +113,7 @@ def test_sliders_stand_near_their_values_and_reach_nothing_impossible(preset: st
     choice = SimulatorInputs(preset)
     case, _ = case_of(choice)
     assert case is not None
-    for key, field in shown(case, choice, 1).items():
+    for key, field in build_field_states(case, choice, 1).items():
         assert case_of(choice._replace(**{key: field.text}))[0] == case._replace(own=1 if key == "learners" else 0)
         for stop in field.stops:
             assert case_of(choice._replace(**{key: stop}))[1] == {}, (key, stop)

@@ -72,7 +72,7 @@ def test_a_run_outlasts_time_limits_and_a_preemption_and_replays(cluster, tmp_pa
     cluster.run("scancel", job)
     assert outcome(cluster, job) == ("CANCELLED", 3)
 
-    checkpoints = of_kind(journal.records(), Kind.SNAPSHOT_COMPLETED)
+    checkpoints = of_kind(journal.records(), Kind.CHECKPOINT_COMPLETED)
     merges = {sum(record.detail["versions"]) for record in checkpoints if len(record.detail["parts"]) == 2}
     assert [end.value in merges for end in of_kind(journal.records(), Kind.RUN_ENDED)] == [True] * 4
     assert wb.replay(run).report.bit_exact

@@ -47,9 +47,9 @@ def config(tmp_path_factory):
 @pytest.fixture(scope="module")
 def recorded(config, tmp_path_factory):
     folder = tmp_path_factory.mktemp("recorded")
-    snapshots = folder / "files" / "snapshots"
-    tape_of(live(config, [KILL], [TOGGLE], snapshots), folder / "run")
-    snapshots.rename(folder / "run" / "snapshots")
+    checkpoints = folder / "files" / "snapshots"
+    tape_of(live(config, [KILL], [TOGGLE], checkpoints), folder / "run")
+    checkpoints.rename(folder / "run" / "snapshots")
     return folder / "run"
 
 
@@ -70,7 +70,7 @@ def test_on_the_recorded_data_the_arms_are_the_run_and_a_fresh_run_without_the_t
 ):
     monkeypatch.setattr(arms, "PairDraws", recorded_draws_first)
     effect = wb.effect(run, without="outer_learning_rate", pairs=1).isel(pair=0)
-    fresh = tape_of(live(config, [KILL], snapshots=tmp_path / "files" / "snapshots"), tmp_path / "fresh")
+    fresh = tape_of(live(config, [KILL], checkpoints=tmp_path / "files" / "snapshots"), tmp_path / "fresh")
     for arm, tape in (("unchanged", wb.open_tape(run)), ("changed", fresh)):
         merges, losses = (tape["evals"][name].values[-3:] for name in ("merges", "loss"))
         assert effect["loss"].sel(arm=arm, merge=merges).values.tolist() == losses.tolist()
@@ -250,7 +250,7 @@ def test_a_run_is_calibrated_once_by_the_runs_that_one_would_train(run, config, 
 
     (stored,) = run.glob("effects/calibration-*/pair-0.json")
     for arm, length in (("unchanged", {}), ("changed", shorten_settings(config))):
-        fresh = tape_of(live(config.set(length), snapshots=tmp_path / f"files-{arm}" / "snapshots"), tmp_path / arm)
+        fresh = tape_of(live(config.set(length), checkpoints=tmp_path / f"files-{arm}" / "snapshots"), tmp_path / arm)
         loss = json.loads(stored.read_text())["arms"][arm]["points"][-1][6]
         # The durations of the steps that the kill prevented are drawn. The arms are 0.12 apart.
         assert loss == pytest.approx(fresh["evals"]["loss"].values[-1], abs=0.003)
@@ -303,10 +303,10 @@ def test_a_later_toggle_and_a_fault_beyond_the_horizon_are_named(run):
 
 @pytest.mark.slow
 def test_a_change_acts_after_a_rollback_and_downtime_is_no_training(config, tmp_path):
-    snapshots = tmp_path / "files" / "snapshots"
+    checkpoints = tmp_path / "files" / "snapshots"
     run = tmp_path / "run"
-    tape_of(live(config, snapshots=snapshots, losses=[(2.2, 100, True)]), run)
-    snapshots.rename(run / "snapshots")
+    tape_of(live(config, checkpoints=checkpoints, losses=[(2.2, 100, True)]), run)
+    checkpoints.rename(run / "snapshots")
     after = wb.effect(run, outer_learning_rate=0.1, from_round=13, pairs=1)
     assert after["fork_merge"] == 12 and after["final_loss_difference"].item() > 0.1
     assert wb.effect(run, outer_learning_rate=0.1, from_round=4, pairs=1)["duration_s"].max() < 10

@@ -79,7 +79,7 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run = launch(tiny(2, period=12, lead=6, snapshot_every=8, snapshots_kept=0), path)
     run.wait(rounds=5, timeout_s=GUARD_S)
     journal = Journal(path)
-    until(lambda: len(of_kind(journal.records(), Kind.SNAPSHOT_COMPLETED)) >= 2, "two snapshots lie on disk")
+    until(lambda: len(of_kind(journal.records(), Kind.CHECKPOINT_COMPLETED)) >= 2, "two snapshots lie on disk")
     kill_everything(run)
     return path
 
@@ -116,7 +116,7 @@ def resumed(killed: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str,
     """
     path = Path(shutil.copytree(killed, tmp_path_factory.mktemp("resumed") / "run"))
     until(lambda: open_tape(path).attrs["journal_offset"] == resumable(path).offset, "the tape reaches to its end")
-    first = of_kind(records_of(path), Kind.SNAPSHOT_COMPLETED)[0]
+    first = of_kind(records_of(path), Kind.CHECKPOINT_COMPLETED)[0]
     size = (path / "journal").stat().st_size
     least = journal_length(path, first.seq)
     cut = random.Random(7).randrange(least + (size - least) // 3, least + (size - least) // 2)

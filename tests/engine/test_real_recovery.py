@@ -99,12 +99,12 @@ def test_checkpoints_hold_every_learner_and_what_was_in_flight(
     manifest = read_manifest(recovered_run["path"] / "snapshots", number)
     assert set(manifest["learners"]) == {"0", "1", "2"}
     assert {entry["kind"] for entry in manifest["in_flight"]} <= {"fragment", "metadata"}
-    (complete,) = [r for r in of_kind(records, Kind.SNAPSHOT_COMPLETED) if r.value == number]
+    (complete,) = [r for r in of_kind(records, Kind.CHECKPOINT_COMPLETED) if r.value == number]
     for learner, part in manifest["learners"].items():
         assert all(base <= version for base, version in zip(part["base"], manifest["versions"], strict=True))
         (own,) = [
             r
-            for r in of_kind(records, Kind.SNAPSHOT_RECORDED)
+            for r in of_kind(records, Kind.CHECKPOINT_RECORDED)
             if r.process == process_of(int(learner)) and r.value == number
         ]
         assert (own.step, own.seq) == (part["step"], part["seq"])
@@ -130,7 +130,7 @@ def test_a_resume_from_a_checkpoint_begins_an_epoch_with_its_state(
     after = records[recovered_run["stopped_at"] :]
     (started,) = of_kind(after, Kind.SYNCER_STARTED)
     assert started.epoch == 1 and started.detail["cut"]["snapshot"] == recovered_run["snapshot"]
-    (complete,) = [r for r in of_kind(records, Kind.SNAPSHOT_COMPLETED) if r.value == recovered_run["snapshot"]]
+    (complete,) = [r for r in of_kind(records, Kind.CHECKPOINT_COMPLETED) if r.value == recovered_run["snapshot"]]
     restored = [r for r in of_kind(after, Kind.RESTORED) if learner_of(r.process) >= 0]
     assert {learner_of(r.process): r.step for r in restored} == {int(m): n for m, n in complete.detail["parts"].items()}
     first = {r.fragment: r.version for r in reversed(of_kind(after, Kind.MERGED))}

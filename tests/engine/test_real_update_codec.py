@@ -66,7 +66,7 @@ def test_lost_updates_and_kills_replay_with_two_merging_processes_and_local_slot
     journal = Journal(tmp_path / "run")
     with wb.launch(config, tmp_path / "run") as run:
         run.wait(rounds=6, timeout_s=GUARD_S)
-        until(lambda: of_kind(journal.records(), Kind.SNAPSHOT_COMPLETED), "another node would find a checkpoint")
+        until(lambda: of_kind(journal.records(), Kind.CHECKPOINT_COMPLETED), "another node would find a checkpoint")
         lose_updates_of(run, journal, 1)
         until_differences_are_folded(journal, "the learner has caught up")
         run.kill(1, down_s=0.1)

@@ -132,7 +132,7 @@ def test_a_run_goes_on_through_a_clock_that_is_set_back_and_forward(clock: Path,
     assert run.outcome() == (0, "")
     records = records_of(path)
     assert not of_kind(records, Kind.QUORUM_LOST)
-    assert {r.reason for r in of_kind(records, Kind.SNAPSHOT_ABANDONED)} <= {"run_ended"}
+    assert {r.reason for r in of_kind(records, Kind.CHECKPOINT_ABANDONED)} <= {"run_ended"}
     assert all(r.value < HOUR_S / 10 for r in of_kind(records, Kind.SELF_STOPPED)), "as long as it really stood still"
     assert {r.reason for r in of_kind(records, Kind.LEARNER_LOST)} <= {"left", "ended"}
     assert {r.reason for r in of_kind(records, Kind.PROCESS_ENDED)} == {"exit 0"}

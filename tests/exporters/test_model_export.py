@@ -63,7 +63,7 @@ def test_stored_weights_are_those_of_a_replay(run: TrainedRun) -> None:
     weights = wb.load_weights(run.tape)
     session = wb.replay(run.path)
     assert (weights.digest, weights.merges) == (f"{run.digest:016x}", 12)
-    checkpoint = wb.load_weights(run.path, snapshot=1)
+    checkpoint = wb.load_weights(run.path, checkpoint=1)
     assert checkpoint.merges == 5
     np.testing.assert_equal(checkpoint.params, session.weights(4))
     np.testing.assert_equal(weights.params, session.weights())

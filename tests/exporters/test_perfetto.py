@@ -12,7 +12,7 @@ import xarray as xr
 import workbench as wb
 from tests.analysis.runs import EVERY_FAULT, simulated, with_evals
 from tests.analysis.tapes import taped
-from workbench.exporters.perfetto import CONTRIBUTIONS, FOLDS, MERGES, ROUNDS, STEPS, known, pid
+from workbench.exporters.perfetto import CONTRIBUTIONS, FOLDS, MERGES, ROUNDS, STEPS, drop_missing, pid
 from workbench.protocol.records import SYNCER, Kind, process_of
 from workbench.tape.schema import MERGED
 
@@ -138,4 +138,4 @@ def test_an_empty_tape_gives_an_empty_trace(tmp_path: Path) -> None:
 
 
 def test_arguments_without_a_value_are_left_out() -> None:
-    assert known({"a": -1, "b": "", "c": float("nan"), "d": 0, "e": -0.5}) == {"d": 0, "e": -0.5}
+    assert drop_missing({"a": -1, "b": "", "c": float("nan"), "d": 0, "e": -0.5}) == {"d": 0, "e": -0.5}

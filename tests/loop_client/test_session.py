@@ -58,7 +58,7 @@ def test_a_step_gets_its_order_and_reports(tmp_path):
 
         stored = StateArrays([], script.ask("get_opt_state").opt_state, {}, {}).to_bytes()
         script.ask("set_opt_state")
-        script.ask("set_opt_state", opt_state=from_bytes(stored).moments)
+        script.ask("set_opt_state", opt_state=from_bytes(stored).opt_state)
         script.ask("finish")
         assert script.output() == (0, "True 4 [0.1, 0.1] set()\n")
 

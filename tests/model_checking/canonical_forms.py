@@ -76,7 +76,7 @@ def tidy_message(message: Message) -> Message:
 def tidy_syncer(state: SyncerState) -> None:
     """Level a syncer's state in place."""
     state.clock = ()
-    state.seq = state.changed_seq = state.snapshot_at = 0
+    state.seq = state.changed_seq = state.checkpoint_at = 0
     state.sync_since = [UNSET] * len(state.sync_since)
     state.xi_quorum = state.xi_sync = 0.0
     state.xi_quorum_known = state.xi_sync_known = False

@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[2]
 OWN_TYPES = {
     Kind.STEP_ENDED: details.StepDetail,
     Kind.MERGED: details.MergeDetail,
-    Kind.SNAPSHOT_ABANDONED: details.AbandonedDetail,
+    Kind.CHECKPOINT_ABANDONED: details.AbandonedDetail,
 }
 
 

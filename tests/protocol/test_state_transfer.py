@@ -27,13 +27,13 @@ def asked(talk: Talk) -> list[tuple[int, int]]:
     return sorted(requests, key=lambda request: request[1])
 
 
-def state_of(puppet: Puppet, number: int, snapshot: bool = False, handle: int = 77) -> msg.StateCopy:
-    facts = {"c_tokens": [0]} if snapshot else {}
+def state_of(puppet: Puppet, number: int, is_checkpoint: bool = False, handle: int = 77) -> msg.StateCopy:
+    facts = {"c_tokens": [0]} if is_checkpoint else {}
     return msg.StateCopy(
         learner=puppet.learner,
         incarnation=puppet.incarnation,
         number=number,
-        snapshot=snapshot,
+        is_checkpoint=is_checkpoint,
         copied=puppet.seq,
         step=puppet.n,
         base=list(puppet.base),
@@ -47,13 +47,13 @@ def state_of(puppet: Puppet, number: int, snapshot: bool = False, handle: int = 
     )
 
 
-def marks(talk: Talk, learner: int, snapshot: int) -> None:
+def marks(talk: Talk, learner: int, checkpoint: int) -> None:
     puppet = talk.puppets[learner]
     for channel in (msg.CONTROL, msg.BULK):
         talk.says(
             learner,
             msg.Mark(
-                snapshot,
+                checkpoint,
                 channel,
                 puppet.seq,
                 learner=learner,
@@ -80,10 +80,10 @@ def test_a_part_that_does_not_come_whole_gives_the_checkpoint_up_under_older_rul
     talk = begun(rules=DRAINED_LINKS)
     talk.give(ev.CheckpointRequested("test"))
     marks(talk, 0, 1)
-    talk.says(0, state_of(talk.puppets[0], 1, snapshot=True, handle=-1))
-    (record,) = talk.of(Kind.SNAPSHOT_ABANDONED)
+    talk.says(0, state_of(talk.puppets[0], 1, is_checkpoint=True, handle=-1))
+    (record,) = talk.of(Kind.CHECKPOINT_ABANDONED)
     assert (record.reason, record.detail) == ("damaged", {"damaged": "L0"})
-    assert [o for o in talk.orders if isinstance(o, DropCheckpoint)] and not talk.of(Kind.SNAPSHOT_COMPLETED)
+    assert [o for o in talk.orders if isinstance(o, DropCheckpoint)] and not talk.of(Kind.CHECKPOINT_COMPLETED)
     assert not [o for o in talk.orders if isinstance(o, KeepCheckpointPart)]
 
 
@@ -91,10 +91,10 @@ def test_a_checkpoint_of_which_every_learner_is_gone_is_given_up() -> None:
     talk = begun()
     talk.give(ev.CheckpointRequested("test"))
     for learner in range(2):
-        assert not talk.of(Kind.SNAPSHOT_ABANDONED)
+        assert not talk.of(Kind.CHECKPOINT_ABANDONED)
         talk.give(ev.Disconnected(talk.puppets[learner].connection))
-    assert [r.reason for r in talk.of(Kind.SNAPSHOT_ABANDONED)] == ["every learner is gone"]
-    assert talk.state.snapshot is None
+    assert [r.reason for r in talk.of(Kind.CHECKPOINT_ABANDONED)] == ["every learner is gone"]
+    assert talk.state.checkpoint is None
 
 
 def test_a_joiner_waits_for_the_cut_of_a_checkpoint_and_not_for_the_disk_under_older_rules() -> None:
@@ -105,11 +105,11 @@ def test_a_joiner_waits_for_the_cut_of_a_checkpoint_and_not_for_the_disk_under_o
     assert not asked(talk), "a state that leaves now would be behind the cut"
     for learner in range(2):
         marks(talk, learner, 1)
-        talk.says(learner, state_of(talk.puppets[learner], 1, snapshot=True, handle=learner + 50))
+        talk.says(learner, state_of(talk.puppets[learner], 1, is_checkpoint=True, handle=learner + 50))
     assert [o for o in talk.orders if isinstance(o, WriteCheckpoint)]
-    assert len(asked(talk)) == 1 and not talk.of(Kind.SNAPSHOT_COMPLETED)
+    assert len(asked(talk)) == 1 and not talk.of(Kind.CHECKPOINT_COMPLETED)
     talk.give(ev.CheckpointWritten(1, 9))
-    assert len(talk.of(Kind.SNAPSHOT_COMPLETED)) == 1 and len(asked(talk)) == 1
+    assert len(talk.of(Kind.CHECKPOINT_COMPLETED)) == 1 and len(asked(talk)) == 1
 
 
 def test_a_restarted_syncer_goes_on_numbering_its_requests_for_a_state() -> None:

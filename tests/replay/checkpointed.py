@@ -28,10 +28,10 @@ def train(text: Path, out: Path, settings: dict[str, Any]) -> Path:
 def train_and_go_back(text: Path, out: Path) -> Path:
     """Train with a live change of the learning rate, a kill, and a return to a checkpoint."""
     config = config_of(text, quorum=2, fold="delay_corrected").set(CHECKPOINTS)
-    snapshots = out.with_name(f"{out.name}-files") / "snapshots"
+    checkpoints = out.with_name(f"{out.name}-files") / "snapshots"
     kill = Fault("kill", 3 * SECOND, learner=1, for_ns=SECOND // 2)
-    tape_of(live(config, [kill], [(0.7, {"inner.rate": 0.003})], snapshots, losses=[(1.7, 0.3, True)]), out)
-    snapshots.rename(out / "snapshots")
+    tape_of(live(config, [kill], [(0.7, {"inner.rate": 0.003})], checkpoints, losses=[(1.7, 0.3, True)]), out)
+    checkpoints.rename(out / "snapshots")
     return out
 
 

@@ -93,7 +93,7 @@ def live(
     config: RunConfig,
     faults: Sequence[Fault] = (),
     changes: Changes = (),
-    snapshots: Path | None = None,
+    checkpoints: Path | None = None,
     wanted: Sequence[float] = (),
     losses: Losses = (),
     release_every_ns: int = 0,
@@ -104,7 +104,7 @@ def live(
     time [s] the run is resumed, back at its newest checkpoint or as it was.  Who is quarantined is released so often.
     """
     program = TrainingProgram(config, open_text(config.data))
-    numbers = JaxBackend(config, program, snapshots)
+    numbers = JaxBackend(config, program, checkpoints)
     plan = FaultPlan(tuple(faults))
     log: list[tuple[list[Input], list[Record]]] = []
 

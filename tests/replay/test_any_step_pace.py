@@ -23,7 +23,7 @@ def config(corpus_path):
 def test_a_run_with_faults_and_a_return_to_a_checkpoint_replays(config, tmp_path):
     faults = [fault for fault in FAULTS if not fault.persistent]
     run = live(
-        config.set(grace="none", eval_every=0), faults, snapshots=tmp_path, wanted=[0.5], losses=[(2.6, 0.2, True)]
+        config.set(grace="none", eval_every=0), faults, checkpoints=tmp_path, wanted=[0.5], losses=[(2.6, 0.2, True)]
     )
     assert any(record.kind == Kind.RESTORED for record in run.records)
     report = replayed(run)

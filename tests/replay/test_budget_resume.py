@@ -38,7 +38,7 @@ def kept_steps(records):
     for record in records:
         if record.kind == Kind.STEP_ENDED:
             steps.append(record)
-        elif record.kind == Kind.SNAPSHOT_RECORDED and record.process != SYNCER:
+        elif record.kind == Kind.CHECKPOINT_RECORDED and record.process != SYNCER:
             parts[record.value, record.process] = record.seq
         elif record.kind == Kind.SYNCER_STARTED and record.detail.get("cut"):
             checkpoint = record.detail["cut"]["snapshot"]
@@ -66,7 +66,7 @@ def test_a_loss_of_all_processes_keeps_the_budget(method, corpus_path, tmp_path)
     end_s = next(record.time_ns for record in calm if record.kind == Kind.RUN_ENDED) / SECOND
     losses = [(2.5, False), (2.5, True), ((last_step_s + end_s) / 2, False)]
     for number, (at_s, goes_back) in enumerate(losses):
-        run = live(config, snapshots=tmp_path / str(number), wanted=[1.2], losses=[(at_s, 0.5, goes_back)])
+        run = live(config, checkpoints=tmp_path / str(number), wanted=[1.2], losses=[(at_s, 0.5, goes_back)])
         check_budget(run.records)
         assert replayed(run).bit_exact
         assert Rerun(run.config, run.records).run(run.inputs).equal
@@ -76,7 +76,7 @@ def test_a_loss_of_all_processes_keeps_the_budget(method, corpus_path, tmp_path)
 def test_a_budget_of_time_goes_on_with_its_schedule_after_a_resume(corpus_path, tmp_path):
     config = config_of(corpus_path).set(SLOW).ending_at(seconds=4)
     for goes_back in (False, True):
-        run = live(config, snapshots=tmp_path / str(goes_back), wanted=[1.2], losses=[(2.5, 0.0, goes_back)])
+        run = live(config, checkpoints=tmp_path / str(goes_back), wanted=[1.2], losses=[(2.5, 0.0, goes_back)])
         rates = [step.detail["measures"]["learning_rate"] for step in kept_steps(run.records)]
         assert rates[-1] == pytest.approx(config.inner.rate * config.inner.final_fraction, rel=0.25)
         assert replayed(run).bit_exact

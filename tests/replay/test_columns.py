@@ -67,7 +67,7 @@ MUTATIONS: dict[tuple[Kind, str], Mutation] = {
     (Kind.STATE_ADOPTED, "peer"): Mutation(more, ITSELF, adopted("peer")),
     (Kind.STATE_ADOPTED, "version"): Mutation(more, ITSELF, adopted("peer")),
     (Kind.STATE_ADOPTED, "value"): Mutation(more, ITSELF, adopted("snapshot")),
-    (Kind.SNAPSHOT_RECORDED, "value"): Mutation(more, LATER, taken),
+    (Kind.CHECKPOINT_RECORDED, "value"): Mutation(more, LATER, taken),
     (Kind.STEP_ENDED, "global_step"): Mutation(more, LATER, lambda r: r.step == 4),
     (Kind.STEP_ENDED, "detail.batch"): Mutation(lambda value: value - 1),
     (Kind.STEP_ENDED, "detail.accumulation"): Mutation(lambda value: value - 1),
@@ -100,7 +100,7 @@ MUTATIONS: dict[tuple[Kind, str], Mutation] = {
     (Kind.FAULT_APPLIED, "kind"): Mutation(lambda _: Kind.PULL_REFUSED, LATER),
     (Kind.MERGED, "kind"): Mutation(lambda _: Kind.MERGE_COMMITTED, LATER),
     (Kind.SETTING_APPLIED, "kind"): Mutation(lambda _: Kind.PULL_REFUSED, LATER, lambda r: r.step == 5),
-    (Kind.SNAPSHOT_RECORDED, "kind"): Mutation(lambda _: Kind.PULL_REFUSED, LATER, taken),
+    (Kind.CHECKPOINT_RECORDED, "kind"): Mutation(lambda _: Kind.PULL_REFUSED, LATER, taken),
     **{(kind, "process"): Mutation(more, LATER) for kind in COLUMNS_READ},
 }
 """Columns that need more than `more` at the event itself."""
@@ -228,7 +228,7 @@ def test_replay_reads_no_other_column(run: Live) -> None:
 
 def _scrubbed(record: Record) -> Record:
     """A record in which everything that replay does not read is something else."""
-    of_both = record.kind in (Kind.SNAPSHOT_RECORDED, Kind.RESTORED)
+    of_both = record.kind in (Kind.CHECKPOINT_RECORDED, Kind.RESTORED)
     of_one = record.kind in COLUMNS_READ and (record.process == SYNCER) == (record.kind == Kind.MERGED)
     belongs = of_both or of_one
     read = COLUMNS_READ[Kind(record.kind)] if belongs else ()

@@ -128,7 +128,7 @@ def test_declined_rounds_count_for_evaluations_checkpoints_and_the_end(corpus_pa
     rounds = [record.round for record in records if record.kind == Kind.MERGED]
     assert min(np.diff(rounds[:-1])) >= 5 and 2 < run.merges < 15
     assert {record.steps for record in records if record.kind == Kind.EVALUATED} == set(range(run.merges + 1))
-    assert sum(record.kind == Kind.SNAPSHOT_COMPLETED for record in records) == 2
+    assert sum(record.kind == Kind.CHECKPOINT_COMPLETED for record in records) == 2
     assert summary(run.path).state == FINISHED
     with pytest.raises(ConfigError):
         cut_for(resumable(run.path), None, intact=True)

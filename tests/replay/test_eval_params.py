@@ -88,7 +88,7 @@ def test_recomputed_and_exported_weights_and_a_warm_start_are_the_stored_ones(ru
 @pytest.mark.slow
 def test_a_checkpoint_a_later_evaluation_and_the_loss_gain_agree(run, loss_of, tmp_path):
     run = shutil.copytree(run, tmp_path / "run")
-    weights = wb.load_weights(run, snapshot=2)
+    weights = wb.load_weights(run, checkpoint=2)
     merges = weights.merges
     tape = wb.open_tape(run)
     assert_equal(wb.replay(run).weights(merges - 1), weights.params)
@@ -127,7 +127,9 @@ def test_damaged_ones_are_refused_and_send_a_resume_back(run, tmp_path):
 @pytest.mark.slow
 def test_they_survive_a_return_to_a_checkpoint_and_follow_a_live_change(corpus_path, tmp_path):
     config = config_of(corpus_path, eval_every=4).set(outer="optax(name='schedule_free_sgd', rate=0.5)")
-    run = live(config, changes=[(2.0, {"outer": "sgd"})], snapshots=tmp_path, wanted=[0.95], losses=[(1.3, 0.2, True)])
+    run = live(
+        config, changes=[(2.0, {"outer": "sgd"})], checkpoints=tmp_path, wanted=[0.95], losses=[(1.3, 0.2, True)]
+    )
     merged = [record for record in run.records if record.kind == Kind.MERGED]
     kinds = {(r.epoch, r.detail["outer"] == "sgd", "eval_digest" in r.detail) for r in merged}
     assert kinds == {(0, False, True), (1, False, True), (1, True, False)}

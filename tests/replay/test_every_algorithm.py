@@ -27,7 +27,7 @@ def test_a_lost_run_goes_on_as_if_nothing_had_been_and_replays(
     keys: dict[str, Any] = {"rounds": 16, "lead": 0, "quorum": 3, "overlap": 1, "recovery": "peer", **parts}
     config = config_of(corpus_path, inner=InnerConfig("muon", batch=2, warmup=5, rate=1e-2), **keys)
     whole = live(config)
-    broken = live(config, snapshots=tmp_path, wanted=[0.95], losses=[(1.3, 0.2, True)])
+    broken = live(config, checkpoints=tmp_path, wanted=[0.95], losses=[(1.3, 0.2, True)])
     assert sum(r.kind == Kind.RESTORED and not r.process for r in broken.records) == 1
     assert broken.digest == whole.digest
     report = replayed(broken)
@@ -38,7 +38,7 @@ def test_a_lost_run_goes_on_as_if_nothing_had_been_and_replays(
 @pytest.mark.parametrize("method", METHODS)
 def test_a_method_goes_on_after_a_loss_and_replays(method: str, corpus_path: Path, tmp_path: Path) -> None:
     config = config_of(corpus_path, rounds=32).set(method=method)
-    broken = live(config, snapshots=tmp_path, wanted=[0.95], losses=[(2.4, 0.2, True)])
+    broken = live(config, checkpoints=tmp_path, wanted=[0.95], losses=[(2.4, 0.2, True)])
     merges = {(r.fragment, r.version) for r in broken.records if r.kind == Kind.MERGED}
     declined = {r.round for r in broken.records if r.reason == DECLINED}
     assert len(merges) == config.rounds if not declined else 1 < len(merges) < config.rounds

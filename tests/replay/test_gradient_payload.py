@@ -96,7 +96,7 @@ def test_the_others_go_on_without_a_killed_learner_and_wait_for_it_once_it_is_ba
 @pytest.mark.parametrize("to_checkpoint", [False, True])
 def test_a_run_that_is_lost_and_resumed_ends_with_the_same_bits(elastic, tmp_path, to_checkpoint):
     config = elastic.set(rounds=24)
-    resumed = live(config, snapshots=tmp_path, wanted=[1.25], losses=[(2.0, 0.5, to_checkpoint)])
+    resumed = live(config, checkpoints=tmp_path, wanted=[1.25], losses=[(2.0, 0.5, to_checkpoint)])
     assert replayed(resumed).bit_exact
     if to_checkpoint:  # without one, a learner's interrupted step is made with its next batch
         assert resumed.digest == live(config).digest

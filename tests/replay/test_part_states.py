@@ -95,7 +95,7 @@ def sparta(local, update, ctx, *, share=0.05):
 
 def disturbed(config, folder, faults=(RESTART,)):
     """Return a run with faults and a return to a checkpoint, after checking that it replays."""
-    run = live(config, faults, snapshots=folder, wanted=[1.7], losses=[(3.6, 0.5, True)])
+    run = live(config, faults, checkpoints=folder, wanted=[1.7], losses=[(3.6, 0.5, True)])
     assert run.records[-1].epoch == 1 and not any(map(failure_of, run.records))
     report = replayed(run)
     assert report.bit_exact, report.first_difference

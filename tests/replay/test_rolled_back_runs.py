@@ -22,7 +22,7 @@ def run(corpus_path, tmp_path_factory):
     changes = [(0.7, {"merge": "mean"}), (1.8, {"outer_rate": 0.1})]
     config = config_of(corpus_path, eval_every=4)
     folder = tmp_path_factory.mktemp("checkpoints")
-    return live(config, changes=changes, snapshots=folder, wanted=[1.0], losses=[(2.4, 0.2, True)])
+    return live(config, changes=changes, checkpoints=folder, wanted=[1.0], losses=[(2.4, 0.2, True)])
 
 
 @pytest.fixture(scope="module")

@@ -62,7 +62,7 @@ def test_with_the_newest_copy_they_do(streaming, digest_in_lock_step):
 
 @pytest.mark.slow
 def test_a_checkpoint_keeps_the_copies_that_wait_for_their_pull(streaming, digest_in_lock_step, tmp_path):
-    run = live(streaming.set(UNEVEN), snapshots=tmp_path, wanted=[1.5], losses=[(2.6, 0.2, True)])
+    run = live(streaming.set(UNEVEN), checkpoints=tmp_path, wanted=[1.5], losses=[(2.6, 0.2, True)])
     assert has_older_copy(tmp_path, 1)
     assert run.digest == digest_in_lock_step
     assert replayed(run).bit_exact
@@ -81,7 +81,7 @@ def test_a_run_with_every_kind_of_fault_replays(streaming):
 def test_a_replay_and_a_what_if_begin_at_such_a_checkpoint(streaming, tmp_path):
     path = tmp_path / "run"
     checkpoints = tmp_path / "files" / "snapshots"
-    tape_of(live(streaming.set(UNEVEN).set(checkpointed.CHECKPOINTS), snapshots=checkpoints), path)
+    tape_of(live(streaming.set(UNEVEN).set(checkpointed.CHECKPOINTS), checkpoints=checkpoints), path)
     assert has_older_copy(checkpoints, 3)
     checkpoints.rename(path / "snapshots")
     assert check_every_checkpoint(path) == [1, 2, 3]

@@ -58,7 +58,7 @@ def test_every_base_has_the_syncers_bits_under_all_faults_and_the_run_replays(co
     lossy = Fault("loss", SECOND, learner=2, for_ns=2 * SECOND, share=0.3)
     deaf = Fault("cut_down", 5 * SECOND, learner=2, for_ns=SECOND)
     config = config_of(corpus_path, quorum=2, rounds=64, **INT4)
-    run = live(config, [*FAULTS, lossy, deaf], snapshots=tmp_path, wanted=[0.7], losses=[(7.0, 0.2, True)])
+    run = live(config, [*FAULTS, lossy, deaf], checkpoints=tmp_path, wanted=[0.7], losses=[(7.0, 0.2, True)])
     merged = {(r.fragment, r.version, r.digest) for r in of_kind(run.records, Kind.MERGED)}
     assert len(folded) > 100 and {fold for fold in folded if fold[1]} <= merged
     sent = of_kind(run.records, Kind.UPDATE_SENT)
@@ -71,7 +71,7 @@ def test_every_base_has_the_syncers_bits_under_all_faults_and_the_run_replays(co
 @pytest.mark.slow
 def test_a_run_that_returns_to_a_checkpoint_has_the_remainder_and_ends_with_the_same_bits(corpus_path, tmp_path):
     config = config_of(corpus_path, rounds=16, lead=0, quorum=3, overlap=1, update_codec="one_bit")
-    assert live(config, snapshots=tmp_path, wanted=[0.95], losses=[(1.3, 0.2, True)]).digest == live(config).digest
+    assert live(config, checkpoints=tmp_path, wanted=[0.95], losses=[(1.3, 0.2, True)]).digest == live(config).digest
 
 
 @pytest.mark.slow

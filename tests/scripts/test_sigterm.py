@@ -36,7 +36,7 @@ def test_sigterm_to_every_process_saves_a_script_below_a_shell(tmp_path):
     with pytest.raises(Terminated):
         train_until_signalled(tmp_path / "run", ["sh", "-c", f"{shlex.join(command())}; true"], terminate_all)
     records = read_journal(tmp_path / "run" / "journal").records
-    assert [list(r.detail["parts"]) for r in records if r.kind == Kind.SNAPSHOT_COMPLETED] == [["0"]]
+    assert [list(r.detail["parts"]) for r in records if r.kind == Kind.CHECKPOINT_COMPLETED] == [["0"]]
     assert not copies()
 
 

@@ -26,5 +26,5 @@ def rewrite_header(run: Path, **facts: Any) -> None:
     assert raw.startswith(old)
     folder.journal.write_bytes(pack_frame(HEADER, encode(header | facts)) + raw[len(old) :])
     shutil.rmtree(folder.tape, ignore_errors=True)
-    for history in folder.snapshots.glob("*/history"):
+    for history in folder.checkpoints.glob("*/history"):
         history.unlink()

@@ -257,7 +257,7 @@ def test_another_runs_tape_is_not_written(tmp_path: Path) -> None:
 def test_run_folder_is_made_once(tmp_path: Path) -> None:
     folder = create_run_folder(tmp_path / "runs" / "a", "learners = 4\n")
     assert folder.config.read_text() == "learners = 4\n" and folder.config.stat().st_mode & 0o777 == 0o600
-    assert open_run_folder.__doc__ and folder.snapshots.is_dir() and folder.logs.is_dir()
+    assert open_run_folder.__doc__ and folder.checkpoints.is_dir() and folder.logs.is_dir()
     with pytest.raises(ConfigError, match=r"holds a run; .*--out .*a-2$"):
         create_run_folder(tmp_path / "runs" / "a", "")
     (tmp_path / "other").mkdir()

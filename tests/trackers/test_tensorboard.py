@@ -27,7 +27,7 @@ def evaluated(merges: int) -> Record:
 
 
 SITTINGS = (
-    [merged(10), Record(Kind.SNAPSHOT_RECORDED, SYNCER, 1, 0, 0), merged(20), merged(30), merged(40)],
+    [merged(10), Record(Kind.CHECKPOINT_RECORDED, SYNCER, 1, 0, 0), merged(20), merged(30), merged(40)],
     [evaluated(3), merged(50)],
     [Record(Kind.SYNCER_STARTED, SYNCER, 2, 0, 0, detail={"cut": {"versions": [1]}}), evaluated(1), merged(21)],
 )

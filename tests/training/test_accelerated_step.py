@@ -105,7 +105,7 @@ def test_donation_spares_a_state_that_a_checkpoint_holds():
     weights = learner.params.read_fragments()
     learner.publisher.publish()
     learner.step(2, 2)
-    assert held.arrays(learner.fragmentation).moments[0] == 1  # Adam's count
+    assert held.arrays(learner.fragmentation).opt_state[0] == 1  # Adam's count
     np.testing.assert_array_equal(learner.contributions.capture(0, 1, "f32").payload, weights[0])
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.models.reference_modules import build, cross_entropy
 from workbench.config import RunConfig
-from workbench.datasets import Corpus, yardstick_of
+from workbench.datasets import Corpus, identify_validation_set
 from workbench.training.initial_weights import initial_weights
 from workbench.training.program import TrainingProgram, run_header
 from workbench.training.validation import _shared_loss, compiled_loss
@@ -36,7 +36,7 @@ def test_the_validation_set_is_the_same_at_every_batch_size(config: RunConfig, c
     ]
     assert stored[0] == stored[1]
     assert (stored[0]["sequences"], stored[0]["context"], stored[0]["text_bytes"]) == (16, 16, corpus.heldout.size)
-    assert yardstick_of(config.set(eval_batches=3), corpus_rows(corpus)).digest != stored[0]["digest"]
+    assert identify_validation_set(config.set(eval_batches=3), corpus_rows(corpus)).digest != stored[0]["digest"]
 
 
 def corpus_rows(corpus: Corpus) -> list[dict[str, Any]]:

@@ -122,7 +122,7 @@ def test_every_reader_has_the_whole_model(config, run, tmp_path):
     replayed = wb.replay(run)
     assert replayed.bit_exact
     assert unchanged_names(stored, initial) == FROZEN
-    assert unchanged_names(wb.load_weights(run, snapshot=1).params, initial) == FROZEN
+    assert unchanged_names(wb.load_weights(run, checkpoint=1).params, initial) == FROZEN
     assert unchanged_names(replayed.weights(5), initial) == FROZEN
     exported = load_file(wb.export(run, "safetensors", tmp_path / "model.safetensors"))
     for params in (replayed.report.weights(), wb.load_weights(run, recompute=True).params, exported):

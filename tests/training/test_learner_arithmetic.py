@@ -299,8 +299,8 @@ def test_a_state_with_a_nonfinite_part_is_unsound(arithmetic: LearnerArithmetic,
 def test_a_mean_of_squares_below_zero_is_no_state(arithmetic: LearnerArithmetic) -> None:
     arithmetic.step(1, 1)
     state = arithmetic.state.hold().arrays(arithmetic.fragmentation)
-    turned = [-leaf if leaf.dtype == np.float32 and leaf.min() >= 0 else leaf for leaf in state.moments]
-    assert arithmetic.state.is_sound(state) and not arithmetic.state.is_sound(state._replace(moments=turned))
+    turned = [-leaf if leaf.dtype == np.float32 and leaf.min() >= 0 else leaf for leaf in state.opt_state]
+    assert arithmetic.state.is_sound(state) and not arithmetic.state.is_sound(state._replace(opt_state=turned))
 
 
 def test_a_codec_remembers_what_was_taken(config: RunConfig, program: TrainingProgram) -> None:

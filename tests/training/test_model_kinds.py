@@ -35,7 +35,7 @@ def run_of(kind: str, corpus_path: Path, folder: Path) -> Live:
     base: RunConfig = config_of(corpus_path, learners=2, rounds=40, period=4, fragments=4, eval_every=10)
     kill = Fault("kill", SECOND // 2, learner=1, for_ns=SECOND // 10)
     config = base.set(changes_of(kind, folder))
-    return live(config, [kill], snapshots=folder / "snapshots", wanted=[1.5], losses=[(2.0, 0.1, True)])
+    return live(config, [kill], checkpoints=folder / "snapshots", wanted=[1.5], losses=[(2.0, 0.1, True)])
 
 
 @pytest.mark.slow_except("moe")

@@ -183,7 +183,7 @@ def test_an_optimiser_passes_checkpoints_and_a_kill_or_is_refused(name, tmp_path
     plain = train(tmp_path / "plain", optimizer, KILL, checkpoint_every=0)
     saved = train(tmp_path / "saved", optimizer, KILL, checkpoint_every=2)
     assert adoptions(plain) == adoptions(saved) == [(1, "peer")]
-    assert len(records_of(saved, Kind.SNAPSHOT_COMPLETED)) >= 3
+    assert len(records_of(saved, Kind.CHECKPOINT_COMPLETED)) >= 3
     assert 1 in records_of(saved, Kind.MERGED)[-1].detail["learners"]
     assert np.isfinite(weights_of(plain)).all()
     np.testing.assert_array_equal(weights_of(saved), weights_of(plain))

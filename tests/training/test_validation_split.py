@@ -13,7 +13,7 @@ from workbench.cli.main import main
 from workbench.config import from_toml, load, to_toml
 from workbench.config.custom_code import array_files, sources
 from workbench.config.validate import idle_in
-from workbench.datasets import corpus_of, yardstick_of
+from workbench.datasets import corpus_of, identify_validation_set
 from workbench.training.custom_data import CustomLoader
 from workbench.training.program import TrainingProgram
 from workbench.training.token_counts import resolve_epochs
@@ -153,7 +153,7 @@ def test_only_the_share_to_hold_out_has_no_effect():
 
 def test_the_split_alone_identifies_the_validation_set():
     def identify(data, split, **settings):
-        return yardstick_of(config_of(data, split, **settings), manifest=[])
+        return identify_validation_set(config_of(data, split, **settings), manifest=[])
 
     expected = identify(TRAIN, SPLIT)
     assert expected.sequences == 21
@@ -190,7 +190,7 @@ def test_summaries_show_the_scalar_metrics(run, capsys):
 
 def test_the_baseline_and_a_copy_of_the_run_have_the_split(run, tmp_path, monkeypatch):
     copied = shutil.copytree(run.path, tmp_path / "copied")
-    assert yardstick_of(wb.baseline(copied), manifest=[]) == run.tape.wb.yardstick()
+    assert identify_validation_set(wb.baseline(copied), manifest=[]) == run.tape.wb.yardstick()
     monkeypatch.setattr(array_files, "_folders", {})  # as in another process
     monkeypatch.setattr(sources, "_sources", {})
     with pytest.raises(wb.ConfigError, match="trust"):

@@ -67,12 +67,12 @@ def test_places_and_times_belong_together(edges: list[float], times: list[float]
     ends = ends[ends[:, 1] - ends[:, 0] > 0.2]
     gaps = IdleGaps(ends[:, 0], ends[:, 1], 0.1)
     ordered = np.sort(np.array(times))
-    places = gaps.shown(ordered)
+    places = gaps.locate(ordered)
     assert (np.diff(places) >= -1e-9).all()
     outside = ~((ordered[:, None] > ends[:, 0] + 0.1 - 1e-6) & (ordered[:, None] < ends[:, 1] + 1e-6)).any(1)
     removed_s = (ordered[:, None] > ends[:, 1]) @ (ends[:, 1] - ends[:, 0] - 0.1)
     assert np.allclose((places + removed_s)[outside], ordered[outside])
-    assert NONE.shown(3.5) == 3.5
+    assert NONE.locate(3.5) == 3.5
 
 
 def test_lanes_with_narrow_gaps_say_the_real_times(idle: Tables) -> None:

@@ -192,7 +192,7 @@ def test_a_resumed_run_ends_at_the_same_budget_and_what_it_rolled_back_does_not_
     text = tmp_path / "counting.bin"
     text.write_bytes(np.arange(20_000, dtype=np.int64).astype(np.uint8).tobytes())
     config = small_config(text, eval_every=0).ending_at(tokens=3000)
-    run = live(config, snapshots=tmp_path / "snapshots", wanted=[1.0], losses=[(1.5, 0.5, True)])
+    run = live(config, checkpoints=tmp_path / "snapshots", wanted=[1.0], losses=[(1.5, 0.5, True)])
     [over] = [r for r in run.records if r.kind == Kind.RUN_ENDED]
     shares = ledger.ledger_of(tables_of_records(run.records)).totals()
     kept = shares["tokens_processed"] - shares["tokens_rolled_back"]

@@ -32,7 +32,7 @@ def narrow_link(bytes_per_s):
 
 
 def completed(world):
-    return of_kind(world, Kind.SNAPSHOT_COMPLETED)
+    return of_kind(world, Kind.CHECKPOINT_COMPLETED)
 
 
 def status_of(world):
@@ -74,7 +74,7 @@ def test_a_part_that_flows_is_awaited_and_costs_its_learner_no_merge():
     keys = {"snapshot_every_s": 15.0, "state_limit_s": 3.0}
     without = finished(small_world(narrow_link(4000)))
     world = finished(small_world(narrow_link(4000), **keys))
-    began = {r.value: r.time_ns for r in of_kind(world, Kind.SNAPSHOT_RECORDED) if r.process == SYNCER}
+    began = {r.value: r.time_ns for r in of_kind(world, Kind.CHECKPOINT_RECORDED) if r.process == SYNCER}
     assert [list(r.detail["parts"]) for r in completed(world)[:4]] == [["0", "1"]] * 4
     assert completed(world)[0].time_ns - began[1] > 2 * keys["state_limit_s"] * SECOND
     assert contributors(world) == contributors(without) and sum(1 in merge for merge in contributors(world)) > 30
@@ -148,7 +148,7 @@ def test_a_clean_stop_saves_the_last_merge_and_every_learner_s_last_step():
     ids=["older rules", "no time", "no merge yet"],
 )
 def test_stops_that_save_nothing(rules, at_s, save_within_ns):
-    assert not of_kind(stopped(small_world(rules=rules), at_s, save_within_ns), Kind.SNAPSHOT_RECORDED)
+    assert not of_kind(stopped(small_world(rules=rules), at_s, save_within_ns), Kind.CHECKPOINT_RECORDED)
 
 
 def test_a_stop_with_a_notice_does_not_wait_beyond_it():

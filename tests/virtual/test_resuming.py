@@ -53,7 +53,7 @@ def losses_by_step(run: Live, epoch: int) -> dict[tuple[int, int], float]:
 def test_in_lock_step_a_resumed_run_is_the_unbroken_one_bit_for_bit(corpus_path: Path, tmp_path: Path) -> None:
     keys: dict[str, Any] = {"rounds": 24, "lead": 0, "quorum": 3, "overlap": 1, "codec": "bf16", "recovery": "peer"}
     whole = live(config_of(corpus_path, **keys))
-    broken = live(config_of(corpus_path, **keys), snapshots=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
+    broken = live(config_of(corpus_path, **keys), checkpoints=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
     unbroken = losses_by_step(whole, 0)
     again = losses_by_step(broken, 1)
     restored = [r for r in broken.records if r.kind == Kind.RESTORED and r.process]
@@ -70,7 +70,7 @@ def test_in_lock_step_a_resumed_run_is_the_unbroken_one_bit_for_bit(corpus_path:
 def test_the_first_step_after_a_resume_has_the_loss_of_the_unbroken_run(corpus_path: Path, tmp_path: Path) -> None:
     keys: dict[str, Any] = {"rounds": 40, "recovery": "peer"}
     whole = live(config_of(corpus_path, **keys))
-    broken = live(config_of(corpus_path, **keys), snapshots=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
+    broken = live(config_of(corpus_path, **keys), checkpoints=tmp_path / "s", wanted=[1.05], losses=[(1.6, 0.2, True)])
     unbroken = losses_by_step(whole, 0)
     again = losses_by_step(broken, 1)
     for record in (r for r in broken.records if r.kind == Kind.RESTORED and r.process):

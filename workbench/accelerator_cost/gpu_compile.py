@@ -100,8 +100,8 @@ def lower_step(config: RunConfig, gpu: Gpu, devices: Sequence[Any]) -> jax.stage
     """Return the step as a learner on such GPUs gives it to XLA; ``devices`` stand for them, and may be CPUs."""
     step = _step_on(config, devices)
     inner = config.inner
-    micro_batches = (inner.accumulation,) if inner.accumulation > 1 else ()
-    batch = jax.ShapeDtypeStruct((*micro_batches, inner.batch, config.model.context + 1), np.int32)
+    micro_batches = (inner.gradient_accumulation_steps,) if inner.gradient_accumulation_steps > 1 else ()
+    batch = jax.ShapeDtypeStruct((*micro_batches, inner.batch_size, config.model.seq_len + 1), np.int32)
     options: dict[str, Any] = {"donate_argnums": 1} if step.donates_on("gpu") else {}
     if step.mesh is None:
         options["in_shardings"] = SingleDeviceSharding(devices[0])

@@ -45,8 +45,9 @@ class StepEstimate(NamedTuple):
     """One chip's part of a step.
 
     ``state`` is params, frozen tensors and opt_state, ``memory`` the peak with them [bytes]. ``seconds`` is the time by
-    kind of pass (`workbench.accelerator_cost.roofline`), and ``traffic`` what they read and write [bytes]. ``utilisation`` is
-    the MFU at that time, from 0 to 1. It is optimistic: vector arithmetic and the exchange between chips are free.
+    kind of pass (`workbench.accelerator_cost.roofline`), and ``traffic`` what they read and write [bytes].
+    ``utilisation`` is the MFU at that time, from 0 to 1.
+    It is optimistic: vector arithmetic and the exchange between chips are free.
     """
 
     attention: KernelChoice
@@ -76,19 +77,21 @@ def estimate_step(config: RunConfig, chip: Chip) -> StepEstimate:
     model = share.model
     inner = share.inner
     step = get_train_step(model, inner, fragmentation_of(share).tensors)
-    shape = (inner.accumulation, inner.batch, model.context + 1)
-    batch = jax.ShapeDtypeStruct(shape if inner.accumulation > 1 else shape[1:], np.int32)
+    shape = (inner.gradient_accumulation_steps, inner.batch_size, model.seq_len + 1)
+    batch = jax.ShapeDtypeStruct(shape if inner.gradient_accumulation_steps > 1 else shape[1:], np.int32)
     arguments: tuple[Any, ...] = (*step.shapes, batch, ZERO_INPUTS, step.frozen_shapes)
     jaxpr = jax.make_jaxpr(step.get_function(attention.kernel))(*arguments)
     head_bytes = model.head_size * np.dtype(DTYPES[model.dtype]).itemsize
-    cost = program_cost(jaxpr, chip, causal_share(model.context, head_bytes))
+    cost = program_cost(jaxpr, chip, causal_share(model.seq_len, head_bytes))
 
     params = nbytes_of(step.shapes[0])
     opt_state = nbytes_of(step.shapes[1]) // shards
     state = params + nbytes_of(step.frozen_shapes) + opt_state
     outputs = params + (0 if step.donates_on("tpu") else opt_state)
     memory = state + max(outputs, cost.temporaries)  # until the outputs are written, XLA uses their buffers
-    tokens = config.inner.accumulation * config.inner.batch * model.context / size_of(config.inner.mesh)
+    tokens = (
+        config.inner.gradient_accumulation_steps * config.inner.batch_size * model.seq_len / size_of(config.inner.mesh)
+    )
     utilisation = flops_per_token(config.model) * tokens / chip.peak / sum(cost.seconds.values())
     return StepEstimate(attention, state, memory, cost.seconds, cost.traffic, utilisation)
 
@@ -98,5 +101,5 @@ def _share_of_chip(config: RunConfig) -> RunConfig:
     axes = parse_mesh(config.inner.mesh)
     model = config.model
     divided = {name: -(-getattr(model, name) // axes.get(MODEL, 1)) for name in ("heads", "kv_heads", "mlp", "vocab")}
-    inner = replace(config.inner, mesh="", batch=config.inner.batch // axes.get(DATA, 1))
+    inner = replace(config.inner, mesh="", batch=config.inner.batch_size // axes.get(DATA, 1))
     return replace(config, model=replace(model, head_dim=model.head_size, **divided), inner=inner)

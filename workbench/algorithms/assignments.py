@@ -36,9 +36,9 @@ from workbench.config.keys import (
     SETTINGS,
     expand_grace,
     live_value,
+    quote_value,
     require_live,
     resolve_options,
-    shown,
     slot_of,
     with_options,
 )
@@ -219,7 +219,7 @@ def _scalar(key: str, value: Any) -> Any:
     if getattr(value, "shape", None) == ():
         value = value.item()
     if isinstance(value, int) and abs(value) > INT_MAX:
-        raise ConfigError(f"{documented_key(key)} = {shown(value)} is too large", code="out_of_range", key=key)
+        raise ConfigError(f"{documented_key(key)} = {quote_value(value)} is too large", code="out_of_range", key=key)
     if not isinstance(value, int | float | str | None):
         line = f"{documented_key(key)} is of type {type(value).__name__}; allowed from a policy: a number or a text"
         raise ConfigError(line, code="wrong_type", key=key)

@@ -39,7 +39,7 @@ from workbench.algorithms.part_errors import note_error
 from workbench.algorithms.time_limit import TimeLimitExceeded, enforce_time_limit
 from workbench.algorithms.weights import WEIGHTS, WeightRule
 from workbench.config.calling import ARGUMENTS, Arguments, binding_of, call, is_state_or_context
-from workbench.config.custom_code.inspection import plain, signature_of
+from workbench.config.custom_code.inspection import signature_of, unwrap_function
 from workbench.config.registry import (
     PartSpec,
     function_of,
@@ -270,7 +270,7 @@ def merge_rule(function: F) -> F:
     ... def largest(v, w, state, *, scale=1.0):
     ...     return scale * v[w.argmax()]
     """
-    plain(function)  # refuses other callables
+    unwrap_function(function)  # refuses other callables
     if not _has_merge_rule_signature(function):
         raise ConfigError(
             f"{function.__name__} takes other arguments than a merge rule; write def {function.__name__}(v, w, state, "

@@ -33,7 +33,7 @@ from workbench.analysis.metrics.validation import efficiency, tokens_to, validat
 from workbench.analysis.metrics.versions_behind import behind
 from workbench.analysis.patterns import find
 from workbench.analysis.run_summary import summary, within
-from workbench.analysis.tables import yardstick
+from workbench.analysis.tables import read_validation_set
 from workbench.replay import weights
 from workbench.reporting.caveat import Caveat
 from workbench.reporting.finding import Finding
@@ -61,7 +61,7 @@ def _method(function: Callable[Concatenate[Any, P], R], needs: str = "") -> Call
 
     @wraps(function)
     def method(self: TapeAccessor, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        if reason := self.untold.get(name) or self.untold.get(needs):
+        if reason := self.unsupported.get(name) or self.unsupported.get(needs):
             raise TapeError(f"this tape has no {name}: {reason}")
         try:
             signature(function).bind(self._tree, *args, **kwargs)
@@ -118,7 +118,8 @@ class TapeAnalyses(TapeAccessor):
     tokens_to = _method(tokens_to)
     why = _method(why)
     within = _method(within)
-    yardstick = _method(yardstick)
+    validation_set = _method(read_validation_set)
+    yardstick = validation_set  # released name
 
     # The one list of metrics. A line here makes the method, its row of ACCESSORS and its reference entry.
     behind = _metric(behind)

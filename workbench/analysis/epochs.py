@@ -27,13 +27,13 @@ def _measure_epoch_tokens(tape: xr.DataTree, tables: Tables) -> float | None:
     config = tables.config
     corpus_tokens = epoch_tokens(config, tape.attrs.get("data_manifest") or ())
     num_examples = tape.attrs.get("training_examples")
-    if not num_examples and not (corpus_tokens and config.model.own):
+    if not num_examples and not (corpus_tokens and config.model.custom):
         return corpus_tokens
 
     steps = tables["steps"]
-    rows = config.inner.batch if num_examples else np.asarray(steps["batch"])
+    rows = config.inner.batch_size if num_examples else np.asarray(steps["batch"])
     sequences = np.sum(rows * np.asarray(steps["accumulation"]))
     if not sequences:
         return None
-    epoch_sequences = num_examples or (corpus_tokens or 0) / config.model.context
+    epoch_sequences = num_examples or (corpus_tokens or 0) / config.model.seq_len
     return float(epoch_sequences * np.sum(steps["tokens"]) / sequences)

@@ -29,12 +29,12 @@ from workbench.analysis.tables import (
     config_of,
     on_validation_set,
     opened,
+    read_validation_set,
     tables_of,
     variable,
-    yardstick,
 )
 from workbench.config import RunConfig
-from workbench.datasets import ValidationSet, corpus_of, yardstick_of
+from workbench.datasets import ValidationSet, corpus_of, identify_validation_set
 from workbench.errors import ConfigError
 from workbench.replay.approximation import ApproximationCheck
 from workbench.replay.environment import admit_parts, check_training, prepare_replay
@@ -144,15 +144,15 @@ def _measured_on(tape: xr.DataTree, like: xr.DataTree | None) -> tuple[RunConfig
     """Return configuration and identity of the validation set."""
     config = config_of(tape)
     if like is not None:
-        wanted = yardstick(like)
+        wanted = read_validation_set(like)
         other_config = config_of(like)
         config = config.set(eval_batches=other_config.eval_batches, eval_batch=other_config.eval_batch)
-        if wanted is None or yardstick_of(config, tape.attrs["data_manifest"]) != wanted:
+        if wanted is None or identify_validation_set(config, tape.attrs["data_manifest"]) != wanted:
             raise ConfigError(
                 f"{like.name} was measured on another validation text or context than {tape.name}; losses of the two "
                 "cannot be compared"
             )
-    return config, yardstick_of(config, tape.attrs["data_manifest"])
+    return config, identify_validation_set(config, tape.attrs["data_manifest"])
 
 
 @dataclass

@@ -14,7 +14,7 @@ import xarray as xr
 from workbench.algorithms.custom_parts import RuleFailed, staleness_discount, weighs_by_counts, weight_rule
 from workbench.algorithms.eval_memory import select_eval_params
 from workbench.algorithms.merging import MergeRow, MergeSettings
-from workbench.analysis.tables import config_of, tables_of, yardstick
+from workbench.analysis.tables import config_of, read_validation_set, tables_of
 from workbench.config.combinations import has_rows
 from workbench.replay.approximation import ApproximationCheck
 from workbench.replay.environment import check_training
@@ -53,7 +53,7 @@ def merge_losses(
 
     Raises as `workbench.replay.exact.replay` does, and `ReplayDiffers` as `ApproximationCheck.require` does.
     """
-    validation_set = yardstick(tape)
+    validation_set = read_validation_set(tape)
     file = LossGainFile(folder_of(tape), str(tape.attrs["run_id"]), validation_set.digest if validation_set else "")
     # A crash may cut merges from the journal, and the resumed run then has others in their rows.
     histories = [f"{total:016x}" for total in np.cumsum(tables_of(tape)["merges"]["digest"], dtype=np.uint64).tolist()]

@@ -14,7 +14,7 @@ from workbench.analysis.tables import NS, tables_of
 from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol.merged_work import ZERO_WEIGHT
 from workbench.protocol.records import SYNCER, Kind, process_of
-from workbench.tape.causality.state_at import LearnerStanding, MomentIndex, moments_of
+from workbench.tape.causality.state_at import LearnerStanding, TapeStateIndex, index_tape_states
 
 NAN = float("nan")
 LATE = ("late", "pull_limit")
@@ -63,13 +63,13 @@ class Missed(NamedTuple):
     cause: str = ""
 
 
-def missed(merged: MergeRound, learner: int, moments: MomentIndex) -> Missed:
+def missed(merged: MergeRound, learner: int, states: TapeStateIndex) -> Missed:
     """Explain why a learner is not in a merge.
 
     Its times are compared with the syncer's: on one machine they have one clock.
     """
     peer = process_of(learner)
-    own = merged.own
+    tape_events = merged.tape_events
     dropped = [e for e in merged.of(Kind.FRAGMENT_DROPPED, peer=peer).tolist() if merged.reason(e) != "duplicate"]
     refused = merged.of(Kind.REFUSAL_ARRIVED, peer=peer).tolist()
     pulled = merged.last(Kind.PULL_SENT, peer=peer)
@@ -77,7 +77,7 @@ def missed(merged: MergeRound, learner: int, moments: MomentIndex) -> Missed:
     left_out = merged.tape.detail(grace).get("left_out", {}) if grace >= 0 else {}
     named = {int(key): str(why) for key, why in left_out.items()}
     buffered = merged.of(Kind.FRAGMENT_BUFFERED, peer=peer).tolist()
-    any_step = moments.config is not None and moments.config.pace == "any_step"
+    any_step = states.config is not None and states.config.pace == "any_step"
     if named.get(learner) == "not_its_turn":
         absence = _lacked(merged, learner, named[learner], grace)
     elif dropped:
@@ -91,19 +91,19 @@ def missed(merged: MergeRound, learner: int, moments: MomentIndex) -> Missed:
     elif learner in named:
         absence = _lacked(merged, learner, named[learner], grace, any_step)
     else:
-        absence = _absent(merged, learner, moments.learners.standing(learner, merged.event + 1))
+        absence = _absent(merged, learner, states.learners.standing(learner, merged.event + 1))
     step_of = dropped[-1] if dropped else absence.came
     return absence._replace(
-        step=int(own["step"][step_of]) if step_of >= 0 else -1,
+        step=int(tape_events["step"][step_of]) if step_of >= 0 else -1,
         heard=merged.clock_entry(absence.decided, learner),
-        came_seq=int(own["seq"][absence.came]) if absence.came >= 0 else -1,
+        came_seq=int(tape_events["seq"][absence.came]) if absence.came >= 0 else -1,
     )
 
 
 def _dropped(merged: MergeRound, learner: int, event: int) -> Missed:
     """Explain a fragment that came and was not used."""
     reason = merged.reason(event)
-    arrival = int(merged.own["cause"][event])
+    arrival = int(merged.tape_events["cause"][event])
     grace = merged.last(Kind.GRACE_ENDED)
     decided = grace if reason in LATE and grace >= 0 else event
     if reason not in LATE or merged.closed_ns < 0:
@@ -128,7 +128,9 @@ def _buffered(merged: MergeRound, learner: int, event: int) -> Missed:
     """Explain a fragment that missed its round and waited for the next."""
     by_s = max(0, merged.time_ns(event) - merged.closed_ns) * NS
     explanation = f"its fragment arrived {_s(by_s)} after the round had closed, and was kept for a later merge"
-    return Missed(learner, "late", explanation, by_s, decided=merged.event, came=int(merged.own["cause"][event]))
+    return Missed(
+        learner, "late", explanation, by_s, decided=merged.event, came=int(merged.tape_events["cause"][event])
+    )
 
 
 def _unanswered(merged: MergeRound, learner: int, pulled: int) -> Missed:
@@ -171,17 +173,17 @@ def _lacked(merged: MergeRound, learner: int, reason: str, decided: int, any_ste
 
 def _too_late(merged: MergeRound, late_event: int, decided: int) -> tuple[str, float]:
     """Return the delay of an event of a learner that was too late: it happened later, or the syncer knew it later."""
-    own = merged.own
+    tape_events = merged.tape_events
     then = merged.time_ns(decided)
-    fold = own["kind"][late_event] == Kind.UPDATE_FOLDED
-    version = int(own["version"][late_event])
-    after = _end_of_wait(merged) if own["kind"][decided] == Kind.GRACE_ENDED else "it was refused"
+    fold = tape_events["kind"][late_event] == Kind.UPDATE_FOLDED
+    version = int(tape_events["version"][late_event])
+    after = _end_of_wait(merged) if tape_events["kind"][decided] == Kind.GRACE_ENDED else "it was refused"
     by_s = (merged.time_ns(late_event) - then) * NS
     if by_s > 0:
         what = f"it applied version {version}," if fold else "its next step ended"
         return f"{what} {_s(by_s)} after {after}", by_s
     what = f"it had applied version {version}" if fold else "its next step had ended"
-    syncer = own.of_process(SYNCER)
+    syncer = tape_events.of_process(SYNCER)
     place = merged.causal.count_unaware(SYNCER, late_event)
     if place >= len(syncer):
         return f"{what}, but the syncer never got the report", NAN
@@ -210,15 +212,19 @@ def _explain_exclusion(reason: str, steps_behind: int) -> str:
 def _fold_of(merged: MergeRound, learner: int, known_seq: int) -> int:
     """Return the learner's next fold of the fragment with the version at the start of the merge."""
     fold = merged.next_of(learner, Kind.UPDATE_FOLDED, known_seq, fragment=merged.fragment)
-    while fold >= 0 and merged.own["version"][fold] < merged.version - 1:
-        fold = merged.own.first(Kind.UPDATE_FOLDED, fold + 1, process=process_of(learner), fragment=merged.fragment)
+    while fold >= 0 and merged.tape_events["version"][fold] < merged.version - 1:
+        fold = merged.tape_events.first(
+            Kind.UPDATE_FOLDED, fold + 1, process=process_of(learner), fragment=merged.fragment
+        )
     return fold
 
 
 def _steps_short(merged: MergeRound, learner: int, known_seq: int) -> int:
     """Return the global steps from the last known one to the round, at least 1."""
-    step = merged.own.last(Kind.STEP_ENDED, merged.last_known(learner, known_seq) + 1, process=process_of(learner))
-    g = 0 if step < 0 else int(merged.own["global_step"][step]) + 1
+    step = merged.tape_events.last(
+        Kind.STEP_ENDED, merged.last_known(learner, known_seq) + 1, process=process_of(learner)
+    )
+    g = 0 if step < 0 else int(merged.tape_events["global_step"][step]) + 1
     return max(1, merged.round - g)
 
 
@@ -238,7 +244,7 @@ def _absent(merged: MergeRound, learner: int, was: LearnerStanding) -> Missed:
 
 def _returned(merged: MergeRound, learner: int, reason: str, explanation: str, kind: Kind) -> Missed:
     """Return the absence of a learner until the syncer records its return after the merge."""
-    later = merged.own.first(kind, merged.event + 1, process=SYNCER, peer=process_of(learner))
+    later = merged.tape_events.first(kind, merged.event + 1, process=SYNCER, peer=process_of(learner))
     if later < 0:
         return Missed(learner, reason, explanation, decided=merged.event)
     by_s = (merged.time_ns(later) - merged.time_ns(merged.event)) * NS
@@ -327,15 +333,15 @@ def why(tape: xr.DataTree, merge: int) -> Why:
     listed = _list_contributions(merged)
     taken = tuple(row for row in listed if row.weight != 0)
     weightless = [_explain_zero_weight(merged, row) for row in listed if row.weight == 0]
-    moments = moments_of(tape)
+    states = index_tape_states(tape)
     stop = merged.event + 1
     inside = {row.learner for row in listed}
-    learners = moments.learners
-    others = [m for m in moments.learner_ids if m not in inside]
+    learners = states.learners
+    others = [m for m in states.learner_ids if m not in inside]
     others = [m for m in others if learners.is_expected(m, stop) and not learners.is_removed(m, stop)]
-    acting = moments.faults(merged.event) if others else {}
+    acting = states.faults(merged.event) if others else {}
     absences = [
-        missed(merged, m, moments)._replace(faults=acting.get(process_of(m), ()), cause=_cause(tape, merged, m))
+        missed(merged, m, states)._replace(faults=acting.get(process_of(m), ()), cause=_cause(tape, merged, m))
         for m in others
     ]
     absences = sorted([*absences, *weightless], key=lambda absence: absence.learner)
@@ -362,7 +368,7 @@ def _list_contributions(merged: MergeRound) -> tuple[Taken, ...]:
     columns = [rows[name][merge_rows] for name in names]
     total_weight = float(columns[names.index("weight")].sum()) or 1.0
     merged_ns = merged.time_ns(merged.event)
-    causes = merged.own["cause"]
+    causes = merged.tape_events["cause"]
     return tuple(
         Taken(
             learner,

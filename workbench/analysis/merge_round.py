@@ -37,7 +37,7 @@ class MergeRound(NamedTuple):
     causal: CausalIndex
 
     @property
-    def own(self) -> SlicedEvents:
+    def tape_events(self) -> SlicedEvents:
         """All events of the tape."""
         return self.tape.events
 
@@ -48,21 +48,21 @@ class MergeRound(NamedTuple):
 
     def of(self, *kinds: Kind, peer: int = -1) -> Array:
         """Return the round's events of these kinds, of a peer if given."""
-        keep = np.isin(self.own["kind"][self.events], kinds)
+        keep = np.isin(self.tape_events["kind"][self.events], kinds)
         if peer >= 0:
-            keep &= self.own["peer"][self.events] == peer
+            keep &= self.tape_events["peer"][self.events] == peer
         return self.events[keep]
 
     def lost(self, learner: int) -> int:
         """Return the event of the learner's last loss before the merge; -1 for none."""
-        return self.own.last(Kind.LEARNER_LOST, self.event, process=SYNCER, peer=process_of(learner))
+        return self.tape_events.last(Kind.LEARNER_LOST, self.event, process=SYNCER, peer=process_of(learner))
 
     def time_ns(self, event: int) -> int:
         """Return the time of an event on its own process's clock."""
-        return int(self.own["time_ns"][event])
+        return int(self.tape_events["time_ns"][event])
 
     def reason(self, event: int) -> str:
-        return str(self.own["reason"][event])
+        return str(self.tape_events["reason"][event])
 
     def clock_entry(self, event: int, learner: int) -> int:
         """Return the clock entry of a learner at an event: the number of its last known record."""
@@ -78,7 +78,7 @@ class MergeRound(NamedTuple):
 
     def next_of(self, learner: int, kind: Kind, seq: int, **equal: int) -> int:
         """Return the learner's first event of a kind after its record ``seq``; -1 for none."""
-        return self.own.first(kind, self.last_known(learner, seq) + 1, process=process_of(learner), **equal)
+        return self.tape_events.first(kind, self.last_known(learner, seq) + 1, process=process_of(learner), **equal)
 
 
 def merge_round(tape: xr.DataTree, merge: int) -> MergeRound:
@@ -94,9 +94,9 @@ def merge_round(tape: xr.DataTree, merge: int) -> MergeRound:
     merge %= total
     names = ("event", "round", "fragment", "version", "epoch", "quorum_ns", "grace_ns", "pull_ns")
     row = {name: int(merges[name][merge]) for name in names}
-    own = tables.events
-    rows = own.of_round(row["round"])
-    same_fragment = (own["fragment"][rows] == row["fragment"]) & (own["epoch"][rows] == row["epoch"])
+    tape_events = tables.events
+    rows = tape_events.of_round(row["round"])
+    same_fragment = (tape_events["fragment"][rows] == row["fragment"]) & (tape_events["epoch"][rows] == row["epoch"])
     return MergeRound(
         merge,
         row["event"],
@@ -190,7 +190,7 @@ def critical_path(tape: xr.DataTree, merge: int) -> CriticalPath:
 
 def _ends(r: MergeRound) -> Iterator[tuple[str, int, tuple[str, ...], int]]:
     """Yield the recorded stages as `Stage` has them, without times; ``closed``, the end of pulling, has no event."""
-    peer = r.own["peer"]
+    peer = r.tape_events["peer"]
     arrived = Kind.FRAGMENT_ARRIVED
     opened = r.last(Kind.ROUND_OPENED, Kind.ROUND_RESTARTED)
     ready = r.last(Kind.ROUND_READY)
@@ -210,10 +210,10 @@ def _ends(r: MergeRound) -> Iterator[tuple[str, int, tuple[str, ...], int]]:
     answers = answers[answers < r.event]
     if len(pulls):
         yield "pulled", int(pulls[0]), (), -1
-    has_arrived = r.own["kind"][answers] == arrived
+    has_arrived = r.tape_events["kind"][answers] == arrived
     last = int(answers[has_arrived].max(initial=-1))
     if last >= 0:
-        yield "last_fragment", last, (label_of(int(peer[last])),), int(r.own["cause"][last])
+        yield "last_fragment", last, (label_of(int(peer[last])),), int(r.tape_events["cause"][last])
     if r.closed_ns >= 0 and (last < 0 or r.closed_ns > r.time_ns(last)):
         silent = np.setdiff1d(peer[pulls], peer[answers[answers > grace]])
         waited = silent if len(silent) else peer[answers[~has_arrived]][-1:]
@@ -221,7 +221,7 @@ def _ends(r: MergeRound) -> Iterator[tuple[str, int, tuple[str, ...], int]]:
     yield "merged", r.event, (label_of(SYNCER),), -1
     for name, kind in (("committed", Kind.MERGE_COMMITTED), ("sent", Kind.UPDATE_SENT)):
         later = r.of(kind)
-        later = later[(later > r.event) & (r.own["version"][later] == r.version)]
+        later = later[(later > r.event) & (r.tape_events["version"][later] == r.version)]
         if len(later):
             yield name, int(later[0]), (label_of(SYNCER),), -1
 
@@ -237,7 +237,7 @@ def _brought(r: MergeRound, event: int) -> tuple[tuple[str, ...], int]:
     same input.
     """
     index = r.causal
-    earlier = min(r.own.of_process(SYNCER).count_until(r.time_ns(event), "left"), index.rank(event))
+    earlier = min(r.tape_events.of_process(SYNCER).count_until(r.time_ns(event), "left"), index.rank(event))
     before = index.clock_of(index.last(SYNCER, earlier)) if earlier else np.zeros(index.width, np.int64)
     risen = np.flatnonzero(index.clock_of(event) > before)
     newest = max((_last_heard(r, event, int(q)) for q in risen if q >= FIRST_LEARNER), default=-1)

@@ -47,7 +47,7 @@ class MetricReport(NamedTuple):
     rows : str
         Method of ``tape.wb`` with the rows behind the report.
     needs : str
-        Method that an imported tape must support for the report (``tape.wb.untold``); by default ``rows``.
+        Method that an imported tape must support for the report (``tape.wb.unsupported``); by default ``rows``.
     """
 
     report: Callable[..., Mapping[str, Any]]
@@ -182,10 +182,10 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
     ``untold`` has the reasons for missing tables. ``goodput`` is None if it cannot be told.
     """
     tables = tables_of(source)
-    untold = source.wb.untold
+    unsupported = source.wb.unsupported
     masks = participation_of(tables)
     stale = measure_contributions(tables)
-    shares = None if "goodput" in untold else time_shares(tables)
+    shares = None if "goodput" in unsupported else time_shares(tables)
     times = tables.merged_ns
     steps = tables["steps"]
     incarnations = presences(tables)
@@ -212,7 +212,7 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
     return {
         "imported": dict(source.attrs["imported"]),
         "clocks": source.wb.clocks,
-        "untold": untold,
+        "untold": unsupported,
         "syncs": len(times),
         "participation": or_none(masks.share),
         "participation_of_possible": or_none(masks.of_possible),

@@ -221,8 +221,8 @@ def _compute_numbers(source: TableSource, tables: Tables) -> dict[str, Any]:
         **{name: or_none(value) for name, value in numbers.items()},
         "time_s": (closed - began) * NS,
     }
-    untold = source.wb.untold if isinstance(source, xr.DataTree) else {}
-    unknown = {*untold, *(name for name in figures if "ledger" in untold and name.startswith("tokens_"))}
+    unsupported = source.wb.unsupported if isinstance(source, xr.DataTree) else {}
+    unknown = {*unsupported, *(name for name in figures if "ledger" in unsupported and name.startswith("tokens_"))}
     return {name: None if name in unknown else value for name, value in figures.items()}
 
 
@@ -285,9 +285,9 @@ def within(source: TableSource, start_s: float, end_s: float) -> xr.Dataset:
     """
     if not start_s < end_s:
         raise ConfigError(f"from {start_s:g} s to {end_s:g} s is not a time; give an end after the start")
-    untold = source.wb.untold if isinstance(source, xr.DataTree) else {}
-    rows = list(_quantities(tables_of(source), start_s, end_s, shares="goodput" not in untold))
-    if "step_times" in untold:  # a row of this import stands for several steps
+    unsupported = source.wb.unsupported if isinstance(source, xr.DataTree) else {}
+    rows = list(_quantities(tables_of(source), start_s, end_s, shares="goodput" not in unsupported))
+    if "step_times" in unsupported:  # a row of this import stands for several steps
         rows = [row for row in rows if row.quantity != "inner steps"]
     quantities, *columns = zip(*rows, strict=True)
     meanings = {

@@ -21,7 +21,7 @@ import xarray as xr
 from workbench.config import RunConfig
 from workbench.config.derived import loss_unit
 from workbench.config.load import from_toml
-from workbench.datasets import ValidationSet, yardstick_of
+from workbench.datasets import ValidationSet, identify_validation_set
 from workbench.protocol.details import Detail
 from workbench.protocol.records import FIRST_LEARNER, Kind, Record
 from workbench.tape import open_tape
@@ -34,7 +34,7 @@ from workbench.tape.slices.details import SlicedDetails
 from workbench.tape.slices.events import SlicedEvents
 from workbench.tape.slices.merged_work import find_weightless_rows, has_entered_merge, read_included
 from workbench.tape.slices.tape import SlicedTape, sliced
-from workbench.tape.store.tables import TapeTables as Laid
+from workbench.tape.store.tables import TapeTables as StoreTables
 from workbench.tape.store.to_records import LazyDetails
 
 Array = np.ndarray[Any, Any]
@@ -238,9 +238,9 @@ def last_before(keys: Sequence[Array], order: Array, wanted: Sequence[Array], be
     ``keys`` (row,) and ``wanted`` (query,) are integer columns.
     """
     have, want = ranks(keys, wanted)
-    moments, asked = ranks([have, order], [want, before])
-    sort = np.argsort(moments, kind="stable")
-    at = np.searchsorted(moments[sort], asked) - 1
+    positions, asked = ranks([have, order], [want, before])
+    sort = np.argsort(positions, kind="stable")
+    at = np.searchsorted(positions[sort], asked) - 1
     row = np.r_[sort, -1][at]
     return np.where((at >= 0) & (np.r_[have, -1][row] == want), row, -1)
 
@@ -253,10 +253,10 @@ def at_rows(column: Array | SlicedColumn, rows: Array, none: Any = np.nan) -> Ar
     return np.where(exists, column[np.where(exists, rows, rows.max(initial=0))], none)  # no other slice is read
 
 
-def total_before(moments: Array, events: Array, values: Array) -> Array:
+def total_before(positions: Array, events: Array, values: Array) -> Array:
     """Return the sum of the values of the events before each moment."""
     order = np.argsort(events, kind="stable")
-    return np.r_[0, np.cumsum(values[order])][np.searchsorted(events[order], moments)]
+    return np.r_[0, np.cumsum(values[order])][np.searchsorted(events[order], positions)]
 
 
 TableSource = Tables | xr.DataTree
@@ -338,7 +338,7 @@ def _evaluations(tree: xr.DataTree, tables: Tables) -> Mapping[str, Array]:
     """
     recorded = tables["evals"]
     merges = tables["merges"]["event"]
-    measured_on = yardstick(tree)
+    measured_on = read_validation_set(tree)
     digest = "" if measured_on is None else measured_on.digest
     kept = slice(0 if tree.attrs.get("other_yardstick") else None)
     own = {name: recorded[name][kept] for name in EVALUATION} | {"accuracy": accuracies(recorded, tables)[kept]}
@@ -382,7 +382,7 @@ def unit_of(source: TableSource) -> str:
     return loss_unit(config.model, config.data, config.script)
 
 
-def yardstick(source: TableSource) -> ValidationSet | None:
+def read_validation_set(source: TableSource) -> ValidationSet | None:
     """Return the identity of a run's validation set; None if it is unknown, as for an import.
 
     If the run did not store this identity, it is derived from the tape.
@@ -395,12 +395,12 @@ def yardstick(source: TableSource) -> ValidationSet | None:
     manifest = source.attrs.get("data_manifest")
     if source.attrs.get("imported") or not source.attrs.get("config") or not manifest:
         return None
-    return yardstick_of(config_of(source), manifest)
+    return identify_validation_set(config_of(source), manifest)
 
 
 def on_validation_set(tape: xr.DataTree, measured_on: ValidationSet) -> xr.DataTree:
     """Return a run with its evaluations on one validation set: its own, or one that `workbench.evaluate` used."""
-    if yardstick(tape) == measured_on:
+    if read_validation_set(tape) == measured_on:
         return tape
     other = tape.copy()
     other.attrs = {**tape.attrs, "yardstick": measured_on._asdict(), "other_yardstick": True}
@@ -409,7 +409,7 @@ def on_validation_set(tape: xr.DataTree, measured_on: ValidationSet) -> xr.DataT
 
 def on_one_validation_set(tapes: Sequence[xr.DataTree]) -> list[xr.DataTree]:
     """Return the runs on a validation set that all were measured on; unchanged if there is none."""
-    own = [yardstick(tape) for tape in tapes]
+    own = [read_validation_set(tape) for tape in tapes]
     if None in own or len(set(own)) == 1:
         return list(tapes)
     for candidate in dict.fromkeys(own):
@@ -428,16 +428,16 @@ def _also(tape: xr.DataTree) -> set[str]:
 
 def tables_of_records(records: Sequence[Record], config: RunConfig | None = None) -> Tables:
     """Return the tables that a recorder makes of records in journal order."""
-    laid = Laid()
-    laid.add_records(list(records))
-    words = np.array([*laid.words.words, ""], object)
+    store_tables = StoreTables()
+    store_tables.add_records(list(records))
+    words = np.array([*store_tables.words.words, ""], object)
     groups: dict[str, Columns] = {}
     for name in GROUPS:
-        table = laid.tables[name]
+        table = store_tables.tables[name]
         columns = {variable: table.view_unsettled(variable) for variable in table.columns}
         groups[name] = columns | ({"reason": words[columns["reason"]]} if "reason" in columns else {})
     details = groups["details"]
-    data = laid.tables["detail_bytes"].view_unsettled("data").tobytes()
+    data = store_tables.tables["detail_bytes"].view_unsettled("data").tobytes()
     groups["details"] = {"event": details["event"], "detail": LazyDetails(details, data)}  # type: ignore[dict-item]
     return Tables(groups, config=config)
 

@@ -37,7 +37,7 @@ def flops_per_token(model: ModelConfig) -> int:
     query_width = model.heads * model.head_size
     kv_width = model.kv_heads * model.head_size
     layer = model.width * (2 * query_width + 2 * kv_width + 3 * model.mlp)
-    return 6 * (model.layers * layer + model.vocab * model.width) + 12 * model.layers * query_width * model.context
+    return 6 * (model.layers * layer + model.vocab * model.width) + 12 * model.layers * query_width * model.seq_len
 
 
 def datasheet_peak(device_kind: str, dtype: str) -> float | None:

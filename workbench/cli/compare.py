@@ -71,12 +71,12 @@ def run_compare(arguments: argparse.Namespace) -> int:
 
     comparison = compare(*arguments.runs, axis=arguments.axis, reach=reach)
     finding = report_comparison(comparison, names_of(comparison, comparison.labels, as_data=arguments.json))
-    lines = chain(output.finding_lines(finding), shown(comparison))
+    lines = chain(output.finding_lines(finding), render_comparison(comparison))
     output.print_result(arguments.json, comparison.to_json() | {"finding": finding.to_json()}, lines)
     return 0
 
 
-def shown(comparison: Comparison) -> Iterator[Any]:
+def render_comparison(comparison: Comparison) -> Iterator[Any]:
     """Yield the comparison, in which runs are named by letters."""
     letters = [chr(ord("A") + number) for number in range(len(comparison.labels))]
     heads = ("", *(f">{letter}" for letter in letters))
@@ -180,9 +180,9 @@ def _bracket(axis: str, bracket: Any) -> str:
 
 def _validation_sets(comparison: Comparison, letters: list[str]) -> Iterator[Any]:
     """Yield the validation sets of the runs, and losses that cannot be compared."""
-    first = comparison.yardsticks[0]
+    first = comparison.validation_sets[0]
     yield Text(f"losses of A were measured on {tape_text.validation_set_text(first)}", style="dim")
-    for letter, label, other in zip(letters[1:], comparison.labels[1:], comparison.yardsticks[1:], strict=True):
+    for letter, label, other in zip(letters[1:], comparison.labels[1:], comparison.validation_sets[1:], strict=True):
         if other is None or first is None or other["digest"] != first["digest"]:
             yield Text(
                 f"losses of {letter} are not comparable with those of A: {tape_text.validation_set_text(other)}",

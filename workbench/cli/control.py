@@ -241,8 +241,8 @@ def run_checkpoint(arguments: argparse.Namespace) -> int:
     from workbench.engine.launch import attach
 
     run = attach(arguments.run)
-    number = run.snapshot(who="cli")
-    path = run.folder.snapshots / str(number)
+    number = run.checkpoint(who="cli")
+    path = run.folder.checkpoints / str(number)
     data = {"run": str(run.path), "snapshot": number, "path": str(path)}
     output.print_result(arguments.json, data, [f"checkpoint {number} of {run.path} saved to {path}"])
     return 0

@@ -312,7 +312,7 @@ def need(config: RunConfig) -> Diagnostic:
 
     from workbench.training.step import get_train_step
 
-    batch = np.zeros((config.inner.batch, config.model.context + 1), np.uint8)
+    batch = np.zeros((config.inner.batch_size, config.model.seq_len + 1), np.uint8)
     taken = get_train_step(config.model, config.set({"inner.mesh": ""}).inner).measure_memory(batch)
     return Diagnostic("a learner needs", f"{byte_size(taken, 'GB', '.3g')} on its device for a step of {config.preset}")
 
@@ -396,7 +396,7 @@ def measure(config: RunConfig, seconds: float) -> dict[str, Any]:
     return {
         "preset": config.preset,
         "parameters": sum(tensor.size for tensor in tensors if not is_companion(tensor.name)),
-        "tokens_a_step": inner.batch * inner.accumulation * config.model.context,
+        "tokens_a_step": inner.batch_size * inner.gradient_accumulation_steps * config.model.seq_len,
         "learners": config.learners,
         "cores": usable_cores(),
         "load_before": load,

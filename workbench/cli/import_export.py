@@ -22,7 +22,7 @@ TABLES = ("perfetto", "netcdf", "csv", "tensorboard")
 """Keys of `workbench.exporters.api.WRITERS`."""
 PICTURES = {"gif": ("start_s", "end_s", "theme", "speed"), "svg": ("start_s", "end_s", "theme", "picture")}
 """Formats of pictures, with the arguments that they take."""
-WEIGHTS = ("snapshot", "recompute", "trust")
+WEIGHTS = ("checkpoint", "recompute", "trust")
 MODELS = {"hf": (*WEIGHTS, "tokenizer"), "safetensors": WEIGHTS, "orbax": WEIGHTS}
 """Formats of models, with the arguments that they take."""
 FLAGS = {"start_s": "--from", "end_s": "--to"}
@@ -102,9 +102,7 @@ def _print_map(path: Path) -> None:
 
 
 def add_checkpoint(parser: options.Parser, prefix: str = "") -> None:
-    parser.add_argument(
-        "--checkpoint", "--snapshot", dest="snapshot", metavar="N", type=int, help=prefix + CHECKPOINT_HELP
-    )
+    parser.add_argument("--checkpoint", "--snapshot", metavar="N", type=int, help=prefix + CHECKPOINT_HELP)
 
 
 def add_export(parser: options.Parser) -> None:

@@ -52,7 +52,7 @@ def run_inspect(arguments: argparse.Namespace) -> int:
     folder, written = options.readable(path)
     path = folder if folder == Path(path) else path
     tape = options.opened(folder)
-    if reason := tape.wb.untold.get(NEEDS.get(table, "")):
+    if reason := tape.wb.unsupported.get(NEEDS.get(table, "")):
         raise TapeError(f"{path} has no {table}: {reason}")
     if table is not None:
         more: dict[str, Any] = {"losses": losses} if table == "validation" else {}

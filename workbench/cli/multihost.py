@@ -182,14 +182,14 @@ def run_learner(arguments: argparse.Namespace) -> int:
     """
     from workbench.config import registry
     from workbench.config.custom_code.array_files import hand_over
-    from workbench.engine.remote.standalone_learner import JoinSettings, become
+    from workbench.engine.remote.standalone_learner import JoinSettings, exec_learner
     from workbench.training.default_fragments import fit_fragments
 
     config = options.config_of(arguments)
     admit_command(config.script, arguments.trust)
     check_learner(arguments, config)
     config = fit_fragments(config)  # as its syncer did
-    become(  # the process turns into the learner, whose exit code is that of this command
+    exec_learner(  # the process turns into the learner, whose exit code is that of this command
         JoinSettings(
             to_toml(config),
             arguments.learner,

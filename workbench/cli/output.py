@@ -118,16 +118,16 @@ def print_result(as_json: bool, data: Any, parts: Iterable[Any]) -> None:
 def print_json(data: Any) -> None:
     """Print standard JSON: numpy values as numbers and lists, non-finite values as null."""
     unicode = "utf" in (sys.stdout.encoding or "").lower()
-    print(json.dumps(_plain(data), indent=2, ensure_ascii=not unicode, allow_nan=False))
+    print(json.dumps(_to_json_value(data), indent=2, ensure_ascii=not unicode, allow_nan=False))
 
 
-def _plain(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     if isinstance(value, Mapping):
-        return {str(key): _plain(item) for key, item in value.items()}
+        return {str(key): _to_json_value(item) for key, item in value.items()}
     if isinstance(value, list | tuple | set | frozenset):
-        return [_plain(item) for item in value]
+        return [_to_json_value(item) for item in value]
     if hasattr(value, "tolist"):
-        return _plain(value.tolist())
+        return _to_json_value(value.tolist())
     if isinstance(value, float):
         return value if math.isfinite(value) else None
     return value if isinstance(value, str | int | bool) or value is None else str(value)

@@ -35,7 +35,7 @@ def run_sample(arguments: argparse.Namespace) -> int:
             temperature=arguments.temperature,
             top_k=arguments.top_k,
             seed=arguments.seed,
-            snapshot=arguments.snapshot,
+            checkpoint=arguments.checkpoint,
             tokenizer=arguments.tokenizer,
             progress=report,
         )

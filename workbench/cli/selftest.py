@@ -72,7 +72,7 @@ def selftest(config: RunConfig, parent: Path) -> list[Diagnostic]:
 def _stages(config: RunConfig, out: Path) -> Iterator[Diagnostic]:
     """Yield the results; this process uses a device only after all others have ended, as a TPU demands."""
     model = config.model
-    shape = f"{model.layers} x {model.width}, context {model.context}, batch {config.inner.batch}, {model.dtype}"
+    shape = f"{model.layers} x {model.width}, context {model.seq_len}, batch {config.inner.batch_size}, {model.dtype}"
     yield Diagnostic("test run", f"learners = {config.learners}; {shape}")
     yield Diagnostic("placement", placement_line(config) or "CPU")
     _print_stage("the step alone")
@@ -99,7 +99,7 @@ def _train_and_kill(run: Run, config: RunConfig, alone: StepThroughput) -> Itera
     time.sleep(max(MEASURE_S, 4 * alone.step_s))
     calm = _records(run)
     step_s = mean_step_s(calm[first:], config.learners)
-    tokens = config.inner.batch * config.inner.accumulation * config.model.context
+    tokens = config.inner.batch_size * config.inner.gradient_accumulation_steps * config.model.seq_len
     overhead = step_s * alone.tokens_per_s / tokens - 1
     yield Diagnostic("step overhead", f"{overhead:+.1%} over the step alone: {step_s * 1e3:.1f} ms a step in the run")
     killed = time.monotonic()

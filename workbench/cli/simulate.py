@@ -244,7 +244,7 @@ def _cells(simulation: Simulation) -> list[dict[str, Any]]:
 def _drawn(simulation: Simulation, rows: list[dict[str, Any]]) -> Iterator[Any]:
     """Return the table, with a bar for each goodput."""
 
-    def known(write: Any) -> Any:
+    def with_dash_for_nan(write: Any) -> Any:
         return lambda value: "–" if value != value else str(write(value))
 
     more = {
@@ -256,13 +256,13 @@ def _drawn(simulation: Simulation, rows: list[dict[str, Any]]) -> Iterator[Any]:
     }
     columns: output.ColumnSpecs = [
         *((name if name == "method" else f">{word(name)}", name, _value) for name in map(str, simulation.seeds.dims)),
-        (">goodput", "goodput", known(percent)),
+        (">goodput", "goodput", with_dash_for_nan(percent)),
         ("", "goodput", lambda share: output.bar(share, BAR)),
-        (">± points", "half", known("{:.1f}".format)),
-        (">uptime", "uptime", known(percent)),
-        (">failures/day", "failures", known(count)),
+        (">± points", "half", with_dash_for_nan("{:.1f}".format)),
+        (">uptime", "uptime", with_dash_for_nan(percent)),
+        (">failures/day", "failures", with_dash_for_nan(count)),
         (">Gbit/s", "bandwidth", "{:.3g}".format),
-        *((f">{head}", name, known(write)) for name, (head, write) in more.items() if name in simulation),
+        *((f">{head}", name, with_dash_for_nan(write)) for name, (head, write) in more.items() if name in simulation),
     ]
     halves = [{**row, "half": (row["goodput_high"] - row["goodput_low"]) * 50} for row in rows]
     days = simulation.attrs["days"]

@@ -12,11 +12,11 @@ from workbench.cli.output import ColumnSpecs, aligned, bar, curve, some, sparkli
 from workbench.utils import formatting
 from workbench.utils.formatting import (
     count,
+    format_number,
     median_p95_max,
     milliseconds,
     moment,
     percent,
-    plain,
     plural,
     seconds,
     tenths,
@@ -166,7 +166,7 @@ def _why_not_in(report: Report) -> Any:
     return aligned("why learners missed merges", ("", "reason", ">times", "learners", "explanation"), rows)
 
 
-METRICS = {"versions": plain, "steps": plain, "seconds": plain, "lag": milliseconds}
+METRICS = {"versions": format_number, "steps": format_number, "seconds": format_number, "lag": milliseconds}
 """Formats of the columns of staleness by learner."""
 SPREAD = ("median", "p95", "max")
 
@@ -184,7 +184,7 @@ def staleness(report: Report, width: int) -> Iterator[Any]:
     yield ""
     rows = []
     for key, measure in DEFINITIONS.items():
-        write = seconds if measure.unit == "s" else plain
+        write = seconds if measure.unit == "s" else format_number
         rows.append((measure.name, *(write(report["all"][key][which]) for which in SPREAD), measure.definition))
     yield aligned("merged work", ("", ">median", ">p95", ">max", ""), rows)
     yield ""
@@ -203,30 +203,30 @@ def staleness(report: Report, width: int) -> Iterator[Any]:
     if hidden:
         yield hidden
     yield ""
-    yield from _periods(report)
+    yield from _sync_interval_table(report)
 
 
-def _periods(report: Report) -> Iterator[Any]:
+def _sync_interval_table(report: Report) -> Iterator[Any]:
     """Yield the effective sync interval of each learner, with a warning if it is far from H."""
-    period = report["period"]
+    sync_interval = report["period"]
     columns: ColumnSpecs = (
         ("", "learner", label),
         (">updates", "count", count),
-        *((f">{which}", which, plain) for which in SPREAD),
-        (f">below {0.5 * period:g}", "below", count),
-        (f">above {1.5 * period:g}", "above", count),
+        *((f">{which}", which, format_number) for which in SPREAD),
+        (f">below {0.5 * sync_interval:g}", "below", count),
+        (f">above {1.5 * sync_interval:g}", "above", count),
     )
-    title = f"effective sync interval: local steps between two updates of a fragment, H = {period}"
+    title = f"effective sync interval: local steps between two updates of a fragment, H = {sync_interval}"
     yield from table(title, report["effective_period"], columns, LEARNERS_MAX)
     for row in report["effective_period"]:
         if row["unusual"]:
-            far = f"above 1.5 x H = {1.5 * period:g}"
+            far = f"above 1.5 x H = {1.5 * sync_interval:g}"
             why = "updates reach it late, so it trains on stale parameters"
-            if row["median"] < period:
-                far = f"below 0.5 x H = {0.5 * period:g}"
+            if row["median"] < sync_interval:
+                far = f"below 0.5 x H = {0.5 * sync_interval:g}"
                 why = "it is slower than the others, and much of its work is discarded before it is merged"
             who = label(row["learner"])
-            steps = plain(row["median"])
+            steps = format_number(row["median"])
             yield Text(f"warning: {who} updates a fragment every {steps} steps, {far}: {why}", style="yellow")
 
 

@@ -267,7 +267,7 @@ def print_summary(out: Path, code: int, more: dict[str, Any], as_json: bool, str
     gone = dropouts(tables_of(tape), config_of(tape).learners) if strict else []
     if strict:
         results["dropped_out"] = gone
-    output.print_result(as_json, results, shown(tape, results))
+    output.print_result(as_json, results, render_results(tape, results))
     if tape.attrs.get("clock") != "virtual":  # a virtual run has logged them itself
         for warning in final_warnings(out, tape) + other_script_warnings(tape) + variable_warnings(out):
             print(f"workbench: {warning}", file=sys.stderr)
@@ -291,7 +291,7 @@ def _virtual(config: RunConfig, out: Path, faults: FaultPlan) -> tuple[int, dict
     from workbench.virtual.train import train_config
 
     with kept_corpus(config.data) if opens_corpus(config) else nullcontext() as text:
-        if text is not None and config.data.source == "path" and not config.data.own:
+        if text is not None and config.data.source == "path" and not config.data.custom:
             check_text(text, config)
             print(f"workbench: {text.describe()}", file=sys.stderr)
         return virtual_outcome(out, lambda progress: train_config(config, out, faults, progress))
@@ -358,7 +358,7 @@ def remark(now: TrainingProgress) -> str:
     return ", ".join(parts)
 
 
-def shown(tape: xr.DataTree, results: dict[str, Any]) -> Iterator[Any]:
+def render_results(tape: xr.DataTree, results: dict[str, Any]) -> Iterator[Any]:
     """Yield the results in the words of ``workbench inspect``, and the next commands."""
     from workbench.analysis.reports import REPORTS
     from workbench.cli import overview
@@ -383,7 +383,6 @@ def add_resume(parser: options.Parser) -> None:
     parser.add_argument(
         "--checkpoint",
         "--snapshot",
-        dest="snapshot",
         metavar="N",
         type=int,
         help="go back to checkpoint N, and resume from there",
@@ -422,7 +421,7 @@ def run_resume(arguments: argparse.Namespace) -> int:
 
     stay_on_cpu()
     path = arguments.run
-    checkpoint = arguments.snapshot
+    checkpoint = arguments.checkpoint
     trust = arguments.trust
     if checkpoint is not None and checkpoint < 1:
         raise ConfigError(f"--checkpoint {checkpoint}; allowed: the number of a checkpoint, from 1")

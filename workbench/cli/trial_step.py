@@ -80,7 +80,7 @@ def main() -> None:
     fragmentation = fragmentation_of(config)
     program = get_train_step(config.model, config.inner, fragmentation.tensors)
     params = all_tensors(initial_weights(config), fragmentation)
-    batch = np.arange(config.model.context + 1, dtype=np.uint8)[None]
+    batch = np.arange(config.model.seq_len + 1, dtype=np.uint8)[None]
     inputs = OptimizerInputs(np.float32(LEARNING_RATE))
     params, opt_state, loss_before, _ = program.step(params, program.init(params), batch, inputs)
     _, _, loss_after, _ = program.step(params, opt_state, batch, ZERO_INPUTS)

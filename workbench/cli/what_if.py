@@ -131,7 +131,7 @@ def run_what_if(arguments: argparse.Namespace) -> int:
             trust=arguments.trust,
             progress=lambda done, total: report(done, total if is_limit(total) else None),
         )
-    output.print_result(arguments.json, answer.to_json(), shown(answer, str(path), "script" in tape.attrs))
+    output.print_result(arguments.json, answer.to_json(), render_answer(answer, str(path), "script" in tape.attrs))
     return 1 if answer.unlike else 0
 
 
@@ -187,7 +187,7 @@ def all_moved(texts: Sequence[str]) -> dict[int, float]:
     return moved
 
 
-def shown(answer: WhatIf, run: str, has_script: bool = False) -> Iterator[Any]:
+def render_answer(answer: WhatIf, run: str, has_script: bool = False) -> Iterator[Any]:
     """Yield the answer: its finding, class, change and branch, then the parent's numbers beside it."""
     if answer.finding is not None:
         yield from output.finding_lines(answer.finding)

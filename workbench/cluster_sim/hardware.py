@@ -140,6 +140,11 @@ class Cluster:
         return self.set(chips=self.learner_chips * round(learners), learners=round(learners), scavenged=0.0)
 
     @property
+    def sync_interval(self) -> int:
+        """H [steps], whose key in a cluster's file is ``period``."""
+        return self.period
+
+    @property
     def learner_chips(self) -> int:
         """Chips of one learner."""
         return self.chips // self.learners
@@ -249,8 +254,8 @@ def bandwidth_gbit_s(cluster: Cluster, method: str, utilisation: float = 0.95, s
     waiting = (1 - utilisation) / utilisation
     if shared:
         return model_gbit / (cluster.step_s * (waiting + BACKWARD_SHARE))
-    free = cluster.fragments * cluster.overlap / cluster.period if method == "decoupled" else 0.0
-    return model_gbit / cluster.period / (cluster.step_s * (waiting + free))
+    free = cluster.fragments * cluster.overlap / cluster.sync_interval if method == "decoupled" else 0.0
+    return model_gbit / cluster.sync_interval / (cluster.step_s * (waiting + free))
 
 
 LLAMA = "arXiv 2407.21783"

@@ -187,7 +187,7 @@ def sketch(cluster: Cluster, learners: Sequence[int], method: str = "decoupled")
             stops = history.go_on(days * DAY_S, False)
             shares = mean_shares([history])
             if method != "decoupled":
-                own = _own_share(stops, days, single.period * single.step_s, number)
+                own = _own_share(stops, days, single.sync_interval * single.step_s, number)
                 shares = {name: share * own for name, share in shares.items()} | {"sync_wait": 1.0 - own}
             done[task] = ClusterRun(candidate, method, days, task.seed, shares, math.nan, 0, len(stops)), None
         tasks.append(row)
@@ -197,7 +197,7 @@ def sketch(cluster: Cluster, learners: Sequence[int], method: str = "decoupled")
 
 def _days(cluster: Cluster, most: float) -> float:
     """Return the length of a run with enough failures [d]."""
-    least = max(REPAIRS * cluster.repair.mean_s, ROUNDS * cluster.period * cluster.step_s) / DAY_S
+    least = max(REPAIRS * cluster.repair.mean_s, ROUNDS * cluster.sync_interval * cluster.step_s) / DAY_S
     return min(max(FAILURES / failures_expected(cluster, 1.0), least), max(most, least))
 
 

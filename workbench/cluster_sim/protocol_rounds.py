@@ -77,7 +77,7 @@ def simulate_rounds(
     With ``diloco`` the rules are set.
     """
     cluster = learner_cluster(cluster, method)
-    steps = rounds * cluster.period / cluster.fragments
+    steps = rounds * cluster.sync_interval / cluster.fragments
     days = steps * cluster.step_s / DAY_S
     run = simulate_outages(cluster, method, days=days, seed=seed)
     rules, cluster = rules_of(method, cluster, rules)
@@ -100,7 +100,7 @@ def config_of(cluster: Cluster, rules: RoundRules, seed: int) -> RunConfig:
     return RunConfig(
         learners=cluster.learners,
         rounds=10**9,
-        period=cluster.period,
+        sync_interval=cluster.sync_interval,
         fragments=cluster.fragments,
         overlap=cluster.overlap,
         quorum=rules.quorum or cluster.learners,
@@ -165,7 +165,7 @@ LONGEST = 1024.0
 ENOUGH = 1.2
 """Least number of steps that fit between the outages, relative to the steps of the tape."""
 _NO_WEIGHTS = "a simulated cluster has no weights"
-_UNTOLD = dict.fromkeys(("geometry", "validation_curve", "efficiency", "tokens_to"), _NO_WEIGHTS)
+_UNSUPPORTED = dict.fromkeys(("geometry", "validation_curve", "efficiency", "tokens_to"), _NO_WEIGHTS)
 
 
 class SliceBackend(SymbolicBackend):
@@ -229,7 +229,7 @@ def simulate_tape(
     if "data_parallel" in method:
         rules = RoundRules(1, "none", 0)
         cluster = cluster.set(period=1, fragments=1, overlap=0)
-    steps = math.ceil(rounds * cluster.period / cluster.fragments)
+    steps = math.ceil(rounds * cluster.sync_interval / cluster.fragments)
     run, alone = _long_enough(cluster, method, steps, seed)
     config = config_of(cluster, rules, seed).set({"rounds": rounds, "inner.batch": cluster.slices})
     plan = FaultPlan(outages_of(run))
@@ -298,5 +298,5 @@ def _header(config: RunConfig, plan: FaultPlan, run: ClusterRun, steps: int, alo
         "faults": facts,
         "parent": None,
         SIMULATED: about,
-        "untold": _UNTOLD,
+        "untold": _UNSUPPORTED,
     }

@@ -307,16 +307,18 @@ def _in_step(
     less than a resize.
     """
     steps = min(int(history.state[renewal.STEPPED] / history.rules[renewal.STEP]) for history in histories)
-    rounds = steps // cluster.period
+    rounds = steps // cluster.sync_interval
     if not rounds:
-        raise ConfigError(f"{until:g} s are less than one round of {cluster.period} steps; allowed: a longer run")
+        raise ConfigError(
+            f"{until:g} s are less than one round of {cluster.sync_interval} steps; allowed: a longer run"
+        )
     bounds = []
     tables = []
     for history in histories:
         stops = np.concatenate(history.stops)
         pauses = np.concatenate([[0.0], np.cumsum(stops[:, 1] - stops[:, 0])])
         stepped = stops[:, 0] - pauses[:-1]
-        at = np.arange(rounds + 1) * cluster.period * history.rules[renewal.STEP]
+        at = np.arange(rounds + 1) * cluster.sync_interval * history.rules[renewal.STEP]
         bounds.append(at + pauses[np.searchsorted(stepped, at * (1 + 1e-12), side="right")])
         tables.append(stops)
     took = np.diff(np.array(bounds), axis=1)

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, TypeAlias, TypeGuard
 
-from workbench.config.keys import shown
+from workbench.config.keys import quote_value
 from workbench.config.keywords import PresetName
 from workbench.config.load import load, preset
 from workbench.config.schema import RunConfig
@@ -45,8 +45,8 @@ def join_changes(changes: object, keywords: Mapping[str, Any]) -> dict[str, Any]
     if changes is None or (isinstance(changes, str | list | tuple) and not changes):
         return dict(keywords)
     raise ConfigError(
-        f'changes = {shown(changes)} is no dict of settings; allowed: keywords, as in merge="mean", or a dict, as in '
-        '{"inner.learning_rate": 0.01}',
+        f'changes = {quote_value(changes)} is no dict of settings; allowed: keywords, as in merge="mean", '
+        'or a dict, as in {"inner.learning_rate": 0.01}',
         code="wrong_type",
         key="changes",
     )
@@ -59,7 +59,7 @@ def _is_settings(value: Any) -> TypeGuard[Mapping[str, Any]]:
 
 def _wrong_config(config: object) -> ConfigError:
     return ConfigError(
-        f"config = {shown(config)} is no configuration; allowed: a RunConfig, the name of a preset, a dict of "
+        f"config = {quote_value(config)} is no configuration; allowed: a RunConfig, the name of a preset, a dict of "
         "settings, or a TOML file such as a run's config.toml",
         code="wrong_type",
         key="config",

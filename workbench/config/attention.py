@@ -55,11 +55,11 @@ class KernelChoice(NamedTuple):
 
 def depends_on_device(model: ModelConfig) -> bool:
     """Return whether ``model.attention = auto`` could mean another kernel than XLA's on some device."""
-    return _has_kernel(model) and (model.dtype == "bf16" or model.context % SPLASH_TILE == 0)
+    return _has_kernel(model) and (model.dtype == "bf16" or model.seq_len % SPLASH_TILE == 0)
 
 
 def _has_kernel(model: ModelConfig) -> bool:
-    return not model.own and model.numerics > 1
+    return not model.custom and model.numerics > 1
 
 
 def choose_kernel(model: ModelConfig, device: DeviceFacts) -> KernelChoice:
@@ -95,8 +95,8 @@ def _old_gpu_note(device: DeviceFacts) -> str:
 
 
 def _splash_needs(model: ModelConfig) -> str:
-    if model.context % SPLASH_TILE:
-        return f"a multiple of {SPLASH_TILE} as model.seq_len, not {model.context}"
+    if model.seq_len % SPLASH_TILE:
+        return f"a multiple of {SPLASH_TILE} as model.seq_len, not {model.seq_len}"
     if (size := _head_size(model)) not in SPLASH_HEAD_SIZES:
         return f"a head size among {', '.join(map(str, SPLASH_HEAD_SIZES))}, not {size}"
     return "" if model.precision == "default" else f"model.precision = default, not {model.precision}"

@@ -47,7 +47,7 @@ def _read_budget(name: str, text: str) -> float:
 
 def joint_sequences(config: RunConfig) -> int:
     """Return the sequences or examples in one step of all learners together."""
-    return config.global_batch or config.learners * config.inner.batch * config.inner.accumulation
+    return config.global_batch or config.learners * config.inner.batch_size * config.inner.gradient_accumulation_steps
 
 
 def step_tokens(config: RunConfig) -> int:
@@ -55,7 +55,7 @@ def step_tokens(config: RunConfig) -> int:
 
     That holds for built-in models with built-in data. `workbench.training.token_counts` counts them for any run.
     """
-    return joint_sequences(config) * config.model.context
+    return joint_sequences(config) * config.model.seq_len
 
 
 def estimate_steps(config: RunConfig, step_tokens: float | None) -> float | None:
@@ -66,7 +66,7 @@ def estimate_steps(config: RunConfig, step_tokens: float | None) -> float | None
     length = RunLength.of(config)
     limits: list[float] = []
     if length.rounds is not None:
-        limits.append(length.rounds * config.period / merges_in_period(vars(config)))
+        limits.append(length.rounds * config.sync_interval / merges_per_sync_interval(vars(config)))
     if length.tokens and step_tokens:
         limits.append(math.ceil(length.tokens / step_tokens))
     if length.seconds:
@@ -74,7 +74,7 @@ def estimate_steps(config: RunConfig, step_tokens: float | None) -> float | None
     return min(limits, default=None)
 
 
-def merges_per_period(pace: str, learners: int, quorum: int) -> float:
+def merges_per_fragment(pace: str, learners: int, quorum: int) -> float:
     """Return how often a fragment is merged while a learner makes H steps.
 
     With ``any_step`` that depends on the grace window; the result is that of a window which gathers all learners.
@@ -82,9 +82,9 @@ def merges_per_period(pace: str, learners: int, quorum: int) -> float:
     return learners / quorum if pace == "arrivals" else 1.0
 
 
-def merges_in_period(values: Mapping[str, Any]) -> float:
+def merges_per_sync_interval(values: Mapping[str, Any]) -> float:
     """Return the merges of all fragments in H steps."""
-    return float(values["fragments"] * merges_per_period(values["pace"], values["learners"], values["quorum"]))
+    return float(values["fragments"] * merges_per_fragment(values["pace"], values["learners"], values["quorum"]))
 
 
 def planned_merges(config: RunConfig) -> int:
@@ -96,15 +96,15 @@ def planned_merges(config: RunConfig) -> int:
 
 
 def nominal_merges(config: RunConfig) -> int:
-    """Return the merges of a run at the rate of `merges_per_period`, from which its steps and its time follow."""
+    """Return the merges of a run at the rate of `merges_per_fragment`, from which its steps and its time follow."""
     if not plans_tokens(config):
         return config.rounds
-    steps = config.inner.horizon if config.rounds == NO_LIMIT else 0
+    steps = config.inner.decay_steps if config.rounds == NO_LIMIT else 0
     if steps == NO_LIMIT:  # the schedule of a run without an end
         steps = 0
     if config.until.tokens:
         steps = math.ceil(config.until.tokens / step_tokens(config))
-    merges = math.ceil(steps * merges_in_period(vars(config)) / config.period)
+    merges = math.ceil(steps * merges_per_sync_interval(vars(config)) / config.sync_interval)
     return min(config.rounds, merges) if steps else config.rounds
 
 
@@ -113,7 +113,7 @@ def nominal_seconds(config: RunConfig) -> float:
 
     Stored runs redraw their random faults for this time, so it must stay as it is, although it ignores custom data.
     """
-    expected = nominal_merges(config) * config.period / config.fragments * config.virtual.step_s
+    expected = nominal_merges(config) * config.sync_interval / config.fragments * config.virtual.step_s
     return min(expected, config.until.seconds) if config.until.seconds else expected
 
 
@@ -122,17 +122,17 @@ def horizon_of(config: RunConfig) -> int:
 
     That is ``inner.horizon``, or if it is 0 the `steps_of_rounds`.
     """
-    return config.inner.horizon or steps_of_rounds(config)
+    return config.inner.decay_steps or steps_of_rounds(config)
 
 
 def steps_of_rounds(config: RunConfig) -> int:
     """Return the global steps that a run's ``rounds`` take, at `merges_in_period` merges in every H steps."""
-    return math.ceil(config.rounds * config.period / merges_in_period(vars(config)))
+    return math.ceil(config.rounds * config.sync_interval / merges_per_sync_interval(vars(config)))
 
 
 def has_guessed_horizon(config: RunConfig) -> bool:
     """Return whether a stored run with custom data has a horizon that was derived from the nominal `step_tokens`."""
-    return bool(config.data.own) and horizon_of(config) == math.ceil(config.until.tokens / step_tokens(config))
+    return bool(config.data.custom) and horizon_of(config) == math.ceil(config.until.tokens / step_tokens(config))
 
 
 def check_length(config: RunConfig) -> None:
@@ -145,7 +145,7 @@ def check_length(config: RunConfig) -> None:
             key="inner.schedule_by",
         )
     length = RunLength.of(config)
-    has_open_schedule = sets_lr_schedule(config) and not config.inner.horizon and not length.has_budget
+    has_open_schedule = sets_lr_schedule(config) and not config.inner.decay_steps and not length.has_budget
     if config.pace == "any_step" and length.rounds and has_open_schedule:
         tokens = horizon_of(config) * step_tokens(config)
         raise ConfigError(

@@ -20,7 +20,7 @@ def is_built_in_model(config: RunConfig) -> bool:
     ``sample``, ``export --format hf`` and ``doctor --target`` are refused. ``--format safetensors`` keeps the model's
     own tensor names. A sweep needs ``virtual.bandwidth`` in place of ``transfer_steps``.
     """
-    return not (config.model.own or config.script.command)
+    return not (config.model.custom or config.script.command)
 
 
 def knows_step_cost(config: RunConfig) -> bool:
@@ -45,7 +45,7 @@ def makes_batches(config: RunConfig) -> bool:
     Only examples in memory have epochs. A learner that lacks slices of a simulated cluster makes longer steps instead
     of smaller batches. The fault ``shrink`` cannot act, so use ``slow``.
     """
-    return not (config.data.own or config.script.command)
+    return not (config.data.custom or config.script.command)
 
 
 def can_scale_batch(config: RunConfig) -> bool:

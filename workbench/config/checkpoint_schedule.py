@@ -36,7 +36,7 @@ def late_checkpoints(config: RunConfig) -> tuple[int, ...]:
 
     Each halves the rest of the run. So the way from a checkpoint to a fork is no longer than one arm of an effect.
     """
-    if not config.script.command or config.snapshot_every or config.snapshot_every_s:
+    if not config.script.command or config.checkpoint_every or config.checkpoint_every_s:
         return ()
     if not is_limit(config.rounds) or horizon_of(config) < SCRIPT_STEPS_MIN:
         return ()
@@ -50,5 +50,5 @@ def autosave_interval_s(config: RunConfig) -> float:
 
     With a larger model or a longer sync interval, the merges that a small preset counts can take hours.
     """
-    is_replaced = config.snapshot_every_s or (config.snapshot_every and not preset_interval(config))
+    is_replaced = config.checkpoint_every_s or (config.checkpoint_every and not preset_interval(config))
     return 0.0 if is_replaced else config.machine.autosave_s

@@ -8,7 +8,7 @@ from typing import Any
 
 from workbench.config.aliases import documented_key
 from workbench.config.clipping import MAX_GRAD_NORM, has_chosen_clipping
-from workbench.config.custom_code.sources import own_names
+from workbench.config.custom_code.sources import list_custom_names
 from workbench.config.hf.pretrained import INHERITED, parent_settings
 from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.load import diff, from_toml, method_keys, replace, starting_point
@@ -77,5 +77,5 @@ def restoring_flags(config: RunConfig, parent: RunConfig) -> list[str]:
 def _as_typed(value: Any) -> str:
     if not isinstance(value, str):
         return "none" if value is None else value_text(value)
-    names = own_names(value)
+    names = list_custom_names(value)
     return f"FILE.py:{names[0]}" if names else value

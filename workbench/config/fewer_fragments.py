@@ -24,7 +24,7 @@ def may_need_fewer_fragments(config: RunConfig) -> bool:
         return False
 
     model = config.model
-    if model.own or model.frozen or config.fragmentation in ("layer", "strided"):
+    if model.custom or model.frozen or config.fragmentation in ("layer", "strided"):
         return True
     outside_tensors = 2 if model.tie_embeddings else 3  # embedding, final norm and head
     return model.layers * LAYER_TENSORS_MIN + outside_tensors < config.fragments
@@ -57,8 +57,8 @@ def with_fewer_fragments(config: RunConfig, fragments: int) -> RunConfig:
 def describe_fewer_fragments(before: RunConfig, after: RunConfig) -> str:
     """Return the note for a result of `with_fewer_fragments`."""
     note = f"the model has too few tensors for {before.fragments} fragments, so fragments = {after.fragments}"
-    if after.period != before.period:
-        return f"{note} and {documented_key('period')} = {after.period}"
+    if after.sync_interval != before.sync_interval:
+        return f"{note} and {documented_key('period')} = {after.sync_interval}"
     if not is_limit(after.rounds):
         return note
 

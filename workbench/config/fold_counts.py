@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from workbench.config.custom_code.sources import own_names
+from workbench.config.custom_code.sources import list_custom_names
 from workbench.reporting.caveat import Caveat
 
 KEEPS_STEPS = "keeps_steps"
@@ -16,7 +16,7 @@ def fold_caveats(custom: str, other: str, counts_steps: Callable[[], bool]) -> I
 
     ``counts_steps`` returns whether the custom fold's steps count in its run.
     """
-    if not own_names(custom):
+    if not list_custom_names(custom):
         return
     if other == "overwrite":
         yield Caveat(

@@ -225,26 +225,28 @@ def _checkpoints(config: RunConfig, work: Work, sizes: ModelSizes) -> float:
     if work not in TRAINING:
         return 2  # recomputed ones, and a fork
     scheduled = _scheduled_checkpoints(config, work)
-    if not config.snapshots_kept:  # without a known end there is no peak, so the first ones have to stand for it
+    if not config.checkpoints_kept:  # without a known end there is no peak, so the first ones have to stand for it
         return scheduled if scheduled < math.inf else OLDER_MAX
     older = min(OLDER_MAX, config.machine.checkpoint_budget_gb * 1e9 // max(1, checkpoint_bytes(config, sizes)))
-    return min(scheduled, config.snapshots_kept + older + 1)
+    return min(scheduled, config.checkpoints_kept + older + 1)
 
 
 def _scheduled_checkpoints(config: RunConfig, work: Work) -> float:
     """Return how many checkpoints a run saves, with that of a stop; infinite if that depends on its duration."""
     autosaves = bool(autosave_interval_s(config))
-    if config.snapshot_every_s or (autosaves and work != Work.VIRTUAL):
+    if config.checkpoint_every_s or (autosaves and work != Work.VIRTUAL):
         return math.inf
-    if config.snapshot_every and not is_limit(config.rounds):
+    if config.checkpoint_every and not is_limit(config.rounds):
         return math.inf
-    counted = (config.rounds - 1) // config.snapshot_every if config.snapshot_every else len(late_checkpoints(config))
-    return max(CHECKPOINTS_MIN, counted + 1) if counted or config.snapshot_every or autosaves else 0
+    counted = (
+        (config.rounds - 1) // config.checkpoint_every if config.checkpoint_every else len(late_checkpoints(config))
+    )
+    return max(CHECKPOINTS_MIN, counted + 1) if counted or config.checkpoint_every or autosaves else 0
 
 
 def _certain_checkpoints(config: RunConfig, work: Work) -> int:
     """Return those of `_checkpoints` that the user has asked for, and before which the run cannot end."""
     may_end_early = config.until != UntilConfig() or bool(config.script.command)
-    if work not in TRAINING or not config.snapshot_every or may_end_early or has_preset_checkpoints(config):
+    if work not in TRAINING or not config.checkpoint_every or may_end_early or has_preset_checkpoints(config):
         return 0
-    return min(CHECKPOINTS_MIN, (config.rounds - 1) // config.snapshot_every)
+    return min(CHECKPOINTS_MIN, (config.rounds - 1) // config.checkpoint_every)

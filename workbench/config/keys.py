@@ -197,10 +197,10 @@ INT_MAX = 2**63 - 1
 SHOWN_MAX = 60
 
 
-def shown(value: Any) -> str:
+def quote_value(value: Any) -> str:
     """Return a value for a message; a long one is shortened.
 
-    >>> shown("soon"), shown(10**5000)
+    >>> quote_value("soon"), quote_value(10**5000)
     ("'soon'", 'a whole number of more digits than can be written')
     """
     try:
@@ -283,7 +283,7 @@ def convert(key: str, value: Any) -> Any:
         return _checked(key, setting.kind, value)
     if not isinstance(value, list | tuple):
         raise ConfigError(
-            f"{documented_key(key)} = {shown(value)} is not a list; allowed: a list of numbers",
+            f"{documented_key(key)} = {quote_value(value)} is not a list; allowed: a list of numbers",
             code="wrong_type",
             key=key,
         )
@@ -303,10 +303,14 @@ def expand_grace(values: Mapping[str, Any]) -> dict[str, Any]:
     try:
         window_s = convert(GRACE_S, duration)
     except ConfigError as error:
-        line = f"grace = {shown(duration)} is no possible duration; allowed: {span(GRACE_S)} s, as in 0.2 or 200ms"
+        line = (
+            f"grace = {quote_value(duration)} is no possible duration; allowed: {span(GRACE_S)} s, as in 0.2 or 200ms"
+        )
         raise ConfigError(line, code=error.code, key=GRACE) from None
     if convert(GRACE_S, values.get(GRACE_S, window_s)) != window_s:
-        line = f"grace = {shown(duration)} and grace_s = {shown(values[GRACE_S])} are two durations; give one"
+        line = (
+            f"grace = {quote_value(duration)} and grace_s = {quote_value(values[GRACE_S])} are two durations; give one"
+        )
         raise ConfigError(line, code="conflict", key=GRACE)
     return {**values, GRACE: "fixed", GRACE_S: window_s}
 
@@ -318,7 +322,7 @@ def require_live(key: str) -> None:
     allowed = f"live settings: {documented_keys(_LIVE_KEYS)}"
     if key not in SETTINGS:
         hint = nearest(str(key), map(documented_key, _LIVE_KEYS))
-        raise ConfigError(f"unknown key {shown(key)}{hint}; {allowed}", code="unknown_key", key=key)
+        raise ConfigError(f"unknown key {quote_value(key)}{hint}; {allowed}", code="unknown_key", key=key)
     raise ConfigError(f"{documented_key(key)} cannot change while a run goes on; {allowed}", key=key)
 
 
@@ -346,14 +350,14 @@ def _command_of(value: Any) -> tuple[str, ...]:
             words = json.loads(value)
     if not isinstance(words, list | tuple) or not all(isinstance(word, str | os.PathLike) for word in words):
         raise ConfigError(
-            f"{COMMAND} = {shown(value)} is not a list of texts; type the command after --, as in -- python train.py; "
-            'in Python: script=["python", "train.py"]',
+            f"{COMMAND} = {quote_value(value)} is not a list of texts; type the command after --, "
+            'as in -- python train.py; in Python: script=["python", "train.py"]',
             code="wrong_type",
             key=COMMAND,
         )
     command = tuple(map(os.fsdecode, words))
     if command[:1] == ("",) or any(re.search("[\0\ud800-\udfff]", word) for word in command):
-        line = f"{COMMAND} = {shown(value)} cannot be executed; allowed: a program and its arguments, in UTF-8"
+        line = f"{COMMAND} = {quote_value(value)} cannot be executed; allowed: a program and its arguments, in UTF-8"
         raise ConfigError(line, code="wrong_type", key=COMMAND)
     return command
 
@@ -379,7 +383,7 @@ def _checked(key: str, kind: type, value: Any) -> Any:
         wrong = f"is unknown{nearest(str(value), CHOICES[key])}"
         code = "unknown_word"
     accepted = f"{allowed(key)}, or a duration" if key == GRACE else allowed(key)
-    raise ConfigError(f"{documented_key(key)} = {shown(value)} {wrong}; allowed: {accepted}", code=code, key=key)
+    raise ConfigError(f"{documented_key(key)} = {quote_value(value)} {wrong}; allowed: {accepted}", code=code, key=key)
 
 
 def split_values(text: str) -> list[str]:

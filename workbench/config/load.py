@@ -57,8 +57,8 @@ from workbench.config.keys import (
     expand_grace,
     flatten,
     parse,
+    quote_value,
     resolve_options,
-    shown,
     value_of,
     with_options,
 )
@@ -213,9 +213,9 @@ def _schedule_notes(toml: str | Path, layers: SettingLayers, config: RunConfig) 
     Baselines and earlier releases store a length that they derived, and the file does not tell it from a chosen one.
     """
     is_stored = is_whole(layers.described) and "inner.horizon" not in layers.changes
-    if is_stored and config.inner.horizon and RunLength.of(config).has_budget:
+    if is_stored and config.inner.decay_steps and RunLength.of(config).has_budget:
         yield (
-            f"the learning rate schedule keeps inner.decay_steps = {config.inner.horizon} of {toml}; "
+            f"the learning rate schedule keeps inner.decay_steps = {config.inner.decay_steps} of {toml}; "
             "with inner.decay_steps=0 it follows the budget"
         )
 
@@ -466,7 +466,7 @@ def starting_point(config: RunConfig) -> RunConfig:
     changes: dict[str, Any] = dict(SCRIPT_DEFAULTS) if config.script.command else {}
     if config.model.attention == XLA and not depends_on_device(config.model):
         changes["model.attention"] = XLA  # the default of earlier releases, and here the same as today's
-    if base.snapshot_every and not config.snapshot_every:
+    if base.checkpoint_every and not config.checkpoint_every:
         changes[CHECKPOINT_EVERY] = 0  # as in the presets of earlier releases, and in sweeps
     if not config.script.checkpoints:
         changes.pop(SCRIPT_CHECKPOINTS, None)  # likewise
@@ -478,7 +478,7 @@ def starting_point(config: RunConfig) -> RunConfig:
 def preset_values(name: str) -> dict[str, Any]:
     """Return the dotted keys in which a preset differs from the defaults; none for the empty name."""
     if name and str(name) not in PRESETS:
-        line = f"preset = {shown(name)} is unknown{nearest(str(name), PRESETS)}; allowed: {', '.join(PRESETS)}"
+        line = f"preset = {quote_value(name)} is unknown{nearest(str(name), PRESETS)}; allowed: {', '.join(PRESETS)}"
         raise ConfigError(line, code="unknown_word", key="preset")
     return _typed(PRESETS[name]) if name else {}
 

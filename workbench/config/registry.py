@@ -34,11 +34,11 @@ from workbench.config.custom_code.loading import place_of as place_of
 from workbench.config.custom_code.sources import FOLDER as FOLDER
 from workbench.config.custom_code.sources import changed_files as changed_files
 from workbench.config.custom_code.sources import digest_of as digest_of
+from workbench.config.custom_code.sources import has_sources as has_sources
 from workbench.config.custom_code.sources import keep_source as keep_source
-from workbench.config.custom_code.sources import known as known
 from workbench.config.custom_code.sources import later_arrays as later_arrays
 from workbench.config.custom_code.sources import line_of as line_of
-from workbench.config.custom_code.sources import own_names as own_names
+from workbench.config.custom_code.sources import list_custom_names as list_custom_names
 from workbench.config.custom_code.sources import refuse_untrusted
 from workbench.config.custom_code.sources import sources_in as sources_in
 from workbench.config.custom_code.sources import store as store

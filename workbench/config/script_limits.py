@@ -113,13 +113,14 @@ def check_abilities(config: RunConfig, *, evaluates: bool, reads_rate_scale: boo
     """Refuse settings that need something which this script lacks; that is known once a copy has joined."""
     if config.until.loss and not evaluates:
         raise _conflict("until.loss", "until.loss needs a validation loss; give the script's join an evaluate=")
-    if 0 < config.inner.rate < RATE_SCALE_MIN:
+    if 0 < config.inner.learning_rate < RATE_SCALE_MIN:
         raise _conflict(
             RATE,
-            f"inner.learning_rate = {config.inner.rate:g} looks like a learning rate, but for a script it is a factor "
-            f"on the script's own; allowed: 1 (no change; script=[...] sets it), 0, or at least {RATE_SCALE_MIN:g}",
+            f"inner.learning_rate = {config.inner.learning_rate:g} looks like a learning rate, "
+            "but for a script it is a factor on the script's own; "
+            f"allowed: 1 (no change; script=[...] sets it), 0, or at least {RATE_SCALE_MIN:g}",
         )
-    if config.inner.rate != 1.0 and not reads_rate_scale:
+    if config.inner.learning_rate != 1.0 and not reads_rate_scale:
         raise rate_is_ignored()
 
 

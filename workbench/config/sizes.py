@@ -58,12 +58,12 @@ def activation_bytes(config: RunConfig) -> int:
     if not is_built_in_model(config):
         return 0
     model = config.model
-    mlp = model.mlp * (model.chosen * model.capacity if model.kind == "moe" else 1)
+    mlp = model.mlp * (model.moe_top_k * model.capacity if model.kind == "moe" else 1)
     products = 4 * model.width + 4 * model.heads * model.head_size + 3 * mlp
-    layer = products + 2 * model.heads * model.context
+    layer = products + 2 * model.heads * model.seq_len
     kept = {"full": model.width, "keep_attention": products - 3 * mlp, "keep_matmuls": products}
     floats = model.layers * (kept[model.remat_policy] if model.remat else layer) + layer + model.vocab / 2
-    return round((2 if model.dtype == "bf16" else 4) * config.inner.batch * model.context * floats)
+    return round((2 if model.dtype == "bf16" else 4) * config.inner.batch_size * model.seq_len * floats)
 
 
 def slots_needed(anchor: str, anchors_kept: int) -> int:

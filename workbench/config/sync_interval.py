@@ -13,7 +13,7 @@ from workbench.config.methods import METHODS, current_method, resolved
 from workbench.config.methods.data_parallel import COUNTS, DATA_PARALLEL
 from workbench.config.schema import RunConfig
 
-PERIOD_MAX = 50
+SYNC_INTERVAL_MAX = 50
 """Most steps between two hand-overs, and so the most that a killed process loses."""
 EVALUATION_PARTS = 5
 """Hand-overs between two evaluations at least: the first evaluations of a run come this much more often."""
@@ -37,24 +37,28 @@ def with_rare_hand_overs(config: RunConfig, given: Collection[str]) -> tuple[Run
     copies_params = config.codec == config.update_codec == "f32" and config.correct == "none"
     if not is_data_parallel or not copies_params or any(key in given and values[key] for key in COUNTS):
         return config, ""
-    limits = (PERIOD_MAX, config.eval_every and max(1, config.eval_every // EVALUATION_PARTS), config.snapshot_every)
+    limits = (
+        SYNC_INTERVAL_MAX,
+        config.eval_every and max(1, config.eval_every // EVALUATION_PARTS),
+        config.checkpoint_every,
+    )
     steps = config.rounds
-    period = min(steps, *filter(None, limits))
-    if period < 2:
+    sync_interval = min(steps, *filter(None, limits))
+    if sync_interval < 2:
         return config, ""
     length = RunLength.of(config)
-    decays = config.inner.schedule != "constant" and sets_lr_schedule(config)
-    follows_both_limits = decays and length.has_budget and length.rounds and not config.inner.horizon
-    if follows_both_limits and steps % period:  # whole periods would lengthen the schedule
+    decays = config.inner.lr_schedule != "constant" and sets_lr_schedule(config)
+    follows_both_limits = decays and length.has_budget and length.rounds and not config.inner.decay_steps
+    if follows_both_limits and steps % sync_interval:  # whole intervals would lengthen the schedule
         return config, ""
     changes = {
-        "period": period,
-        "first_round": 0 if steps == NO_LIMIT else steps % period,
-        "rounds": steps if steps == NO_LIMIT else math.ceil(steps / period),
-        "eval_every": round(config.eval_every / period),
-        "snapshot_every": round(config.snapshot_every / period),
+        "period": sync_interval,
+        "first_round": 0 if steps == NO_LIMIT else steps % sync_interval,
+        "rounds": steps if steps == NO_LIMIT else math.ceil(steps / sync_interval),
+        "eval_every": round(config.eval_every / sync_interval),
+        "snapshot_every": round(config.checkpoint_every / sync_interval),
     }
     if decays and not length.has_budget:
         changes["inner.horizon"] = horizon_of(config)
-    note = f"data_parallel hands its params to the syncer every {period} steps; with sync_interval=1 after each"
+    note = f"data_parallel hands its params to the syncer every {sync_interval} steps; with sync_interval=1 after each"
     return config.set(changes), note

@@ -70,10 +70,10 @@ def check_merge(merge: str, quorum: int, learners: int) -> None:
 
 def check_split(data: DataConfig) -> None:
     """Refuse a new run with a validation split in memory beside other data. A configuration may get its data later."""
-    if not names_split(data.validation) or names_examples(data.own):
+    if not names_split(data.validation) or names_examples(data.custom):
         return
     advice = "or let the data function return the split for learner = -1"
-    if not data.own:
+    if not data.custom:
         advice = "or give data.validation a glob for files of the corpus"
     raise _conflict(SPLIT_KEY, f"data.validation holds examples, but data does not; pass both as examples, {advice}")
 
@@ -141,37 +141,38 @@ def _check_protocol(c: RunConfig) -> None:
             f"quorum = {c.quorum} is more than learners = {c.learners}; allowed: 1 to {c.learners} "
             f"(try --set quorum={c.learners})",
         )
-    least = c.learners * c.inner.batch
-    most = c.learners * c.inner.batch * c.accumulation_max
-    if c.global_batch and (c.global_batch % c.inner.batch or not least <= c.global_batch <= most):
+    least = c.learners * c.inner.batch_size
+    most = c.learners * c.inner.batch_size * c.accumulation_max
+    if c.global_batch and (c.global_batch % c.inner.batch_size or not least <= c.global_batch <= most):
         raise _conflict(
             "global_batch",
             f"global_batch = {c.global_batch} cannot be shared out by {c.learners} learners; allowed: multiples of "
-            f"inner.batch_size = {c.inner.batch} from {least} to {most}",
+            f"inner.batch_size = {c.inner.batch_size} from {least} to {most}",
         )
-    if c.fragments > c.period:
+    if c.fragments > c.sync_interval:
         raise _conflict(
             "fragments",
-            f"fragments = {c.fragments} is more than sync_interval = {c.period}; allowed: 1 to {c.period}, since "
-            f"one fragment at most is due at a step (try --set fragments={c.period})",
+            f"fragments = {c.fragments} is more than sync_interval = {c.sync_interval}; "
+            f"allowed: 1 to {c.sync_interval}, since one fragment at most is due at a step "
+            f"(try --set fragments={c.sync_interval})",
         )
-    if c.pace == "any_step" and c.fragments != c.period:
+    if c.pace == "any_step" and c.fragments != c.sync_interval:
         raise _conflict(
             "fragments",
             f"pace = any_step merges a fragment at every step, so fragments = {c.fragments} must equal sync_interval = "
-            f"{c.period} (try --set fragments={c.period} or --set sync_interval={c.fragments})",
+            f"{c.sync_interval} (try --set fragments={c.sync_interval} or --set sync_interval={c.fragments})",
         )
-    if c.first_round and (c.first_round >= c.period or c.fragments > 1 or c.pace != "steps"):
+    if c.first_round and (c.first_round >= c.sync_interval or c.fragments > 1 or c.pace != "steps"):
         raise _conflict(
             "first_round",
             f"first_round = {c.first_round} needs a longer sync_interval, fragments = 1 and pace = steps; "
             "allowed here: 0",
         )
-    if c.overlap >= c.period:
+    if c.overlap >= c.sync_interval:
         raise _conflict(
             "overlap",
-            f"overlap = {c.overlap} must be below sync_interval = {c.period}; allowed: 0 to {c.period - 1} "
-            f"(try --set overlap={c.period - 1})",
+            f"overlap = {c.overlap} must be below sync_interval = {c.sync_interval}; "
+            f"allowed: 0 to {c.sync_interval - 1} (try --set overlap={c.sync_interval - 1})",
         )
     if c.until.loss and not c.eval_every:
         raise _conflict(
@@ -213,12 +214,12 @@ def _check_model(config: RunConfig) -> None:
     m = config.model
     data = config.data
     _check_attention(m)
-    if m.kind == "moe" and m.chosen > m.experts:
+    if m.kind == "moe" and m.moe_top_k > m.experts:
         raise _conflict(
             "model.chosen",
-            f"model.moe_top_k = {m.chosen} is more than model.experts = {m.experts}; allowed: 1 to {m.experts}",
+            f"model.moe_top_k = {m.moe_top_k} is more than model.experts = {m.experts}; allowed: 1 to {m.experts}",
         )
-    if not m.own:
+    if not m.custom:
         _check_task(config)
     if data.tokenizer and (data.source == "digits" or data.files == "pictures" or data.format == "raw"):
         raise _conflict("data.tokenizer", "data.tokenizer goes neither with images nor with data.format = 'raw'")
@@ -245,10 +246,10 @@ def _check_attention(m: ModelConfig) -> None:
             f"model.rope_high_freq_factor = {m.rope_high_freq_factor:g} must be above model.rope_low_freq_factor = "
             f"{m.rope_low_freq_factor:g}",
         )
-    if 0 < m.sliding_window < m.context:
+    if 0 < m.sliding_window < m.seq_len:
         raise _conflict(
             "model.sliding_window",
-            f"model.sliding_window = {m.sliding_window} would act within model.seq_len = {m.context}, and attention "
+            f"model.sliding_window = {m.sliding_window} would act within model.seq_len = {m.seq_len}, and attention "
             f"has no window here; allowed: model.seq_len up to {m.sliding_window}, or model.sliding_window=0 for a "
             "model with full attention",
         )
@@ -265,17 +266,17 @@ def _check_task(config: RunConfig) -> None:
             "hf:distilbert/distilgpt2",
         )
     has_images = data.source == "digits" or (data.source == "path" and data.files == "pictures")
-    if (m.kind == "vit") != has_images and not data.own:
+    if (m.kind == "vit") != has_images and not data.custom:
         there, wanted = ("pictures", "--model vit") if has_images else ("text", "--data digits, or a folder of images")
         raise _conflict("model.kind", f"model.kind = {m.kind!r} cannot learn from {there}; try {wanted}")
-    if data.source == "digits" and data.pixels != DIGITS_SIDE:
-        raise _conflict("data.pixels", f"data.image_size = {data.pixels}, but digits have {DIGITS_SIDE}")
-    patches = (data.pixels // m.patch) ** 2
-    if has_images and (data.pixels % m.patch or m.context != patches):
+    if data.source == "digits" and data.image_size != DIGITS_SIDE:
+        raise _conflict("data.pixels", f"data.image_size = {data.image_size}, but digits have {DIGITS_SIDE}")
+    patches = (data.image_size // m.patch) ** 2
+    if has_images and (data.image_size % m.patch or m.seq_len != patches):
         raise _conflict(
             "model.context",
-            f"model.seq_len = {m.context} patches of {m.patch} pixels (model.patch) do not fill images of "
-            f"{data.pixels} (data.image_size); allowed: a patch that divides the side, and as many as fill it (try "
+            f"model.seq_len = {m.seq_len} patches of {m.patch} pixels (model.patch) do not fill images of "
+            f"{data.image_size} (data.image_size); allowed: a patch that divides the side, and as many as fill it (try "
             f"--set model.seq_len={patches})",
         )
 
@@ -293,8 +294,13 @@ def _check_mesh(config: RunConfig) -> None:
         ) from error
     if text and config.inner.has_stages:
         raise _conflict("inner.mesh", "inner.delay_per = stage works on one device; leave out inner.mesh")
-    sizes = {} if m.own or m.kind == "gpt2" else {key: getattr(m, key) for key in ("heads", "kv_heads", "width", "mlp")}
-    divided = {DATA: {"inner.batch": config.inner.batch}, MODEL: {f"model.{key}": size for key, size in sizes.items()}}
+    sizes = (
+        {} if m.custom or m.kind == "gpt2" else {key: getattr(m, key) for key in ("heads", "kv_heads", "width", "mlp")}
+    )
+    divided = {
+        DATA: {"inner.batch": config.inner.batch_size},
+        MODEL: {f"model.{key}": size for key, size in sizes.items()},
+    }
     fits = {name: math.gcd(count, *divided[name].values()) for name, count in axes.items()}
     for name, count in axes.items():
         if fits[name] != count:

@@ -6,9 +6,11 @@ splits them; `sampling`, `batches` and `loader` draw from them. `stdlib` is the 
 folders of ``datasets.save_to_disk``, and `prepare` checks the data of a new run, with `leaks` and `padding`.
 """
 
-from workbench.datasets.batches import ValidationSet, batch, check_text, heldout, yardstick_of
+from workbench.datasets.batches import ValidationSet, batch, check_text, heldout, identify_validation_set
 from workbench.datasets.corpus import Corpus, corpus_of, open_text
 from workbench.datasets.loader import DataLoader
+
+yardstick_of = identify_validation_set  # released name
 
 __all__ = [
     "Corpus",
@@ -18,6 +20,7 @@ __all__ = [
     "check_text",
     "corpus_of",
     "heldout",
+    "identify_validation_set",
     "open_text",
     "yardstick_of",
 ]

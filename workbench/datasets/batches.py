@@ -29,12 +29,12 @@ def tokenizes_in_step(config: RunConfig) -> bool:
 
 def window_context(config: RunConfig) -> int:
     """Return the length of the windows that are read from the corpus, minus one."""
-    return context_bytes(config.model) if tokenizes_in_step(config) else config.model.context
+    return context_bytes(config.model) if tokenizes_in_step(config) else config.model.seq_len
 
 
 def context_bytes(model: ModelConfig) -> int:
     """Return the number of bytes for a sequence of ``model.context`` tokens, minus one."""
-    return BYTES_PER_TOKEN * (model.context + 1) - 1 if model.kind == "gpt2" else model.context
+    return BYTES_PER_TOKEN * (model.seq_len + 1) - 1 if model.kind == "gpt2" else model.seq_len
 
 
 def tokens_of(windows: np.ndarray, model: ModelConfig) -> np.ndarray:
@@ -45,7 +45,7 @@ def tokens_of(windows: np.ndarray, model: ModelConfig) -> np.ndarray:
     """
     texts = [row.tobytes().decode("utf-8", "ignore") for row in windows.reshape(-1, windows.shape[-1])]
     encodings = tokenizer(model.pretrained).encode_batch([text[max(0, text.find(" ")) :] for text in texts])
-    length = model.context + 1
+    length = model.seq_len + 1
     rows = [np.resize(np.array(each.ids or [0], np.int32), max(length, len(each.ids)))[:length] for each in encodings]
     return np.stack(rows).reshape(*windows.shape[:-1], length)
 
@@ -137,7 +137,7 @@ class ValidationSet(NamedTuple):
     text_bytes: int
 
 
-def yardstick_of(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> ValidationSet:
+def identify_validation_set(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> ValidationSet:
     """Return the validation set of a run without reading its corpus, from the data manifest in the run's header."""
     sequences = config.eval_batches * config.eval_batch
     if (split_count := count_split(config.data.validation)) is not None:
@@ -146,9 +146,9 @@ def yardstick_of(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> Va
         return ValidationSet(xxhash.xxh3_64_hexdigest(identity), sequences=examples, context=0, text_bytes=0)
 
     files = [(int(row["bytes"]), str(row["digest"])) for row in manifest if row["split"] == "heldout"]
-    context = config.model.context
+    context = config.model.seq_len
     tokenizer = config.model.pretrained if tokenizes_in_step(config) else ""
-    custom = [name for name in (config.data.own, tokenizer) if name]
+    custom = [name for name in (config.data.custom, tokenizer) if name]
     identity = msgspec.msgpack.encode([files, sequences, context, *custom])
     return ValidationSet(
         f"{xxhash.xxh3_64_intdigest(identity):016x}", sequences, context, sum(size for size, _ in files)
@@ -197,7 +197,7 @@ def largest_id(corpus: Corpus) -> tuple[int, str]:
 def _check_vocab(corpus: Corpus, config: RunConfig) -> None:
     """Refuse ids that the embedding has no row for: JAX would look them up without an error."""
     vocab = config.model.vocab
-    if tokenizes_in_step(config) or (config.model.own and vocab == ModelConfig.vocab):  # the size is unknown
+    if tokenizes_in_step(config) or (config.model.custom and vocab == ModelConfig.vocab):  # the size is unknown
         return
     if not corpus.tokenized:
         if vocab < 256:
@@ -215,7 +215,7 @@ def _check_vocab(corpus: Corpus, config: RunConfig) -> None:
 
 
 def _check_images(images: Images, config: RunConfig) -> None:
-    if len(images.classes) != config.model.classes and not config.model.own:
+    if len(images.classes) != config.model.classes and not config.model.custom:
         raise ConfigError(
             f"the images have {len(images.classes)} classes, and model.classes = {config.model.classes}; type "
             f"--set model.classes={len(images.classes)}"

@@ -121,7 +121,7 @@ def _folder(config: DataConfig) -> Images:
             warnings.append(f"{file.name} is neither in the training set nor in the validation set")
         else:
             try:
-                images[file.name] = decode(b"".join(map(bytes, files.reader.chunks(file))), config.pixels, raw)
+                images[file.name] = decode(b"".join(map(bytes, files.reader.chunks(file))), config.image_size, raw)
             except DECODE_ERRORS as error:
                 warnings.append(f"{file.name} is not an image, or it is damaged ({' '.join(str(error).split()):.80})")
     classes = _classes({name: placements[name] for name in images}, config.path, warnings)

@@ -39,8 +39,10 @@ class DataLoader:
         inner = self._config.inner
         streams = self._config.data.streams
         parts = [
-            self._draw(learner * streams + stream, n, rows, accumulation or inner.accumulation, fresh_data)
-            for stream, rows in enumerate(split_evenly(sequences or inner.batch, streams))
+            self._draw(
+                learner * streams + stream, n, rows, accumulation or inner.gradient_accumulation_steps, fresh_data
+            )
+            for stream, rows in enumerate(split_evenly(sequences or inner.batch_size, streams))
             if rows
         ]
         return self._encoded(parts[0] if len(parts) == 1 else np.concatenate(parts, axis=-2))
@@ -74,7 +76,10 @@ class DataLoader:
         if (windows := ahead.pop((seed, n, rows, accumulation), None)) is not None:
             return windows
         # Only the configured size lasts: an outage or a policy may change the size at every step.
-        is_usual = rows * config.data.streams == config.inner.batch and accumulation == config.inner.accumulation
+        is_usual = (
+            rows * config.data.streams == config.inner.batch_size
+            and accumulation == config.inner.gradient_accumulation_steps
+        )
         count = BLOCK_TOKENS // (accumulation * rows * self._context) if is_usual else 1
         steps = range(n, n + max(count, 1))
         streams = config.learners * config.data.streams

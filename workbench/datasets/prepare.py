@@ -39,7 +39,7 @@ def prepare_data(config: RunConfig) -> tuple[RunConfig, str]:
             return config, ""
     corpus = open_text(data)
     config = resolve(config, corpus)
-    if data.own:
+    if data.custom:
         return config, ""
     check_text(corpus, config)
     return config, "\n".join([corpus.describe(), *data_warnings(config.data, corpus)])
@@ -50,7 +50,7 @@ def data_warnings(config: DataConfig, corpus: Corpus | None = None) -> list[str]
 
     Without ``corpus`` it is opened here. One that cannot be read has no warnings, since the run's start refuses it.
     """
-    if config.source != "path" or config.own or config.files == "pictures":
+    if config.source != "path" or config.custom or config.files == "pictures":
         return []
     try:
         corpus = open_text(config) if corpus is None else corpus
@@ -76,9 +76,9 @@ def epoch_tokens(config: RunConfig, manifest: Iterable[Mapping[str, Any]]) -> in
     if not rows or not makes_batches(config) or tokenizes_in_step(config):
         return None
     if config.data.source == "digits":
-        return int(rows[0]["bytes"]) // RECORD * config.model.context
+        return int(rows[0]["bytes"]) // RECORD * config.model.seq_len
     if config.data.source == "path" and config.data.files == "pictures":
-        return len(rows) * config.model.context
+        return len(rows) * config.model.seq_len
     return sum(int(row.get("tokens", row["bytes"])) for row in rows)
 
 

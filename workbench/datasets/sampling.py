@@ -77,9 +77,11 @@ class EpochSampler:
 
     def __init__(self, config: RunConfig) -> None:
         inner = config.inner
-        self._micro_batches = config.global_batch // inner.batch or config.learners * inner.accumulation
+        self._micro_batches = (
+            config.global_batch // inner.batch_size or config.learners * inner.gradient_accumulation_steps
+        )
         self._learners = config.learners
-        self._rows = split_evenly(inner.batch, config.data.streams)  # of a micro-batch, by stream
+        self._rows = split_evenly(inner.batch_size, config.data.streams)  # of a micro-batch, by stream
         self._own_files = config.data.shards == "file"
         self._seed = config.seed
 

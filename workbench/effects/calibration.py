@@ -93,14 +93,14 @@ def shorten_settings(config: RunConfig, rules: int = NEWEST) -> dict[str, float]
     under which the run was trained.
     """
     inner = config.inner
-    has_custom_schedule = not sets_lr_schedule(config) or bool(read_part(inner.schedule).digest)
+    has_custom_schedule = not sets_lr_schedule(config) or bool(read_part(inner.lr_schedule).digest)
     if has_custom_schedule or has_own_learning_rate(inner.optimizer) or config.until.loss:
         return {}
 
     settings: dict[str, float] = {}
     length = RunLength.of(config)
     # A schedule that follows a budget shrinks with it.
-    has_fixed_schedule = bool(inner.horizon or length.rounds) and not follows_budget(config, rules)
+    has_fixed_schedule = bool(inner.decay_steps or length.rounds) and not follows_budget(config, rules)
     if has_fixed_schedule and (schedule_steps := horizon_of(config)):
         settings["inner.horizon"] = round(LENGTH_SHARE * schedule_steps)
     if length.rounds:

@@ -108,9 +108,9 @@ def _list_unused_paths(folder: RunFolder, used_checkpoints: Collection[int]) -> 
     """Return the parts of a run's folder that need not be sent to the cluster."""
     paths = [folder.slots, folder.memory, folder.logs, folder.effects]
     paths.append(folder.path / ARRAYS)  # they travel with those of the changed parts
-    for number in list_checkpoints(folder.snapshots):
+    for number in list_checkpoints(folder.checkpoints):
         if number not in used_checkpoints:
-            paths.append(folder.snapshots / str(number))
+            paths.append(folder.checkpoints / str(number))
     if being_written(folder.path):  # a copy of a growing tape may be torn; the journal yields it again
         paths.append(folder.tape)
     return paths

@@ -13,7 +13,7 @@ from numbers import Integral, Real
 from pathlib import Path
 from typing import Any
 
-from workbench.config.keys import INT_MAX, shown
+from workbench.config.keys import INT_MAX, quote_value
 from workbench.engine.control_messages import ControlAnswer, ControlRequest
 from workbench.engine.run_files import CONTROL_FILE, ControlAddress, save, stored
 from workbench.engine.transport.control_link import ProcessLink
@@ -125,7 +125,7 @@ def sendable(value: Any, name: str = "request") -> Any:
     else:
         wrong = f"is of type {type(value).__name__}"
         allowed = "numbers, texts, true, false and none"
-    raise ConfigError(f"{name} = {shown(value)} {wrong}; allowed: {allowed}")
+    raise ConfigError(f"{name} = {quote_value(value)} {wrong}; allowed: {allowed}")
 
 
 def _connect(sock: socket.socket, path: str, timeout_s: float) -> None:

@@ -64,7 +64,7 @@ class ResumeRequest(msgspec.Struct, frozen=True):
     first merge. ``unusable`` has the checkpoints that the command has found so, with the reasons.
     """
 
-    snapshot: int | None = None
+    checkpoint: int | None = msgspec.field(default=None, name="snapshot")
     faults: bool = True
     settings: dict[str, Any] = {}
     unusable: dict[int, str] = {}
@@ -76,13 +76,13 @@ def find(run: Path | ResumableRun, request: ResumeRequest) -> tuple[ResumableRun
     This checks everything that can be known, and changes nothing in the folder. `ConfigError` says why a run cannot be
     resumed, `TapeError` that there is none, or that its journal cannot be read.
     """
-    stored = resumable(run, request.snapshot)
+    stored = resumable(run, request.checkpoint)
     if stored.header.get("clock") != "real":
         raise ConfigError(f"{stored.folder.path} is a run in virtual time; its processes are not real")
     check_cores(stored.config)
     # `rest_for`, `load_initial` and `recorded_frozen` are called for their checks alone: they raise for damaged files.
     rest_for(stored, request.faults)
-    cut = choose_checkpoint(stored, request.snapshot)
+    cut = choose_checkpoint(stored, request.checkpoint)
     load_initial(stored.folder.path, fragmentation_of_header(stored.header, stored.config.fragments).sizes)
     recorded_frozen(stored.folder.path, stored.header)
     check_corpus(stored, corpus_of(stored.config, stored.folder.path))
@@ -122,7 +122,7 @@ def _resume(
     mirrored: MirrorSettings | None = None,
 ) -> Run:
     """Resume a run in its folder; ``mirrored`` is given if that was just downloaded."""
-    stored = with_corpus_at(resumable(run, request.snapshot), data)
+    stored = with_corpus_at(resumable(run, request.checkpoint), data)
     return resume_stored(stored, request, detach, trust, settings, mirrored)
 
 
@@ -158,8 +158,8 @@ def resume_stored(
             mirrored = chosen_mirror(folder, mirror)
         mirrored = mirrored or continued_mirror(folder, stored.offset)
         here = "" if read_listening(folder.path) else preview_run(stored.config)
-        log_notes(logger, [*resume_notes(stored, cut, request.snapshot is not None), here])
-        log_notes(logger, [rollback_warning(stored, cut, request.snapshot is not None)], logging.WARNING)
+        log_notes(logger, [*resume_notes(stored, cut, request.checkpoint is not None), here])
+        log_notes(logger, [rollback_warning(stored, cut, request.checkpoint is not None)], logging.WARNING)
         if mirrored is not None and cut is not None and (listening := read_listening(folder.path)):
             # Learners that are still there hold newer weights. Another instance tells them to go back too.
             save(folder.path / LISTENING_FILE, msgspec.structs.replace(listening, instance=secrets.token_hex(4)))

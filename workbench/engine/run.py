@@ -330,7 +330,7 @@ class Run(FaultActions):
         return code
 
     def _has_script(self) -> bool:
-        return (self.folder.snapshots / "0" / "script.json").exists()
+        return (self.folder.checkpoints / "0" / "script.json").exists()
 
     def _warn_of_script(self) -> None:
         """Log, once, in what ways the script of a run that is over did not train as it does alone."""

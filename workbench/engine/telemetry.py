@@ -73,7 +73,7 @@ class _TelemetryFrame(msgspec.Struct, array_like=True, frozen=True):
     status: Unvalidated[SyncerStatus] | None = None
 
 
-def _plain(value: Any) -> Any:
+def _encode_numpy(value: Any) -> Any:
     """Return numpy scalars and arrays as the journal stores them."""
     return value.tolist()
 
@@ -90,7 +90,7 @@ class TelemetrySender:
         self._waiting: list[Record] = []
         self._sequence = 0
         self._batch_at = self._status_at = -math.inf
-        self._encode = msgspec.msgpack.Encoder(enc_hook=_plain).encode
+        self._encode = msgspec.msgpack.Encoder(enc_hook=_encode_numpy).encode
         self.subscribed = False
         self._context: zmq.Context[Any] = zmq.Context(io_threads=1)
         # Unlike PUB, XPUB reports subscriptions, so that nothing is encoded while nobody listens.

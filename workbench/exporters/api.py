@@ -35,6 +35,7 @@ from workbench.trackers.tensorboard import ScalarWriter, start_time_s
 from workbench.utils.files import typed
 from workbench.utils.ownership import FILE, TREE, FileLayout, foreign_files, name_files, remove_own
 from workbench.utils.paths import local_path
+from workbench.utils.released_keywords import resolve_checkpoint
 from workbench.utils.run_layout import run_that_wrote
 
 FORMULA = ("=", "+", "-", "@", "\t", "\r")
@@ -133,7 +134,7 @@ def write_netcdf(tape: xr.DataTree, path: Path) -> None:
     Attributes that NetCDF cannot hold (tables, none, booleans, lists of texts) are written as JSON. The root lists
     their names in ``json_attributes``.
     """
-    datasets = {node.path: _plain(node.to_dataset(inherit=False)) for node in tape.subtree}
+    datasets = {node.path: _with_portable_attrs(node.to_dataset(inherit=False)) for node in tape.subtree}
     tree = xr.DataTree.from_dict(datasets)
     encoding = {
         where: {str(name): {"zlib": True, "complevel": LEVEL} for name in data.variables if data[name].dtype != object}
@@ -144,7 +145,7 @@ def write_netcdf(tape: xr.DataTree, path: Path) -> None:
     path.write_bytes(content)
 
 
-def _plain(data: xr.Dataset) -> xr.Dataset:
+def _with_portable_attrs(data: xr.Dataset) -> xr.Dataset:
     plain = data.copy(deep=False)
     plain.attrs = _attributes(plain.attrs)
     for variable in plain.variables.values():
@@ -289,6 +290,7 @@ def export(
     out: str | Path,
     *,
     force: bool = False,
+    checkpoint: int | None = None,
     snapshot: int | None = None,
     recompute: bool = False,
     trust: Any = False,
@@ -309,8 +311,10 @@ def export(
         File or folder.
     force : bool
         Replace a file that is no part of a run, or a folder that holds only an earlier export of this format.
-    snapshot : int, optional
+    checkpoint : int, optional
         For a model: number of a checkpoint; by default the weights after the last merge.
+    snapshot : int, optional
+        Another name for ``checkpoint``.
     recompute : bool
         For a model: replay the tape to get its weights, as `workbench.load_weights` does.
     trust : bool, function or list of functions
@@ -353,18 +357,19 @@ def export(
     --------
     >>> wb.export("runs/first", "perfetto", "first.json")   # doctest: +SKIP
     """
+    checkpoint = resolve_checkpoint(checkpoint, snapshot)
     formats = (*WRITERS, *MODEL_FORMATS)
     if format not in formats:
         raise ConfigError(f"format {format!r} is unknown; allowed: {', '.join(formats)}; pictures: wb.views")
-    if (tokenizer and format != "hf") or (format in WRITERS and (recompute or snapshot is not None)):
-        raise ConfigError(f"snapshot and recompute are for models, and tokenizer is for hf; the format is {format}")
+    if (tokenizer and format != "hf") or (format in WRITERS and (recompute or checkpoint is not None)):
+        raise ConfigError(f"checkpoint and recompute are for models, and tokenizer is for hf; the format is {format}")
     target = AtomicOutput(Path(out), folder=format in FOLDER_LAYOUTS, force=force, layout=FOLDER_LAYOUTS.get(format))
     if format in WRITERS:
         tape = redact_tape(opened(run), with_bytes=format in ("csv", "netcdf"))
         with target as partial:
             WRITERS[format](tape, partial)
         return target.path
-    weights = load_weights(run, snapshot=snapshot, recompute=recompute, trust=trust)
+    weights = load_weights(run, checkpoint=checkpoint, recompute=recompute, trust=trust)
     if str(target.path.resolve()) == weights.config.model.pretrained:
         raise ConfigError(f"--out {out} has the run's initial weights, which its replay needs; type another name")
     with target as partial:

@@ -48,8 +48,8 @@ def write_hf(weights: RunWeights, out: Path, run_folder: Path | None, tokenizer_
     if weights.config.script.command:
         line = "the architecture of a script's model is unknown here; allowed: --format safetensors or orbax"
         raise ConfigError(line, code="conflict", key="script.command")
-    if model.own or model.kind not in PREFIXES:
-        what = "a custom model" if model.own else f"model.kind = {model.kind}"
+    if model.custom or model.kind not in PREFIXES:
+        what = "a custom model" if model.custom else f"model.kind = {model.kind}"
         raise ConfigError(f"transformers has no architecture for {what}; allowed: --format safetensors or orbax")
     tokenizer = run_tokenizer(weights.config, run_folder, tokenizer_name)
     config = _gpt2_config(model) if model.kind == "gpt2" else _decoder_config(model)

@@ -88,7 +88,7 @@ def _event(phase: str, process: int, track: int, name: str, time_ns: float, **mo
 
 def slice_of(process: int, track: int, name: str, start_ns: int, end_ns: int, /, **args: Any) -> TraceEvent:
     """Return a slice of a track; slices of one track are disjoint or nested."""
-    return _event("X", process, track, name, start_ns, dur=max(0, end_ns - start_ns) / 1000, args=known(args))
+    return _event("X", process, track, name, start_ns, dur=max(0, end_ns - start_ns) / 1000, args=drop_missing(args))
 
 
 def free_slice(
@@ -96,7 +96,7 @@ def free_slice(
 ) -> list[TraceEvent]:
     """Return start and end of a slice that may overlap others."""
     same = {"cat": kind, "id": number}
-    begin = _event("b", process, 0, name, start_ns, **same, args=known(args))
+    begin = _event("b", process, 0, name, start_ns, **same, args=drop_missing(args))
     return [begin, _event("e", process, 0, name, max(start_ns, end_ns), **same)]
 
 
@@ -107,7 +107,7 @@ def arrow(kind: str, number: int, source: tuple[int, int, int], target: tuple[in
     return [begin, _event("f", *target[:2], kind, target[2], **same, bp="e")]
 
 
-def known(args: dict[str, Any]) -> dict[str, Any]:
+def drop_missing(args: dict[str, Any]) -> dict[str, Any]:
     """Return the arguments with a value: no -1, nothing empty, no number that JSON lacks."""
     return {
         name: value
@@ -326,5 +326,5 @@ def incidents(tape: xr.DataTree) -> Iterator[TraceEvent]:
     for kind, time, peer, round_, reason, value in zip(*columns, strict=True):
         who = labels[peer] if 0 <= peer < len(labels) else ""
         title = f"{Kind(kind).name.lower().replace('_', ' ')} {who}".strip()
-        args = known({"round": round_, "reason": reason, "value": value})
+        args = drop_missing({"round": round_, "reason": reason, "value": value})
         yield _event("i", SYNCER, INCIDENTS, title, time, s="t", args=args)

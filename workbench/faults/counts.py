@@ -58,7 +58,7 @@ def _count_injections(fault: Fault, run_ns: float) -> int:
 
 def needs_counted_tokens(config: RunConfig) -> bool:
     """Return whether only the batches of custom data can tell how long a run takes."""
-    return bool(config.data.own and (config.until.tokens or config.until.epochs))
+    return bool(config.data.custom and (config.until.tokens or config.until.epochs))
 
 
 def _estimate_run_ns(config: RunConfig, run_s: float | None) -> float:
@@ -92,6 +92,6 @@ def _count_concurrent(faults: Sequence[Fault], config: RunConfig, run_ns: float)
 def _estimate_starts_ns(fault: Fault, config: RunConfig, run_ns: float) -> Iterator[float]:
     first_ns: float = fault.at_ns
     if fault.is_tied:
-        steps = fault.at_round if fault.at_round >= 0 else fault.at_merge * config.period / config.fragments
+        steps = fault.at_round if fault.at_round >= 0 else fault.at_merge * config.sync_interval / config.fragments
         first_ns = steps * config.virtual.step_s * SECOND
     return (first_ns + repetition * fault.every_ns for repetition in range(_count_injections(fault, run_ns)))

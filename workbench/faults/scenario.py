@@ -14,7 +14,7 @@ from workbench.algorithms.rng import sub_seed
 from workbench.config import RunConfig
 from workbench.config.aliases import seconds_of, word_of
 from workbench.config.capabilities import steps_in_process
-from workbench.config.keys import shown
+from workbench.config.keys import quote_value
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.default_durations import describe_default_durations
@@ -159,7 +159,8 @@ def load_faults(path: str | Path, config: RunConfig) -> FaultPlan:
     unknown = [key for key in document if key not in ("fault", "link")]
     if unknown:
         raise ConfigError(
-            f"fault scenario {str(path)!r}: unknown table or key {shown(unknown[0])}; allowed: [[fault]], [[link]]"
+            f"fault scenario {str(path)!r}: unknown table or key {quote_value(unknown[0])}; "
+            "allowed: [[fault]], [[link]]"
         )
     faults = document.get("fault", [])
     links = document.get("link", [])
@@ -182,7 +183,7 @@ def _of_link(table: Any, where: str, learners: int) -> list[Fault]:
         raise ConfigError(f"{where}: learners is missing; allowed: a list, as in learners = [2, 3]")
     unknown = [key for key in table if key not in ("learners", *keys)]
     if unknown or len(table) == 1:
-        problem = f"unknown key {shown(unknown[0])}" if unknown else "it says nothing about the link"
+        problem = f"unknown key {quote_value(unknown[0])}" if unknown else "it says nothing about the link"
         raise ConfigError(f"{where}: {problem}; allowed: learners, {', '.join(keys)}")
     return [
         fault_of({"kind": kind, "learner": learner, "for_s": 0, **mine}, where, learners, now=True)
@@ -212,13 +213,13 @@ def fault_of(table: Any, where: str, learners: int, *, now: bool = False) -> Fau
     ``where`` describes it for errors. If the fault is injected ``now``, it must not have a time or a repetition.
     """
     if not isinstance(table, dict):
-        raise ConfigError(f"{where}: {shown(table)} is not a table of keys")
+        raise ConfigError(f"{where}: {quote_value(table)} is not a table of keys")
     kind = table.get("kind")
     if kind is None:
         raise ConfigError(f"{where}: kind is missing; allowed: {', '.join(FAULTS)}")
     kind = word_of(kind, tuple(FAULTS)) if isinstance(kind, str) else kind
     if kind not in tuple(FAULTS):
-        raise ConfigError(f"{where}: kind = {shown(kind)} is unknown; allowed: {', '.join(FAULTS)}")
+        raise ConfigError(f"{where}: kind = {quote_value(kind)} is unknown; allowed: {', '.join(FAULTS)}")
     at_once = now or kind == "late"
     own = FAULTS[kind].parameters
     if DOWN in own and "for_s" in table:  # a second name of the same length
@@ -230,7 +231,7 @@ def fault_of(table: Any, where: str, learners: int, *, now: bool = False) -> Fau
     unknown = [key for key in table if key not in allowed]
     if unknown:
         raise ConfigError(
-            f"{where}: unknown key {shown(unknown[0])} of a {kind}; allowed: {', '.join(sorted(allowed))}"
+            f"{where}: unknown key {quote_value(unknown[0])} of a {kind}; allowed: {', '.join(sorted(allowed))}"
         )
     learner = _learner(table, where, kind, learners)
     when = {} if at_once else _when(table, where)
@@ -247,7 +248,9 @@ def _learner(table: dict[str, Any], where: str, kind: str, learners: int) -> int
     if FAULTS[kind].targets != "learner":
         return -1
     if isinstance(learner, bool) or not isinstance(learner, int) or not 0 <= learner < learners:
-        raise ConfigError(f"{where}: learner = {shown(learner)}; allowed: 0 to {learners - 1}{_unquoted(learner)}")
+        raise ConfigError(
+            f"{where}: learner = {quote_value(learner)}; allowed: 0 to {learners - 1}{_unquoted(learner)}"
+        )
     return learner
 
 
@@ -270,7 +273,7 @@ def _when(table: dict[str, Any], where: str) -> dict[str, Any]:
         timing["times"] = _value(table, TIMES, where) if "times" in table else 0
     elif "times" in table:
         raise ConfigError(
-            f"{where}: times = {shown(table['times'])} without every_s; give the seconds between two of them"
+            f"{where}: times = {quote_value(table['times'])} without every_s; give the seconds between two of them"
         )
     return timing
 
@@ -296,7 +299,7 @@ def _value(table: dict[str, Any], parameter: FaultParameter, where: str) -> Any:
         )
         allowed = f"a {'whole ' if is_integer else ''}number from {ends}"
     if not fits:
-        line = f"{where}: {parameter.key} = {shown(value)}; allowed: {allowed}{_unquoted(value)}"
+        line = f"{where}: {parameter.key} = {quote_value(value)}; allowed: {allowed}{_unquoted(value)}"
         raise ConfigError(line, key=parameter.key)
     if parameter.field.endswith("_ns"):
         return int(value * SECOND)

@@ -30,14 +30,14 @@ def allowed(values: Mapping[str, Any], changes: Changes) -> Changes:
     return {key: value for key, value in changes.items() if changed[key] != values[key]}
 
 
-def longer_interval(values: Mapping[str, Any], period: int) -> Changes:
+def longer_interval(values: Mapping[str, Any], sync_interval: int) -> Changes:
     """Return a longer sync interval, with the number of merges that keeps the run's steps."""
     is_fixed_by_method = values["inner.payload"] == "gradient" or values["pace"] == "any_step"
-    if period <= values["period"] or is_fixed_by_method:
+    if sync_interval <= values["period"] or is_fixed_by_method:
         return {}
-    changes = {"period": period}
+    changes = {"period": sync_interval}
     if is_limit(values["rounds"]) and not values["script.command"]:  # a script's loop has its own length
-        changes["rounds"] = math.ceil(values["rounds"] * values["period"] / period)
+        changes["rounds"] = math.ceil(values["rounds"] * values["period"] / sync_interval)
     return allowed(values, changes)
 
 

@@ -20,7 +20,7 @@ from workbench.config import RunConfig
 from workbench.config.budgets import horizon_of
 from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.length import RunLength
-from workbench.config.registry import own_names
+from workbench.config.registry import list_custom_names
 from workbench.config.requirements import ALWAYS
 from workbench.health.bandwidth import EXCHANGE_SHARE_MAX, LinkLoad, changes_that_fit, has_regular_traffic
 from workbench.health.changes import Changes, allowed, longer_interval
@@ -117,7 +117,7 @@ def diagnose(window: MeasuredWindow, learner: int, values: Mapping[str, Any], pa
         row["bytes_per_s"] = shared.bytes_per_s
         row["needed_bytes_per_s"] *= len(window.learners)
         row["is_inferred"] = shared.is_inferred
-    if own_names(values["fold"]) and not work.custom_fold_keeps_steps:
+    if list_custom_names(values["fold"]) and not work.custom_fold_keeps_steps:
         row["has_custom_fold"] = True
     return row
 
@@ -133,8 +133,8 @@ def unreachable(learner: int, values: Mapping[str, Any]) -> LostWork:
 
 
 def _cause(work: LearnerWork, load: LinkLoad, round_trip_steps: float, slowdown: float) -> str:
-    period = load.values["period"]
-    transfer_steps = load.exchange_share * period
+    sync_interval = load.values["period"]
+    transfer_steps = load.exchange_share * sync_interval
     misses_merges = work.missed_share > MISSED_SHARE_MAX
     if work.missed_because in (*BAD_CONTENT_REASONS, "quarantined") and misses_merges:
         return REFUSED
@@ -148,7 +148,7 @@ def _cause(work: LearnerWork, load: LinkLoad, round_trip_steps: float, slowdown:
         return MISSED_WINDOW
     # A link explains missed merges as soon as it is slow, but overwritten steps only if it takes much of an exchange
     # or of the sync interval: such a link is slow to clear a queue, which lengthens the exchange further.
-    long_link_steps = min(work.exchange_s / load.step_s / 2, EXCHANGE_SHARE_MAX * period)
+    long_link_steps = min(work.exchange_s / load.step_s / 2, EXCHANGE_SHARE_MAX * sync_interval)
     link_steps_min = FAR_STEPS if misses_merges else long_link_steps
     if round_trip_steps + transfer_steps > max(link_steps_min, slowdown - 1):
         return NARROW_LINK if transfer_steps > round_trip_steps else FAR_LINK
@@ -187,7 +187,7 @@ def _changes_that_admit(window: MeasuredWindow, work: LearnerWork, cause: str, l
     # Keeping the steps of an exchange pays for a far learner, but not where all lose alike (docs/results/findings.md).
     if cause == OVERWRITTEN:
         changes |= longer_interval(values, round(work.exchange_s / window.step_s / EXCHANGE_SHARE_MAX))
-    elif round_trip_steps > EXCHANGE_SHARE_MAX * values["period"] and not own_names(values["fold"]):
+    elif round_trip_steps > EXCHANGE_SHARE_MAX * values["period"] and not list_custom_names(values["fold"]):
         changes |= allowed(values, {"fold": "delay_corrected"})
     return changes
 
@@ -197,28 +197,28 @@ def long_rounds(window: MeasuredWindow, values: Mapping[str, Any], params: int, 
 
     ``clock`` is ``real`` or ``virtual``; see `lost_work` for the other arguments.
     """
-    period = values["period"]
+    sync_interval = values["period"]
     fragments = values["fragments"]
-    if values["pace"] != "steps" or values["trigger"] != ALWAYS or window.interval_steps < STRETCH_MIN * period:
+    if values["pace"] != "steps" or values["trigger"] != ALWAYS or window.interval_steps < STRETCH_MIN * sync_interval:
         return None
     round_steps = window.round_s / window.step_s
-    rounds_in_flight = round_steps * fragments / period
+    rounds_in_flight = round_steps * fragments / sync_interval
     if rounds_in_flight <= min(max(values["overlap"], 1), fragments):  # it was something else, such as a lost quorum
         return None
     loads = (_load(window, learner, values, params) for learner in window.learners)
     quorum_load = sorted(loads, key=lambda load: load.utilisation)[: values["quorum"]][-1]
     overlap = math.ceil(HEADROOM * rounds_in_flight)
     # A real syncer merges one fragment at a time, so further rounds in flight would only queue.
-    is_syncer_busy = clock == "real" and HEADROOM * window.merge_s * fragments > period * window.step_s
+    is_syncer_busy = clock == "real" and HEADROOM * window.merge_s * fragments > sync_interval * window.step_s
     if quorum_load.utilisation > 1:
         changes = changes_that_fit(quorum_load)
-    elif is_syncer_busy or values["fold_at"] == "due" or overlap > min(fragments, period) / 2:
+    elif is_syncer_busy or values["fold_at"] == "due" or overlap > min(fragments, sync_interval) / 2:
         changes = longer_interval(values, math.ceil(HEADROOM * max(window.interval_steps, 2 * round_steps)))
     else:
         changes = {"overlap": overlap}
     return {
         "round_steps": round_steps,
-        "period": period,
+        "period": sync_interval,
         "interval_steps": window.interval_steps,
         "run_steps": None,
         "schedule_steps": None,
@@ -228,7 +228,7 @@ def long_rounds(window: MeasuredWindow, values: Mapping[str, Any], params: int, 
 
 def with_schedule(stretch: LongRounds, config: RunConfig, global_step: int, merges_left: int) -> LongRounds:
     """Add the steps of the run and of its learning rate schedule, if the stretched run outlasts that schedule."""
-    has_decay = config.inner.schedule in ("cosine", "wsd") and sets_lr_schedule(config)
+    has_decay = config.inner.lr_schedule in ("cosine", "wsd") and sets_lr_schedule(config)
     length = RunLength.of(config)
     if not has_decay or length.has_budget or length.rounds is None:  # a schedule follows a budget, whatever the rounds
         return stretch

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from workbench.algorithms.codecs import bytes_per_param
 from workbench.config import RunConfig, flatten
-from workbench.config.budgets import merges_in_period, step_tokens
+from workbench.config.budgets import merges_per_sync_interval, step_tokens
 from workbench.config.capabilities import is_built_in_model, makes_batches
 from workbench.config.length import RunLength
 from workbench.config.validate import syncer_bandwidth_in_force
@@ -97,7 +97,7 @@ def _expected_s(config: RunConfig, clock: str) -> float:
     step_s = _step_s(config, clock) or STEP_MIN_S
     steps = count_budget_steps(values, step_s, _known_step_tokens(config))
     if rounds := RunLength.of(config).rounds:
-        steps = min(steps, rounds * config.period / merges_in_period(values))
+        steps = min(steps, rounds * config.sync_interval / merges_per_sync_interval(values))
     return steps * step_s
 
 

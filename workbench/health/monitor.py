@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from itertools import chain
 
 from workbench.config import RunConfig, flatten
-from workbench.config.budgets import merges_in_period
+from workbench.config.budgets import merges_per_sync_interval
 from workbench.health import diagnosis
 from workbench.health.changes import changes_text
 from workbench.health.injected_limits import FAULT_RECORDS, InjectedLimits
@@ -32,7 +32,7 @@ class HealthMonitor:
         self._config = config
         self._sizes = sizes
         self._clock = clock
-        self._merges_per_interval = math.ceil(merges_in_period(vars(config)))
+        self._merges_per_interval = math.ceil(merges_per_sync_interval(vars(config)))
         self._rejoins = Counter[int]()  # since each learner's last fold
         self._has_measured = False
         self._limits = InjectedLimits()

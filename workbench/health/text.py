@@ -9,7 +9,7 @@ from workbench.health import diagnosis
 from workbench.health.changes import changes_text
 from workbench.protocol.merged_work import ZERO_WEIGHT
 from workbench.protocol.syncer_status import LongRounds, LostWork
-from workbench.utils.formatting import listed, plain, speed_unit
+from workbench.utils.formatting import format_number, listed, speed_unit
 
 NAMED_MAX = 8
 """Most learners that a sentence names."""
@@ -53,7 +53,7 @@ def learners_text(learners: Sequence[int]) -> str:
 
 def speed_text(bytes_per_s: float) -> str:
     scale, unit = speed_unit(bytes_per_s)
-    return f"{plain(float(f'{bytes_per_s / scale:.3g}'))} {unit}"
+    return f"{format_number(float(f'{bytes_per_s / scale:.3g}'))} {unit}"
 
 
 def bandwidth_text(

@@ -49,7 +49,7 @@ NOTES = (
 _ROUNDS = "a log of syncs has no openings, quorums and grace windows of rounds"
 _NONE = "the log holds no validation loss"
 _GEOMETRY = "the log holds no weights and no norms"
-_UNTOLD = {
+_UNSUPPORTED = {
     "rounds": _ROUNDS,
     "breakdown": _ROUNDS,
     "merge_availability": _ROUNDS,
@@ -268,7 +268,7 @@ def _header(sources: list[_LogSource], history: LogHistory) -> dict[str, Any]:
             "remarks": _remarks(sources, history),
             "notes": list(NOTES),
         },
-        "untold": _untold(sources, history),
+        "untold": _explain_unsupported(sources, history),
     }
 
 
@@ -352,9 +352,9 @@ def _steps(history: LogHistory) -> int:
     return sum(program.steps for program in history.programs)
 
 
-def _untold(sources: list[_LogSource], history: LogHistory) -> dict[str, str]:
+def _explain_unsupported(sources: list[_LogSource], history: LogHistory) -> dict[str, str]:
     columns = [program.columns for program in history.programs]
-    reasons = dict(_UNTOLD)
+    reasons = dict(_UNSUPPORTED)
     if any(program.evals for program in history.programs):
         del reasons["validation_curve"]
         if history.syncs:

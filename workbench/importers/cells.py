@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from workbench.config.keys import shown
+from workbench.config.keys import quote_value
 
 MISSING = frozenset({"", "-", "--", "–", "—", "?", "n/a", "#n/a", "na", "<na>", "nat", "none", "null", "unknown"})
 """Texts in the place of a value that is not known, in lower case. NaN is not among them: a loss can be NaN."""
@@ -24,7 +24,7 @@ class CellNote(NamedTuple):
 
     def describe(self, file: object, column: str, counted_as: str = "line") -> str:
         """Return the message; ``counted_as`` is what ``line`` counts in this file, such as the records of JSON."""
-        value = "missing" if self.cell is None else shown(getattr(self.cell, "text", self.cell))
+        value = "missing" if self.cell is None else quote_value(getattr(self.cell, "text", self.cell))
         return f"{file}, {counted_as} {self.line}: {column} is {value}; {self.advice}"
 
 

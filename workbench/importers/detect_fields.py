@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.config.keys import shown
+from workbench.config.keys import quote_value
 from workbench.importers.cells import is_missing
 from workbench.importers.console import AFTER_LAST_STEP, fields_of
 from workbench.importers.deltas import RISES_MIN, TOTAL, Array
@@ -209,7 +209,7 @@ def _first_values(log: LogFile) -> dict[str, Any]:
         if row.keys() <= settled:  # nearly all rows of a long log
             continue
         # a console also prints settings and source code
-        counted = log.shape != CONSOLE or "s" in row or not counters.isdisjoint(map(_plain, row))
+        counted = log.shape != CONSOLE or "s" in row or not counters.isdisjoint(map(_normalize_name, row))
         for path, value in _leaves(marked(unfolded(row))):
             if not is_missing(value):
                 (of_steps if counted else values).setdefault(path, value)
@@ -291,9 +291,9 @@ def _checked(log: LogFile, values: dict[str, Any], fields: dict[str, str]) -> De
     notes = []
     if fields["val_loss"] == AFTER_LAST_STEP:
         notes.append("validation losses have no step number: each is placed at the last step logged before it")
-    if _plain(fields["time"]) == "elapsed time" and np.isnan(_float(values[fields["time"]])):
+    if _normalize_name(fields["time"]) == "elapsed time" and np.isnan(_float(values[fields["time"]])):
         notes.append(
-            f"{fields['time']} is {shown(values[fields['time']])}, no duration, so it is not taken as the time"
+            f"{fields['time']} is {quote_value(values[fields['time']])}, no duration, so it is not taken as the time"
         )
         fields["time"] = ""
     time = fields["time"]
@@ -319,7 +319,7 @@ def _checked(log: LogFile, values: dict[str, Any], fields: dict[str, str]) -> De
         "replica": fields["replica"] or FILE,
         "time_unit": time_unit if fields["time"] else "s",
         "duration_unit": _unit_in(fields["duration"]),
-        "tokens_are": TOTAL if _plain(fields["tokens"]) in _TOTALS else "",
+        "tokens_are": TOTAL if _normalize_name(fields["tokens"]) in _TOTALS else "",
     }
     left_out = [path for path in numbers if path not in fields.values() and f"{path} (ms)" not in values]
     return DetectedFields(LogMap(**log_map), tuple(sorted(left_out)), tuple(notes))
@@ -387,7 +387,7 @@ def unfolded(row: dict[str, Any]) -> dict[str, Any]:
 def _is_metric(name: str, value: Any) -> bool:
     """Return whether a named value is a number, or has to be one."""
     if isinstance(value, str):
-        return bool(parse_number(value)) or _plain(name) in (*_USUAL["loss"], *_USUAL["val_loss"])
+        return bool(parse_number(value)) or _normalize_name(name) in (*_USUAL["loss"], *_USUAL["val_loss"])
     return isinstance(value, int | float)
 
 
@@ -400,7 +400,7 @@ def _leaves(row: dict[str, Any], before: str = "", depth: int = 3) -> Iterator[t
             yield f"{before}{key}", value
 
 
-def _plain(name: str) -> str:
+def _normalize_name(name: str) -> str:
     return re.sub(r"[^a-z0-9()%]+", " ", name.lower()).strip()
 
 
@@ -409,8 +409,8 @@ def _first(values: dict[str, Any], names: Sequence[str]) -> str:
 
     A field inside a table, or after the name of a run, goes by its own name alone, too.
     """
-    paths_by_name = {_plain(path): path for path in reversed(values)}
-    last = {_plain(re.split(r"\.| - ", path)[-1]): path for path in reversed(values)}
+    paths_by_name = {_normalize_name(path): path for path in reversed(values)}
+    last = {_normalize_name(re.split(r"\.| - ", path)[-1]): path for path in reversed(values)}
     return next((where[name] for name in names for where in (paths_by_name, last) if name in where), "")
 
 

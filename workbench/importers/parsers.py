@@ -20,7 +20,7 @@ from typing import Any, BinaryIO, TextIO
 
 import msgspec
 
-from workbench.config.keys import shown
+from workbench.config.keys import quote_value
 from workbench.importers.console import AFTER_LAST_STEP, fields_of, has_fields
 from workbench.importers.numbers import has_decimal_comma, parse_cell, parse_name
 from workbench.tape.errors import TapeError
@@ -236,8 +236,8 @@ class LogFile:
         """Note the first row that has more cells than the header, as ``86,400`` without quotes causes."""
         if len(cells) > columns and not self.first_long_row and "".join(cells[columns:]).strip():
             self.first_long_row = (
-                f"{self.path}, line {number}: {len(cells)} cells under {columns} columns, so {shown(cells[columns])} "
-                "belongs to none; put a cell that contains the separator in quotes"
+                f"{self.path}, line {number}: {len(cells)} cells under {columns} columns, "
+                f"so {quote_value(cells[columns])} belongs to none; put a cell that contains the separator in quotes"
             )
 
 
@@ -271,8 +271,8 @@ class TableHeader:
             name = self.names[last]
             if name not in log.conflicts and last < len(cells) and cells[earlier].strip() != cells[last].strip():
                 log.conflicts[name] = (
-                    f"{log.path}, line {number}: two columns are named {name}, with {shown(cells[earlier])} and "
-                    f"{shown(cells[last])}; only one is read, so rename the one that is not meant"
+                    f"{log.path}, line {number}: two columns are named {name}, with {quote_value(cells[earlier])} and "
+                    f"{quote_value(cells[last])}; only one is read, so rename the one that is not meant"
                 )
 
     def parse(self, cells: list[str]) -> dict[str, Any]:
@@ -468,7 +468,7 @@ def split_rows(
         for cells in reader:
             if is_exhausted and "\n" in cells[-1].strip():  # only an open quote asks for a line after the last
                 opened = '"' + cells[-1].partition("\n")[0]
-                raise TapeError(f"{path}, line {number}: a cell begins with {shown(opened)}; {advice}")
+                raise TapeError(f"{path}, line {number}: a cell begins with {quote_value(opened)}; {advice}")
             yield number, cells
             number = first_line + reader.line_num
     except csv.Error as error:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, NoReturn
 
 import numpy as np
 
-from workbench.config.keys import shown
+from workbench.config.keys import quote_value
 from workbench.importers.cells import CellError, CellNote, is_missing
 from workbench.importers.dates import DateReader, has_day
 from workbench.importers.detect_fields import OF_VALIDATION, marked, unfolded
@@ -401,4 +401,4 @@ def _same(value: Any, wanted: Any) -> bool:
 
 
 def _short(value: Any) -> str:
-    return "missing" if value is None else shown(value)
+    return "missing" if value is None else quote_value(value)

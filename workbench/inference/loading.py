@@ -27,6 +27,7 @@ from workbench.tape import run_files
 from workbench.tape.checkpoints.weights import RECOMPUTE, RunWeights, run_weights, stored_weights, with_counters
 from workbench.tape.errors import TapeError
 from workbench.utils.paths import local_path
+from workbench.utils.released_keywords import resolve_checkpoint
 
 
 def folder_of(run: RunLike) -> Path | None:
@@ -35,7 +36,13 @@ def folder_of(run: RunLike) -> Path | None:
 
 
 def load_weights(
-    run: RunLike, *, snapshot: int | None = None, recompute: bool = False, trust: Any = False, averaged: bool = True
+    run: RunLike,
+    *,
+    checkpoint: int | None = None,
+    snapshot: int | None = None,
+    recompute: bool = False,
+    trust: Any = False,
+    averaged: bool = True,
 ) -> RunWeights:
     """Read a run's global weights from its folder, and check them against the recorded digests.
 
@@ -43,8 +50,10 @@ def load_weights(
     ----------
     run : path or xarray.DataTree
         A run, finished or not.
-    snapshot : int, optional
+    checkpoint : int, optional
         Number of a checkpoint; by default the weights after the last merge.
+    snapshot : int, optional
+        Another name for ``checkpoint``.
     recompute : bool
         Replay the tape instead, for a run that stores no weights, such as a what-if. This needs the corpus.
     trust : bool, function or list of functions
@@ -68,14 +77,15 @@ def load_weights(
     >>> wb.load_weights("runs/first").params["embedding"].shape  # doctest: +SKIP
     (256, 128)
     """
-    if recompute and snapshot is not None:
-        raise ConfigError("--snapshot reads stored weights and --recompute replays the tape; give one of them")
+    checkpoint = resolve_checkpoint(checkpoint, snapshot)
+    if recompute and checkpoint is not None:
+        raise ConfigError("--checkpoint reads stored weights and --recompute replays the tape; give one of them")
     if recompute:
         return _replayed_weights(opened(run), trust, averaged)
     folder = folder_of(run)
     if folder is None:
         raise TapeError(f"this tape was not opened from a run folder, where weights are stored; {RECOMPUTE}")
-    return stored_weights(folder, snapshot, averaged)
+    return stored_weights(folder, checkpoint, averaged)
 
 
 def _replayed_weights(tape: xr.DataTree, trust: Any, averaged: bool) -> RunWeights:
@@ -104,7 +114,7 @@ def run_tokenizer(config: RunConfig, folder: Path | None, name: str | None = Non
     """Return the tokenizer of a run, or the named one for a run on token ids that recorded none."""
     data = config.data
     model = config.model
-    reads_ids = bool(data.tokenized or data.own)
+    reads_ids = bool(data.tokenized or data.custom)
     if name and (data.tokenizer or not reads_ids):
         raise ConfigError(f"--tokenizer is for runs on token ids; this one used {data.tokenizer or 'its own encoding'}")
     if not name and not data.tokenizer and model.kind == "gpt2":
@@ -162,4 +172,4 @@ def origin_json(model: ModelConfig, file: str) -> dict[str, Any]:
 def context_length(model: ModelConfig) -> int:
     """Return the longest sequence that the weights were trained on, in this run or by their publisher [tokens]."""
     published = origin_json(model, CONFIG)
-    return max(model.context, published.get("max_position_embeddings") or published.get("n_positions") or 0)
+    return max(model.seq_len, published.get("max_position_embeddings") or published.get("n_positions") or 0)

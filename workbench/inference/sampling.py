@@ -22,6 +22,7 @@ from workbench.inference.source_settings import as_list, generation_settings, wa
 from workbench.models.generation import generate, sample_token
 from workbench.training.devices.process_setup import REPLAY, prepare_process
 from workbench.utils.call_scope import call_scope
+from workbench.utils.released_keywords import resolve_checkpoint
 
 
 @call_scope()
@@ -33,6 +34,7 @@ def sample(
     temperature: float = 1.0,
     top_k: int = 50,
     seed: int = 0,
+    checkpoint: int | None = None,
     snapshot: int | None = None,
     tokenizer: str | None = None,
     progress: Callable[[int, int], None] | None = None,
@@ -54,8 +56,10 @@ def sample(
         Number of most probable tokens to draw from; 0 for all.
     seed : int
         Seed of the draws.
-    snapshot : int, optional
+    checkpoint : int, optional
         Number of a checkpoint; by default the weights after the last merge.
+    snapshot : int, optional
+        Another name for ``checkpoint``.
     tokenizer : str, optional
         ``hf:NAME`` or a ``tokenizer.json``, for a run on token ids that recorded none.
     progress : callable, optional
@@ -72,6 +76,7 @@ def sample(
     --------
     >>> wb.sample("runs/first", "def main(", temperature=0)  # doctest: +SKIP
     """
+    checkpoint = resolve_checkpoint(checkpoint, snapshot)
     if not isinstance(prompt, str):
         raise ConfigError(f"prompt = {prompt!r:.60} is not text", code="wrong_type", key="prompt")
     numbers = {"max_new_tokens": max_new_tokens, "temperature": temperature, "top_k": top_k, "seed": seed}
@@ -79,13 +84,13 @@ def sample(
         if not 0 <= value < math.inf:
             raise ConfigError(f"{name} = {value}; allowed: 0 or more")
     prepare_process(RunConfig(), REPLAY)  # first: reading a checkpoint creates JAX's backend
-    weights = load_weights(run, snapshot=snapshot)
+    weights = load_weights(run, checkpoint=checkpoint)
     model = weights.config.model
     if weights.config.script.command:
         line = "cannot sample text from a script's model; load workbench export --format safetensors into it"
         raise ConfigError(line, code="conflict", key="script.command")
-    if model.own or model.kind == "vit":
-        what = "a custom model" if model.own else "an image classifier"
+    if model.custom or model.kind == "vit":
+        what = "a custom model" if model.custom else "an image classifier"
         raise ConfigError(f"cannot sample text from {what}; wb.load_weights(RUN) returns its params")
     encoding = run_tokenizer(weights.config, folder_of(run), tokenizer)
     warn_if_out_of_reach(model)

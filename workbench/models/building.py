@@ -83,7 +83,7 @@ def initial_values(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
         shapes = {tensor.name: tensor.shape for tensor in tensors}
         values = pretrained_values(config, shapes, _variables_of(config, seed))
         return values | {tensor.name: values[tensor.name].astype(tensor.dtype, copy=False) for tensor in tensors}
-    if config.own:
+    if config.custom:
         return custom_values(config, seed)
     params = named(abstract(config))
     return {name: declared_values(name, param.shape, param.get_metadata(), seed) for name, param in params.items()}
@@ -91,7 +91,7 @@ def initial_values(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
 
 def _variables_of(config: ModelConfig, seed: int) -> dict[str, np.ndarray]:
     """Return a custom model's arrays that are neither params nor batch statistics, as its code makes them."""
-    if not config.own or not custom_model(config).variables:
+    if not config.custom or not custom_model(config).variables:
         return {}
     values = custom_values(config, seed)
     return {name: values[name] for name in custom_model(config).variables}
@@ -102,7 +102,7 @@ def manifest(config: ModelConfig) -> tuple[TensorSpec, ...]:
 
     Kinds are ``embedding``, ``matrix``, ``vector``, ``head`` and ``statistic``; layer is -1 outside the layers.
     """
-    if config.own:
+    if config.custom:
         return custom_model(config).tensors
     return tuple(
         TensorSpec(
@@ -127,7 +127,7 @@ def measured_loss(
 
     ``mesh_sizes`` are those of the learner's mesh by axis, for a custom model's sharding constraints.
     """
-    if config.own:
+    if config.custom:
         return custom_loss(config, mesh_sizes)
     kind = KINDS[config.kind]
     graph, state = nnx.split(nnx.eval_shape(lambda: kind.module(config)))

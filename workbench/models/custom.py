@@ -153,7 +153,7 @@ def _read_global_generators() -> bytes:
 
 
 def _load(config: ModelConfig) -> CustomModel:
-    part = read_part(config.own)
+    part = read_part(config.custom)
     function = new_instance(part.name, part.digest) if part.digest else function_of("models", part)
     factory = partial(function, **part.options)
     axes = LogicalAxes()
@@ -232,7 +232,7 @@ def _adapt(factory: Callable[..., Any], config: ModelConfig) -> tuple[Model, Mod
         adapt_with = partial(adapters.linen, model.module, pass_mode(model.loss), wrap)
         if model.example is not None:
             return model, adapt_with(model.example)
-        return model, _adapt_with_token_ids(adapt_with, config.context)
+        return model, _adapt_with_token_ids(adapt_with, config.seq_len)
     try:
         return model, adapters.functions(model.module, model.loss, wrap)
     except Exception as error:

@@ -257,7 +257,7 @@ class Experts(nnx.Module):
 
     def __init__(self, config: ModelConfig) -> None:
         self.experts = config.experts
-        self.chosen = config.chosen
+        self.chosen = config.moe_top_k
         self.capacity = config.capacity
         self.router = matrix(config.width, config.experts)
         self.gate = stack(config.experts, config.width, config.mlp)

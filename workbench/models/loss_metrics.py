@@ -29,7 +29,7 @@ class LossMetrics:
 
     def wrap(self, loss: LossFn, written: Any) -> LossFn:
         """Return a loss with that result; ``written`` is the user's function, whose line a message names."""
-        source = locate_function(written) or read_part(self._config.own).name
+        source = locate_function(written) or read_part(self._config.custom).name
 
         def loss_and_metrics(model: Any, batch: Any, key: jax.Array, train: bool) -> tuple[Any, dict[str, Any]]:
             with TracedCollector(self._cached_refusals) as collector:

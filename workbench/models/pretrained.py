@@ -44,7 +44,7 @@ class PretrainedCheckpoint:
     def __init__(self, config: ModelConfig) -> None:
         self.name = config.pretrained
         self.kind = config.kind
-        self._is_custom = bool(config.own)
+        self._is_custom = bool(config.custom)
         if is_run(self.name):
             raise ConfigError(f"{self.name} is a run; here give its export (workbench export --format safetensors)")
         self.published = not is_export(self.name)
@@ -108,9 +108,9 @@ def check_pretrained(run: RunConfig, names: Iterable[str]) -> None:
     """
     config = run.model
     settings = checkpoint_settings(config.pretrained)
-    positions = facts_of(config.pretrained)["n_positions"] if config.kind == "gpt2" else config.context
-    if config.context > positions and not run.data.own:
-        line = f"model.seq_len = {config.context} is more than the {positions} positions of {config.pretrained}"
+    positions = facts_of(config.pretrained)["n_positions"] if config.kind == "gpt2" else config.seq_len
+    if config.seq_len > positions and not run.data.custom:
+        line = f"model.seq_len = {config.seq_len} is more than the {positions} positions of {config.pretrained}"
         raise ConfigError(line, code="conflict", key="model.context")
     if config.from_scratch:
         return
@@ -124,10 +124,10 @@ def check_pretrained(run: RunConfig, names: Iterable[str]) -> None:
                 code="conflict",
                 key=key,
             )
-    if config.own and not settings.get("model.own"):
+    if config.custom and not settings.get("model.own"):
         raise ConfigError(f"{config.pretrained} is not a custom model; load its weights in the init of model.custom")
     _check_tokenizer(run.data.tokenizer, settings.get("data.tokenizer", ""))
-    if not config.own:
+    if not config.custom:
         _check_all_used(PretrainedCheckpoint(config), names)
     with suppress(ConfigError):  # into the hub's cache, so that an export has them without a network
         for file in SETTINGS_FILES:

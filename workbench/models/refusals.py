@@ -12,9 +12,9 @@ from workbench.errors import ConfigError
 
 def model_name(config: ModelConfig) -> str:
     """Return what a message calls a model."""
-    if not config.own:
+    if not config.custom:
         return config.pretrained or f"the {config.kind}"
-    name = read_part(config.own).name
+    name = read_part(config.custom).name
     return "the model" if name == UNNAMED else name
 
 

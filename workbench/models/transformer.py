@@ -113,7 +113,7 @@ def decoder_loss(model: Decoder, batch: jax.Array) -> tuple[jax.Array, Metrics]:
         hidden, metrics = model.hidden_states(tokens[:, :-1])
         loss = head_loss(hidden, model.head_matrix(), tokens[:, 1:])
     if "balance" in metrics:
-        loss = with_gradient_of(loss, model.config.balance * jnp.sum(metrics["balance"]))
+        loss = with_gradient_of(loss, model.config.aux_loss_weight * jnp.sum(metrics["balance"]))
     return loss, metrics
 
 
@@ -126,7 +126,7 @@ class VisionTransformer(nnx.Module):
     def __init__(self, config: ModelConfig) -> None:
         self.config = config
         self.patches = matrix(config.patch**2 * COLOURS, config.width)
-        self.positions = table(config.context, config.width)
+        self.positions = table(config.seq_len, config.width)
         self.layers = nnx.List([Block(config) for _ in range(config.layers)])
         self.norm = RMSNorm(config.width, config.norm_eps)
         self.head = matrix(config.width, config.classes, gain=HEAD_GAIN, kind="head")

@@ -92,14 +92,14 @@ class Adopt(msgspec.Struct, tag="adopt", gc=False):
     - ``peer``: the opt_state and these ``fragments`` of the peer's state under ``handle``; refused if its digest is not
       ``digest`` or a number is not finite;
     - ``renewed``: the versions that the learner last folded from the syncer, a fresh opt_state;
-    - ``snapshot``: the learner's opt_state in ``snapshot``;
-    - ``own``: the learner's whole state in ``snapshot``.
+    - ``snapshot``: the learner's opt_state in ``checkpoint``;
+    - ``own``: the learner's whole state in ``checkpoint``.
     """
 
     source: str
     handle: int = -1  # -1 without a peer's state
     fragments: list[int] = []
-    snapshot: int = -1  # number of the checkpoint, -1 for none
+    checkpoint: int = msgspec.field(default=-1, name="snapshot")  # number of the checkpoint, -1 for none
     digest: int = 0
 
 
@@ -151,11 +151,11 @@ class ForgetCapture(msgspec.Struct, tag="forget_capture", gc=False):
 class CopyState(msgspec.Struct, tag="copy_state", gc=False):
     """Learner: keep the present parameters and opt_state, and answer with `StateCopied`.
 
-    For a ``snapshot`` also keep the bases of folds and codecs, and these ``captured`` copies (fragment, step).
+    With ``is_checkpoint`` also keep the bases of folds and codecs, and these ``captured`` copies (fragment, step).
     """
 
     number: int
-    snapshot: bool
+    is_checkpoint: bool = msgspec.field(name="snapshot")
     captured: list[tuple[int, int]] = []
 
 
@@ -175,7 +175,7 @@ class Leave(msgspec.Struct, tag="leave", gc=False):
 class TakeCheckpoint(msgspec.Struct, tag="take_snapshot", gc=False):
     """Syncer: keep Theta and the outer state of these versions for a checkpoint."""
 
-    snapshot: int
+    checkpoint: int = msgspec.field(name="snapshot")
     versions: list[int]
     previous: int = -1  # checkpoint that must stay until this one is complete, -1 for none
 
@@ -183,7 +183,7 @@ class TakeCheckpoint(msgspec.Struct, tag="take_snapshot", gc=False):
 class KeepCheckpointPart(msgspec.Struct, tag="keep_part", gc=False):
     """Syncer: keep the payload under ``handle`` as a learner's part of the checkpoint."""
 
-    snapshot: int
+    checkpoint: int = msgspec.field(name="snapshot")
     learner: int
     handle: int
 
@@ -191,14 +191,14 @@ class KeepCheckpointPart(msgspec.Struct, tag="keep_part", gc=False):
 class WriteCheckpoint(msgspec.Struct, tag="write_snapshot", gc=False):
     """Syncer: write the checkpoint, whole or not at all; answer with `CheckpointWritten`."""
 
-    snapshot: int
+    checkpoint: int = msgspec.field(name="snapshot")
     manifest: dict[str, Any]
 
 
 class DropCheckpoint(msgspec.Struct, tag="drop_snapshot", gc=False):
     """Syncer: drop everything that was kept for an abandoned checkpoint."""
 
-    snapshot: int
+    checkpoint: int = msgspec.field(name="snapshot")
 
 
 class Finish(msgspec.Struct, tag="finish", gc=False):

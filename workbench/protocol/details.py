@@ -153,7 +153,7 @@ class StateDetail(TypedDict, total=False):
 
 
 class CheckpointDetail(TypedDict, total=False):
-    """Detail of SNAPSHOT_RECORDED and SNAPSHOT_COMPLETED; learners are keys as text."""
+    """Detail of CHECKPOINT_RECORDED and CHECKPOINT_COMPLETED; learners are keys as text."""
 
     base: list[int]  # at a learner: version by fragment
     versions: list[int]  # by fragment
@@ -173,7 +173,7 @@ class _AbandonedKeys(TypedDict, total=False):
 
 
 class AbandonedDetail(_AbandonedKeys, total=False):
-    """Detail of SNAPSHOT_ABANDONED."""
+    """Detail of CHECKPOINT_ABANDONED."""
 
     fault: str  # what is inconsistent
 

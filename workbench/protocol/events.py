@@ -206,16 +206,16 @@ class AutosaveOffered(msgspec.Struct, tag="autosave_offered"):
 
 
 class CheckpointPartProgressed(msgspec.Struct, tag="part_progressed", gc=False):
-    """More bytes of a learner's part of checkpoint ``snapshot`` have arrived on a connection."""
+    """More bytes of a learner's part of ``checkpoint`` have arrived on a connection."""
 
     connection: int
-    snapshot: int
+    checkpoint: int = msgspec.field(name="snapshot")
 
 
 class CheckpointWritten(msgspec.Struct, tag="snapshot_written", gc=False):
     """A checkpoint was written completely; with a ``reason``, writing it failed."""
 
-    snapshot: int
+    checkpoint: int = msgspec.field(name="snapshot")
     digest: int
     reason: str = ""
 

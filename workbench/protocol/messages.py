@@ -155,7 +155,7 @@ class StateCopy(FromMember, tag="state_copy", gc=False):
     """
 
     number: int
-    snapshot: bool
+    is_checkpoint: bool = msgspec.field(name="snapshot")
     copied: int
     step: int
     base: list[int]
@@ -169,7 +169,7 @@ class StateCopy(FromMember, tag="state_copy", gc=False):
 class Mark(FromMember, tag="mark", gc=False):
     """A learner's MARKER on one channel: earlier messages were sent before its state was taken."""
 
-    snapshot: int
+    checkpoint: int = msgspec.field(name="snapshot")
     channel: int
     origin: int
 
@@ -177,11 +177,11 @@ class Mark(FromMember, tag="mark", gc=False):
 class StateUnusable(FromMember, tag="state_unusable", gc=False):
     """Report that the state of request ``number`` cannot be used: it is incomplete, or holds NaN or infinity.
 
-    With ``snapshot`` it is the learner's part of checkpoint ``number``, which may also be ``absent`` from its host.
+    With ``is_checkpoint`` it is the learner's part of checkpoint ``number``, which may be ``absent`` from its host.
     """
 
     number: int
-    snapshot: bool = False
+    is_checkpoint: bool = msgspec.field(default=False, name="snapshot")
     absent: bool = False
 
 
@@ -204,8 +204,8 @@ class Welcome(FromSyncer, tag="welcome", gc=False):
     """Incarnation, stamp and settings for a joiner; ``rejoin`` if a declared-lost learner still lives.
 
     A learner with state ignores ``first_step`` and ``first_seq``. ``source`` is the start of a learner without one:
-    ``initial`` (the run's first weights), ``peer`` (a state in flight), ``snapshot`` (its opt_state from ``snapshot``),
-    ``own`` (its whole part of ``snapshot``).
+    ``initial`` (the run's first weights), ``peer`` (a state in flight), ``snapshot`` (its opt_state in ``checkpoint``),
+    ``own`` (its whole part of ``checkpoint``).
     """
 
     epoch: int
@@ -218,7 +218,7 @@ class Welcome(FromSyncer, tag="welcome", gc=False):
     rejoin: bool
     origin: int
     source: str = "initial"
-    snapshot: int = -1
+    checkpoint: int = msgspec.field(default=-1, name="snapshot")
     rules: int = 0  # revision of the protocol's rules (`workbench.protocol.rules`)
 
 
@@ -316,10 +316,10 @@ class PeerState(FromSyncer, tag="peer_state", gc=False):
 
 
 class Begin(FromSyncer, tag="begin", gc=False):
-    """Order to start without a peer: with the opt_state in ``snapshot``, or (``initial``) with a fresh one."""
+    """Order to start without a peer: with the opt_state in ``checkpoint``, or (``initial``) with a fresh one."""
 
     source: str
-    snapshot: int
+    checkpoint: int = msgspec.field(name="snapshot")
     origin: int
 
 
@@ -329,7 +329,7 @@ class Marker(FromSyncer, tag="marker", gc=False):
     After the ``last`` one, that of a stop, the learner begins no further step.
     """
 
-    snapshot: int
+    checkpoint: int = msgspec.field(name="snapshot")
     channel: int
     origin: int
     last: bool = False

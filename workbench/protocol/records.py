@@ -84,8 +84,8 @@ class Kind(IntEnum):
     # merges (syncer); cause=the syncer's (learner)
     SNAPSHOT_RECORDED = 9
     RESTORED = 10  # value=number of the checkpoint, digest, step (learner)
-    # peer, value=number of the request or of the checkpoint, digest, version=seq of STATE_COPIED or SNAPSHOT_RECORDED;
-    # detail: bytes
+    # peer, value=number of the request or of the checkpoint, digest, version=seq of STATE_COPIED or
+    # CHECKPOINT_RECORDED; detail: bytes
     STATE_LEFT = 11
 
     # the syncer: membership
@@ -170,6 +170,12 @@ class Kind(IntEnum):
     # evaluator
 
     EVALUATED = 80  # value=validation loss, tokens=merged so far, steps=merges; detail: versions, seconds
+
+    # The manual's names. An alias has the `name` of its first member, which tapes and messages have.
+
+    CHECKPOINT_RECORDED = SNAPSHOT_RECORDED
+    CHECKPOINT_COMPLETED = SNAPSHOT_COMPLETED
+    CHECKPOINT_ABANDONED = SNAPSHOT_ABANDONED
 
 
 class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -295,10 +301,10 @@ LEARNER_PROGRAM = (
     Kind.SETTING_APPLIED,
     Kind.FAULT_APPLIED,
     Kind.STATE_COPIED,
-    Kind.SNAPSHOT_RECORDED,
+    Kind.CHECKPOINT_RECORDED,
     Kind.RESTORED,
 )
-SYNCER_PROGRAM = (Kind.MERGED, Kind.SNAPSHOT_RECORDED, Kind.RESTORED)
+SYNCER_PROGRAM = (Kind.MERGED, Kind.CHECKPOINT_RECORDED, Kind.RESTORED)
 """Kinds that exact replay reads."""
 
 

@@ -58,7 +58,7 @@ class RuleFlags:
         self.times_from_last_pull: Final = revision >= FAR_LINKS
         """The pull limit counts from a round's latest PULL, not from the end of grace."""
         self.remedies_measure_link: Final = revision >= FAR_LINKS
-        """A starved learner's report names the overlap and period that its link needs."""
+        """A starved learner's report names the overlap and sync interval that its link needs."""
 
         self.checkpoint_needs_learner: Final = revision >= CHECKPOINTS_WAIT
         """A checkpoint waits until at least one learner is connected."""

@@ -23,7 +23,7 @@ from workbench.config.keys import (
 from workbench.config.keys import live_value as live_value
 from workbench.config.keys import require_live as require_live
 from workbench.config.length import RunLength
-from workbench.config.methods import merges_per_period, step_tokens
+from workbench.config.methods import merges_per_fragment, step_tokens
 from workbench.config.registry import read_part, without_options
 from workbench.config.script_limits import refuse_ignored
 from workbench.config.validate import check_chunks, check_gradient_payload, check_merge, check_staleness
@@ -111,7 +111,7 @@ class FixedSettings(msgspec.Struct, gc=False, frozen=True):
 
     learners: int
     rounds: int
-    period: int
+    sync_interval: int = msgspec.field(name="period")
     offsets: tuple[int, ...]
     overlap: int
     fold_at: str
@@ -122,8 +122,8 @@ class FixedSettings(msgspec.Struct, gc=False, frozen=True):
     start_limit_ns: int
     recovery: str = "peer"
     state_limit_ns: int = 30 * SECOND
-    snapshot_every_ns: int = 0
-    snapshot_every_merges: int = 0
+    checkpoint_every_ns: int = msgspec.field(default=0, name="snapshot_every_ns")
+    checkpoint_every_merges: int = msgspec.field(default=0, name="snapshot_every_merges")
     until_tokens: int = 0
     until_ns: int = 0
     until_loss: float = 0.0
@@ -158,9 +158,9 @@ class FixedSettings(msgspec.Struct, gc=False, frozen=True):
         return math.ceil(self.until_tokens / step_tokens)
 
     def round_after(self, t: int) -> tuple[int, int]:
-        """Return the first round after ``t`` and its fragment, which is due once in a period."""
-        due = next_due(t, self.offsets, self.period)
-        return due, due_fragment(due, self.offsets, self.period)
+        """Return the first round after ``t`` and its fragment, which is due once in a sync interval."""
+        due = next_due(t, self.offsets, self.sync_interval)
+        return due, due_fragment(due, self.offsets, self.sync_interval)
 
     def global_step(self, t: int) -> int:
         """Return the global step to which an update of round ``t`` lifts a learner; 0 if the update says it."""
@@ -188,9 +188,9 @@ def _values(settings: Any, keys: tuple[str, ...]) -> dict[str, Any]:
 
 def _combined(fixed: FixedSettings) -> dict[str, Any]:
     """Return the fixed settings that `check_combinations` reads; data and update codec passed that check at launch."""
-    values = _values(fixed, ("topology", "trigger", "work", "period", "pace", "anchor"))
+    values = _values(fixed, ("topology", "trigger", "work", "pace", "anchor"))
     payload = "gradient" if fixed.sends_gradients else "params"
-    return values | {"inner.payload": payload, "data.own": "", "update_codec": WHOLE}
+    return values | {"period": fixed.sync_interval, "inner.payload": payload, "data.own": "", "update_codec": WHOLE}
 
 
 def seconds_since(began_ns: int, now_ns: int) -> float:
@@ -200,7 +200,12 @@ def seconds_since(began_ns: int, now_ns: int) -> float:
 
 def learner_settings_of(config: RunConfig) -> LearnerSettings:
     return LearnerSettings(
-        config.fold, config.fold_alpha, config.lead, 1.0, config.inner.batch, config.inner.accumulation
+        config.fold,
+        config.fold_alpha,
+        config.lead,
+        1.0,
+        config.inner.batch_size,
+        config.inner.gradient_accumulation_steps,
     )
 
 
@@ -222,7 +227,7 @@ def budget_settings_of(config: RunConfig) -> BudgetSettings | None:
 
     counts_steps = not plans_tokens(config)
     sequences = config.learners if counts_steps else joint_sequences(config)
-    fits_schedule = sets_lr_schedule(config) and not config.inner.horizon
+    fits_schedule = sets_lr_schedule(config) and not config.inner.decay_steps
     asks_for_tokens = sets_lr_schedule(config) and config.inner.schedule_by == "tokens"
     has_steps_of_rounds = length.rounds is not None and config.pace != "any_step"
     return BudgetSettings(
@@ -236,22 +241,22 @@ def budget_settings_of(config: RunConfig) -> BudgetSettings | None:
 
 def fixed_settings_of(config: RunConfig) -> FixedSettings:
     """Return the fixed settings of a configuration, with the due offsets of its fragments."""
-    same = ("learners", "rounds", "period", "overlap", "fold_at", "anchor", "anchors_kept", "recovery")
+    same = ("learners", "rounds", "sync_interval", "overlap", "fold_at", "anchor", "anchors_kept", "recovery")
     same_parts = ("topology", "trigger", "work")
-    times = ("heartbeat", "heartbeat_limit", "start_limit", "state_limit", "snapshot_every")
+    times = ("heartbeat", "heartbeat_limit", "start_limit", "state_limit", "checkpoint_every")
     values: dict[str, Any] = {name: getattr(config, name) for name in (*same, *same_parts)}
     values |= {f"{name}_ns": int(getattr(config, f"{name}_s") * SECOND) for name in times}
     return FixedSettings(
         **values,
-        offsets=offsets(config.fragments, config.period, config.first_round),
-        snapshot_every_merges=config.snapshot_every,
+        offsets=offsets(config.fragments, config.sync_interval, config.first_round),
+        checkpoint_every_merges=config.checkpoint_every,
         until_tokens=config.until.tokens,
         until_ns=int(config.until.seconds * SECOND),
         until_loss=config.until.loss,
         seed=config.seed,
         pace=config.pace,
         dynamic_steps=config.dynamic_steps,
-        rounds_per_step=merges_per_period(config.pace, config.learners, config.quorum),
+        rounds_per_step=merges_per_fragment(config.pace, config.learners, config.quorum),
         sends_gradients=config.inner.payload == "gradient",
         batch_unit=batch_unit(flatten(config)),
         layers=config.model.layers,
@@ -378,7 +383,7 @@ def refuse_inherited_state(outer: str, values: Mapping[str, Any], rules: int) ->
 def settings_book_of(config: RunConfig) -> VersionedSettings:
     policy = Policy(**_values(config, POLICY_KEYS))
     merge = MergeSettings(**_values(config, MERGE_KEYS))
-    return VersionedSettings(0, policy, merge, learner_settings_of(config), config.inner.rate)
+    return VersionedSettings(0, policy, merge, learner_settings_of(config), config.inner.learning_rate)
 
 
 def check_live(key: str, value: Any, fixed: FixedSettings, learners: int | None = None) -> Any:

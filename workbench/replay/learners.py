@@ -85,7 +85,7 @@ class ReplayedCaptures(defaultdict[int, list[ReplayedCapture]]):
 def state_bytes(executor: LearnerArithmetic, step: ProgramStep, copies: ReplayedCaptures) -> np.ndarray:
     """Return a learner's state; for a checkpoint with the copies whose fate is unknown."""
     held = None
-    if step.record.kind == Kind.SNAPSHOT_RECORDED:
+    if step.record.kind == Kind.CHECKPOINT_RECORDED:
         held = sorted({(p, copy.n) for p, own in copies.before(step.event).items() for copy in own})
     return executor.state.hold(held).arrays(executor.fragmentation).to_bytes()
 
@@ -236,7 +236,7 @@ class ReplayedLearner:
 
     def on_state_copied(self, step: ProgramStep, r: Record) -> None:
         """Keep the learner's state if another process takes it."""
-        self._follows_checkpoint |= r.kind == Kind.SNAPSHOT_RECORDED
+        self._follows_checkpoint |= r.kind == Kind.CHECKPOINT_RECORDED
         if self.syncer.states.wants(r):
             data = state_bytes(self.executor, step, self._copies)
             waiting = self._copies.before(step.event)
@@ -260,7 +260,9 @@ class ReplayedLearner:
         self.steps += self.findings.compares(step.event)
         compare_step(self.findings, step, done)
         if (metrics := r.detail.get("measures")) is not None:
-            self.findings.measures(step, PLACE, f" of local step {r.step}", *map(self._known, (metrics, done.measures)))
+            self.findings.measures(
+                step, PLACE, f" of local step {r.step}", *map(self._drop_unverifiable_metrics, (metrics, done.measures))
+            )
         self._compare_logged(step, done)
 
     def _compare_logged(self, step: ProgramStep, done: StepResult) -> None:
@@ -277,7 +279,7 @@ class ReplayedLearner:
     def _lacks_last_update(self, metrics: dict[str, Any]) -> bool:
         return metrics.get(SUMMARY_OF, (-1,))[0] in self._without_last_update
 
-    def _known(self, metrics: dict[str, Any]) -> dict[str, Any]:
+    def _drop_unverifiable_metrics(self, metrics: dict[str, Any]) -> dict[str, Any]:
         """Return the metrics of a step, without a trigger's summary that depends on what came before the start."""
         # The failed fold may lie before the start too. If it fails otherwise here, the step's loss differs.
         metrics = {name: value for name, value in without_entries(metrics).items() if name != FOLD_ERROR}

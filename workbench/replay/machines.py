@@ -263,7 +263,7 @@ class Rerun(SyncerRerun):
 
     def _keep_facts(self, event: Any) -> None:
         """Keep the counters in a learner's part of a checkpoint."""
-        if isinstance(event, Received) and isinstance(event.message, StateCopy) and event.message.snapshot:
+        if isinstance(event, Received) and isinstance(event.message, StateCopy) and event.message.is_checkpoint:
             self._facts[event.message.number, event.message.learner] = event.message.facts
 
     def _learner(self, item: Input) -> None:
@@ -274,7 +274,7 @@ class Rerun(SyncerRerun):
                 self.config,
                 self._own[item.process],
                 self._message,
-                lambda snapshot: self._facts[snapshot, learner],
+                lambda checkpoint: self._facts[checkpoint, learner],
             )
         self.learners[item.process].handle_input(item)
         self._compare_learner(self.learners[item.process])

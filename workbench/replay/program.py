@@ -32,7 +32,7 @@ COLUMNS_READ: dict[Kind, tuple[str, ...]] = {
     Kind.SETTING_APPLIED: ("detail.values.rate_scale",),
     Kind.FAULT_APPLIED: ("reason", "fragment", "detail.round", "detail.factor", "detail.seed"),
     Kind.STATE_COPIED: (),
-    Kind.SNAPSHOT_RECORDED: ("value",),
+    Kind.CHECKPOINT_RECORDED: ("value",),
     Kind.RESTORED: ("value", "digest"),
     Kind.MERGED: (
         "round",

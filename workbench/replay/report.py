@@ -14,7 +14,7 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import add_frozen_tensors, tensors_by_name
 from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.logged.entries import LogEntry, read_array
-from workbench.config.registry import own_names
+from workbench.config.registry import list_custom_names
 from workbench.errors import ReplayDiffers
 from workbench.protocol.records import Kind, label_of
 from workbench.replay.program import OutOfOrder, ProgramStep
@@ -344,7 +344,11 @@ def _functions(first: Difference, done: Execution) -> tuple[str, ...]:
     config = done.syncer.config
     steps = (step.record for steps in done.programs.steps.values() for step in steps if step.event == first.event)
     texts = [f"{record.reason} {record.detail}" for record in steps]
-    return tuple(own_names(f"{texts} {config.model.own} {config.data.own}" if first.place == "learner" else str(texts)))
+    return tuple(
+        list_custom_names(
+            f"{texts} {config.model.custom} {config.data.custom}" if first.place == "learner" else str(texts)
+        )
+    )
 
 
 def report_of(done: Execution, environment: Sequence[str] = ()) -> ReplayReport:

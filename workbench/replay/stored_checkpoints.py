@@ -107,8 +107,8 @@ class StoredCheckpoints:
         """Return the recorded checkpoints that have a folder, newest first."""
         if self._folder is None:
             return []
-        snapshots = self._folder.snapshots
-        return [c for c in reversed(self.recorded.values()) if (snapshots / str(c.number)).is_dir()]
+        checkpoints = self._folder.checkpoints
+        return [c for c in reversed(self.recorded.values()) if (checkpoints / str(c.number)).is_dir()]
 
     def first_usable(
         self, candidates: Iterable[RecordedCheckpoint], begin: Callable[[RecordedCheckpoint], Result]
@@ -125,12 +125,12 @@ class StoredCheckpoints:
 
     def manifest(self, number: int) -> dict[str, Any]:
         assert self._folder is not None
-        if not (self._folder.snapshots / str(number)).is_dir():
+        if not (self._folder.checkpoints / str(number)).is_dir():
             raise UnusableCheckpoint(INSUFFICIENT, f"what follows needs checkpoint {number}, which was not kept")
         if number in self._foreign:
             raise UnusableCheckpoint(MISMATCH, f"checkpoint {number} is of another journal: {self._foreign[number]}")
         try:
-            return read_manifest(self._folder.snapshots, number)
+            return read_manifest(self._folder.checkpoints, number)
         except ValueError as error:
             raise UnusableCheckpoint(DAMAGED, str(error)) from error
 
@@ -161,7 +161,12 @@ class StoredCheckpoints:
         for first in range(checkpoint.event, self._tape["events"].dataset.sizes["event"], INPUT_EVENTS):
             for item in to_records.read_inputs(self._tape, first, first + INPUT_EVENTS):
                 message = _state_copy_in(item.data) if item.process == SYNCER else None
-                if message is not None and message.snapshot and message.number == checkpoint.number and message.facts:
+                if (
+                    message is not None
+                    and message.is_checkpoint
+                    and message.number == checkpoint.number
+                    and message.facts
+                ):
                     facts.setdefault(process_of(message.learner), message.facts)
                     if checkpoint.parts.keys() - {SYNCER} <= facts.keys():
                         return facts
@@ -175,7 +180,7 @@ class StoredCheckpoints:
     def _read(self, read: Callable[[Path], Result]) -> Result:
         assert self._folder is not None
         try:
-            return read(self._folder.snapshots)
+            return read(self._folder.checkpoints)
         except (ValueError, LookupError, TypeError) as error:
             raise UnusableCheckpoint(DAMAGED, str(error)) from error
 

@@ -57,7 +57,7 @@ StateName = tuple[int, str, float]
 
 def copy_of(r: Record) -> StateName:
     """Return the name of the state that a record copies."""
-    if r.kind == Kind.SNAPSHOT_RECORDED:
+    if r.kind == Kind.CHECKPOINT_RECORDED:
         return r.process, "snapshot", r.value
     return r.process, "peer", r.seq
 
@@ -274,7 +274,7 @@ class ReplayedSyncer:
 
     def execute(self, step: ProgramStep) -> None:
         """Make a merge, keep a checkpoint, or return to one; raises `UnreplayableStep` if it cannot be done."""
-        if step.record.kind == Kind.SNAPSHOT_RECORDED:
+        if step.record.kind == Kind.CHECKPOINT_RECORDED:
             self._checkpoint(step.record)
         elif step.record.kind == Kind.RESTORED:
             self._go_back(step)

@@ -135,7 +135,7 @@ class VersionCache:
                 if next_merge == merge:
                     break
                 next_merge += 1
-            elif record.kind == Kind.SNAPSHOT_RECORDED:  # here and below, the value is the checkpoint's number
+            elif record.kind == Kind.CHECKPOINT_RECORDED:  # here and below, the value is the checkpoint's number
                 keys_by_checkpoint[record.value] = list(keys)
             elif record.kind == Kind.RESTORED and record.value in keys_by_checkpoint:
                 keys = list(keys_by_checkpoint[record.value])

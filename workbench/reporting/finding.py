@@ -71,12 +71,12 @@ class SavingCurve(NamedTuple):
     def to_json(self) -> dict[str, Any]:
         """Return everything as plain data, with None for NaN."""
 
-        def plain(value: Any) -> Any:
+        def to_json_value(value: Any) -> Any:
             if isinstance(value, tuple):
-                return list(map(plain, value))
+                return list(map(to_json_value, value))
             return None if isinstance(value, float) and math.isnan(value) else value
 
-        return {name: plain(value) for name, value in self._asdict().items()}
+        return {name: to_json_value(value) for name, value in self._asdict().items()}
 
 
 class Finding(NamedTuple):

@@ -107,7 +107,7 @@ def _script_share(base: RunConfig, learners: Any) -> dict[str, float]:
 
 def _batch_shares(base: RunConfig, learners: Any) -> dict[str, int]:
     """Share out the global batch among other learners, in micro-batches that need no more memory than before."""
-    global_batch = base.learners * base.inner.batch * base.inner.accumulation
+    global_batch = base.learners * base.inner.batch_size * base.inner.gradient_accumulation_steps
     if type(learners) is not int or learners < 1 or global_batch % learners:
         raise ConfigError(
             f"{learners} learners cannot share a global batch of {global_batch} sequences equally",
@@ -115,5 +115,5 @@ def _batch_shares(base: RunConfig, learners: Any) -> dict[str, int]:
             key="learners",
         )
     sequences = global_batch // learners
-    micro_batch = next(size for size in range(min(sequences, base.inner.batch), 0, -1) if not sequences % size)
+    micro_batch = next(size for size in range(min(sequences, base.inner.batch_size), 0, -1) if not sequences % size)
     return {"inner.batch": micro_batch, "inner.accumulation": sequences // micro_batch}

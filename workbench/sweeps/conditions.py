@@ -216,7 +216,7 @@ def _budget(config: RunConfig, conditions: Conditions, counter: TokenCounter) ->
             code="conflict",
             key="total_steps",
         )
-    return unlimited | {"rounds": math.ceil(steps * config.fragments / config.period)}
+    return unlimited | {"rounds": math.ceil(steps * config.fragments / config.sync_interval)}
 
 
 def _schedule(global_steps: int, fitted: Collection[str]) -> dict[str, Any]:

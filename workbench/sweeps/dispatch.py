@@ -110,7 +110,7 @@ def _kind_of(cell: SweepCell) -> Hashable:
 
 def _one_for_each_script(cells: Iterable[SweepCell]) -> set[SweepCell]:
     """Return the runs whose placeholders are tried, which takes several starts; if possible with a scaled rate."""
-    scaled_last = sorted(cells, key=lambda cell: cell.config.inner.rate != 1.0)
+    scaled_last = sorted(cells, key=lambda cell: cell.config.inner.learning_rate != 1.0)
     return set({cell.config.script: cell for cell in scaled_last}.values())
 
 
@@ -121,7 +121,7 @@ def _describe_trial(config: RunConfig) -> Hashable:
     # A real number, such as a learning rate, leaves the operations as they are.
     choices = frozenset((name, repr(value)) for name, value in part.options.items() if not isinstance(value, float))
     optimizer = (part.name, part.digest, choices, inner.optimizer_tree)
-    accumulates = inner.accumulation > 1 or bool(config.global_batch)
+    accumulates = inner.gradient_accumulation_steps > 1 or bool(config.global_batch)
     return config.model, config.data, optimizer, accumulates, inner.payload, bool(config.eval_every)
 
 

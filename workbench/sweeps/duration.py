@@ -11,7 +11,7 @@ import numpy as np
 from threadpoolctl import threadpool_limits
 
 from workbench.config import RunConfig
-from workbench.config.budgets import estimate_steps, merges_in_period, step_tokens
+from workbench.config.budgets import estimate_steps, merges_per_sync_interval, step_tokens
 from workbench.config.capabilities import knows_step_cost
 from workbench.config.sizes import parameters_of
 from workbench.host.cores import usable_cores
@@ -47,9 +47,9 @@ def cpu_seconds(config: RunConfig, flops: float) -> float | None:
     steps = estimate_steps(config, step_tokens(config))
     if steps is None:
         return None
-    merges = steps * merges_in_period(vars(config)) / config.period
+    merges = steps * merges_per_sync_interval(vars(config)) / config.sync_interval
     evaluations = merges / config.eval_every + 1 if config.eval_every else 0
-    validation_tokens = config.eval_batches * (config.eval_batch or config.inner.batch) * config.model.context
+    validation_tokens = config.eval_batches * (config.eval_batch or config.inner.batch_size) * config.model.seq_len
     # 6 FLOPs for each parameter and trained token, 2 for an evaluated one.
     work = parameters_of(config.model) * (6 * steps * step_tokens(config) + 2 * evaluations * validation_tokens)
     return work / (EFFICIENCY * flops) + STEP_S * steps * config.learners

@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 from fractions import Fraction
 
-from workbench.config.budgets import merges_in_period
+from workbench.config.budgets import merges_per_sync_interval
 from workbench.sweeps.training import SweepCell
 
 STRETCH_MAX = 2
@@ -33,8 +33,8 @@ def align_evaluations(cells: Sequence[SweepCell]) -> list[SweepCell]:
 def _plan_merge_size(cell: SweepCell) -> Fraction:
     """Return the work from one merge to the next, in the unit of the cell's `StepSize`."""
     config = cell.config
-    merges = Fraction(merges_in_period(vars(config))).limit_denominator()
-    return Fraction(cell.step_size.amount).limit_denominator() * config.period / merges
+    merges = Fraction(merges_per_sync_interval(vars(config))).limit_denominator()
+    return Fraction(cell.step_size.amount).limit_denominator() * config.sync_interval / merges
 
 
 def _find_common_multiple(sizes: Sequence[Fraction]) -> Fraction:

@@ -41,6 +41,6 @@ def _count_in_model(config: RunConfig) -> int:
     from workbench.models.building import manifest  # these load JAX
     from workbench.models.custom import custom_model
 
-    buffers = custom_model(config.model).variables if config.model.own else {}
+    buffers = custom_model(config.model).variables if config.model.custom else {}
     tensors = manifest(config.model)
     return sum(tensor.size for tensor in tensors if tensor.kind != STATISTIC and tensor.name not in buffers)

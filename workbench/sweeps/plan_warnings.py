@@ -8,7 +8,7 @@ from itertools import chain
 
 from workbench.analysis.compare.settings import WITHIN
 from workbench.config import RunConfig
-from workbench.config.budgets import merges_in_period
+from workbench.config.budgets import merges_per_sync_interval
 from workbench.config.capabilities import plans_tokens
 from workbench.config.clipping import has_chosen_clipping
 from workbench.config.continuation import continuation_warnings
@@ -125,7 +125,7 @@ def _describe_unequal_tokens(cells: Sequence[SweepCell]) -> str | None:
 
 def _estimate_work(config: RunConfig, step_size: StepSize) -> int:
     """Return the work of all learners until ``rounds`` or ``until.tokens`` ends a run, in the unit of its steps."""
-    steps = config.rounds * config.period / merges_in_period(vars(config))
+    steps = config.rounds * config.sync_interval / merges_per_sync_interval(vars(config))
     work = round(steps * step_size.amount)
     if config.until.tokens:  # the unit is tokens, unless this budget is the only limit of all runs
         return min(work, config.until.tokens)

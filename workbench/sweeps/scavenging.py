@@ -27,7 +27,7 @@ def scavenging(config: RunConfig, steps: int, share: float) -> tuple[FaultPlan, 
         )
     steps_before = steps * (1 - SCAVENGED_WORK) / 2
     steps_together = steps * SCAVENGED_WORK / (1 + share)
-    merges_per_step = config.fragments / config.period
+    merges_per_step = config.fragments / config.sync_interval
     join_merge = max(1, round(steps_before * merges_per_step))
     leave_merge = max(join_merge + 1, round((steps_before + steps_together) * merges_per_step))
     joiners = range(config.learners, config.learners + round(added))

@@ -56,5 +56,5 @@ def _count_from_settings(config: RunConfig) -> StepSize:
         return StepSize(amount=config.learners * batch_scale, unit="batches")
     examples = joint_sequences(config)
     if has_data_function(config):
-        return StepSize(amount=examples // config.inner.batch * config.data.streams, unit="batches")
+        return StepSize(amount=examples // config.inner.batch_size * config.data.streams, unit="batches")
     return StepSize(amount=examples, unit="examples")

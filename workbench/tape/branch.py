@@ -64,8 +64,8 @@ def share_past(tape: xr.DataTree, parent: RunFolder, branch: RunFolder, header: 
 
 def share_checkpoint(parent: RunFolder, branch: RunFolder, number: int) -> None:
     """Link a checkpoint, unless a live parent has just removed it. Its history names a place in the other journal."""
-    source = parent.snapshots / str(number)
-    target = branch.snapshots / str(number)
+    source = parent.checkpoints / str(number)
+    target = branch.checkpoints / str(number)
     try:
         shutil.copytree(source, target, copy_function=_link, ignore=shutil.ignore_patterns(HISTORY))
     except OSError:

@@ -152,5 +152,5 @@ def as_long(simulated: SimulatedCluster, config: RunConfig) -> RunConfig:
     """Return a configuration whose learners make as many steps as those of the cluster, unless it has a length."""
     if has_chosen_length(config):
         return config
-    config = config.set(rounds=max(1, round(simulated.steps * config.fragments / config.period)))
+    config = config.set(rounds=max(1, round(simulated.steps * config.fragments / config.sync_interval)))
     return with_adapting(config, ["rounds"])  # they stand for steps, whatever the fragments will be

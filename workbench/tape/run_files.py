@@ -152,12 +152,12 @@ class EvaluationRow(msgspec.Struct, frozen=True):
 class _EvaluationsFile(msgspec.Struct):
     """The file's content.
 
-    ``yardsticks`` holds the validation set for each digest.
+    ``validation_sets`` holds the validation set for each digest.
     """
 
     format: int
     run_id: str
-    yardsticks: dict[str, dict[str, Any]]
+    validation_sets: dict[str, dict[str, Any]] = msgspec.field(name="yardsticks")
     rows: list[EvaluationRow]
 
 
@@ -174,15 +174,20 @@ def read_evaluations(folder: Path, run_id: str) -> tuple[list[EvaluationRow], di
         raise TapeError(f"{path} has format {contents.format}, newer than {FORMAT}; update the workbench")
     if contents.run_id != run_id:
         raise TapeError(f"{path} is of the run {contents.run_id}, not {run_id}; put it back where it was, or remove it")
-    return contents.rows, contents.yardsticks
+    return contents.rows, contents.validation_sets
 
 
-def add_evaluations(folder: Path, run_id: str, rows: Sequence[EvaluationRow], yardstick: Mapping[str, Any]) -> None:
+def add_evaluations(
+    folder: Path, run_id: str, rows: Sequence[EvaluationRow], validation_set: Mapping[str, Any]
+) -> None:
     """Add rows to the file of a run; it is replaced as a whole."""
-    known, yardsticks = read_evaluations(folder, run_id)
+    known, validation_sets = read_evaluations(folder, run_id)
     new = {(row.yardstick, row.behind): row for row in (*known, *rows)}
     contents = _EvaluationsFile(
-        FORMAT, run_id, {**yardsticks, str(yardstick["digest"]): dict(yardstick)}, [new[key] for key in sorted(new)]
+        FORMAT,
+        run_id,
+        {**validation_sets, str(validation_set["digest"]): dict(validation_set)},
+        [new[key] for key in sorted(new)],
     )
     try:
         write_private(folder / FILE, msgspec.json.format(msgspec.json.encode(contents), indent=1))

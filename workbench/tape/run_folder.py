@@ -204,7 +204,8 @@ class RunFolder:
     """The committed fragments."""
     memory = _RunPath("memory")
     """Memory of the merge rule."""
-    snapshots = _RunPath("snapshots")
+    checkpoints = _RunPath("snapshots")
+    snapshots = checkpoints  # released name
     autosave = _RunPath("autosave")
     """States that a run in virtual time saves by wall time."""
     machines = _RunPath("machines")
@@ -240,7 +241,7 @@ def create_run_folder(path: str | Path, config_toml: str) -> RunFolder:
             check_free(folder.path)
             clear(folder)
         require_hard_links(folder.path)
-        folder.snapshots.mkdir(mode=0o700)
+        folder.checkpoints.mkdir(mode=0o700)
         folder.logs.mkdir(mode=0o700)
         with open(folder.config, "x", encoding="utf-8", opener=private) as file:
             file.write(config_toml)

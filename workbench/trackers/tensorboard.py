@@ -117,7 +117,7 @@ class ScalarWriter:
             if "accuracy" in detail:
                 scalars["validation/accuracy"] = detail["accuracy"]
             yield record.step if record.step >= 0 else merge_steps.after(record.steps), scalars  # imports have a step
-        elif record.kind == Kind.SNAPSHOT_RECORDED and record.process == SYNCER:
+        elif record.kind == Kind.CHECKPOINT_RECORDED and record.process == SYNCER:
             merge_steps.at_checkpoints[merge_steps.first + len(merge_steps.steps) - 1] = merge_steps.steps[-1]
         elif record.kind == Kind.SYNCER_STARTED and detail.get("cut"):
             merge_steps.go_back(sum(detail["cut"]["versions"]))

@@ -47,7 +47,7 @@ def kernel_note(model: ModelConfig) -> str:
 
 def with_kernel(model: ModelConfig, kernel: str) -> ModelConfig:
     """Return the model that computes attention by a kernel. For the layers, ``auto`` is XLA's."""
-    is_same = model.own or (model.attention, kernel) == (AUTO, XLA)
+    is_same = model.custom or (model.attention, kernel) == (AUTO, XLA)
     return model if is_same else replace(model, attention=kernel)
 
 

@@ -37,7 +37,7 @@ class BatchCounter:
 
     def __init__(self, config: RunConfig, first_batch: Any) -> None:
         self._config = config
-        self._reads_batches = bool(config.data.own) and numerics_of(config.model).counts_custom_tokens
+        self._reads_batches = bool(config.data.custom) and numerics_of(config.model).counts_custom_tokens
         self._reported_tokens = _compile_reported_tokens(config, first_batch)
         self.may_vary = self._reported_tokens is not None or mask_of(first_batch) is not None
         """Whether two batches of one shape can differ in their tokens."""
@@ -48,12 +48,12 @@ class BatchCounter:
             return float(self._reported_tokens(batch, key))
         if self._reads_batches:
             return count_tokens(batch)
-        return rows * self._config.model.context
+        return rows * self._config.model.seq_len
 
 
 def _compile_reported_tokens(config: RunConfig, batch: Any) -> Any:
     """Return a function from (batch, key) to the metric ``tokens`` of a custom loss; None if it has no such metric."""
-    if not config.model.own:
+    if not config.model.custom:
         return None
     loss = measured_loss(config.model)
 
@@ -71,7 +71,7 @@ def _compile_reported_tokens(config: RunConfig, batch: Any) -> Any:
 def sample_tokens(config: RunConfig) -> tuple[float, int | None]:
     """Return the fields of a `workbench.training.token_counts.TokenSample`; `ConfigError` if a custom part fails."""
     with naming_the_part(config), LogCollector():
-        if not config.data.own:
+        if not config.data.custom:
             return _count_mean(config, _draw_from_corpus(config)), None
 
         loader = CustomLoader(config)
@@ -83,7 +83,7 @@ def sample_tokens(config: RunConfig) -> tuple[float, int | None]:
         batches = ((batch, 1) for batch in loader.iterate_first_batches(FUNCTION_BATCHES))
         mean_tokens = _count_mean(config, batches, has_equal_shapes=False)
         if not numerics_of(config.model).counts_custom_tokens:
-            mean_tokens *= config.inner.batch / config.data.streams
+            mean_tokens *= config.inner.batch_size / config.data.streams
         return mean_tokens, None
 
 
@@ -91,8 +91,8 @@ def _draw_from_corpus(config: RunConfig) -> Iterator[tuple[Any, int]]:
     """Yield batches with their rows. The sequences are the same for every batch size and seed."""
     corpus = corpus_of(config)
     check_text(corpus, config)
-    sequences = draw_batch(corpus, seed=0, learner=0, n=1, batch=CORPUS_SEQUENCES, context=config.model.context)
-    rows = split_evenly(config.inner.batch, config.data.streams)[0]
+    sequences = draw_batch(corpus, seed=0, learner=0, n=1, batch=CORPUS_SEQUENCES, context=config.model.seq_len)
+    rows = split_evenly(config.inner.batch_size, config.data.streams)[0]
     for start in range(0, CORPUS_SEQUENCES, rows):
         batch = sequences[start : start + rows]
         yield batch, len(batch)
@@ -113,7 +113,7 @@ def _count_mean(config: RunConfig, batches: Iterator[tuple[Any, int]], has_equal
 def count_largest_first_step(program: TrainingProgram) -> float:
     """Return the tokens of a joint step, as the learner with the most tokens in its first step estimates them."""
     config = program.config
-    rows = config.inner.batch
+    rows = config.inner.batch_size
     with naming_the_part(config), LogCollector():
         steps = [split_step(program.batch(learner, 1), config) for learner in range(config.learners)]
         counter = BatchCounter(config, steps[0][0].data)
@@ -127,4 +127,4 @@ def split_step(batch: Any, config: RunConfig) -> list[CustomBatch]:
         return [CustomBatch(micro_batch) for micro_batch in (batch if batch.ndim > 2 else [batch])]
     if not batch.accumulated:
         return [batch]
-    return [jax.tree.map(itemgetter(index), batch) for index in range(config.inner.accumulation)]
+    return [jax.tree.map(itemgetter(index), batch) for index in range(config.inner.gradient_accumulation_steps)]

@@ -67,9 +67,9 @@ def checked_weights(
             _check_budget(program, is_virtual=in_one_process)
         check_memory(program, learners, in_one_process)
         weights = initial_weights(config)
-        if config.model.own or config.model.pretrained or config.data.own:  # others are finite at any size
+        if config.model.custom or config.model.pretrained or config.data.custom:  # others are finite at any size
             _check_loss(program, weights)
-        if config.model.own and has_trial:
+        if config.model.custom and has_trial:
             program.trial_note = make_trial(program, weights, first_batch, in_one_process)
     return weights
 
@@ -113,7 +113,7 @@ def _check_loss(program: TrainingProgram, weights: list[np.ndarray]) -> None:
     name = model_name(model)
     params = program.model_params(weights)
     program.validation_note = check_validation_set(program.config, params, program.heldout)
-    if model.own and program.corpus.tokenized and not program.config.data.own:
+    if model.custom and program.corpus.tokenized and not program.config.data.custom:
         # A custom model does not state its vocabulary, but Flax and optax give NaN for an id beyond it.
         largest, file = largest_id(program.corpus)
         batches = program.heldout[:1].copy()

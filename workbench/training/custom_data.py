@@ -30,10 +30,10 @@ class CustomLoader:
 
     def __init__(self, config: RunConfig) -> None:
         self._config = config
-        self._part = read_part(config.data.own)
+        self._part = read_part(config.data.custom)
         self._source = partial(function_of("data", self._part), **self._part.options)
         self.examples: ExampleBatches | None = None
-        if names_examples(config.data.own):
+        if names_examples(config.data.custom):
             self.examples = ExampleBatches(config, self._source(), _load_split(config.data.validation))
 
     def _function(self, seed: int, learner: int, n: int) -> Any:
@@ -55,14 +55,18 @@ class CustomLoader:
         """
         config = self._config
         if self.examples is not None:
-            batch = self.examples.batch(learner, n, accumulation or config.inner.accumulation, fresh_data)
+            batch = self.examples.batch(
+                learner, n, accumulation or config.inner.gradient_accumulation_steps, fresh_data
+            )
             return self._checked_rows(batch, learner, n)
         seed = data_seed(config, fresh_data, learner, n)
         if not numerics_of(config.model).draws_micro_batches:
             return self._draw(seed, learner, n)
-        count = accumulation or config.inner.accumulation
+        count = accumulation or config.inner.gradient_accumulation_steps
         # A share of a global batch varies from step to step; with a fixed stride no micro-batch comes twice.
-        stride = max(count, config.accumulation_max if config.global_batch else config.inner.accumulation)
+        stride = max(
+            count, config.accumulation_max if config.global_batch else config.inner.gradient_accumulation_steps
+        )
         micro_batches = [self._joint(seed, learner, (n - 1) * stride + index + 1) for index in range(count)]
         return self._combined(np.stack, micro_batches)
 
@@ -139,7 +143,7 @@ class CustomLoader:
 
     def _needs_token_ids(self) -> bool:
         model = self._config.model
-        return not model.own and model.kind in ("decoder", "moe", "gpt2") and numerics_of(model).checks_token_ids
+        return not model.custom and model.kind in ("decoder", "moe", "gpt2") and numerics_of(model).checks_token_ids
 
     def _check_vocab(self, batch: Any, learner: int, n: int) -> None:
         """Refuse a token beyond a built-in model's embedding, which JAX would read without an error."""

@@ -17,8 +17,8 @@ from workbench.training.optimizers import INNER_OPTIMIZERS
 def custom_parts(config: RunConfig) -> list[str]:
     """Return the values of the settings that name custom data, model, inner optimiser or schedule."""
     optimizer = "" if config.inner.optimizer in INNER_OPTIMIZERS else config.inner.optimizer
-    schedule = config.inner.schedule if read_part(config.inner.schedule).digest else ""
-    return [value for value in (config.data.own, config.model.own, optimizer, schedule) if value]
+    schedule = config.inner.lr_schedule if read_part(config.inner.lr_schedule).digest else ""
+    return [value for value in (config.data.custom, config.model.custom, optimizer, schedule) if value]
 
 
 @contextmanager

@@ -30,7 +30,7 @@ class FragmentFitter:
 
     def count(self, config: RunConfig) -> int:
         """Return the fragments with which a run will train: fewer than the default if its model cannot fill them."""
-        if not may_need_fewer_fragments(config) or not registry.known(config.model.own):
+        if not may_need_fewer_fragments(config) or not registry.has_sources(config.model.custom):
             return config.fragments
         key = (config.model, replace(config.data, streams=1), config.fragments, config.fragmentation)
         if key not in self._counts:

@@ -44,7 +44,7 @@ class ExampleBatches:
 
     def iterate_training_set(self, examples_max: int) -> Iterator[tuple[Any, int]]:
         """Yield batches with their rows, which hold each training example once, or so many random ones."""
-        rows = split_evenly(self._config.inner.batch, self._config.data.streams)[0]
+        rows = split_evenly(self._config.inner.batch_size, self._config.data.streams)[0]
         places = range(self._held_out, self._count)[:examples_max]
         for start in range(0, len(places), rows):
             batch_places = places[start : start + rows]
@@ -56,13 +56,13 @@ class ExampleBatches:
         streams = config.data.streams
         places = [
             self._places(learner * streams + stream, n, accumulation * rows, fresh_data).reshape(accumulation, rows)
-            for stream, rows in enumerate(split_evenly(config.inner.batch, streams))
+            for stream, rows in enumerate(split_evenly(config.inner.batch_size, streams))
             if rows
         ]
         batch = self._at(self._held_out + np.concatenate(places, axis=1).ravel())
         if accumulation == 1:
             return batch
-        return jax.tree.map(lambda leaf: leaf.reshape(accumulation, config.inner.batch, *leaf.shape[1:]), batch)
+        return jax.tree.map(lambda leaf: leaf.reshape(accumulation, config.inner.batch_size, *leaf.shape[1:]), batch)
 
     def validation_batches(self) -> list[Any]:
         """Return ``eval_batches`` batches of ``eval_batch`` examples, which repeat only if too few are held out."""

@@ -47,7 +47,7 @@ class PendingGradient:
         self._tokens = 0
 
     def add(self, tensors: Mapping[str, Any], tokens: int) -> None:
-        """Add the result of a step. More than one come only with a period above 1, or after a skipped round."""
+        """Add the result of a step. More than one come only with a sync interval above 1, or after a skipped round."""
         self._tokens += tokens
         if not self.tensors:
             self.tensors = dict(tensors)

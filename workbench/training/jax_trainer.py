@@ -365,7 +365,7 @@ class JaxTrainer:
         if opt_state_shapes is None:
             _, fresh_shapes = train_step.shapes
             raise ValueError(
-                f"moments with {len(leaves)} arrays came; expected {len(jax.tree.leaves(fresh_shapes))} with the "
+                f"an opt_state with {len(leaves)} arrays came; expected {len(jax.tree.leaves(fresh_shapes))} with the "
                 f"shapes of inner.optimizer = {self._program.config.inner.optimizer!r} and this model"
             )
         return jax.tree.unflatten(jax.tree.structure(opt_state_shapes), leaves)

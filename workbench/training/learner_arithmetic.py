@@ -159,9 +159,9 @@ class LearnerArithmetic:
             Called when the device has begun.
         """
         if batch is None:
-            batch = self.config.inner.batch
+            batch = self.config.inner.batch_size
         if accumulation is None:
-            accumulation = self.config.inner.accumulation
+            accumulation = self.config.inner.gradient_accumulation_steps
         order = StartStep(step=n, global_step=g, batch=batch, accumulation=accumulation, rate_scale=rate_scale)
         return self.make_step(order, meanwhile)
 
@@ -177,10 +177,10 @@ class LearnerArithmetic:
         schedule_step = max(order.global_step + order.schedule_offset, 0)
         batch = order.batch
         if not batch:
-            batch = self.config.inner.batch
+            batch = self.config.inner.batch_size
         accumulation = order.accumulation
         if not accumulation:
-            accumulation = self.config.inner.accumulation
+            accumulation = self.config.inner.gradient_accumulation_steps
         return order.step, schedule_step, order.rate_scale, batch, accumulation
 
     def _add_part_metrics(self, result: StepResult, order: StartStep, due_fragment: int | None) -> None:

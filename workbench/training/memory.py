@@ -133,7 +133,9 @@ class _MemoryBudget:
         if key not in self._compiled:
             step = get_train_step(model, inner, self._program.fragmentation.tensors)
             try:
-                self._compiled[key] = step.measure_memory(self._program.batch(0, 1, inner.batch, inner.accumulation))
+                self._compiled[key] = step.measure_memory(
+                    self._program.batch(0, 1, inner.batch_size, inner.gradient_accumulation_steps)
+                )
             except jax.errors.JaxRuntimeError as error:
                 if "RESOURCE_EXHAUSTED" not in str(error):
                     raise
@@ -174,5 +176,5 @@ def _activations_at_most(config: RunConfig) -> int:
     """Return a generous estimate of a transformer's activations in float32, without rematerialisation [bytes]."""
     model = config.model
     attention_width = max(model.width, model.heads * model.head_size)  # model.head_dim can exceed width over heads
-    layer = 16 * model.width + 16 * attention_width + 8 * model.mlp + 8 * model.heads * model.context
-    return 4 * config.inner.batch * model.context * (model.layers * layer + 4 * model.vocab)
+    layer = 16 * model.width + 16 * attention_width + 8 * model.mlp + 8 * model.heads * model.seq_len
+    return 4 * config.inner.batch_size * model.seq_len * (model.layers * layer + 4 * model.vocab)

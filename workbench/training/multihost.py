@@ -48,13 +48,13 @@ class InitOptState(msgspec.Struct, frozen=True, tag="init"):
 class StepInputs(msgspec.Struct, frozen=True, tag="step"):
     """Inputs of a step that a host lacks.
 
-    ``parameters`` are new ones by name, ``moments`` the host's `HostWorker.shards` of new leaves of opt_state by their
+    ``parameters`` are new ones by name, ``opt_state`` the host's `HostWorker.shards` of new leaves by their
     place, ``batch`` the leaves of the whole batch, ``rate`` the learning rate, ``position`` a `position_of`. Only the
     first step brings the ``frozen`` tensors.
     """
 
     parameters: dict[str, np.ndarray]
-    moments: dict[int, list[np.ndarray]]
+    opt_state: dict[int, list[np.ndarray]] = msgspec.field(name="moments")
     batch: list[np.ndarray]
     rate: float
     frozen: dict[str, np.ndarray] = {}
@@ -87,7 +87,7 @@ class HostWorker:
         self._compiled = compiled = get_train_step(config.model, config.inner, fragmentation_of(config).tensors)
         self._opt_state_shardings, self.structure = jax.tree.flatten(compiled.shardings[1])
         self._opt_state_shapes = [leaf.shape for leaf in jax.tree.leaves(compiled.shapes[1])]
-        data = CustomLoader(config).batch(0, 1) if config.data.own else 0
+        data = CustomLoader(config).batch(0, 1) if config.data.custom else 0
         self._batch = jax.tree.structure(step_input(config, data, 0, 1, 1))
         self._gather = jax.jit(jnp.copy, out_shardings=NamedSharding(mesh, PartitionSpec()))
         self.parameters: Parameters = {}
@@ -104,7 +104,7 @@ class HostWorker:
     def step(self, order: StepInputs) -> tuple[jax.Array, Metrics]:
         self._put_parameters(order.parameters)
         self.frozen |= {name: put(value, self._compiled.frozen_shardings[name]) for name, value in order.frozen.items()}
-        for place, shards in order.moments.items():
+        for place, shards in order.opt_state.items():
             self.opt_state[place] = self._put_shards(place, shards)
         opt_state = jax.tree.unflatten(self.structure, self.opt_state)
         batch = jax.tree.unflatten(self._batch, order.batch)
@@ -204,10 +204,10 @@ class MultiHostProgram(TrainingProgram):
         batch_leaves = [np.asarray(leaf) for leaf in jax.tree.leaves(batch)]
 
         def inputs(host: int) -> StepInputs:
-            moments = {at: worker.shards(at, leaf, host) for at, leaf in leaves.items()}
+            opt_shards = {at: worker.shards(at, leaf, host) for at, leaf in leaves.items()}
             return StepInputs(
                 parameters=unsent,
-                moments=moments,
+                opt_state=opt_shards,
                 batch=batch_leaves,
                 rate=float(step_inputs.learning_rate),
                 frozen={} if worker.frozen else self.frozen,

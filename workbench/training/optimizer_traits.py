@@ -115,7 +115,7 @@ def optimizer_traits(model: ModelConfig, setting: str, tree: str, shapes: ParamS
         follows_run=numerics.schedules_follow_run,
     )
     # An optimiser that is named has no function among its options, and so no mask.
-    has_choice = numerics.passes_model_tree and bool(model.own) and bool(read_part(setting).digest) and tree != FLAT
+    has_choice = numerics.passes_model_tree and bool(model.custom) and bool(read_part(setting).digest) and tree != FLAT
     with LogCollector(), _explaining_failure(optimizer, params):
         if has_choice:
             optimizer, chosen_tree = _choose_form(optimizer, params, _forms_of(model, params), allows_flat=tree == AUTO)

@@ -18,7 +18,7 @@ def optimizer_warnings(program: Program) -> list[str]:
         return []
     config = program.config
     warnings = [program.validation_note, program.trial_note, _muon_head_warning(program)]
-    if config.model.own:
+    if config.model.custom:
         notes = sorted(custom_model(config.model).adapter.notes)
         warnings += [f"{model_name(config.model)}: {note}" for note in notes]
     if config.inner.optimizer not in INNER_OPTIMIZERS:
@@ -60,7 +60,7 @@ def _warnings_of(config: RunConfig, traits: OptimizerTraits) -> list[str]:
 def _muon_head_warning(program: TrainingProgram) -> str:
     config = program.config
     tensors = program.fragmentation.tensors
-    if config.inner.optimizer != "muon" or not config.model.own or any(spec.kind == "head" for spec in tensors):
+    if config.inner.optimizer != "muon" or not config.model.custom or any(spec.kind == "head" for spec in tensors):
         return ""
     names = [spec.name for spec in tensors if spec.kind == "matrix" and spec.layer < 0]
     if not names:

@@ -166,7 +166,7 @@ def _weight_decay(inner: InnerConfig, kinds: TensorKinds) -> optax.GradientTrans
     def mask(params: Parameters) -> dict[str, bool]:
         return {name: value.ndim >= 2 and (kinds or {}).get(name) != "vector" for name, value in params.items()}
 
-    return optax.add_decayed_weights(inner.decay, mask=mask)
+    return optax.add_decayed_weights(inner.weight_decay, mask=mask)
 
 
 def _clip(inner: InnerConfig) -> optax.GradientTransformation:

@@ -34,7 +34,7 @@ def is_packable(config: RunConfig, num_params: int) -> bool:
     """Return whether packing pays, and is tested to change no bit: for AdamW on a tiny built-in decoder in float32."""
     model = config.model
     inner = config.inner
-    has_plain_loss = model.kind == "decoder" and model.dtype == "float32" and not (model.own or config.data.own)
+    has_plain_loss = model.kind == "decoder" and model.dtype == "float32" and not (model.custom or config.data.custom)
     has_plain_update = inner.optimizer == "adamw" and inner.payload == "params" and not inner.gradient_delay
     return has_plain_loss and has_plain_update and num_params <= PARAMS_MAX and jaxlib_version() >= BARRIERS_SINCE
 

@@ -60,8 +60,10 @@ def planned_share(config: RunConfig, p: int, step: int, version: int) -> float |
     planned = planned_merges(config)
     if config.until.seconds or not is_limit(planned):
         return None
-    first_steps = [offset or config.period for offset in offsets(config.fragments, config.period, config.first_round)]
+    first_steps = [
+        offset or config.sync_interval for offset in offsets(config.fragments, config.sync_interval, config.first_round)
+    ]
     # A declined round counts too, but makes no version.
-    periods = version - 1 if config.trigger == ALWAYS else (step - first_steps[p]) // config.period
-    rounds_before = max(periods, 0) * config.fragments + sum(first < first_steps[p] for first in first_steps)
+    sync_intervals = version - 1 if config.trigger == ALWAYS else (step - first_steps[p]) // config.sync_interval
+    rounds_before = max(sync_intervals, 0) * config.fragments + sum(first < first_steps[p] for first in first_steps)
     return min(rounds_before / planned, 1.0)

@@ -26,7 +26,7 @@ from workbench.config import InnerConfig, RunConfig, to_toml
 from workbench.config.budgets import has_guessed_horizon, horizon_of, step_tokens
 from workbench.config.examples import count_examples, names_split
 from workbench.config.load import settings_toml
-from workbench.datasets import Corpus, DataLoader, yardstick_of
+from workbench.datasets import Corpus, DataLoader, identify_validation_set
 from workbench.datasets.sampling import FreshData, data_seed
 from workbench.host.compile_cache import jax_settings, keep_compiled, made_private, trim_cache
 from workbench.models.building import CustomBatch, Parameters
@@ -62,8 +62,8 @@ def step_input(
 ) -> Any:
     """Return a loader's batch as the step takes it: for custom parts with keys that depend on seed, learner and n."""
     if not numerics_of(config.model).passes_dropout_keys:
-        return CustomBatch(data) if config.data.own else data
-    if not config.model.own and not config.data.own:
+        return CustomBatch(data) if config.data.custom else data
+    if not config.model.custom and not config.data.custom:
         return data
     seed = data_seed(config, fresh_data, learner, n)
     seeds = [sub_seed(seed, "dropout", learner, n, index) for index in range(accumulation)]
@@ -79,7 +79,7 @@ def schedule_horizon(config: RunConfig) -> int:
     horizon = horizon_of(config)
     if not has_guessed_horizon(config):
         return horizon
-    guessed = config.inner.batch * config.model.context
+    guessed = config.inner.batch_size * config.model.seq_len
     counted = guessed
     if numerics_of(config.model).counts_custom_tokens:
         counted = count_tokens(CustomLoader(config).batch(0, 1, accumulation=1))
@@ -121,7 +121,7 @@ class TrainingProgram:
     def __init__(self, config: RunConfig, corpus: Corpus, run: Path | None = None, source: Path | None = None) -> None:
         keep_compiled()
         reserve(config.inner.mesh)
-        self._loader = CustomLoader(config) if config.data.own else DataLoader(config, corpus)
+        self._loader = CustomLoader(config) if config.data.custom else DataLoader(config, corpus)
         self.config = config
         self.corpus = corpus
         self.fragmentation = fragmentation_of(config)
@@ -134,8 +134,8 @@ class TrainingProgram:
         return initial_weights(config, self.source)
 
     def header(self, config: RunConfig) -> dict[str, Any]:
-        header: dict[str, Any] = {"yardstick": yardstick_of(config, self.corpus.manifest)._asdict()}
-        if config.data.own and CustomLoader(config).validation_depends_on_seed():
+        header: dict[str, Any] = {"yardstick": identify_validation_set(config, self.corpus.manifest)._asdict()}
+        if config.data.custom and CustomLoader(config).validation_depends_on_seed():
             header["validation_by_seed"] = True
         if isinstance(self._loader, CustomLoader) and self._loader.examples is not None:
             header["training_examples"] = self._loader.examples.num_training_examples
@@ -234,7 +234,12 @@ class TrainingProgram:
         """Return the batch of a learner's local step n, of the configured size unless one is given."""
         data = self._loader.batch(learner, n, sequences, accumulation, self.fresh_data)
         return step_input(
-            self.config, data, learner, n, accumulation or self.config.inner.accumulation, self.fresh_data
+            self.config,
+            data,
+            learner,
+            n,
+            accumulation or self.config.inner.gradient_accumulation_steps,
+            self.fresh_data,
         )
 
     def put_batch(self, batch: Any) -> Any:
@@ -243,8 +248,8 @@ class TrainingProgram:
 
     def count_tokens(self, batch: Any, sequences: int, accumulation: int) -> int:
         """Return the tokens in a result of `batch`."""
-        if not self.config.data.own or not numerics_of(self.config.model).counts_custom_tokens:
-            return accumulation * sequences * self.config.model.context
+        if not self.config.data.custom or not numerics_of(self.config.model).counts_custom_tokens:
+            return accumulation * sequences * self.config.model.seq_len
         if not batch.accumulated:
             return count_tokens(batch.data)
         return sum(count_tokens(jax.tree.map(itemgetter(index), batch.data)) for index in range(accumulation))

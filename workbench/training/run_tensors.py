@@ -34,7 +34,7 @@ def frozen_tensors(model: ModelConfig, written: Collection[str] = ()) -> tuple[T
 
 def trained_tensors(model: ModelConfig, written: Collection[str] = ()) -> tuple[TensorSpec, ...]:
     """Return the params and statistics that are not frozen, in the order of their names; see `frozen_tensors`."""
-    if not model.own:
+    if not model.custom:
         tensors = manifest(model)
         frozen = set(select_frozen(tensors, split_patterns(model.frozen)))
         return tuple(spec for spec in tensors if spec not in frozen)
@@ -87,7 +87,7 @@ def count_filled_fragments(config: RunConfig) -> int:
 
 def coupled_statistics_of(config: RunConfig) -> TensorGroups:
     """Return the groups of statistics that a run's fragmentation must not split."""
-    if not config.model.own or config.fragments == 1 or not numerics_of(config.model).groups_coupled_statistics:
+    if not config.model.custom or config.fragments == 1 or not numerics_of(config.model).groups_coupled_statistics:
         return ()
     tensors = trained_tensors(config.model, _written_in(config))
     with naming_the_part(config):
@@ -96,7 +96,7 @@ def coupled_statistics_of(config: RunConfig) -> TensorGroups:
 
 def _written_in(config: RunConfig) -> frozenset[str]:
     """Return `written_names`, if they can decide which tensors a run has."""
-    if not config.model.own or not numerics_of(config.model).keeps_written_variables:
+    if not config.model.custom or not numerics_of(config.model).keeps_written_variables:
         return frozenset()
     adapter = custom_model(config.model).adapter
     has_collections = any(IN_COLLECTION in about for about in adapter.metadata.values())

@@ -21,15 +21,15 @@ def learning_rate_factor(inner: InnerConfig, horizon: float, g: int) -> float:
     falls from the end of the warmup on (arXiv 1608.03983). ``wsd``, warmup-stable-decay, falls linearly over the last
     ``decay_fraction`` of the horizon (arXiv 2405.18392).
     """
-    if inner.schedule == "constant":
+    if inner.lr_schedule == "constant":
         return 1.0
-    if g < inner.warmup:
-        return g / inner.warmup
-    if inner.schedule == "wsd":
-        start = max(inner.warmup, horizon - round(inner.decay_fraction * horizon))
-        return 1.0 - (1.0 - inner.final_fraction) * min(1.0, max(0, g - start) / max(1, horizon - start))
-    progress = min(1.0, (g - inner.warmup) / max(1, horizon - inner.warmup))
-    return inner.final_fraction + (1.0 - inner.final_fraction) * 0.5 * (1.0 + math.cos(math.pi * progress))
+    if g < inner.warmup_steps:
+        return g / inner.warmup_steps
+    if inner.lr_schedule == "wsd":
+        start = max(inner.warmup_steps, horizon - round(inner.decay_fraction * horizon))
+        return 1.0 - (1.0 - inner.min_lr_ratio) * min(1.0, max(0, g - start) / max(1, horizon - start))
+    progress = min(1.0, (g - inner.warmup_steps) / max(1, horizon - inner.warmup_steps))
+    return inner.min_lr_ratio + (1.0 - inner.min_lr_ratio) * 0.5 * (1.0 + math.cos(math.pi * progress))
 
 
 def uses_learning_rate(inner: InnerConfig, traits: OptimizerTraits) -> bool:
@@ -47,9 +47,9 @@ def schedule_of(inner: InnerConfig, horizon: int, traits: OptimizerTraits = DEFA
     """Return a run's schedule, over ``horizon`` global steps; it is 1 for an optimiser that holds its own."""
     if not uses_learning_rate(inner, traits):
         return lambda g, decay_steps=0.0: 1.0
-    part = read_part(inner.schedule)
+    part = read_part(inner.lr_schedule)
     if not part.digest:
-        return lambda g, decay_steps=0.0: inner.rate * learning_rate_factor(inner, decay_steps or horizon, g)
+        return lambda g, decay_steps=0.0: inner.learning_rate * learning_rate_factor(inner, decay_steps or horizon, g)
     function = function_of("schedules", part)
     schedule = function(**part.options) if returns_another(function) else partial(function, **part.options)
 

@@ -386,7 +386,7 @@ class TrainStep:
         That gives the same grads only if the loss is a mean over sequences that do not interact. Experts share their
         capacity among a micro-batch, and custom models (``own``) and data may do anything.
         """
-        if self._model.own or self._model.kind == "moe" or isinstance(batch, CustomBatch):
+        if self._model.custom or self._model.kind == "moe" or isinstance(batch, CustomBatch):
             return False
         if self._inner.grad_reduction != "step" or num_shards <= 1:
             return False
@@ -418,7 +418,7 @@ class TrainStep:
 
         if not has_micro_batches:
             return compute_gradient(params, batch)
-        if self._model.own and self._numerics.weighs_batches:
+        if self._model.custom and self._numerics.weighs_batches:
             # A custom loss may average over another number of tokens in each micro-batch, which is then its weight.
             model_tensors = without_companions(params) | frozen
             skips_noise = self._numerics.skips_random_divisors

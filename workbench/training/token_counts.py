@@ -59,7 +59,7 @@ class TokenCounter:
             return None
         mean_tokens = self._sample(config).mean_tokens
         if has_data_function(config):  # it decides the size of a micro-batch, and is called once for each stream
-            micro_batches = joint_sequences(config) // config.inner.batch
+            micro_batches = joint_sequences(config) // config.inner.batch_size
             return micro_batches * config.data.streams * mean_tokens
         return joint_sequences(config) * mean_tokens
 
@@ -67,7 +67,7 @@ class TokenCounter:
         """Return a configuration with ``until.epochs`` as tokens; `ConfigError` if its data has no length."""
         if not config.until.epochs:
             return config
-        if not config.data.own:
+        if not config.data.custom:
             config = resolve(config, open_text(config.data))
         tokens = round(config.until.epochs * self._count_epoch(config), 3)  # a mean times its count is not exact
         tokens = min(tokens, config.until.tokens or math.inf)
@@ -81,7 +81,7 @@ class TokenCounter:
                 code="conflict",
                 key="until.epochs",
             )
-        if config.data.own:
+        if config.data.custom:
             sample = self._sample(config)
             assert sample.num_examples is not None
             return sample.num_examples * sample.mean_tokens
@@ -90,12 +90,12 @@ class TokenCounter:
         if corpus_tokens is None:
             line = "until.epochs needs the size of the training set, which is unknown here; type --until tokens=N"
             raise ConfigError(line, code="conflict", key="until.epochs")
-        counted_share = self._sample(config).mean_tokens / config.model.context  # a custom loss may leave some out
+        counted_share = self._sample(config).mean_tokens / config.model.seq_len  # a custom loss may leave some out
         return corpus_tokens * counted_share
 
     def _sample(self, config: RunConfig) -> TokenSample:
         if has_nominal_tokens(config):
-            return TokenSample(config.model.context)
+            return TokenSample(config.model.seq_len)
         key = describe_token_source(config)
         if key not in self._samples:
             self._samples[key] = self._draw_sample(config)
@@ -127,7 +127,7 @@ def has_nominal_tokens(config: RunConfig) -> bool:
 
 
 def has_data_function(config: RunConfig) -> bool:
-    return bool(config.data.own) and not names_examples(config.data.own)
+    return bool(config.data.custom) and not names_examples(config.data.custom)
 
 
 def describe_token_source(config: RunConfig) -> Hashable:

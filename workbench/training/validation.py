@@ -47,7 +47,7 @@ def compiled_loss(model: ModelConfig) -> Callable[..., tuple[jax.Array, Metrics]
 @lru_cache(maxsize=16)
 def _shared_loss(model: ModelConfig, _setup: Hashable) -> Callable[..., Any]:
     compiled = jit_for_call(measured_loss(with_kernel(model, kernel_here(model))))
-    if not model.own:
+    if not model.custom:
         return compiled
     return lambda params, batch, index=0: compiled(params, batch, None, np.uint32(index))
 
@@ -134,7 +134,7 @@ def scores(
         with matmul_precision(model), ExitStack() as contexts:
             if mesh is not None and kernel_here(model) in (SPLASH, CUDNN):  # XLA cannot divide a kernel among devices
                 contexts.enter_context(jax.sharding.use_abstract_mesh(mesh.abstract_mesh))
-            output = compiled(parameters, batch, index) if model.own else compiled(parameters, batch)
+            output = compiled(parameters, batch, index) if model.custom else compiled(parameters, batch)
         if on_batch is not None:
             jax.block_until_ready(output)
             on_batch()
@@ -145,7 +145,7 @@ def scores(
     size_weights = _normalise(sizes or [1] * len(losses))
     weights = size_weights
     token_means: Collection[str] = ()
-    if model.own and numerics_of(model).weighs_batches and len(losses) > 1:
+    if model.custom and numerics_of(model).weighs_batches and len(losses) > 1:
         if TOKENS in all_metrics[0]:
             counts = [metrics[TOKENS] for metrics in all_metrics]
             token_means = compiled_count(model, False)(parameters, batches[0]).token_means

@@ -30,7 +30,7 @@ def check_validation_set(config: RunConfig, params: Parameters, batches: Any) ->
     name = model_name(config.model)
     losses = {0: _score_batch(config, params, batches[0])}
     warning = None
-    if config.data.own and config.eval_every:
+    if config.data.custom and config.eval_every:
         for index in sorted(_choose_suspects(batches) - {0}):
             try:
                 losses[index] = _score_batch(config, params, batches[index])
@@ -41,7 +41,7 @@ def check_validation_set(config: RunConfig, params: Parameters, batches: Any) ->
 
     finite = [index for index, loss in losses.items() if math.isfinite(loss)]
     if not finite:
-        place = f" on {_describe_batch(config, batches, 0)}" if config.data.own else ""
+        place = f" on {_describe_batch(config, batches, 0)}" if config.data.custom else ""
         raise ConfigError(
             f"{name} begins with a loss of {losses[0]}{place}; expected a finite one; look at its "
             "initial weights, its loss and its data, such as token ids beyond its embedding"
@@ -123,7 +123,7 @@ def _score_batch(config: RunConfig, params: Parameters, batch: Any) -> float:
     try:
         return scores(config.model, params, [batch]).loss
     except Exception as error:
-        if not names_examples(config.data.own) or takes_size(size := count_examples(batch)):
+        if not names_examples(config.data.custom) or takes_size(size := count_examples(batch)):
             raise
         if (advice := _advise_size(config, takes_size)) is None:
             raise
@@ -139,7 +139,7 @@ def _score_batch(config: RunConfig, params: Parameters, batch: Any) -> float:
 def _advise_size(config: RunConfig, takes_size: Callable[[int], bool]) -> str | None:
     """Return how to get only validation batches of sizes that the loss takes; None if it takes none."""
     count = count_split(config.data.validation) or 0  # without a split no batch is short
-    candidates = (config.eval_batch, config.inner.batch, config.eval_batch - 1, config.eval_batch + 1)
+    candidates = (config.eval_batch, config.inner.batch_size, config.eval_batch - 1, config.eval_batch + 1)
     sizes = [size for size in candidates if size and takes_size(size)]
     if not sizes:
         return None

@@ -54,11 +54,11 @@ def _refusal(config: RunConfig, line: str) -> ConfigError:
 def step_arguments(config: RunConfig, model: CustomModel) -> tuple[Tensors, Any, Any]:
     """Return tensors, one micro-batch and a key, or their shapes."""
     tensors = {spec.name: jax.ShapeDtypeStruct(spec.shape, spec.dtype) for spec in model.tensors}
-    if config.data.own:
+    if config.data.custom:
         with LogCollector():
             batch = CustomLoader(config).batch(0, 1, accumulation=1)
     elif config.model.kind == "vit":
-        batch = np.zeros((config.inner.batch, config.data.pixels**2 * COLOURS + LABEL_BYTES), np.uint8)
+        batch = np.zeros((config.inner.batch_size, config.data.image_size**2 * COLOURS + LABEL_BYTES), np.uint8)
     else:
-        batch = np.zeros((config.inner.batch, config.model.context + 1), np.int32)
+        batch = np.zeros((config.inner.batch_size, config.model.seq_len + 1), np.int32)
     return tensors, batch, jax.eval_shape(jax.random.key, 0)

@@ -37,7 +37,7 @@ def compact(number: float) -> str:
     return count(number) if number < 999_999.5 else f"{number / 1e6:.2f} M"
 
 
-def plain(value: float | None) -> str:
+def format_number(value: float | None) -> str:
     """Return a number with three significant digits, more for large ones."""
     if value is None:
         return "none"
@@ -116,7 +116,7 @@ def between(bracket: Sequence[float] | None, show: Callable[[float], str] = coun
     return by if after == by else f"{after} to {by}"
 
 
-def median_p95_max(spread: Mapping[str, Any], show: Any = plain, between: str = " / ") -> str:
+def median_p95_max(spread: Mapping[str, Any], show: Any = format_number, between: str = " / ") -> str:
     """Return median, 95th percentile and maximum of a spread."""
     if not spread["count"]:
         return "none"
@@ -188,7 +188,7 @@ def seconds(value: float | None) -> str:
 
 def milliseconds(value: float | None) -> str:
     """Return a time as a bare number of milliseconds."""
-    return "none" if value is None else plain(value * 1000)
+    return "none" if value is None else format_number(value * 1000)
 
 
 def about(value: float) -> str:

@@ -20,7 +20,7 @@ from workbench.views import static
 from workbench.views.lanes import swimlanes
 from workbench.views.learner_grid import GridFrame, grid_images, grid_svg
 from workbench.views.palette import theme_of
-from workbench.views.sources import FigureSource, known, span_s
+from workbench.views.sources import FigureSource, load_source, span_s
 from workbench.views.status import STATES, cell, then_cells
 
 WIDTH = 640
@@ -196,7 +196,7 @@ def _target(path: str | PathLike[str], suffix: str, force: bool) -> AtomicOutput
 
 
 def _tape(source: FigureSource) -> xr.DataTree:
-    tape = known(source)
+    tape = load_source(source)
     if not isinstance(tape, xr.DataTree):
         raise ConfigError("pictures are drawn from a whole tape; give a tape, a run folder or a run")
     if not tape["events"].sizes["event"]:

@@ -14,7 +14,7 @@ from workbench.errors import ConfigError
 from workbench.tape.schema import OPEN
 from workbench.views.figure_style import AxisSpec, FigureStyle, HatchHook, axis, chart, dims, line, margin_notes
 from workbench.views.palette import line_colour
-from workbench.views.sources import FigureSource, LoadedSource, dataset, find_absences, known
+from workbench.views.sources import FigureSource, LoadedSource, dataset, find_absences, load_source
 
 GROUP_WIDTH = 0.8
 """Width of all learners' bars at one staleness [versions]."""
@@ -35,7 +35,7 @@ def ages(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    given = known(source)
+    given = load_source(source)
     style = FigureStyle.of(width, height, theme)
     age, learner, is_merged = _read_ages(given)
     learners = np.unique(learner).tolist()
@@ -93,7 +93,7 @@ def usefulness(
         name = "cosine_to_update"
         label = "cosine to the outer step"
     else:
-        data = dataset(known(source), "usefulness", "age", "cosine")
+        data = dataset(load_source(source), "usefulness", "age", "cosine")
         name = "cosine"
         label = "cosine to the others"
     age = data["age"].values
@@ -159,7 +159,7 @@ def loss_gain(
 
 
 def _compared_gains(source: FigureSource) -> xr.Dataset:
-    run = known(source)
+    run = load_source(source)
     if not isinstance(run, xr.Dataset):
         return loss_gain_by_staleness(run)
     if "stale_gain" in run:

@@ -26,7 +26,7 @@ from workbench.views.sources import (
     FigureSource,
     LoadedSource,
     dataset,
-    known,
+    load_source,
     marks,
     merged_s,
     open_if_study,
@@ -169,7 +169,7 @@ def norms(
     at = merged_s(run_tables)[finite]
     values = values[finite]
     fragment = run_tables["merges"]["fragment"][finite]
-    across = time_axis(*(span_s(known(source)) or (0.0, 1.0)))
+    across = time_axis(*(span_s(load_source(source)) or (0.0, 1.0)))
     axes = across, axis("outer_norm", "outer gradient norm", values, log=True)
     layers: list[hv.Element] = []
     if len(values):
@@ -183,7 +183,7 @@ def norms(
             colour = line_colour(style.theme, 0)
             layers.append(line(at[kept], mean, axes, "moving average", colour))
     title = "Outer gradient norms"
-    return chart(layers, style, title, axes, marks(known(source)), empty="no norms were recorded")
+    return chart(layers, style, title, axes, marks(load_source(source)), empty="no norms were recorded")
 
 
 COUNTS = {"alive": "process alive", "reachable": "connected", "contributed": "in the merge"}
@@ -201,7 +201,7 @@ def participation(
         Size [pixels]; ``light`` or ``dark``.
     """
     style = FigureStyle.of(width, height, theme)
-    given = known(source)
+    given = load_source(source)
     counts = dataset(given, "participation", *COUNTS)
     if (span := span_s(given)) is not None:
         across = time_axis(*span)
@@ -255,7 +255,7 @@ def step_times(
     """
     check_smooth(smooth)
     style = FigureStyle.of(width, height, theme)
-    given = known(source)
+    given = load_source(source)
     steps = (run_tables := tables(given, "step_times"))["steps"]
     at = run_tables.since_began(steps["end_ns"])
     took = (steps["end_ns"] - steps["start_ns"]) * NS * 1e3
@@ -284,7 +284,7 @@ def behind(
         Size [pixels]; ``light`` or ``dark``.
     """
     style = FigureStyle.of(width, height, theme)
-    given = known(source)
+    given = load_source(source)
     data = dataset(given, "behind", "behind")
     at = data["time_s"].values
     values = data["behind"].values
@@ -352,7 +352,7 @@ def waits(
         Size [pixels]; ``light`` or ``dark``.
     """
     style = FigureStyle.of(width, height, theme)
-    given = known(source)
+    given = load_source(source)
     run_tables = tables(given, "waits")
     at, wait = _waits(run_tables)
     low, high = span_s(given) or (0.0, 1.0)

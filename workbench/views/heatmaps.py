@@ -24,7 +24,16 @@ from workbench.views.figure_style import (
 )
 from workbench.views.lines import stretches
 from workbench.views.palette import ORANGE, Theme
-from workbench.views.sources import FigureSource, dataset, find_absences, known, marks, merged_s, placed, rounds_at
+from workbench.views.sources import (
+    FigureSource,
+    dataset,
+    find_absences,
+    load_source,
+    marks,
+    merged_s,
+    placed,
+    rounds_at,
+)
 
 BOXES_MAX = 4000
 COLUMNS_MAX = 400
@@ -43,7 +52,7 @@ def contributions(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    given = known(source)
+    given = load_source(source)
     data = dataset(given, "participation", "included", "expected")
     included = data["included"].values
     expected = data["expected"].values
@@ -120,7 +129,7 @@ def staleness(
     """
     if measure not in DEFINITIONS:
         raise ConfigError(f"measure = {measure!r}; allowed: {', '.join(DEFINITIONS)}")
-    given = known(source)
+    given = load_source(source)
     data = dataset(given, "staleness", measure)
     is_merged = data["merge"].values >= 0
     inside = is_merged

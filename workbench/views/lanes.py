@@ -20,7 +20,7 @@ from workbench.tape.slices.merged_work import has_entered_merge
 from workbench.views.figure_style import AxisSpec, FigureStyle, HatchHook, chart, grid, height_of, rows_axis, time_axis
 from workbench.views.lines import covered, evenly
 from workbench.views.palette import GREEN, VERMILLION, YELLOW, Theme, line_colour
-from workbench.views.sources import EventBand, FigureSource, bands, known, placed, span_s, tables
+from workbench.views.sources import EventBand, FigureSource, bands, load_source, placed, span_s, tables
 from workbench.views.status import fault_word
 from workbench.views.timeline.model import HEAT_MAP_FROM
 
@@ -297,7 +297,7 @@ class IdleGaps(NamedTuple):
     end_s: Array
     kept_s: float
 
-    def shown(self, time_s: Any) -> Any:
+    def locate(self, time_s: Any) -> Any:
         """Return the place of a time in the picture."""
         if not len(self.start_s):
             return time_s
@@ -333,7 +333,7 @@ def squeezed(run_tables: Tables, gaps: IdleGaps) -> Tables:
     began = run_tables.span_ns[0]
 
     def moved(column: Array) -> Array:
-        at = gaps.shown((column - began) * NS)
+        at = gaps.locate((column - began) * NS)
         return np.where(column >= 0, began + np.round(at / NS).astype(np.int64), column)
 
     def of(table: Mapping[str, Array]) -> dict[str, Array]:
@@ -349,7 +349,7 @@ def gap_layers(gaps: IdleGaps, window: LaneWindow) -> list[hv.Element]:
     """Return the gaps, hatched, with their lengths."""
     if not len(gaps.start_s):
         return []
-    low = gaps.shown(gaps.start_s)
+    low = gaps.locate(gaps.start_s)
     foot = np.full(len(gaps.start_s), -0.5)
     boxes = hv.Rectangles((low, foot, low + gaps.kept_s, foot + window.lanes), KEYS, label="idle")
     words = [f"{length_s:.1f} s" for length_s in (gaps.end_s - gaps.start_s).tolist()]
@@ -366,7 +366,7 @@ def ticks(gaps: IdleGaps, window: LaneWindow) -> list[tuple[float, str]]:
     step *= next(n for n in (1, 2, 5, 10) if (window.high - window.low) / (n * step) <= TICKS)
     times = np.arange(np.ceil(window.low / step) * step, window.high + step * 1e-9, step)
     hidden = ((times[:, None] > gaps.start_s) & (times[:, None] < gaps.end_s)).any(1)
-    return [(gaps.shown(t), f"{t:g}") for t in times[~hidden].round(9).tolist()]
+    return [(gaps.locate(t), f"{t:g}") for t in times[~hidden].round(9).tolist()]
 
 
 BOXES_MAX = 4000
@@ -405,7 +405,7 @@ def swimlanes(
     width, height, theme : optional
         Size [pixels]; ``light`` or ``dark``.
     """
-    given = known(source)
+    given = load_source(source)
     run_tables = tables(given, "swimlanes")
     run_span = span_s(given) or (0.0, 1.0)
     low = run_span[0] if start_s is None else start_s
@@ -424,8 +424,8 @@ def swimlanes(
     if len(gaps.start_s):
         more = {"xticks": ticks(gaps, window)}
         run_tables = squeezed(run_tables, gaps)
-        injected = placed(injected, gaps.shown)
-        window = window._replace(high=gaps.shown(high))
+        injected = placed(injected, gaps.locate)
+        window = window._replace(high=gaps.locate(high))
     steps = run_tables["steps"]
     title = "Activity by process"
     inside = window.touches(run_tables, steps["start_ns"], steps["end_ns"]) & window.shows(steps["learner"])

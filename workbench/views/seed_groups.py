@@ -20,7 +20,7 @@ from workbench.config.keys import as_typed
 from workbench.errors import ConfigError
 from workbench.tape.run_folder import RunFolder, awaits_first_commit
 from workbench.tape.store.repository import is_repository
-from workbench.views.sources import FigureSource, LoadedSource, is_list, known, open_if_study, plain_name, several
+from workbench.views.sources import FigureSource, LoadedSource, is_list, load_source, open_if_study, plain_name, several
 
 KEYS_MAX = 2
 LABEL_MAX = 60
@@ -66,7 +66,7 @@ def _sweep_cells(paths: xr.DataArray) -> dict[str, list[LoadedSource]]:
     for index in np.ndindex(*(paths.sizes[dim] for dim in dims)):
         cell = paths.isel(dict(zip(dims, index, strict=True)))
         label = ", ".join(f"{dim}={cell[dim].item()}" for dim in dims) or "run"
-        groups[plain_name(label)] = [known(path) for path in _with_tapes(cell)]
+        groups[plain_name(label)] = [load_source(path) for path in _with_tapes(cell)]
     return groups
 
 

@@ -51,13 +51,13 @@ class EventBand(NamedTuple):
     acted_until_s: float = np.inf
 
 
-def known(source: FigureSource) -> LoadedSource:
+def load_source(source: FigureSource) -> LoadedSource:
     """Open a run folder, or the tape of an object that has one. Raises ConfigError: the object cannot be drawn;
     TapeError: there is no tape.
     """
     source = open_if_study(source)
     if isinstance(source, xr.Dataset) and "run" in source:
-        return known(_only_run(source["run"]))
+        return load_source(_only_run(source["run"]))
     if isinstance(source, LoadedSource):
         return source
     if hasattr(source, "tape"):
@@ -87,14 +87,14 @@ def _only_run(folders: xr.DataArray) -> str:
 def several(source: FigureSource) -> dict[str, LoadedSource]:
     """Return one or more sources by name, from a mapping, a sequence or a single one."""
     if isinstance(source, Mapping) and not isinstance(source, LoadedSource):  # trees and tables are mappings too
-        return {plain_name(name): known(run) for name, run in source.items()}
+        return {plain_name(name): load_source(run) for name, run in source.items()}
     if is_list(source):
         by_name: dict[str, LoadedSource] = {}
-        for run in map(known, source):
+        for run in map(load_source, source):
             name = _name(run)
             by_name[name if name not in by_name else f"{name} ({len(by_name) + 1})"] = run
         return by_name
-    single = known(source)
+    single = load_source(source)
     return {_name(single): single}
 
 
@@ -137,7 +137,7 @@ def find_absences(source: LoadedSource) -> dict[int, str]:
 
 def tables(source: FigureSource, figure: str) -> Tables:
     """Return the tables of a source. Raises ConfigError: it is a Dataset, which has none."""
-    given = known(source)
+    given = load_source(source)
     if isinstance(given, xr.Dataset):
         raise ConfigError(f"{figure} is drawn from a whole tape, not from a Dataset; type wb.views.{figure}(tape)")
     return tables_of(given)

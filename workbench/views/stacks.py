@@ -15,7 +15,7 @@ from workbench.utils.formatting import speed_unit
 from workbench.views.figure_style import AxisSpec, FigureStyle, axis, chart, dims, time_axis
 from workbench.views.lines import evenly
 from workbench.views.palette import CAUSES, FATES, GREEN, ORANGE
-from workbench.views.sources import FigureSource, dataset, known, marks, span_s, tables
+from workbench.views.sources import FigureSource, dataset, load_source, marks, span_s, tables
 from workbench.views.tape_text import word
 
 BINS = 60
@@ -35,7 +35,7 @@ def goodput(
         Size [pixels]; ``light`` or ``dark``.
     """
     style = FigureStyle.of(width, height, theme)
-    given = known(source)
+    given = load_source(source)
     shares = dataset(given, "goodput_over_time", "goodput", "badput", bins=bins)
     edges = np.r_[shares["start_s"].values, shares["end_s"].values[-1:]]
     across = time_axis(float(edges[0]), float(edges[-1])) if len(edges) else time_axis(0.0, 1.0)
@@ -88,7 +88,7 @@ def tokens(
         Size [pixels]; ``light`` or ``dark``.
     """
     style = FigureStyle.of(width, height, theme)
-    given = known(source)
+    given = load_source(source)
     fates = dataset(given, "token_fates", "tokens", "share")
     kept = evenly(fates.sizes["merge"], POINTS)
     at = fates["time_s"].values[kept]
@@ -121,7 +121,7 @@ def traffic(
     run_tables = tables(source, "traffic")
     rows = run_tables["contributions"]
     here = (rows["arrival_ns"] >= 0) & (rows["bytes"] > 0)
-    low, high = span_s(known(source)) or (0.0, 1.0)
+    low, high = span_s(load_source(source)) or (0.0, 1.0)
     edges = np.linspace(low, high if high > low else low + 1.0, bins + 1)
     at = run_tables.since_began(rows["arrival_ns"])
     size = rows["bytes"]
@@ -145,4 +145,4 @@ def traffic(
     layers = _stacked(parts, edges, axes, stairs=True)
     total_speed, whole_unit = speed_unit(float(size[here].sum()))
     title = f"{title}: {size[here].sum() / total_speed:,.3g} {whole_unit.removesuffix('/s')} in total"
-    return chart(layers, style, title, axes, marks(known(source)), empty="no contribution arrived")
+    return chart(layers, style, title, axes, marks(load_source(source)), empty="no contribution arrived")

@@ -43,13 +43,13 @@ def do_for_syncer(world: World, process: VirtualSyncer, action: Any) -> None:
     elif kind is act.CancelState:
         cancel_state(world, action, TO_LEARNER)
     elif kind is act.TakeCheckpoint:
-        world.arithmetic.take_checkpoint(action.snapshot, action.versions, action.previous)
+        world.arithmetic.take_checkpoint(action.checkpoint, action.versions, action.previous)
     elif kind is act.KeepCheckpointPart:
-        world.arithmetic.keep_part(action.snapshot, action.learner, action.handle)
+        world.arithmetic.keep_part(action.checkpoint, action.learner, action.handle)
     elif kind is act.WriteCheckpoint:
-        world.at(world.now + world.times.write_ns(action.snapshot), written, (world, process, action))
+        world.at(world.now + world.times.write_ns(action.checkpoint), written, (world, process, action))
     elif kind is act.DropCheckpoint:
-        world.arithmetic.drop_checkpoint(action.snapshot)
+        world.arithmetic.drop_checkpoint(action.checkpoint)
     elif kind is act.Finish:
         world.finished = action.reason
     elif kind is act.Fail:
@@ -73,7 +73,7 @@ def written(world: World, process: VirtualSyncer, order: act.WriteCheckpoint) ->
     """Write a checkpoint at its end, so that a killed syncer has none."""
     if process.alive:
         digest, reason = world.arithmetic.write_checkpoint(order)
-        world.give(process, ev.CheckpointWritten(order.snapshot, digest, reason))
+        world.give(process, ev.CheckpointWritten(order.checkpoint, digest, reason))
 
 
 def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
@@ -99,7 +99,7 @@ def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
         _adopt(world, process, action)
     elif kind is act.CopyState:
         state_copy = world.arithmetic.copy_state(learner, action)
-        took = world.times.copy_ns(learner, abs(action.number), action.snapshot)
+        took = world.times.copy_ns(learner, abs(action.number), action.is_checkpoint)
         world.at(world.now + took, copied, (world, process, action.number, state_copy))
     elif kind is act.CancelState:
         cancel_state(world, action, TO_SYNCER)
@@ -126,11 +126,11 @@ def adopted(world: World, process: VirtualLearner, order: act.Adopt) -> None:
         return
     if order.source == "initial":
         world.give(process, ev.Adopted(world.arithmetic.adopt(process.learner, order.source)))
-    elif order.source == "snapshot" and order.snapshot == AUTOSAVE:
+    elif order.source == "snapshot" and order.checkpoint == AUTOSAVE:
         world.give(process, world.opt_states.adopt(process.learner))
     else:
         digest, whole = world.arithmetic.adopt_state(process.learner, order)
-        absent = not whole and order.source == "snapshot" and not world.arithmetic.has_checkpoint(order.snapshot)
+        absent = not whole and order.source == "snapshot" and not world.arithmetic.has_checkpoint(order.checkpoint)
         world.give(process, ev.Adopted(digest, whole, absent))
 
 
@@ -167,8 +167,8 @@ def whole_step_ns(world: World, learner: int, order: act.StartStep) -> int:
     """Return the time of a step without faults and deadline, which is in proportion to its sequences."""
     config = world.config
     inner = world.config.inner
-    batch = inner.batch if config.data.own else order.batch  # a user's batch function has its own size
-    sequences = batch * order.accumulation / (inner.batch * inner.accumulation)
+    batch = inner.batch_size if config.data.custom else order.batch  # a user's batch function has its own size
+    sequences = batch * order.accumulation / (inner.batch_size * inner.gradient_accumulation_steps)
     if world.fixed.work == FIXED:
         step_ns = world.times.step_ns(learner, order.step, sequences)
     else:
@@ -178,7 +178,7 @@ def whole_step_ns(world: World, learner: int, order: act.StartStep) -> int:
 
 def _without_lost_slices(world: World, learner: int, order: act.StartStep) -> act.StartStep:
     """Return the order with fewer sequences if a fault takes some; a user's batch function always returns all."""
-    left = order.batch if world.config.data.own else world.network.acting.sequences(learner, order.batch, order.step)
+    left = order.batch if world.config.data.custom else world.network.acting.sequences(learner, order.batch, order.step)
     return order if left == order.batch else msgspec.structs.replace(order, batch=left)
 
 
@@ -329,7 +329,7 @@ def release_what_died(world: World, process: VirtualSyncer) -> None:
     """Release the payloads of a killed syncer, in its rounds and in flight."""
     state = process.machine.state
     kept = payload_handles(state) + [transfer.handle for transfer in state.transfers.values()]
-    for handle in (*kept, *(state.snapshot.handles if state.snapshot is not None else ())):
+    for handle in (*kept, *(state.checkpoint.handles if state.checkpoint is not None else ())):
         world.arithmetic.release(handle)
     for waiting in process.queue:
         if isinstance(waiting, ev.Received) and isinstance(waiting.message, Fragment | StateCopy):

@@ -34,12 +34,12 @@ def autosaving(world: World, syncer: SyncerArithmetic, folder: RunFolder) -> Ite
     """Save whenever ``machine.autosave_s`` have passed without a checkpoint; advance this after each event."""
     interval_s = world.config.machine.autosave_s or math.inf
     while True:
-        checkpoint = _state(world).snapshot_done
+        checkpoint = _state(world).checkpoint_done
         due_s = monotonic() + interval_s
         yield
-        while checkpoint == _state(world).snapshot_done and (monotonic() < due_s or not _is_training(world)):
+        while checkpoint == _state(world).checkpoint_done and (monotonic() < due_s or not _is_training(world)):
             yield
-        if checkpoint != _state(world).snapshot_done:
+        if checkpoint != _state(world).checkpoint_done:
             continue
         try:
             yield from _save(world, syncer, folder)
@@ -62,7 +62,7 @@ def _save_learner(world: World, learner: int, folder: RunFolder) -> Iterator[Non
     saver = world.opt_states
     earlier = saver.saved.get(learner)
     saver.request(learner)
-    until_step = _highest_step(world) + world.config.period + PATIENCE_STEPS
+    until_step = _highest_step(world) + world.config.sync_interval + PATIENCE_STEPS
     while learner in saver.wanted or learner in saver.held:
         if not _takes_part(world, learner) or _highest_step(world) > until_step:
             break

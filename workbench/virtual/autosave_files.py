@@ -64,7 +64,7 @@ def write_weights(folder: RunFolder, state: SyncerState, syncer: SyncerArithmeti
     assert kept is not None
     part = SyncerArrays(*kept)
     manifest = {"epoch": state.epoch, "merges": state.merges, "versions": state.versions, "outer": part.rules}
-    _write(folder, state, SYNCER, {**manifest, "checkpoint": state.snapshot_done}, part.arrays())
+    _write(folder, state, SYNCER, {**manifest, "checkpoint": state.checkpoint_done}, part.arrays())
 
 
 def _fields_digest(manifest: Mapping[str, Any]) -> str:
@@ -83,7 +83,7 @@ def _write(
     for path in (folder.autosave, parent):
         path.mkdir(mode=0o700, exist_ok=True)
     fields["fields_digest"] = _fields_digest(fields)
-    make_room = partial(remove_oldest, folder.snapshots, next_to_complete(state), last_sound(state))
+    make_room = partial(remove_oldest, folder.checkpoints, next_to_complete(state), last_sound(state))
     write_checkpoint(parent, offset, fields, {name: arrays}, make_room=make_room)
     for other in set(list_checkpoints(parent)) - {offset}:
         remove_checkpoint(parent, other)
@@ -110,7 +110,7 @@ def _read(run: ResumableRun, name: str) -> AutosavePart | None:
 def read_opt_states(run: ResumableRun) -> dict[int, SavedOptState]:
     """Return the valid opt_states by learner."""
     return {
-        learner: SavedOptState(part.manifest["step"], learner_state(part.arrays).moments)
+        learner: SavedOptState(part.manifest["step"], learner_state(part.arrays).opt_state)
         for learner in run.history.syncer.state.members
         if (part := _read(run, learner_part(learner))) is not None
     }

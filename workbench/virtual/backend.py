@@ -87,13 +87,13 @@ class Backend(Protocol):
     def evaluate(self) -> ValidationScores | None: ...  # of the committed fragments; None if nothing is computed
 
     # checkpoints
-    def take_checkpoint(self, snapshot: int, versions: list[int], previous: int = -1) -> None: ...
-    def keep_part(self, snapshot: int, learner: int, handle: int) -> None: ...
+    def take_checkpoint(self, checkpoint: int, versions: list[int], previous: int = -1) -> None: ...
+    def keep_part(self, checkpoint: int, learner: int, handle: int) -> None: ...
     def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]: ...  # digest, or the error
-    def drop_checkpoint(self, snapshot: int) -> None: ...
-    def has_checkpoint(self, snapshot: int) -> bool: ...  # intact or not
-    def go_back(self, snapshot: int) -> None: ...
-    def facts(self, snapshot: int, learner: int) -> dict[str, Any]: ...  # a learner's counters
+    def drop_checkpoint(self, checkpoint: int) -> None: ...
+    def has_checkpoint(self, checkpoint: int) -> bool: ...  # intact or not
+    def go_back(self, checkpoint: int) -> None: ...
+    def facts(self, checkpoint: int, learner: int) -> dict[str, Any]: ...  # a learner's counters
 
 
 class PayloadStore:
@@ -174,8 +174,8 @@ class SymbolicBackend(PayloadStore):
         self.host: dict[int, list[tuple[int, ...]]] = {}
         self.kept: dict[tuple[int, int, int], tuple[int, ...]] = {}
         self.unsound: set[tuple[int, int]] = set()
-        self.spoilt_opt_state: set[int] = set()
-        self.spoilt_gradient: set[int] = set()
+        self.corrupt_opt_state: set[int] = set()
+        self.corrupt_gradient: set[int] = set()
         self.published_unsound: set[tuple[int, int]] = set()
         self.versions = [0] * fragments
         self.slots: list[dict[int, list[SymbolicContribution]]] = [{0: []} for _ in range(fragments)]
@@ -191,12 +191,12 @@ class SymbolicBackend(PayloadStore):
 
     def _make_sound(self, learner: int) -> None:
         self.unsound = {(m, p) for m, p in self.unsound if m != learner}
-        self.spoilt_opt_state.discard(learner)
-        self.spoilt_gradient.discard(learner)
+        self.corrupt_opt_state.discard(learner)
+        self.corrupt_gradient.discard(learner)
 
     def is_sound(self, learner: int) -> bool:
         """Whether a learner's params and opt_state are finite."""
-        return learner not in self.spoilt_opt_state and all(m != learner for m, _ in self.unsound)
+        return learner not in self.corrupt_opt_state and all(m != learner for m, _ in self.unsound)
 
     def drop(self, learner: int) -> None:
         self.work.pop(learner, None)
@@ -209,11 +209,11 @@ class SymbolicBackend(PayloadStore):
         for steps in self.work[learner]:
             steps.append(order.step)
         loss = math.nan if any(m == learner for m, _ in self.unsound) else 0.0
-        if loss != 0.0 or learner in self.spoilt_gradient:
-            self.spoilt_opt_state.add(learner)
-        if learner in self.spoilt_opt_state:
+        if loss != 0.0 or learner in self.corrupt_gradient:
+            self.corrupt_opt_state.add(learner)
+        if learner in self.corrupt_opt_state:
             self.unsound.update((learner, p) for p in range(self.fragments))
-        self.spoilt_gradient.discard(learner)
+        self.corrupt_gradient.discard(learner)
         return StepOutput(loss, self.tokens, order.batch, order.accumulation, {})
 
     def publish(self, learner: int, fragment: int) -> None:
@@ -238,7 +238,7 @@ class SymbolicBackend(PayloadStore):
         self.kept[learner, fragment, step] = steps
         kind = poison.kind if poison is not None else ""
         sound = (learner, fragment) not in self.published_unsound
-        finite = sound and not (poison is not None and _spoils(poison))
+        finite = sound and not (poison is not None and _makes_unsound(poison))
         foreign = (learner, fragment) in self.foreign
         norm_factor = abs(poison.factor) if poison is not None and kind == "scale" else 1.0
         points = _POINTS.get(kind, 1.0) if poison is None or poison.factor >= 0 else -1.0
@@ -257,12 +257,12 @@ class SymbolicBackend(PayloadStore):
         return CaptureOutput(hash((learner, fragment, *steps)) & 0xFFFFFFFF, self.fragment_bytes, handle, sound)
 
     def poison(self, learner: int, fragment: int, poison: Corruption, part: int = WEIGHTS) -> None:
-        if not _spoils(poison):
+        if not _makes_unsound(poison):
             return
         if part == OPT_STATE:
-            self.spoilt_opt_state.add(learner)
+            self.corrupt_opt_state.add(learner)
         elif part == GRADIENT:
-            self.spoilt_gradient.add(learner)
+            self.corrupt_gradient.add(learner)
         else:
             self.unsound.add((learner, fragment))
 
@@ -321,7 +321,9 @@ class SymbolicBackend(PayloadStore):
         kept = {(p, step): steps for (m, p, step), steps in self.kept.items() if m == learner}
         foreign = frozenset(p for m, p in self.foreign if m == learner)
         sound = self.is_sound(learner)
-        held = SymbolicState(learner, work, tuple(self.base[learner]), kept if order.snapshot else {}, foreign, sound)
+        held = SymbolicState(
+            learner, work, tuple(self.base[learner]), kept if order.is_checkpoint else {}, foreign, sound
+        )
         return CaptureOutput(_digest_of(held), self.fragment_bytes * self.fragments, self.keep(held), sound)
 
     def adopt_state(self, learner: int, order: Adopt) -> tuple[int, bool]:
@@ -331,10 +333,10 @@ class SymbolicBackend(PayloadStore):
             self._make_sound(learner)
             return 1, True
         if order.source == "snapshot":
-            part = self.parts.get((order.snapshot, learner))
+            part = self.parts.get((order.checkpoint, learner))
             return 1, part is not None and part.sound
         own = order.source == "own"
-        held = self.parts.get((order.snapshot, learner)) if own else self.payloads.get(order.handle)
+        held = self.parts.get((order.checkpoint, learner)) if own else self.payloads.get(order.handle)
         if not isinstance(held, SymbolicState):
             return 0, False
         if not own and not held.sound:
@@ -350,24 +352,24 @@ class SymbolicBackend(PayloadStore):
         self.kept |= {(learner, *key): steps for key, steps in held.kept.items()}
         self.foreign.update((learner, p) for p in held.foreign)
         if not held.sound:
-            self.spoilt_opt_state.add(learner)
+            self.corrupt_opt_state.add(learner)
         return _digest_of(held), True
 
-    def take_checkpoint(self, snapshot: int, versions: list[int], previous: int = -1) -> None:
-        self.taken[snapshot] = list(self.versions)
+    def take_checkpoint(self, checkpoint: int, versions: list[int], previous: int = -1) -> None:
+        self.taken[checkpoint] = list(self.versions)
 
-    def keep_part(self, snapshot: int, learner: int, handle: int) -> None:
+    def keep_part(self, checkpoint: int, learner: int, handle: int) -> None:
         held = self.payloads[handle]
         assert isinstance(held, SymbolicState)
-        self.parts[snapshot, learner] = held
+        self.parts[checkpoint, learner] = held
 
     def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]:
-        self.written[order.snapshot] = order
-        return order.snapshot, ""
+        self.written[order.checkpoint] = order
+        return order.checkpoint, ""
 
-    def drop_checkpoint(self, snapshot: int) -> None:
-        self.taken.pop(snapshot, None)
-        self.parts = {key: held for key, held in self.parts.items() if key[0] != snapshot}
+    def drop_checkpoint(self, checkpoint: int) -> None:
+        self.taken.pop(checkpoint, None)
+        self.parts = {key: held for key, held in self.parts.items() if key[0] != checkpoint}
 
     def copy_checkpoints(self, source: SymbolicBackend, numbers: Sequence[int]) -> None:
         """Take these checkpoints, and nothing else, from another host."""
@@ -375,21 +377,21 @@ class SymbolicBackend(PayloadStore):
         self.written = {number: source.written[number] for number in numbers}
         self.parts = {key: held for key, held in source.parts.items() if key[0] in numbers}
 
-    def has_checkpoint(self, snapshot: int) -> bool:
-        return snapshot in self.written
+    def has_checkpoint(self, checkpoint: int) -> bool:
+        return checkpoint in self.written
 
-    def go_back(self, snapshot: int) -> None:
-        self.versions = list(self.taken[snapshot])
+    def go_back(self, checkpoint: int) -> None:
+        self.versions = list(self.taken[checkpoint])
 
-    def facts(self, snapshot: int, learner: int) -> dict[str, Any]:
-        facts: dict[str, Any] = self.written[snapshot].manifest["learners"][str(learner)]["facts"]
+    def facts(self, checkpoint: int, learner: int) -> dict[str, Any]:
+        facts: dict[str, Any] = self.written[checkpoint].manifest["learners"][str(learner)]["facts"]
         return facts
 
     def evaluate(self) -> ValidationScores | None:
         return None
 
 
-def _spoils(poison: Corruption) -> bool:
+def _makes_unsound(poison: Corruption) -> bool:
     """Return whether a fault makes values not finite; a flipped bit does so in half of the cases."""
     return poison.kind in NOT_FINITE or (poison.kind == "bits" and poison.seed % 2 == 1)
 

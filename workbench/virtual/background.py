@@ -23,7 +23,7 @@ Arrival = Callable[["World", int, Any], None]
 def goes_in_background(world: World, message: StateCopy | PeerState) -> bool:
     """Return whether the run's rules let other messages pass a state."""
     flags = world.syncer.machine.state.flags
-    is_checkpoint = isinstance(message, StateCopy) and message.snapshot
+    is_checkpoint = isinstance(message, StateCopy) and message.is_checkpoint
     return flags.checkpoint_in_background if is_checkpoint else flags.states_in_background
 
 
@@ -31,7 +31,7 @@ def send_in_background(world: World, number: int, message: StateCopy | PeerState
     """Send a state on connection ``number``; return False if it travels like any other message."""
     network = world.network
     connection = world.network.connections.get(number)
-    is_checkpoint = isinstance(message, StateCopy) and message.snapshot
+    is_checkpoint = isinstance(message, StateCopy) and message.is_checkpoint
     if connection is None or not goes_in_background(world, message):
         return False
     direction = TO_SYNCER if isinstance(message, StateCopy) else TO_LEARNER

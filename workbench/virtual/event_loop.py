@@ -202,7 +202,7 @@ def _check_part_failures(world: World, failures: list[str], part_errors: Sequenc
 
 def _free_disk_space(folder: RunFolder, world: World) -> bool:
     """Remove an old checkpoint if the disk is too full for the journal; return whether that freed space."""
-    return make_room_for_journal(folder.snapshots, world.syncer.machine.state)
+    return make_room_for_journal(folder.checkpoints, world.syncer.machine.state)
 
 
 def _report_progress(world: World, progress: Callable[[TrainingProgress], None] | None) -> None:

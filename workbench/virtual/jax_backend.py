@@ -94,7 +94,7 @@ class JaxBackend(PayloadStore):
         self,
         config: RunConfig,
         program: Program,
-        snapshots: Path | CheckpointStore | None = None,
+        checkpoints: Path | CheckpointStore | None = None,
         slots: Path | None = None,
     ) -> None:
         super().__init__()
@@ -124,10 +124,10 @@ class JaxBackend(PayloadStore):
         self._differences = RecentDifferences()
         self.learners: dict[int, LearnerArithmetic] = {}
         self._last_to_leave: LearnerArithmetic | None = None
-        self.snapshots: CheckpointStore | None = (
-            DiskCheckpointStore(snapshots, config.snapshots_kept, config.machine.checkpoint_budget_gb)
-            if isinstance(snapshots, Path)
-            else snapshots
+        self.checkpoints: CheckpointStore | None = (
+            DiskCheckpointStore(checkpoints, config.checkpoints_kept, config.machine.checkpoint_budget_gb)
+            if isinstance(checkpoints, Path)
+            else checkpoints
         )
         self.incomplete: dict[int, PartialCheckpoint] = {}
         self.current: list[np.ndarray] = [flat.copy() for flat in self.initial]
@@ -150,8 +150,8 @@ class JaxBackend(PayloadStore):
 
     def finish(self) -> None:
         """Give the program the final weights, and the trainer of a learner that was there at the end."""
-        if isinstance(self.snapshots, DiskCheckpointStore):
-            self.snapshots.clear()
+        if isinstance(self.checkpoints, DiskCheckpointStore):
+            self.checkpoints.clear()
         last = next(filter(_can_finish, self.learners.values()), self._last_to_leave)
         self.program.finish(self.judged(), None if last is None else last.trainer)
 
@@ -311,8 +311,12 @@ class JaxBackend(PayloadStore):
 
     def copy_state(self, learner: int, order: CopyState) -> CaptureOutput:
         executor = self.learners[learner]
-        arrays = executor.state.hold(order.captured if order.snapshot else None).arrays(self.fragmentation)
-        data = self.snapshots.stage(arrays) if order.snapshot and self.snapshots is not None else arrays.to_bytes()
+        arrays = executor.state.hold(order.captured if order.is_checkpoint else None).arrays(self.fragmentation)
+        data = (
+            self.checkpoints.stage(arrays)
+            if order.is_checkpoint and self.checkpoints is not None
+            else arrays.to_bytes()
+        )
         copied = CaptureOutput(arrays.digest, data.nbytes, self.keep(data), executor.state.is_sound(arrays))
         del arrays
         if is_large(data.nbytes):
@@ -333,69 +337,69 @@ class JaxBackend(PayloadStore):
                 return 0, False
             executor.state.adopt_peer(given, order.fragments)
             return order.digest, True
-        state = self._stored(order.snapshot, learner)
+        state = self._stored(order.checkpoint, learner)
         if state is None:
             return 0, False
         if executor is None or order.source == "own":
             executor = self._new_learner(learner)
         if order.source == "own":
-            facts = self.facts(order.snapshot, learner)
+            facts = self.facts(order.checkpoint, learner)
             executor.state.restore(state, facts["n"], facts["base"])
             self.learners[learner] = executor
         elif executor.state.is_sound(state):
-            executor.state.load_opt_state(state.moments)
+            executor.state.load_opt_state(state.opt_state)
         else:
             return 0, False
         return state.digest, True
 
-    def _stored(self, snapshot: int, learner: int) -> StateArrays | None:
-        if self.snapshots is None:
+    def _stored(self, checkpoint: int, learner: int) -> StateArrays | None:
+        if self.checkpoints is None:
             return None
         try:
-            return learner_state(self.snapshots.part(snapshot, learner_part(learner)))
+            return learner_state(self.checkpoints.part(checkpoint, learner_part(learner)))
         except CheckpointDamaged:
             return None
 
-    def take_checkpoint(self, snapshot: int, versions: list[int], previous: int = -1) -> None:
-        if self.snapshots is not None:
-            self.snapshots.begin(snapshot, previous)
+    def take_checkpoint(self, checkpoint: int, versions: list[int], previous: int = -1) -> None:
+        if self.checkpoints is not None:
+            self.checkpoints.begin(checkpoint, previous)
         outers = [self.syncer.outer_state(p) for p in range(len(versions))]
-        self.incomplete[snapshot] = PartialCheckpoint(SyncerArrays(list(self.current), outers), {})
+        self.incomplete[checkpoint] = PartialCheckpoint(SyncerArrays(list(self.current), outers), {})
 
-    def keep_part(self, snapshot: int, learner: int, handle: int) -> None:
+    def keep_part(self, checkpoint: int, learner: int, handle: int) -> None:
         data = self.payloads[handle]
         assert isinstance(data, np.ndarray)
-        self.incomplete[snapshot].learners[learner] = data
+        self.incomplete[checkpoint].learners[learner] = data
 
     def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]:
-        taken = self.incomplete.pop(order.snapshot)
-        if self.snapshots is None:
+        taken = self.incomplete.pop(order.checkpoint)
+        if self.checkpoints is None:
             return 0, "this run keeps no checkpoints"
         parts: dict[str, Part] = {SYNCER: taken.syncer.arrays()}
         parts |= {learner_part(m): data for m, data in sorted(taken.learners.items())}
         try:
-            self.snapshots.write(order.snapshot, {**order.manifest, "outer": taken.syncer.rules}, parts)
+            self.checkpoints.write(order.checkpoint, {**order.manifest, "outer": taken.syncer.rules}, parts)
         except (OSError, CheckpointDamaged) as error:
             return 0, why_unwritten(error)
         return taken.syncer.digest, ""
 
-    def drop_checkpoint(self, snapshot: int) -> None:
-        self.incomplete.pop(snapshot, None)
+    def drop_checkpoint(self, checkpoint: int) -> None:
+        self.incomplete.pop(checkpoint, None)
 
-    def has_checkpoint(self, snapshot: int) -> bool:
-        return self.snapshots is not None and self.snapshots.has(snapshot)
+    def has_checkpoint(self, checkpoint: int) -> bool:
+        return self.checkpoints is not None and self.checkpoints.has(checkpoint)
 
-    def go_back(self, snapshot: int) -> None:
-        assert self.snapshots is not None
-        manifest = self.snapshots.manifest(snapshot)
-        part = syncer_part(self.snapshots.part(snapshot, SYNCER), manifest["outer"])
+    def go_back(self, checkpoint: int) -> None:
+        assert self.checkpoints is not None
+        manifest = self.checkpoints.manifest(checkpoint)
+        part = syncer_part(self.checkpoints.part(checkpoint, SYNCER), manifest["outer"])
         for p, version in enumerate(manifest["versions"]):
             self.syncer.install(p, version, part.thetas[p], part.outers[p])
             self.current[p] = self.syncer.theta(p).copy()
 
-    def facts(self, snapshot: int, learner: int) -> dict[str, Any]:
-        assert self.snapshots is not None
-        facts: dict[str, Any] = self.snapshots.manifest(snapshot)["learners"][str(learner)]["facts"]
+    def facts(self, checkpoint: int, learner: int) -> dict[str, Any]:
+        assert self.checkpoints is not None
+        facts: dict[str, Any] = self.checkpoints.manifest(checkpoint)["learners"][str(learner)]["facts"]
         return facts
 
     def judged(self) -> list[np.ndarray]:

@@ -142,11 +142,11 @@ class Durations:
         """Return the time until a new process has its first state (``initial``, ``own``), or until a later one."""
         return 0
 
-    def copy_ns(self, learner: int, number: int, snapshot: bool) -> int:
+    def copy_ns(self, learner: int, number: int, is_checkpoint: bool) -> int:
         """Return the time to encode a learner's state, for request or checkpoint ``number``."""
         return COPY_NS
 
-    def write_ns(self, snapshot: int) -> int:
+    def write_ns(self, checkpoint: int) -> int:
         """Return the time to write a checkpoint whose parts are there."""
         return WRITE_NS
 

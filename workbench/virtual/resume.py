@@ -213,7 +213,7 @@ def _open_for_writing(resumption: _Resumption, config: RunConfig, program: Progr
         set_foreign_aside(stored)  # checkpoints that do not match the journal
         if resumption.checkpoint is not None and slots_of(stored) is None:
             folder.slots.unlink(missing_ok=True)  # the last weights are unreadable, and the checkpoint replaces them
-        backend = JaxBackend(config, program, folder.snapshots, folder.slots)
+        backend = JaxBackend(config, program, folder.checkpoints, folder.slots)
     except BaseException:
         writer.release()
         raise

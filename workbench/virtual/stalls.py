@@ -11,8 +11,8 @@ from workbench.protocol.settings import SECOND
 from workbench.supervisor import events as supervisor_events
 from workbench.virtual.world import World
 
-PERIODS = 20
-"""Periods without a merge, beyond the protocol's timeouts, after which a run has stalled."""
+SYNC_INTERVALS = 20
+"""Sync intervals without a merge, beyond the protocol's timeouts, after which a run has stalled."""
 RECOVERIES_MAX = 20
 """Times that the wait starts again because a fault ends: one that repeats for ever must not keep a run alive."""
 
@@ -25,7 +25,7 @@ class StallDetector:
         self._model_bytes = model_bytes
         self._merges = -1
         self._since_ns = self._recovery_ns = self._recoveries = 0
-        self._period_s = 0.0
+        self._sync_interval_s = 0.0
 
     def has_stalled(self) -> bool:
         """Return whether no further merge is to be expected; call it regularly."""
@@ -38,12 +38,12 @@ class StallDetector:
             self._merges = state.rounds_done
             self._since_ns = world.now
             self._recoveries = 0
-            self._period_s = 0.0
+            self._sync_interval_s = 0.0
             return False
-        self._period_s = max(self._period_s, self._longest_period_s())
+        self._sync_interval_s = max(self._sync_interval_s, self._longest_sync_interval_s())
         self._recovery_ns = max([self._recovery_ns, *self._planned_recoveries_ns()])
         timeouts_s = config.start_limit_s + config.state_limit_s + config.heartbeat_limit_s + config.virtual.start_s
-        if world.now - self._since_ns < (timeouts_s + PERIODS * self._period_s) * SECOND:
+        if world.now - self._since_ns < (timeouts_s + SYNC_INTERVALS * self._sync_interval_s) * SECOND:
             return False
         if self._recovery_ns > self._since_ns and self._recoveries < RECOVERIES_MAX:
             self._since_ns = self._recovery_ns
@@ -51,7 +51,7 @@ class StallDetector:
             return False
         return True
 
-    def _longest_period_s(self) -> float:
+    def _longest_sync_interval_s(self) -> float:
         """Return the time of H steps of the slowest learner and of one exchange over the slowest link."""
         world = self._world
         config = self._world.config
@@ -63,9 +63,9 @@ class StallDetector:
         transfer_s = max((self._model_bytes / bandwidth for bandwidth in bandwidths if bandwidth), default=0.0)
         delay_s = virtual.delay_s + max((fault.delay_ns for fault in faults), default=0) / SECOND
         delay_s += max(virtual.far_s, default=0.0)
-        steps_s = (config.period + config.grace_cap_steps) * step_ns / SECOND
+        steps_s = (config.sync_interval + config.grace_cap_steps) * step_ns / SECOND
         exchange_s = 2 * transfer_s + 4 * delay_s + config.grace_s + virtual.merge_s
-        return float(steps_s + exchange_s) / (1 - virtual.loss) ** 2
+        return float(steps_s + exchange_s) / (1 - virtual.packet_loss) ** 2
 
     def _planned_recoveries_ns(self) -> Iterator[int]:
         """Yield the times at which a fault ends, a process starts or the roster changes."""

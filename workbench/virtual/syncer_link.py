@@ -62,7 +62,7 @@ class SyncerLink:
         if isinstance(message, StateCopy):
             ahead, message = records_ahead(message)
             self._enqueue(connection, ahead, "messages", 0, delay_ns)
-            lane = "checkpoint" if message.snapshot else "peer_state"
+            lane = "checkpoint" if message.is_checkpoint else "peer_state"
         for earlier in self._link.transfers(connection.number):
             if earlier.lane == lane == "checkpoint":  # nobody waits for it any more
                 self._drop(earlier)

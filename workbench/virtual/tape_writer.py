@@ -83,7 +83,7 @@ class RecordMonitor:
             checkpoint_notice = notice_of(record)
             if checkpoint_notice:
                 logger.warning("%s", checkpoint_notice)
-                if record.kind == Kind.SNAPSHOT_ABANDONED:
+                if record.kind == Kind.CHECKPOINT_ABANDONED:
                     self.has_lost_checkpoint = True
 
             self._warn_of_fresh_opt_state(record)

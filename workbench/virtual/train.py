@@ -324,7 +324,7 @@ def train_program(
     program.keep_start(folder.path)
     program.train_in(folder.path)  # only tells the program its folder
 
-    backend = JaxBackend(config, program, folder.snapshots, folder.slots)
+    backend = JaxBackend(config, program, folder.checkpoints, folder.slots)
     writer = TapeWriter(folder, header)
     build_world = partial(build_training_world, backend, writer, header, faults=numbered(plan.faults))
     with closing(program), hold_memory_claim(demand, folder):

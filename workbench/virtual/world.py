@@ -89,7 +89,9 @@ class World:
         modelled = modelled_times(config)
         self.times: Durations = durations or modelled
         link = modelled.config
-        self.network = Network(self.times, link.loss, link.bandwidth, sub_seed(config.seed, "virtual", "network"))
+        self.network = Network(
+            self.times, link.packet_loss, link.bandwidth, sub_seed(config.seed, "virtual", "network")
+        )
         self.syncer_links = self.make_syncer_links()
         self.now = max((record.time_ns for record in history), default=earlier.time_ns if earlier else 0)
         self.earlier_recovery = earlier.syncer if earlier else None  # of the journal before ``records``

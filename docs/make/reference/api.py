@@ -62,7 +62,10 @@ def tables() -> Iterator[str]:
     rest = []
     for name in dir(accessor):
         method = getattr(accessor, name)
+        if name == "yardstick":  # the released name of validation_set
+            continue
         if not callable(method):
+            rest.append(f"| `{name}` | {sentence(getattr(type(accessor), name))} |")
             continue
         result = (
             None if _needs_arguments(method) or name in ("weights", "explore", "show", "share") else _result(method)

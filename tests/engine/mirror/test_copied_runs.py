@@ -78,7 +78,7 @@ def test_a_link_that_is_younger_than_the_mirrors_last_entry_is_a_copy(original, 
 
 def test_a_superseded_bundle_loses_only_what_was_uploaded(original, tmp_path):
     mirror = tmp_path / "mirror"
-    (original.snapshots / "notes.md").write_text("uploaded")
+    (original.checkpoints / "notes.md").write_text("uploaded")
     prefix = BundleUpload(Bucket(mirror), "final", 1).run(original.path, ["config.toml", "snapshots/notes.md"])
     (mirror / "bundles/backup.1.old").mkdir()
     planted = plant(mirror, tmp_path / "elsewhere")

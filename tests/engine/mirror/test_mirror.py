@@ -148,7 +148,7 @@ def test_a_damaged_checkpoint_is_not_downloaded(lost, tmp_path, damage, capsys):
     mirror = shutil.copytree(lost, tmp_path / "mirror")
     damage(next(mirror.glob("bundles/checkpoint-1.*/snapshots/1/syncer/manifest.ocdbt")))
     with restored_folder(mirror, tmp_path / "run") as (folder, _):
-        assert list_checkpoints(folder.snapshots) == [] and not list(folder.path.glob(".download*"))
+        assert list_checkpoints(folder.checkpoints) == [] and not list(folder.path.glob(".download*"))
     assert "checkpoint 1 is not used" in capsys.readouterr().err
 
 

@@ -62,7 +62,7 @@ def test_an_order_is_cut_into_small_frames_and_other_messages_pass_between_them(
         assert reader.read(frame) == Ping()
         assert reader.read(msgspec.msgpack.encode(HostExit(3, "gone"))) == HostExit(3, "gone")
     order = reader.read(frames[-1])
-    for array, sent in zip([order.parameters["w"], *order.moments[3], *order.batch], [matrix, *arrays], strict=True):
+    for array, sent in zip([order.parameters["w"], *order.opt_state[3], *order.batch], [matrix, *arrays], strict=True):
         assert (array.dtype, array.shape, array.tobytes()) == (sent.dtype, sent.shape, sent.tobytes())
     assert [reader.read(frame) for frame in frames_of(GatherOptState(4))] == [GatherOptState(4)]
 

@@ -125,4 +125,4 @@ def test_the_text_of_a_new_codec_may_come_after_its_name(tmp_path: Path) -> None
     # Whole or not at all, as a node writes it: an empty file would be refused for its digest.
     Timer(0.1, write_private, [tmp_path / "parts" / f"late-{digest}.py", source.encode()]).start()
     load_part_source(f"late@{digest}", tmp_path)
-    assert registry.known(f"late@{digest}")
+    assert registry.has_sources(f"late@{digest}")

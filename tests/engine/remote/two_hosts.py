@@ -31,7 +31,7 @@ def lead(leader, checkpoints):
     sent = []
 
     def send(orders):
-        arrays = [getattr(orders[1], field, {}) for field in ("parameters", "moments")]
+        arrays = [getattr(orders[1], field, {}) for field in ("parameters", "opt_state")]
         sent.append([sum(array.nbytes for array in jax.tree.leaves(part)) for part in arrays])
         leader.send(orders)
 
@@ -62,8 +62,8 @@ def lead(leader, checkpoints):
     again = learner.state.hold().arrays(program.fragmentation)
     report["same_bits"] = [np.array_equal(state.to_bytes(), again.to_bytes()) for state in (first, second)]
     report["params"] = sum(flat.nbytes for flat in weights)
-    report["matrices"] = sum(leaf.nbytes for leaf in first.moments if leaf.ndim > 1)
-    report["vectors"] = sum(leaf.nbytes for leaf in first.moments if leaf.ndim <= 1)
+    report["matrices"] = sum(leaf.nbytes for leaf in first.opt_state if leaf.ndim > 1)
+    report["vectors"] = sum(leaf.nbytes for leaf in first.opt_state if leaf.ndim <= 1)
     return report
 
 

@@ -212,7 +212,7 @@ def test_merges_do_not_overtake_a_checkpoint_on_its_way_to_the_server(node, monk
 
     monkeypatch.setattr(disk_arrays, "ON_DISK_FROM", on_disk_from)
     monkeypatch.setattr(checkpoint_writer, "write_arrays", write_slowly)
-    states = StateFolder(node.run.snapshots / ".states")
+    states = StateFolder(node.run.checkpoints / ".states")
     states.path.mkdir(exist_ok=True)
     collector = checkpoint_writer.CheckpointCollector(node.arithmetic, None, states, lambda: None)
     collector.take(TakeCheckpoint(9, node.stored.versions))
@@ -256,7 +256,7 @@ def test_another_node_goes_back_to_a_checkpoint_only_if_the_folder_is_behind(nod
     node.crash()
     shutil.rmtree(node.local.path)
     cut = choose_checkpoint(node.stored, None)
-    assert cut["snapshot"] == list_checkpoints(node.run.snapshots)[-1]
+    assert cut["snapshot"] == list_checkpoints(node.run.checkpoints)[-1]
     assert node.local.path.name in rollback_warning(node.stored, cut, False)
     assert describe_lost_slots(node.run)
     with pytest.raises(TapeError, match=node.local.path.name):

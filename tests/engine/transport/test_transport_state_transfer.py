@@ -207,7 +207,7 @@ def test_a_part_of_a_checkpoint_shows_its_progress_and_replaces_an_earlier_one()
     with pair("tcp") as both:
         number = both.connect()
         for checkpoint in (1, 2, 3):
-            part = msgspec.structs.replace(copy_of(data, checkpoint), snapshot=True)
+            part = msgspec.structs.replace(copy_of(data, checkpoint), is_checkpoint=True)
             assert both.learner.send(number, BULK, part, data)
         # The learner hands over no further piece while only the syncer is polled.
         until(lambda: both.syncer.poll(10) is not None and both.syncer.arriving_parts().get(number, (0, 0))[1])

@@ -22,16 +22,16 @@ def left_alone(**keys: object) -> Talk:
 def test_a_checkpoint_that_is_asked_for_waits_for_a_learner(rules: int, waits: bool) -> None:
     talk = left_alone(rules=rules)
     talk.give(CheckpointRequested("test"))
-    assert len(talk.of(Kind.SNAPSHOT_RECORDED)) == (not waits)
+    assert len(talk.of(Kind.CHECKPOINT_RECORDED)) == (not waits)
     talk.join(0, number=2)
-    assert len(talk.of(Kind.SNAPSHOT_RECORDED)) == 1
-    assert list(talk.state.snapshot.parts) == ([0] if waits else [])
+    assert len(talk.of(Kind.CHECKPOINT_RECORDED)) == 1
+    assert list(talk.state.checkpoint.parts) == ([0] if waits else [])
 
 
 def test_a_checkpoint_that_is_due_by_the_clock_waits_too() -> None:
     talk = left_alone(snapshot_every_s=1.0)
     began = talk.machine.wake_at
     talk.pass_time(5.0)
-    assert not talk.of(Kind.SNAPSHOT_RECORDED) and talk.machine.wake_at > began
+    assert not talk.of(Kind.CHECKPOINT_RECORDED) and talk.machine.wake_at > began
     talk.join(1, number=2)
-    assert list(talk.state.snapshot.parts) == [1]
+    assert list(talk.state.checkpoint.parts) == [1]

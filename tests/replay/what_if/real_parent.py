@@ -31,7 +31,7 @@ def train(folder: Path, corpus: Path) -> None:
         journal = Journal(folder)
         until(lambda: has_adopted(journal.records()), "the victim has a peer's state")
         until(lambda: journal.has_merged(1, Kind.LEARNER_JOINED, 2.0), "it is merged again")
-        until(lambda: bool(of_kind(journal.records(), Kind.SNAPSHOT_COMPLETED)), "a checkpoint is complete")
+        until(lambda: bool(of_kind(journal.records(), Kind.CHECKPOINT_COMPLETED)), "a checkpoint is complete")
         run.wait(rounds=run.status()["merges"] + 30)
 
 

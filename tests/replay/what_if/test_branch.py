@@ -33,7 +33,7 @@ LIVE_CHANGES = [(0.7, {"inner.rate": 0.003}), (9.2, {"grace": "none"})]
 
 @pytest.fixture(scope="module", autouse=True)
 def short_lead():
-    with mock.patch.multiple(machine_states, LEAD_MERGES=12, LEAD_PERIODS=3):
+    with mock.patch.multiple(machine_states, LEAD_MERGES=12, LEAD_SYNC_INTERVALS=3):
         yield
 
 
@@ -43,9 +43,9 @@ def eventful(corpus_path, tmp_path_factory):
     folder = tmp_path_factory.mktemp("eventful")
     config = config_of(corpus_path, rounds=80, eval_every=6, max_staleness=2, codec="topk", snapshots_kept=0)
     config = config.set(checkpoint_every=10)
-    snapshots = folder / "files" / "snapshots"
-    tape_of(live(config, FAULTS, LIVE_CHANGES, snapshots, losses=[(2.8, 0.2, True)]), folder / "run")
-    snapshots.rename(folder / "run" / "snapshots")
+    checkpoints = folder / "files" / "snapshots"
+    tape_of(live(config, FAULTS, LIVE_CHANGES, checkpoints, losses=[(2.8, 0.2, True)]), folder / "run")
+    checkpoints.rename(folder / "run" / "snapshots")
     return folder / "run"
 
 

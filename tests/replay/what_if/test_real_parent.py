@@ -109,7 +109,7 @@ def test_without_the_kill_more_is_merged(parent: xr.DataTree, tmp_path: Path) ->
 def test_a_branch_behind_checkpoints_and_the_state_that_a_peer_gave(parent: xr.DataTree, tmp_path: Path) -> None:
     records = parent.wb.records()
     taken = next(i for i, r in enumerate(records) if r.kind == Kind.STATE_ADOPTED and r.reason == "peer")
-    assert any(r.kind == Kind.SNAPSHOT_COMPLETED for r in records)
+    assert any(r.kind == Kind.CHECKPOINT_COMPLETED for r in records)
     behind = [r.round for r in records[taken:] if r.kind == Kind.ROUND_OPENED]
     result = wb.what_if(parent, from_round=behind[len(behind) // 2], quorum=3, out=tmp_path / "child")
     assert result.kind == "schedule" and result.shared_events > taken

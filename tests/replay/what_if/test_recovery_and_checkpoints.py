@@ -26,7 +26,7 @@ KILLS = (
 
 def train_parent(corpus_path: Path, folder: Path, losses: Any = (), **keys: Any) -> ParentRun:
     config = config_of(corpus_path, rounds=40, recovery="peer", codec="bf16", eval_every=12, **keys)
-    run = live(config, KILLS, snapshots=folder / "snapshots", losses=losses)
+    run = live(config, KILLS, checkpoints=folder / "snapshots", losses=losses)
     return ParentRun(run, folder / "run", tape_of(run, folder / "run"))
 
 
@@ -48,7 +48,7 @@ def kinds(parent: ParentRun) -> set[int]:
 
 def test_without_a_change_the_parent_comes_out_bit_for_bit(kept: ParentRun, tmp_path: Path) -> None:
     assert any(r.kind == Kind.STATE_ADOPTED and r.reason == "peer" for r in kept.run.records)
-    assert {Kind.SNAPSHOT_RECORDED, Kind.SNAPSHOT_COMPLETED} <= kinds(kept)
+    assert {Kind.CHECKPOINT_RECORDED, Kind.CHECKPOINT_COMPLETED} <= kinds(kept)
     result = wb.what_if(kept.tape, out=tmp_path / "same")
     assert (result.kind, result.branch_event, result.unlike) == ("arithmetic", None, 0)
     assert result.tape.wb.inputs() == kept.tape.wb.inputs()
@@ -103,17 +103,17 @@ def test_a_branch_behind_a_state_that_was_taken(kept: ParentRun, tmp_path: Path)
     assert [r.process for r in taken] == [process_of(1)], "the only kill that is left is that of L1"
     assert (result.differing, result.seeds) == (0, 2)
     assert result.rebuilt > 100
-    assert any(r.kind == Kind.SNAPSHOT_COMPLETED for r in records[result.shared_events :])
+    assert any(r.kind == Kind.CHECKPOINT_COMPLETED for r in records[result.shared_events :])
 
 
 PLACES = {
     "a state is asked for": (Kind.STATE_ASKED, SYNCER),
     "a state is copied": (Kind.STATE_COPIED, -1),
     "a state is on its way": (Kind.STATE_SENT, SYNCER),
-    "a snapshot begins": (Kind.SNAPSHOT_RECORDED, SYNCER),
-    "a snapshot is in a learner": (Kind.SNAPSHOT_RECORDED, process_of(2)),
+    "a snapshot begins": (Kind.CHECKPOINT_RECORDED, SYNCER),
+    "a snapshot is in a learner": (Kind.CHECKPOINT_RECORDED, process_of(2)),
     "a part of a snapshot has left": (Kind.STATE_LEFT, process_of(2)),
-    "a snapshot is written": (Kind.SNAPSHOT_COMPLETED, SYNCER),
+    "a snapshot is written": (Kind.CHECKPOINT_COMPLETED, SYNCER),
 }
 
 
@@ -126,7 +126,7 @@ def test_a_branch_in_the_middle_of_a_state_or_checkpoint(place: str, kept: Paren
     result = wb.what_if(kept.tape, added=[stall_at(kept, mine[-1].time_ns + 1)], out=tmp_path / "child")
     records = check(result, kept)
     assert result.differing == 0
-    for what in (Kind.SNAPSHOT_RECORDED, Kind.SNAPSHOT_COMPLETED, Kind.SNAPSHOT_ABANDONED):
+    for what in (Kind.CHECKPOINT_RECORDED, Kind.CHECKPOINT_COMPLETED, Kind.CHECKPOINT_ABANDONED):
         there, here = (
             sum(r.kind == what and r.process == SYNCER for r in made) for made in (kept.run.records, records)
         )

@@ -35,7 +35,7 @@ def run_schedule(seed, path, at_restart=lambda folder, records: None, kept=0):
     """Play a random schedule into a journal, with the histories of its checkpoints; return folder and records."""
     schedule = draw(seed)
     folder = RunFolder(path)
-    folder.snapshots.mkdir(parents=True)
+    folder.checkpoints.mkdir(parents=True)
 
     def append(inputs, records):
         if any(record.kind == Kind.SYNCER_STARTED for record in records):
@@ -43,13 +43,13 @@ def run_schedule(seed, path, at_restart=lambda folder, records: None, kept=0):
         journal.append([*(Input(*row) for row in inputs), *records])
 
     def write_checkpoint(order):
-        checkpoint = folder.snapshots / str(order.snapshot)
-        history = history_to_store(folder, order.snapshot)
+        checkpoint = folder.checkpoints / str(order.checkpoint)
+        history = history_to_store(folder, order.checkpoint)
         assert history
         checkpoint.mkdir()
         (checkpoint / HISTORY).write_bytes(history)
         (checkpoint / MANIFEST).touch()
-        keep_newest(folder.snapshots, kept)
+        keep_newest(folder.checkpoints, kept)
         return write_arrays(order)
 
     with JournalWriter(folder.journal, {"run_id": str(seed), "config": to_toml(schedule.run_config())}) as journal:
@@ -92,9 +92,9 @@ def assert_equals_whole_journal(seed, folder, records, checkpoint=None):
     status.note(records)
     assert plain(history.status) == plain(status)
     assert (history.events, history.offset, notes) == (len(records), folder.journal.stat().st_size, [])
-    hidden = folder.snapshots.rename(folder.path / "hidden")
+    hidden = folder.checkpoints.rename(folder.path / "hidden")
     whole = read_history(folder).history
-    hidden.rename(folder.snapshots)
+    hidden.rename(folder.checkpoints)
     assert list(history.syncer.cuts) == list(whole.syncer.cuts)
     whole.syncer = history.syncer
     assert plain(history) == plain(whole)
@@ -111,7 +111,7 @@ def check_schedule(seed: int, path: Path) -> Counter[str]:
 
     folder, records = run_schedule(seed, path, compare, kept=seed % 3)
     compare(folder, records)
-    for number in list_checkpoints(folder.snapshots)[-3:]:
+    for number in list_checkpoints(folder.checkpoints)[-3:]:
         if restart.cut_of(records, number) is not None:
             assert_equals_whole_journal(seed, folder, records, number)
             covered["returns"] += 1
@@ -140,7 +140,7 @@ def finished(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for seed in range(100):
         if draw(seed).config["snapshot_every"] and not draw(seed).losses:
             folder, _ = run_schedule(seed, tmp_path_factory.mktemp("history") / "run")
-            if len(list_checkpoints(folder.snapshots)) >= 3:
+            if len(list_checkpoints(folder.checkpoints)) >= 3:
                 return folder.path
     raise AssertionError("no schedule has three checkpoints")
 
@@ -174,19 +174,19 @@ UNUSABLE = {  # what happens to the file, and the lines that this is worth
 
 @pytest.mark.parametrize("case", UNUSABLE)
 def test_an_unusable_history_gives_way_to_the_one_before(case: str, folder: RunFolder) -> None:
-    *_, before, newest = list_checkpoints(folder.snapshots)
+    *_, before, newest = list_checkpoints(folder.checkpoints)
     intact = read_history(folder)
     damage, lines = UNUSABLE[case]
-    damage(folder.snapshots / str(newest) / HISTORY)
+    damage(folder.checkpoints / str(newest) / HISTORY)
     history, start, notes = read_history(folder)
     assert (intact.checkpoint, start, len(notes)) == (newest, before, lines)
     assert plain(history.recovered()) == plain(intact.history.recovered()) and not foreign_checkpoints(folder)
 
 
 def test_a_history_is_made_from_the_whole_journal_if_no_checkpoint_has_one(folder: RunFolder) -> None:
-    newest = list_checkpoints(folder.snapshots)[-1]
-    step_by_step = (folder.snapshots / str(newest) / HISTORY).read_bytes()
-    for path in folder.snapshots.glob(f"*/{HISTORY}"):
+    newest = list_checkpoints(folder.checkpoints)[-1]
+    step_by_step = (folder.checkpoints / str(newest) / HISTORY).read_bytes()
+    for path in folder.checkpoints.glob(f"*/{HISTORY}"):
         path.unlink()
     assert read_history(folder).checkpoint == 0
     assert history_to_store(folder, newest) == step_by_step
@@ -194,7 +194,7 @@ def test_a_history_is_made_from_the_whole_journal_if_no_checkpoint_has_one(folde
 
 @pytest.mark.parametrize("goes_on", [False, True])
 def test_a_checkpoint_of_records_that_the_journal_has_lost_is_foreign(goes_on: bool, folder: RunFolder) -> None:
-    *_, before, newest = list_checkpoints(folder.snapshots)
+    *_, before, newest = list_checkpoints(folder.checkpoints)
     size = folder.journal.stat().st_size
     place = history_file.journal_offset(folder, newest)
     os.truncate(folder.journal, place - 1)
@@ -207,7 +207,7 @@ def test_a_checkpoint_of_records_that_the_journal_has_lost_is_foreign(goes_on: b
 
 
 def test_the_mirror_of_a_resumed_run_scans_from_its_newest_checkpoint(folder: RunFolder, tmp_path: Path) -> None:
-    *_, before, newest = list_checkpoints(folder.snapshots)
+    *_, before, newest = list_checkpoints(folder.checkpoints)
     place = history_file.journal_offset(folder, before)
     committed = MirrorContents(place + 1, {f"{CHECKPOINT}{before}": "a", f"{CHECKPOINT}{newest + 1}": "b"})
     with JournalWriter(folder.journal) as journal:
@@ -222,7 +222,7 @@ def test_the_mirror_of_a_resumed_run_scans_from_its_newest_checkpoint(folder: Ru
 
 def test_a_custom_part_that_only_a_history_names_is_reported(folder: RunFolder) -> None:
     part = "rule@0123456789abcdef"
-    path = folder.snapshots / str(list_checkpoints(folder.snapshots)[0]) / HISTORY
+    path = folder.checkpoints / str(list_checkpoints(folder.checkpoints)[0]) / HISTORY
     assert not history_file.named_parts(folder)
     rewrite(path, lambda stored: {"history": stored["history"] + msgspec.msgpack.encode(part)})
     assert history_file.named_parts(folder) == [part]

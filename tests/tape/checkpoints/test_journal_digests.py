@@ -54,8 +54,8 @@ def released(tmp_path):
 @contextmanager
 def damaged(run, part, name, at=0):
     """Change a byte of an array in checkpoint 2, and take the manifest's digest from that file; yield its arrays."""
-    path = run.snapshots / "2" / part / ARRAYS
-    manifest_path = run.snapshots / "2" / MANIFEST
+    path = run.checkpoints / "2" / part / ARRAYS
+    manifest_path = run.checkpoints / "2" / MANIFEST
     before = {file: file.read_bytes() for file in (path, manifest_path)}
     content = bytearray(before[path])
     data_at = 8 + int.from_bytes(content[:8], "little")
@@ -87,7 +87,7 @@ def test_no_reader_takes_a_damaged_checkpoint_of_a_release(released):
             assert refused.value.code == DAMAGED
     with damaged(released, "L0", "moments/1"):
         with pytest.raises(CheckpointDamaged):
-            read_part(released.snapshots, 2, "L0")
+            read_part(released.checkpoints, 2, "L0")
         with pytest.raises(ConfigError):
             choose_checkpoint(resumable(released.path, 2), 2)
 
@@ -137,14 +137,14 @@ def test_a_damaged_checkpoint_of_a_release_displaces_no_good_one(released):
     with damaged(released, SYNCER, "outer/1/vector/0"):
         assert choose_checkpoint(run, None) is None
     set_foreign_aside(run)
-    assert not remove_oldest(released.snapshots, writing=3, previous=2)
-    assert list_checkpoints(released.snapshots) == [1]
+    assert not remove_oldest(released.checkpoints, writing=3, previous=2)
+    assert list_checkpoints(released.checkpoints) == [1]
 
 
 def test_no_checkpoint_follows_a_write_that_the_journal_has_lost(released):
     overwrite_with_zeros(released.journal, find_header_end(released.journal), 100)
     with pytest.raises(CheckpointDamaged):
-        write_run_checkpoint(released.snapshots, 1, {}, {}, bool)
+        write_run_checkpoint(released.checkpoints, 1, {}, {}, bool)
 
 
 def test_a_journal_does_not_go_on_after_a_loss_that_was_reported_late(released, monkeypatch):
@@ -175,5 +175,5 @@ def test_a_checkpoint_of_other_weights_than_were_merged_is_abandoned(tmp_path, m
     monkeypatch.setattr(SyncerArrays, "arrays", with_zeros_after_the_first)
     wb.train_virtual(tiny(2, snapshots_kept=1, **CONFIG), folder.parent)
     assert list_checkpoints(folder) == [1]
-    (abandoned,) = of_kind(records_of(folder.parent), Kind.SNAPSHOT_ABANDONED)
+    (abandoned,) = of_kind(records_of(folder.parent), Kind.CHECKPOINT_ABANDONED)
     assert abandoned.value == 2 and abandoned.reason != "run_ended"

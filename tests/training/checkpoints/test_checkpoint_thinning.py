@@ -72,8 +72,8 @@ def test_a_run_in_virtual_time_keeps_older_checkpoints(tmp_path):
 def test_a_full_disk_keeps_the_last_sound_checkpoint_and_the_one_in_progress(damaged, kept, tmp_path, monkeypatch):
     write(tmp_path, range(1, 5), newest_kept=0, budget_gb=0)
     state = SimpleNamespace(
-        snapshot=SimpleNamespace(number=4),
-        snapshot_done=3,
+        checkpoint=SimpleNamespace(number=4),
+        checkpoint_done=3,
         stored_parts={0: [1, 2, 3]},
         members={0: SimpleNamespace(unusable_parts=damaged)},
     )

@@ -51,7 +51,7 @@ def test_a_held_state_is_off_the_device_before_another_is_adopted(learner):
     held = learner.state.hold()
     learner.state.load_opt_state([np.zeros_like(leaf) for leaf in expected])
     assert device_bytes() == before
-    assert all(map(np.array_equal, held.moments, expected))
+    assert all(map(np.array_equal, held.opt_state, expected))
 
 
 def test_a_trainer_that_has_lent_its_state_can_be_forked(learner):
@@ -60,7 +60,7 @@ def test_a_trainer_that_has_lent_its_state_can_be_forked(learner):
     twin = copy.deepcopy(learner.trainer, {id(program): program})
     twin.step(2, 2, 1.0, program.config.inner.batch, 1, lambda: None)
     assert [
-        int(np.asarray(leaves[0])) for leaves in (held.moments, learner.state.read_opt_state(), twin.opt_state())
+        int(np.asarray(leaves[0])) for leaves in (held.opt_state, learner.state.read_opt_state(), twin.opt_state())
     ] == [
         1,
         1,

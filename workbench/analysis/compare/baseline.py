@@ -16,7 +16,7 @@ from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_ch
 from workbench.config.derived import SCRIPT_CHECKPOINTS
 from workbench.config.keys import SETTINGS
 from workbench.config.load import flatten
-from workbench.config.methods import METHODS, joint_settings, merges_per_period
+from workbench.config.methods import METHODS, joint_settings, merges_per_fragment
 from workbench.config.placeholders import BATCH_ADVICE
 from workbench.errors import ConfigError
 
@@ -90,6 +90,6 @@ def _convert_eval_interval(config: RunConfig) -> int:
     """Return a run's ``eval_every`` [merges] in steps, since a baseline merges once a step; 0 stays 0, for never."""
     if not config.eval_every:
         return 0
-    merges_per_fragment = merges_per_period(config.pace, config.learners, config.quorum)  # in one sync interval
-    steps = config.eval_every * config.sync_interval / config.fragments / merges_per_fragment
+    fragment_merges = merges_per_fragment(config.pace, config.learners, config.quorum)  # in one sync interval
+    steps = config.eval_every * config.sync_interval / config.fragments / fragment_merges
     return max(1, round(steps))

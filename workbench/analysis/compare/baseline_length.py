@@ -41,7 +41,7 @@ def _read_step_batches(tables: Tables) -> _StepBatches:
     if not plans_tokens(config):
         micro_batches: Array = np.ones(len(tokens))
     elif makes_batches(config):
-        micro_batches = accumulation * np.asarray(steps["batch"]) / config.inner.batch
+        micro_batches = accumulation * np.asarray(steps["batch"]) / config.inner.batch_size
     else:  # custom batches keep their size, whatever a step asks for
         micro_batches = accumulation
 
@@ -62,7 +62,7 @@ def measure_step_tokens(tables: Tables) -> float:
     batches = _read_step_batches(tables)
     global_micro_batches: float = config.learners
     if plans_tokens(config):
-        global_micro_batches = joint_sequences(config) / config.inner.batch
+        global_micro_batches = joint_sequences(config) / config.inner.batch_size
     if not config.data.custom:
         step_tokens = global_micro_batches * batches.tokens.sum() / batches.micro_batches.sum()
         return round(float(step_tokens), 6)
@@ -107,7 +107,7 @@ def plan_baseline_length(tables: Tables, tokens: float, step_tokens: float) -> S
     if needs_budget and covers_whole_schedule:
         changes["rounds"] = NO_LIMIT
         changes["until.tokens"] = round(tokens)
-        changes["inner.horizon"] = decay_steps if config.inner.horizon else 0  # 0 fits the schedule to the budget
+        changes["inner.horizon"] = decay_steps if config.inner.decay_steps else 0  # 0 fits the schedule to the budget
     return changes
 
 
@@ -124,11 +124,11 @@ def _fit_schedule(tables: Tables, steps: int, step_tokens: float) -> tuple[int, 
     schedule is scaled, so that the baseline gets as far in it as the run did.
     """
     config = tables.config
-    warmup_steps = config.inner.warmup
+    warmup_steps = config.inner.warmup_steps
     if has_guessed_horizon(config):
         return math.ceil(config.until.tokens / step_tokens), warmup_steps
-    if config.inner.horizon:
-        return config.inner.horizon, warmup_steps
+    if config.inner.decay_steps:
+        return config.inner.decay_steps, warmup_steps
 
     reached_steps, decay_steps = _read_schedule_end(tables)
     scale = steps / reached_steps

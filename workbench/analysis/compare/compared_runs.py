@@ -8,7 +8,7 @@ from typing import Any, TypedDict
 
 import xarray as xr
 
-from workbench.analysis.tables import Tables, tables_of, yardstick
+from workbench.analysis.tables import Tables, read_validation_set, tables_of
 from workbench.protocol.records import Kind, label_of
 
 
@@ -102,7 +102,7 @@ def describe_runs(tapes: Sequence[xr.DataTree], labels: Sequence[str], methods: 
 
 def describe_validation_set(tape: xr.DataTree) -> ComparedValidationSet | None:
     """Return the validation set of a run as plain data; None if it is unknown, as for an import."""
-    validation_set = yardstick(tape)
+    validation_set = read_validation_set(tape)
     if validation_set is None:
         return None
     return ComparedValidationSet(

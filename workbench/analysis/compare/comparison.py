@@ -67,7 +67,7 @@ class Comparison:
 
     ``reached`` has for each ``loss`` the costs of reaching it (`REACHED`, None if it was not reached), and
     ``brackets``, the costs at the evaluations before and after. ``curves`` are losses on ``axis``, in ``unit``.
-    ``yardsticks`` are the validation sets; losses on sets of different digests do not compare, and get no difference.
+    Losses on `validation_sets` of different digests do not compare, and get no difference.
     """
 
     labels: list[str]
@@ -92,6 +92,11 @@ class Comparison:
     contest: Contest | None = None
     caveats: tuple[Caveat, ...] = ()
     sides: Sequence[Side] = field(default=(), compare=False)  # of the finding: the groups, or the runs of the only one
+
+    @property
+    def validation_sets(self) -> list[ComparedValidationSet | None]:
+        """The validation set of each run, None where it is unknown; ``yardsticks`` is their released name."""
+        return self.yardsticks
 
     @property
     def unfairness(self) -> list[str]:
@@ -148,7 +153,7 @@ class Comparison:
             "copies": self.copies,
             "repeats": self.repeats,
             "reached": self.reached,
-            "yardsticks": self.yardsticks,
+            "yardsticks": self.validation_sets,
             "axis": self.axis,
             "caveats": [caveat._asdict() for caveat in self.caveats],
             "settings_unknown": self.unknown,

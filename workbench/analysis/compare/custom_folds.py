@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from workbench.analysis.compare.sides import Side, SideRun
-from workbench.config.custom_code.sources import own_names
+from workbench.config.custom_code.sources import list_custom_names
 from workbench.config.fold_counts import fold_caveats
 from workbench.protocol.records import KEPT_ALPHA, UNKNOWN_ALPHA
 from workbench.reporting.caveat import Caveat
@@ -13,7 +13,7 @@ from workbench.reporting.caveat import Caveat
 
 def may_understate_merged_share(side: Side) -> bool:
     """Return whether some run of a side has a custom fold that may have kept work without counting it."""
-    custom_runs = (run for run in side.runs if own_names(_get_fold(run)))
+    custom_runs = (run for run in side.runs if list_custom_names(_get_fold(run)))
     return any(run.fold_marks is None or UNKNOWN_ALPHA in run.fold_marks for run in custom_runs)
 
 

@@ -14,7 +14,7 @@ from workbench.analysis.compare.baseline_length import measure_step_tokens
 from workbench.analysis.compare.final_figures import RunStatistics
 from workbench.analysis.compare.setting_history import Settings
 from workbench.analysis.compare.settings import WITHIN
-from workbench.analysis.tables import Tables, tables_of, yardstick
+from workbench.analysis.tables import Tables, read_validation_set, tables_of
 from workbench.config.combinations import FIXED
 from workbench.config.keys import COMMAND
 
@@ -73,7 +73,7 @@ def _read_validation_digests(tapes: Sequence[xr.DataTree], settings: Sequence[Se
     do_seeds_matter = len(set(seeds)) > 1 and any(tape.attrs.get("validation_by_seed") for tape in tapes)
     digests: list[str | None] = []
     for tape, seed in zip(tapes, seeds, strict=True):
-        validation_set = yardstick(tape)
+        validation_set = read_validation_set(tape)
         if validation_set is None:
             digests.append(None)
         elif do_seeds_matter and validation_set.digest:
@@ -118,7 +118,7 @@ def _has_resized_steps(tables: Tables) -> bool:
     steps = tables["steps"]
     inner = tables.config.inner
     sequences = steps["batch"] * steps["accumulation"]
-    return bool((sequences != inner.batch * inner.accumulation).any())
+    return bool((sequences != inner.batch_size * inner.gradient_accumulation_steps).any())
 
 
 def _list_step_sizes(tables: Tables) -> list[int]:
@@ -128,7 +128,7 @@ def _list_step_sizes(tables: Tables) -> list[int]:
 
 def _count_steps_per_learner(tape: xr.DataTree) -> float:
     """Return the mean number of local steps of the learners that made any. A step that was repeated counts once."""
-    if "step_times" in tape.wb.untold:  # a row of this import stands for several steps
+    if "step_times" in tape.wb.unsupported:  # a row of this import stands for several steps
         return float(np.mean(tape.attrs["imported"]["steps_by_replica"]))
     steps = tables_of(tape)["steps"]
     learners, local_steps = np.unique(np.stack([steps["learner"], steps["n"]]), axis=1)

@@ -70,7 +70,7 @@ def report_comparison(comparison: Comparison, names: Sequence[str], *, against_f
 
     if claim := _state_nothing_to_rank(comparison):
         finding = Finding(claim=claim, caveats=finding.caveats)
-    elif not any(comparison.yardsticks):  # no run has recorded its validation set, as with imports
+    elif not any(comparison.validation_sets):  # no run has recorded its validation set, as with imports
         sentences = [sentence for sentence in (finding.basis, UNKNOWN_VALIDATION_SETS) if sentence]
         finding = finding._replace(basis=" ".join(sentences))
 

@@ -51,7 +51,7 @@ def bound_s(config: RunConfig, longest_s: Sequence[float], grace_cap_s: float, p
     if len(longest_s) < config.quorum:
         return math.inf
     slowest = sorted(longest_s)[config.quorum - 1]
-    steps = math.ceil(config.period / config.fragments)
+    steps = math.ceil(config.sync_interval / config.fragments)
     return (steps + config.overlap + 2) * slowest + grace_cap_s + pull_limit_s + SLACK_S
 
 

@@ -11,7 +11,7 @@ import xarray as xr
 from workbench.algorithms.logged.entries import VALIDATION_PREFIX, LogChecker, get_entries, read_value
 from workbench.analysis.metrics.exchanges import declined_rounds, has_payloads
 from workbench.analysis.metrics.merge_costs import count_merges_in_weights, find_merge_times_s
-from workbench.analysis.tables import Array, Tables, TableSource, has_kept_weights, tables_of, yardstick
+from workbench.analysis.tables import Array, Tables, TableSource, has_kept_weights, read_validation_set, tables_of
 from workbench.protocol.records import Kind
 from workbench.tape.causality.rollbacks import is_undone
 
@@ -191,7 +191,7 @@ def read_approximation_mark(source: TableSource) -> ApproximationMark:
     approximate_rows = [row for row in source.attrs.get("evaluations", ()) if row.get("approximation")]
     if not approximate_rows:
         return {}
-    validation_set = yardstick(source)
+    validation_set = read_validation_set(source)
     if validation_set is None:
         return {}
 

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from workbench.analysis.metrics.confounders import confounders
 from workbench.analysis.metrics.rounds import around
 from workbench.analysis.tables import NS, Tables
-from workbench.config.registry import own_names
+from workbench.config.registry import list_custom_names
 from workbench.protocol.details import Detail, PassedOverCheckpoint
 from workbench.protocol.records import FOLD_ERROR, RENEWED, Kind, label_of, learner_of, process_of
 from workbench.protocol.syncer.checkpoint_notices import fallback_line, why_given_up, why_without
@@ -188,7 +188,7 @@ def _failed_folds(tables: Tables) -> list[tuple[float, str]]:
     """Return the time [s] and the error of each step that follows a failed fold."""
     changes = tables.details_of(Kind.SETTING_CHANGED).values()
     folds = [tables.config.fold, *(detail.get("values", {}).get("fold", "") for detail in changes)]
-    if not any(own_names(str(fold)) for fold in folds):  # it saves reading the details of all steps
+    if not any(list_custom_names(str(fold)) for fold in folds):  # it saves reading the details of all steps
         return []
     return [
         (float(tables.since_began(tables.events["time_ns"][event])), str(metrics[FOLD_ERROR]))
@@ -357,7 +357,7 @@ def checkpoints_taken(tables: Tables) -> dict[str, Any]:
     Where there are any, ``partial`` lists those without a late learner, and ``unusable`` the checkpoints, or parts of
     a ``learner``, that could not be used.
     """
-    complete = _events(tables, Kind.SNAPSHOT_COMPLETED)
+    complete = _events(tables, Kind.CHECKPOINT_COMPLETED)
     newest = complete[-1] if complete else None
     troubles = {
         "partial": [
@@ -392,7 +392,7 @@ def checkpoints_taken(tables: Tables) -> dict[str, Any]:
         "newest_s": None if newest is None else newest.time_s,
         "given_up": [
             {"time_s": event.time_s, "snapshot": int(event.value), "reason": why_given_up(event.reason, event.detail)}
-            for event in _events(tables, Kind.SNAPSHOT_ABANDONED)
+            for event in _events(tables, Kind.CHECKPOINT_ABANDONED)
         ],
         **{name: rows for name, rows in troubles.items() if rows},
     }

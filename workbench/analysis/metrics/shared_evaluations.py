@@ -10,7 +10,7 @@ import xarray as xr
 
 from workbench.analysis.metrics.evaluations import EvaluationColumns, read_evaluations
 from workbench.analysis.metrics.loss_curves import read_loss_and_costs
-from workbench.analysis.tables import Array, Tables, tables_of, yardstick
+from workbench.analysis.tables import Array, Tables, read_validation_set, tables_of
 from workbench.tape.causality.rollbacks import is_undone
 from workbench.tape.eval_digests import merges_judged_alike
 
@@ -72,8 +72,8 @@ def count_common_merges(run: xr.DataTree, other: xr.DataTree) -> int:
     """
     if not _have_equal_initial_weights(run, other):
         return NOTHING_IN_COMMON
-    validation_set = yardstick(run)
-    if validation_set is None or validation_set != yardstick(other):
+    validation_set = read_validation_set(run)
+    if validation_set is None or validation_set != read_validation_set(other):
         return NOTHING_IN_COMMON
 
     equal_merges = _count_equal_merges(tables_of(run), tables_of(other))

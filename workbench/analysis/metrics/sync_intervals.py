@@ -28,13 +28,13 @@ def effective_period(source: TableSource, period: int | None = None) -> xr.Datas
     return dataset("fold", measure_sync_intervals(tables, period), meanings={})
 
 
-def measure_sync_intervals(tables: Tables, period: int) -> dict[str, Array]:
+def measure_sync_intervals(tables: Tables, sync_interval: int) -> dict[str, Array]:
     """Return the steps that learners took between two folds of one fragment.
 
     The first fold of a fragment by a new process ends no interval. Nor does the first after a return to a checkpoint,
     which takes the step back.
 
-    period: the configured sync interval H [steps]
+    sync_interval: the configured sync interval H [steps]
 
     Returns
     -------
@@ -56,7 +56,7 @@ def measure_sync_intervals(tables: Tables, period: int) -> dict[str, Array]:
     ends_interval = (previous_fold >= 0) & had_fragment & is_same_branch
     steps = step[ends_interval] - step[previous_fold[ends_interval]]
 
-    steps_min, steps_max = compute_usual_range(period)
+    steps_min, steps_max = compute_usual_range(sync_interval)
     return {
         "event": folds[ends_interval],
         "learner": process[ends_interval] - FIRST_LEARNER,

@@ -32,9 +32,9 @@ from workbench.analysis.tables import (
     dataset,
     has_kept_weights,
     or_none,
+    read_validation_set,
     tables_of,
     unit_of,
-    yardstick,
 )
 from workbench.protocol.records import Kind
 
@@ -189,7 +189,7 @@ def report(source: TableSource, *, losses: Sequence[float] = ()) -> ValidationRe
     if "accuracy" in curve:
         last_accuracy = float(curve["accuracy"][-1])
 
-    validation_set = yardstick(source)
+    validation_set = read_validation_set(source)
     validation_set_fields = None
     if validation_set is not None:
         validation_set_fields = validation_set._asdict()

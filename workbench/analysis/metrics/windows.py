@@ -11,7 +11,7 @@ import numpy as np
 
 from workbench.analysis.tables import Array, Tables, once
 from workbench.config import flatten
-from workbench.config.budgets import merges_in_period
+from workbench.config.budgets import merges_per_sync_interval
 from workbench.health.injected_limits import BANDWIDTH, FAULT_RECORDS, InjectedLimits
 from workbench.health.window import (
     TIMING_KEYS,
@@ -80,7 +80,7 @@ def _bounds(tables: Tables) -> Array:
 
 
 def _interval_merges(tables: Tables) -> int:
-    return math.ceil(merges_in_period(vars(tables.config)))
+    return math.ceil(merges_per_sync_interval(vars(tables.config)))
 
 
 def span_around(tables: Tables, merge: int) -> MergeSpan:

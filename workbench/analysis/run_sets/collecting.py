@@ -27,7 +27,7 @@ from workbench.analysis.run_sets.run_entries import (
     read_fold_marks,
     read_judged_header,
 )
-from workbench.config.custom_code.sources import own_names
+from workbench.config.custom_code.sources import list_custom_names
 
 NEGLIGIBLE = 2e-5
 """Share of the loss below which a difference is one of rounding, however well the seeds agree."""
@@ -38,7 +38,7 @@ def collect_entry(source: RunSource, record: RunRecord) -> RunEntry:
     if record.outcome in (MISSING, UNREADABLE):
         return RunEntry(record)
     entry = RunEntry(record, read_judged_header(source))
-    if own_names(str((record.settings or {}).get("fold", ""))):
+    if list_custom_names(str((record.settings or {}).get("fold", ""))):
         entry.fold_marks = cache_by_runs([source], "fold marks", lambda: read_fold_marks(open_if_readable(source)))
     return entry
 

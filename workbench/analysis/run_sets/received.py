@@ -101,11 +101,11 @@ def _with_schedule(received: ReceivedTraining, rates: Array, tokens: Array, last
 def _has_chosen_decay(tables: Tables) -> bool:
     """Return whether the user set ``inner.horizon``. Earlier releases also stored there what they derived."""
     config = tables.config
-    if not config.inner.horizon:
+    if not config.inner.decay_steps:
         return False
     start: Any = next(iter(tables.details_of(Kind.SYNCER_STARTED).values()), {})
     if flags_of(int(start.get("rules", FIRST))).measures_budgets:
         return True
     if config.until.tokens:
-        return config.inner.horizon != math.ceil(config.until.tokens / step_tokens(config))
+        return config.inner.decay_steps != math.ceil(config.until.tokens / step_tokens(config))
     return not config.until.seconds

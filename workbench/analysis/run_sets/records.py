@@ -21,7 +21,7 @@ from workbench.analysis.run_sets.received import measure_received
 from workbench.analysis.run_sets.run_length import still_falling, too_few_steps
 from workbench.analysis.run_sets.sweep_files import CHAOS, CRASHED, FINISHED
 from workbench.analysis.run_summary import CUT_OFF, STOPPED
-from workbench.analysis.tables import Tables, tables_of, unit_of, yardstick
+from workbench.analysis.tables import Tables, read_validation_set, tables_of, unit_of
 from workbench.config import RunConfig, flatten
 from workbench.config.capabilities import opens_corpus
 from workbench.config.emulation import emulated
@@ -82,7 +82,7 @@ def record_of(tape: xr.DataTree, tables: Tables | None = None) -> RunRecord:
     efficiency = read_loss_and_costs(tables)
     order = np.argsort(efficiency["merges"], kind="stable")
     curve = {name: np.asarray(efficiency[name], float)[order] for name in CURVE}
-    validation_set = yardstick(tape)
+    validation_set = read_validation_set(tape)
     outcome, failure = _ending(tape, tables, numbers)
     figures = {name: numbers[variable.source] for name, variable in VARIABLES.items()}
     received = measure_received(tables, is_imported=bool(tape.attrs.get("imported")))
@@ -135,16 +135,16 @@ def _ending(tape: xr.DataTree, tables: Tables, numbers: dict[str, Any]) -> tuple
 def _inputs(tape: xr.DataTree, config: RunConfig) -> dict[str, str]:
     """Describe what must be equal for losses to compare. Content counts, not the place of a file."""
     if not opens_corpus(config):
-        measured_on = yardstick(tape)
+        measured_on = read_validation_set(tape)
         return {} if measured_on is None else {"validation set": f"{measured_on.digest[:8]} (of the script)"}
     inputs = {}
     files = [(row["bytes"], row["digest"]) for row in tape.attrs.get("data_manifest") or () if row["split"] == "train"]
-    if files or config.data.own:
-        mark = f"{digest(json.dumps([files, config.data.own]).encode()):016x}"
+    if files or config.data.custom:
+        mark = f"{digest(json.dumps([files, config.data.custom]).encode()):016x}"
         inputs["corpus"] = f"{mark[:8]} ({sum(size for size, _ in files):,} bytes)"
     tokenizer = config.model.pretrained if tokenizes_in_step(config) else config.data.tokenizer
     inputs["tokenizer"] = tokenizer or "none"
-    if (validation_set := yardstick(tape)) is not None:
+    if (validation_set := read_validation_set(tape)) is not None:
         size = f"{validation_set.sequences:,} sequences of {validation_set.context:,}"
         if not validation_set.context:
             size = f"{validation_set.sequences:,} examples"

@@ -23,7 +23,7 @@ def too_few_steps(config: RunConfig, steps: float, merges: float) -> str:
     >>> too_few_steps(RunConfig(), steps=20, merges=20)
     '20 steps, with a warmup of 30'
     """
-    warmup = 0 if idle_beside("inner.warmup", flatten(config), "") else config.inner.warmup
+    warmup = 0 if idle_beside("inner.warmup", flatten(config), "") else config.inner.warmup_steps
     if WARMUP_SHARE_MAX * steps < warmup:
         return f"{steps:,.0f} steps, with a warmup of {warmup:,}"
     if merges < FRAGMENT_MERGES_MIN * config.fragments:

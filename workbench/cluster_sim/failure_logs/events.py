@@ -13,7 +13,7 @@ from workbench.cluster_sim.failure_logs.outages import NONE, Array, RawFailures
 from workbench.cluster_sim.failure_logs.sacct import failures_of_jobs
 from workbench.cluster_sim.failure_logs.table import FailureTable, find_columns
 from workbench.cluster_sim.failure_logs.times import durations, seconds
-from workbench.cluster_sim.failure_logs.vocabulary import DOWN, IN_DAYS, JOB_STATES, UP, WELL, plain
+from workbench.cluster_sim.failure_logs.vocabulary import DOWN, IN_DAYS, JOB_STATES, UP, WELL, normalize_word
 from workbench.errors import ConfigError
 
 POLLS_MIN = 3
@@ -22,13 +22,13 @@ POLLS_MIN = 3
 
 def _state(text: Any) -> str:
     """Return an event; of a state with flags (SLURM's ``IDLE+DRAIN``, ``DOWN*``), the part that means down."""
-    parts = [part.rstrip("*~#!%$@^") for part in plain(text).split("+")]
+    parts = [part.rstrip("*~#!%$@^") for part in normalize_word(text).split("+")]
     return next((part for part in parts if part in DOWN), parts[0])
 
 
 def failures_of_table(table: FailureTable, unit: str | None) -> RawFailures:
     """Return the failures of a log that has a row for each, or rows for their starts and ends."""
-    columns = {plain(name): name for name in table.rows.columns}
+    columns = {normalize_word(name): name for name in table.rows.columns}
     column_of = find_columns(table.rows.columns)
     state = columns.get("state") or columns.get("status") or column_of.get("event")
     if state and "start" in column_of and _lists_jobs(columns, set(_read_states(table, state))):
@@ -55,8 +55,8 @@ def failures_of_table(table: FailureTable, unit: str | None) -> RawFailures:
     if not kept.any():
         raise ConfigError(f"{table.name} holds no failure; its {len(nodes):,} rows are of other events")
     counts["unsorted"] = int((np.diff(times[np.isfinite(times)]) < 0).sum())
-    moments = np.concatenate([times, end])
-    covers = float(np.nanmin(times)), float(moments[np.isfinite(moments)].max())
+    all_times = np.concatenate([times, end])
+    covers = float(np.nanmin(times)), float(all_times[np.isfinite(all_times)].max())
     return RawFailures(nodes[kept], start[kept], end[kept], len(set(nodes)), counts, covers)
 
 

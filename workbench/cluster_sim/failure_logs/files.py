@@ -15,7 +15,7 @@ from typing import Any
 from workbench.cluster_sim.failure_logs.sacct import is_sacct
 from workbench.cluster_sim.failure_logs.table import FailureTable, check_columns, find_columns, is_failure_log
 from workbench.cluster_sim.failure_logs.times import find_durations
-from workbench.cluster_sim.failure_logs.vocabulary import COLUMNS, plain
+from workbench.cluster_sim.failure_logs.vocabulary import COLUMNS, normalize_word
 from workbench.errors import ConfigError
 from workbench.importers.parsers import CSV, JSON_DOCUMENT, PROBE_BYTES, LogFile, TableHeader, open_log, split_rows
 from workbench.tape.errors import TapeError
@@ -105,7 +105,7 @@ def _read_text(log: LogFile) -> FailureTable:
 
 
 def _holds_nodes(column: str) -> bool:
-    return plain(column) in (*COLUMNS["node"], "node_list", "failednode", "failed_node")
+    return normalize_word(column) in (*COLUMNS["node"], "node_list", "failednode", "failed_node")
 
 
 def _find_used_columns(columns: list[str]) -> list[str]:
@@ -115,7 +115,7 @@ def _find_used_columns(columns: list[str]) -> list[str]:
     if "start" in column_of and "end" not in column_of and (duration := find_durations(columns)[0]):
         used.add(duration)
     others = ("state", "status", "jobid", "failednode")
-    return [column for column in columns if column in used or plain(column).replace("_", "") in others]
+    return [column for column in columns if column in used or normalize_word(column).replace("_", "") in others]
 
 
 def _choose_reader(log: LogFile) -> Callable[[], Rows]:

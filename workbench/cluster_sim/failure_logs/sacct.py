@@ -16,7 +16,7 @@ import numpy as np
 from workbench.cluster_sim.failure_logs.outages import NONE, Array, RawFailures
 from workbench.cluster_sim.failure_logs.table import FailureTable
 from workbench.cluster_sim.failure_logs.times import seconds
-from workbench.cluster_sim.failure_logs.vocabulary import plain
+from workbench.cluster_sim.failure_logs.vocabulary import normalize_word
 from workbench.errors import ConfigError
 from workbench.utils.limits import ALLOCATED_NODES_MAX, check_total
 
@@ -64,7 +64,7 @@ _PART = re.compile(r"(?:[^,\[]|\[[^\]]*\])+")
 
 def is_sacct(columns: Iterable[str]) -> bool:
     """Return whether a table with these columns is a list of jobs."""
-    return set(map(plain, columns)) >= NEEDED
+    return set(map(normalize_word, columns)) >= NEEDED
 
 
 def failures_of_jobs(table: FailureTable, unit: str | None = None) -> RawFailures:
@@ -73,7 +73,7 @@ def failures_of_jobs(table: FailureTable, unit: str | None = None) -> RawFailure
     A list without the column FailedNode does not name the node. It is then the one of the job's nodes that other jobs
     use last again, or never.
     """
-    column_of = {plain(name).replace("_", ""): name for name in table.rows.columns}
+    column_of = {normalize_word(name).replace("_", ""): name for name in table.rows.columns}
     if "end" not in column_of:
         raise ConfigError(
             f"{table.name} lists jobs without their ends; expected the columns {', '.join(sorted(NEEDED))}"
@@ -125,7 +125,7 @@ def _select_jobs(table: FailureTable, column_of: dict[str, str]) -> FailureTable
 
 def _job_state(cell: Any) -> str:
     """Return a state in lower case, without the user in ``CANCELLED by 1000``."""
-    return plain(re.sub(r" (?:by\b|\().*", "", str(cell))).rstrip("+")
+    return normalize_word(re.sub(r" (?:by\b|\().*", "", str(cell))).rstrip("+")
 
 
 def _ended_by_node(jobs: FailureTable, column: str) -> Array:

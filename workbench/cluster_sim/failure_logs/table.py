@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from workbench.cluster_sim.failure_logs.outages import Array
-from workbench.cluster_sim.failure_logs.vocabulary import COLUMNS, plain
+from workbench.cluster_sim.failure_logs.vocabulary import COLUMNS, normalize_word
 from workbench.errors import ConfigError
 from workbench.importers.cells import CellError, CellNote, is_missing
 
@@ -94,7 +94,7 @@ def _as_cell(value: Any) -> Any:
 
 def find_columns(names: Iterable[str]) -> dict[str, str]:
     """Return the column of each meaning in `COLUMNS` that a table has."""
-    by_plain_name = {plain(name): name for name in names}
+    by_plain_name = {normalize_word(name): name for name in names}
     return {
         meaning: by_plain_name[usual]
         for meaning, usual_names in COLUMNS.items()

@@ -11,7 +11,7 @@ import numpy as np
 
 from workbench.cluster_sim.failure_logs.outages import Array
 from workbench.cluster_sim.failure_logs.table import FailureTable, find_columns
-from workbench.cluster_sim.failure_logs.vocabulary import plain
+from workbench.cluster_sim.failure_logs.vocabulary import normalize_word
 from workbench.config.aliases import SECONDS
 from workbench.errors import ConfigError
 from workbench.importers.dates import EXAMPLE, DateReader, has_day, two_spellings
@@ -158,11 +158,11 @@ def durations(table: FailureTable, unit: str | None) -> Array:
 def find_durations(columns: Sequence[str]) -> tuple[str | None, float | None]:
     """Return the column of the durations, and the seconds in the unit that its name gives."""
     for column in columns:
-        match = DURATION.fullmatch(plain(column))
-        is_plural = re.search(r"(?:duration|time|outage|ttr)s$", plain(column))  # its s is no unit
+        match = DURATION.fullmatch(normalize_word(column))
+        is_plural = re.search(r"(?:duration|time|outage|ttr)s$", normalize_word(column))  # its s is no unit
         if match and match[1] in UNIT_WORDS_S and not is_plural:
             return column, UNIT_WORDS_S[match[1]]
-    without_unit = (column for column in columns if _DURATION_WITHOUT_UNIT.fullmatch(plain(column)))
+    without_unit = (column for column in columns if _DURATION_WITHOUT_UNIT.fullmatch(normalize_word(column)))
     return next(without_unit, None), None
 
 

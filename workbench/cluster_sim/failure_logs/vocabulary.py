@@ -137,6 +137,6 @@ IN_DAYS = {"node_id", "event_time", "event_type", "fault_type"}
 """Columns of the InfiniteHBD trace, whose times are days."""
 
 
-def plain(text: Any) -> str:
+def normalize_word(text: Any) -> str:
     """Return a word in lower case, blanks and hyphens as underscores."""
     return unicodedata.normalize("NFKC", str(text)).strip(" \t\n.").lower().replace(" ", "_").replace("-", "_")

@@ -23,8 +23,8 @@ from workbench.config.custom_code.inspection import (
     is_builtin,
     lambda_node,
     origin_line,
-    plain,
     refuse_edited,
+    unwrap_function,
 )
 from workbench.config.custom_code.values import call_of, home_of, kind_of, literal_of, unstorable
 from workbench.errors import ConfigError
@@ -102,14 +102,14 @@ class _SourceCapture:
     """Functions, constants and imports that some functions need, by name."""
 
     def __init__(self, functions: tuple[Any, ...]) -> None:
-        self._root = plain(functions[0])
+        self._root = unwrap_function(functions[0])
         self._imports: dict[str, str] = {}
         self._constants: dict[str, str] = {}
         self._functions: dict[str, str] = {}
         self._taken: dict[str, Any] = {}
         self._remade = _ExpressionBuilder()
         for function in functions:
-            if (name := plain(function).__name__) not in self._taken:
+            if (name := unwrap_function(function).__name__) not in self._taken:
                 self._add_function(name, function, name)
 
     def text(self) -> str:
@@ -123,7 +123,7 @@ class _SourceCapture:
         return "\n\n".join(part for part in parts if part) + "\n"
 
     def _add_function(self, name: str, value: Any, user: str) -> None:
-        function = plain(value)
+        function = unwrap_function(value)
         if name != function.__name__:
             raise ConfigError(
                 f"{user} uses {name}, which is another name of {function.__name__}; use {function.__name__}"
@@ -152,7 +152,7 @@ class _SourceCapture:
                 raise ConfigError(f"{user} uses another {name} than a function that it calls; rename one of them")
             return
         own = isinstance(inspect.unwrap(value) if callable(value) else value, FunctionType)
-        if own and plain(value).__globals__ is self._root.__globals__:
+        if own and unwrap_function(value).__globals__ is self._root.__globals__:
             self._add_function(name, value, user)
             return
         self._taken[name] = value

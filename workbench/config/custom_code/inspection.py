@@ -25,7 +25,7 @@ ORIGIN = "# from "
 CELL = "a notebook cell"
 
 
-def plain(function: Any) -> FunctionType:
+def unwrap_function(function: Any) -> FunctionType:
     """Return the Python function below decorators such as ``jax.jit``."""
     unwrapped = inspect.unwrap(function) if callable(function) else function
     if not isinstance(unwrapped, FunctionType) or unwrapped.__name__ == "<lambda>":

@@ -53,10 +53,10 @@ def store(run: Path, texts: Iterable[str]) -> None:
             write_private(folder / f"{name}-{digest}.py", source.encode())
 
 
-def own_names(text: str) -> list[str]:
+def list_custom_names(text: str) -> list[str]:
     """Return the names of the custom parts in a text, each once.
 
-    >>> own_names("merge = 'trimmed(trim=0.25)@3f2a90bc12345678', outer = 'sgd'")
+    >>> list_custom_names("merge = 'trimmed(trim=0.25)@3f2a90bc12345678', outer = 'sgd'")
     ['trimmed']
     """
     return list(dict.fromkeys(_name(text, digest) for digest in _DIGEST.findall(text)))
@@ -106,7 +106,7 @@ def sources_in(text: str) -> list[str]:
     return [_sources[digest] for digest in dict.fromkeys(_DIGEST.findall(text)) if digest in _sources]
 
 
-def known(value: str) -> bool:
+def has_sources(value: str) -> bool:
     """Return whether this process has the sources of all custom parts in a setting's value."""
     return all(digest in _sources for digest in _DIGEST.findall(value))
 

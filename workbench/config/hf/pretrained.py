@@ -131,7 +131,7 @@ def with_pretrained(given: Mapping[str, Any]) -> dict[str, Any]:
         settings["model.vocab"] = defaults["model.vocab"]
     if "model.own" not in given and is_export(name) and HIDDEN in settings.get("model.own", ""):
         raise ConfigError(f"{name} lacks a key among the options of its model; add --set model.custom=FILE.py:NAME")
-    if "model.own" not in given and not registry.known(settings.get("model.own", "")):
+    if "model.own" not in given and not registry.has_sources(settings.get("model.own", "")):
         raise ConfigError(
             f"{name} is a custom model, and stored code is not executed; add --set model.custom=FILE.py:NAME"
         )

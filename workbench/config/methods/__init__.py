@@ -10,7 +10,7 @@ from workbench.config.budgets import (
     NO_LIMIT,
     changes_for,
     horizon_of,
-    merges_per_period,
+    merges_per_fragment,
     parse_until,
     planned_merges,
     step_tokens,
@@ -32,6 +32,8 @@ from workbench.config.methods._switch import (
 )
 from workbench.config.methods.data_parallel import is_joint, joint_settings
 from workbench.config.presets import LARGE_MODEL_TIMEOUTS, PRESETS
+
+merges_per_period = merges_per_fragment  # released name
 
 __all__ = [
     "COORDINATION",
@@ -55,6 +57,7 @@ __all__ = [
     "is_whole",
     "joint_settings",
     "layers_of",
+    "merges_per_fragment",
     "method_name",
     "method_of",
     "note_given",

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from workbench.config.chosen_method import DEFAULT_METHOD, ChosenMethod, MergeCount
-from workbench.config.keys import CHOSEN_METHOD, SETTINGS, convert, shown
+from workbench.config.keys import CHOSEN_METHOD, SETTINGS, convert, quote_value
 from workbench.config.methods._catalog import method_name
 from workbench.config.methods._switch import COUNTED_KEYS
 from workbench.errors import ConfigError
@@ -52,7 +52,7 @@ def split_chosen_method(flat: Mapping[str, Any]) -> tuple[dict[str, Any], Chosen
             case ["counts", setting] if setting in COUNTED_KEYS and _is_count(value):
                 counts[setting] = MergeCount(*value)
             case _:
-                line = f"{key} = {shown(value)} cannot be read; remove the table [{CHOSEN_METHOD}]"
+                line = f"{key} = {quote_value(value)} cannot be read; remove the table [{CHOSEN_METHOD}]"
                 raise ConfigError(line, code="unknown_key", key=key)
     return settings, ChosenMethod(name, replaced, overrides, counts, fixed_period)
 

@@ -12,7 +12,7 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from workbench.config.budgets import NO_LIMIT, merges_in_period
+from workbench.config.budgets import NO_LIMIT, merges_per_sync_interval
 from workbench.config.chosen_method import ChosenMethod, MergeCount
 from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.methods._base import SameAs
@@ -95,7 +95,7 @@ def changed(before: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, 
 
 
 def note_given(chosen: ChosenMethod | None, given: Mapping[str, Any]) -> ChosenMethod | None:
-    """Return the method to store after the user gave some values: they may fix the period of data_parallel."""
+    """Return the method to store after the user gave some values: they may fix the sync interval of data_parallel."""
     if chosen is not None and chosen.name == DATA_PARALLEL and counts_on_each_merge(given):
         return dataclasses.replace(chosen, fixed_period=True)
     return chosen
@@ -150,14 +150,14 @@ def user_count(key: str, values: Mapping[str, Any], chosen: ChosenMethod) -> Mer
     if stored is not None and convert_merges(key, stored, values) == values[key]:
         return stored
     merges = values[key]
-    if key == "rounds" and values["first_round"]:  # its first period is short
+    if key == "rounds" and values["first_round"]:  # its first sync interval is short
         merges += values["first_round"] / values["period"] - 1
-    return MergeCount(merges, merges_in_period(values), values["period"])
+    return MergeCount(merges, merges_per_sync_interval(values), values["period"])
 
 
 def convert_merges(key: str, count: MergeCount, values: Mapping[str, Any]) -> int:
     """Return the number of merges that takes as many of a learner's steps under ``values`` as ``count`` did."""
-    factor = count.period * merges_in_period(values) / (count.merges_in_period * values["period"])
+    factor = count.period * merges_per_sync_interval(values) / (count.merges_in_period * values["period"])
     if key == "rounds":
         return max(1, math.ceil(round(count.merges * factor, 6)))
     return max(1, round(count.merges * factor))

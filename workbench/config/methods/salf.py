@@ -10,10 +10,10 @@ from workbench.config.registry import read_part
 from workbench.config.requirements import FIXED, Requirements, is_built_in, refusal, require
 
 
-def allows_deadlines(period: int, merge: str) -> bool:
+def allows_deadlines(sync_interval: int, merge: str) -> bool:
     """Return whether steps may be cut off; a user's merge rule finds out by ``ctx.progress``."""
     rule = read_part(merge)
-    return period == 1 and (rule.name == "layerwise" or bool(rule.digest))
+    return sync_interval == 1 and (rule.name == "layerwise" or bool(rule.digest))
 
 
 def check_deadlines(values: Mapping[str, Any], needs: Requirements) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import panel as pn
 
-from workbench.config.keys import shown
+from workbench.config.keys import quote_value
 from workbench.dashboard.components import style
 from workbench.dashboard.components.fields import Fields, beside_field, text_of
 from workbench.dashboard.components.widgets import Dial
@@ -200,4 +200,4 @@ def number_of(key: str, text: str) -> float | int | bool | str:
     try:
         return int(text) if key in ("count", "seed") else float(text)
     except ValueError:
-        raise ConfigError(f"{key} = {shown(text)}; allowed: a number", key=key) from None
+        raise ConfigError(f"{key} = {quote_value(text)}; allowed: a number", key=key) from None

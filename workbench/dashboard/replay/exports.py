@@ -121,7 +121,7 @@ def code(recording: Recording, at: PageAddress) -> str:
     time_s = recording.seconds(at.event)
     figure = at.figure or USUAL_FIGURE
     merge = recording.merge_of(held)
-    can_tell_why = merge >= 0 and "why" not in recording.tape.wb.untold
+    can_tell_why = merge >= 0 and "why" not in recording.tape.wb.unsupported
     more = f", smooth={at.smooth / 100}" if at.smooth > 0 and figure in SMOOTHED else ""
     lines = [
         "import workbench as wb\n",

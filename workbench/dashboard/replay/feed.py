@@ -103,7 +103,7 @@ class TimelineFeed:
         merge = self._recording.merge_of(at.event)
         if merge >= 0:
             focus["merge"] = merge_facts(tape, merge)
-            if "why" not in tape.wb.untold:
+            if "why" not in tape.wb.unsupported:
                 focus["merge"]["why"] = explain_merge(tape, merge, at.learner)
         return focus
 

@@ -48,8 +48,8 @@ def inspector_html(recording: Recording, details: EventDetails, holding: bool) -
 
 
 def _why(details: EventDetails) -> str:
-    if details.untold:
-        return html('<p class="quiet">This tape cannot explain its merges: {}.</p>', details.untold)
+    if details.why_unexplained:
+        return html('<p class="quiet">This tape cannot explain its merges: {}.</p>', details.why_unexplained)
     if details.why is None:
         return html('<p class="quiet">No merge before it.</p>')
     return html('<p class="explained">{}</p>{}', details.why.sentence, _clock(details.why))

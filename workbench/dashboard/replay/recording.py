@@ -72,7 +72,7 @@ class EventDetails(NamedTuple):
     rows: events around the cursor, each with its relation to the held one: ``past``, ``future``, ``beside`` (neither),
       ``now``
     why: the merge at the held event, or the last one before it; None before the first
-    untold: reason that this tape cannot explain merges, empty if it can
+    why_unexplained: reason that this tape cannot explain merges, empty if it can
     counts: events in the past of the held one, in its future, in neither
     arrows: arrows from direct causes to direct effects around the held event, up to the requested depth
     mark: origin of the event at the cursor: recorded, re_simulated or recomputed
@@ -83,7 +83,7 @@ class EventDetails(NamedTuple):
     moment: Moment
     rows: list[tuple[int, str]]
     why: Why | None
-    untold: str
+    why_unexplained: str
     counts: tuple[int, int, int]
     arrows: list[Arrow]
     mark: str
@@ -217,11 +217,13 @@ class Recording:
         counts = int(past.sum()), int((self._index.lengths - future).sum())
         beside = max(0, self.count - sum(counts) - 1)
         merge = self.merge_of(held)
-        untold = str(self.tape.wb.untold.get("why", ""))
-        why = self.tape.wb.why(merge) if merge >= 0 and not untold else None
+        why_unexplained = str(self.tape.wb.unsupported.get("why", ""))
+        why = self.tape.wb.why(merge) if merge >= 0 and not why_unexplained else None
         mark = MEANINGS[int(self._marks[event]) if "parent" in self.tape.attrs else RECORDED]
         arrows = self.tape.wb.arrows(held, max(depth, 1))
-        return EventDetails(event, held, self.tape.wb.at(event), rows, why, untold, (*counts, beside), arrows, mark)
+        return EventDetails(
+            event, held, self.tape.wb.at(event), rows, why, why_unexplained, (*counts, beside), arrows, mark
+        )
 
     @cached_property
     def _marks(self) -> Ints:

@@ -176,6 +176,6 @@ def _ask(settings: Report) -> str:
 
 
 def imported_html(report: Report) -> str:
-    untold = join(html("<li>{}: {}</li>", name, str(why)) for name, why in report["untold"].items())
-    missing = html('<p>Not available from these logs:</p><ul class="plain">{}</ul>', untold) if untold else ""
+    unsupported = join(html("<li>{}: {}</li>", name, str(why)) for name, why in report["untold"].items())
+    missing = html('<p>Not available from these logs:</p><ul class="plain">{}</ul>', unsupported) if unsupported else ""
     return html("<h2>Imported from the logs of another trainer</h2>{}", missing)

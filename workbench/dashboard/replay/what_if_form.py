@@ -18,7 +18,7 @@ from workbench.dashboard.urls import COMPARE
 from workbench.effects.findings import ProposedChange
 from workbench.errors import ConfigError
 from workbench.protocol.records import learner_of
-from workbench.tape.causality.state_at import moments_of
+from workbench.tape.causality.state_at import index_tape_states
 from workbench.views.markup import data_table, html, table_cell
 
 KEYS = (
@@ -111,7 +111,7 @@ class ForkForm:
 
     def _show(self) -> None:
         key = self.texts["change"]
-        settings = moments_of(self._recording.tape).settings(self._event)
+        settings = index_tape_states(self._recording.tape).settings(self._event)
         now = text_of("" if settings is None else as_typed(key, settings.in_force().get(key, "")))
         others = [choice for choice in CHOICES.get(key, ()) if choice != now]
         alternatives = f"; {', '.join(others)}" if others else ""

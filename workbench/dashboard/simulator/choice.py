@@ -76,18 +76,18 @@ class PlanningCase(NamedTuple):
     """A cluster to find the number of learners for.
 
     cluster: with one learner
-    own: learners that the user chose, 0 for the recommended number
+    chosen_learners: learners that the user chose, 0 for the recommended number
     days: length of an exact run [d]
     """
 
     cluster: Cluster
     method: str
-    own: int
+    chosen_learners: int
     days: float
 
     @property
     def learners(self) -> list[int]:
-        return sorted({*learners_to_try(self.cluster.chips), *([self.own] if self.own else [])})
+        return sorted({*learners_to_try(self.cluster.chips), *([self.chosen_learners] if self.chosen_learners else [])})
 
 
 def case_of(choice: SimulatorInputs) -> tuple[PlanningCase | None, dict[str, str]]:
@@ -195,22 +195,22 @@ class FieldState(NamedTuple):
     at: int
 
 
-def shown(case: PlanningCase, choice: SimulatorInputs, learners: int) -> dict[str, FieldState]:
+def build_field_states(case: PlanningCase, choice: SimulatorInputs, learners: int) -> dict[str, FieldState]:
     """Return the fields of a case; ``learners`` is the recommended number, shown until the user chooses one."""
     cluster = case.cluster
-    learners = case.own or learners
-    chips = [text for text in CHIPS if _plain(text) >= cluster.slice_chips]
-    sizes = [text for text in SLICES if _plain(text) <= cluster.chips]
+    learners = case.chosen_learners or learners
+    chips = [text for text in CHIPS if _parse_number(text) >= cluster.slice_chips]
+    sizes = [text for text in SLICES if _parse_number(text) <= cluster.chips]
     prefix = "exponential " if isinstance(cluster.repair, ExponentialRepair) else ""
     repair = choice.repair.strip() or repair_text(cluster.repair)
     times = [prefix + text for text in TIMES]
     tried = [str(m) for m in learners_to_try(cluster.chips)]
     return {
-        "chips": _on(f"{cluster.chips:,}", chips, cluster.chips, _plain),
+        "chips": _on(f"{cluster.chips:,}", chips, cluster.chips, _parse_number),
         "mtbi_years": _on(f"{cluster.mtbi_years:g}", YEARS, cluster.mtbi_years, float),
-        "slice_chips": _on(f"{cluster.slice_chips:,}", sizes, cluster.slice_chips, _plain),
+        "slice_chips": _on(f"{cluster.slice_chips:,}", sizes, cluster.slice_chips, _parse_number),
         "repair": _on(repair, times, cluster.repair.mean_s, _seconds),
-        "learners": _on(f"{learners:,}", tried, learners, _plain),
+        "learners": _on(f"{learners:,}", tried, learners, _parse_number),
     }
 
 
@@ -220,7 +220,7 @@ def _on(text: str, stops: Sequence[str], value: float, number: Callable[[str], f
     return FieldState(text, list(stops), off.index(min(off)) if off else 0)
 
 
-def _plain(text: str) -> float:
+def _parse_number(text: str) -> float:
     return float(text.replace(",", ""))
 
 
@@ -365,7 +365,7 @@ def hints(case: PlanningCase, learners: int) -> dict[str, str]:
     failures = two_digits(failures_per_day) if failures_per_day < 10 else f"{failures_per_day:,.0f}"
 
     learners_hint = f"{cluster.chips // learners:,} chips each"
-    if case.own:
+    if case.chosen_learners:
         learners_hint += "; clear to use the recommendation"
 
     return {

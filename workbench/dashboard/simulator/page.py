@@ -26,13 +26,13 @@ from workbench.dashboard.simulator.choice import (
     PlanningCase,
     SimulatorInputs,
     answer_html,
+    build_field_states,
     case_of,
     choice_in,
     codes,
     hints,
     lost_html,
     numbers_html,
-    shown,
     table_html,
 )
 from workbench.dashboard.site import UNDER_S
@@ -96,7 +96,7 @@ class GoodputFigure:
         self._ring.glyph.line_color = self._knee.line_color = second
         self._take.text_color = theme.text
 
-    def move(self, curve: Simulation, knee: int, own: int) -> None:
+    def move(self, curve: Simulation, knee: int, chosen_learners: int) -> None:
         """Show a simulation over ``learners``; mark the recommended number, and the user's (0: none)."""
         learners = curve.learners.values
         goodput = curve.goodput.values
@@ -111,7 +111,7 @@ class GoodputFigure:
         self._knee.update(location=at, visible=True)
         align, offset = ("right", -7) if at > x.max() - 0.5 else ("left", 7)
         self._take.update(x=at, text=f"use {knee}", text_align=align, x_offset=offset)
-        chosen = learners == own
+        chosen = learners == chosen_learners
         self._own.data = {"x": x[chosen], "goodput": goodput[chosen]}
 
 
@@ -344,9 +344,9 @@ class _SimulatorView:
         self._recommended = plan.learners
         self._shown = (plan, case, exact)
         self._update_description()
-        self.curve.move(curve, plan.learners, case.own)
-        self.table.object = table_html(curve, plan.learners, case.own)
-        self.lost.object = lost_html(curve, case.own or plan.learners, plan.learners)
+        self.curve.move(curve, plan.learners, case.chosen_learners)
+        self.table.object = table_html(curve, plan.learners, case.chosen_learners)
+        self.lost.object = lost_html(curve, case.chosen_learners or plan.learners, plan.learners)
         if not self._problems:
             self._fill()
 
@@ -358,11 +358,11 @@ class _SimulatorView:
     def _fill(self) -> None:
         case = self.case
         assert case is not None
-        learners = case.own or self._recommended
+        learners = case.chosen_learners or self._recommended
         if case.cluster.chips % learners:
             learners = 1
         remarks = hints(case, learners)
-        for key, field in shown(case, self.choice, learners).items():
+        for key, field in build_field_states(case, self.choice, learners).items():
             self.dials[key].param.update(**field._asdict(), hint=remarks[key], problem="")
         self._codes = codes(self.choice, case, learners)
         rows = style.copied_html(self._codes, ("command", "in a terminal"), ("python", "in Python"))

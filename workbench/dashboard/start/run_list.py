@@ -28,7 +28,7 @@ from workbench.analysis.run_summary import SHOWN, facts, measure_progress
 from workbench.analysis.tables import tables_of
 from workbench.config import RunConfig, from_toml
 from workbench.config.aliases import documented_key, known_key
-from workbench.config.keys import all_as_typed, flatten, parse, shown
+from workbench.config.keys import all_as_typed, flatten, parse, quote_value
 from workbench.config.length import RunLength, Spent
 from workbench.config.load import TYPED
 from workbench.dashboard.folders import BoundedCache, changed_s
@@ -178,7 +178,7 @@ def _read(text: str) -> tuple[Mapping[str, Any], RunLength]:
 
 
 @cache
-def known() -> BoundedCache:
+def open_result_cache() -> BoundedCache:
     """Return results of closed runs, by run and last write: to read a hundred tapes takes seconds."""
     return BoundedCache(KEPT_FILE, KEPT_MAX)
 
@@ -186,19 +186,19 @@ def known() -> BoundedCache:
 def _once(name: str, path: Path, changed_s: float, read: Callable[[], Any]) -> Any:
     """Return a result of a run, which is read once after its last write; None if it cannot be read."""
     key = f"{name} {changed_s} {path}"
-    if (cached := known().get(key)) is None:
+    if (cached := open_result_cache().get(key)) is None:
         try:
             cached = read()
         except (TapeError, ConfigError, OSError):
             return None
         if cached is not None:
-            known().put(key, cached)
+            open_result_cache().put(key, cached)
     return cached
 
 
 def _read_summary(path: Path, changed_s: float) -> TapeSummary | None:
     """Return the results of a run, with the losses that are drawn; None without a tape that can be read."""
-    if (kept := known().get(f"results {changed_s} {path}")) is not None:
+    if (kept := open_result_cache().get(f"results {changed_s} {path}")) is not None:
         return TapeSummary(*kept)
     try:
         seen = read_summary(path)
@@ -213,7 +213,7 @@ def _read_summary(path: Path, changed_s: float) -> TapeSummary | None:
     folder = RunFolder(path)
     is_from_final_journal = folder.journal.exists() and not folder.tape.exists() and not being_written(path)
     if seen.closed or is_from_final_journal:  # other tapes may grow without a write to the journal
-        known().put(f"results {changed_s} {path}", seen)
+        open_result_cache().put(f"results {changed_s} {path}", seen)
     return seen
 
 
@@ -222,11 +222,11 @@ def goodput_of(path: Path, changed_s: float) -> float | None:
 
     def read() -> float | None:
         tape = open_tape(path)
-        share = math.nan if "goodput" in tape.wb.untold else time_shares(tables_of(tape)).goodput
+        share = math.nan if "goodput" in tape.wb.unsupported else time_shares(tables_of(tape)).goodput
         return share if math.isfinite(share) else None
 
     goodput: float | None = _once("goodput", path, changed_s, read)
-    known().write()
+    open_result_cache().write()
     return goodput
 
 
@@ -305,7 +305,7 @@ def differing(settings: Sequence[Mapping[str, Any]]) -> list[str]:
 def _text(value: Any) -> str:
     if value in (None, ""):
         return "none"
-    return str(format_history(value)) if isinstance(value, str) else shown(value)
+    return str(format_history(value)) if isinstance(value, str) else quote_value(value)
 
 
 def matches(query: str, name: str, run: RunSummary) -> bool:

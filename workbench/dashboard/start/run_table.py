@@ -24,8 +24,8 @@ from workbench.dashboard.start.run_list import (
     RunSummary,
     differing,
     goodput_of,
-    known,
     matches,
+    open_result_cache,
     summaries,
 )
 from workbench.dashboard.study.finding import find_studies, lineage_of
@@ -216,7 +216,7 @@ class RunTable:
 
     async def _fill(self) -> None:
         await self.refresh()
-        await wrap_future(self._session.site.tape_pool.submit(known().write))
+        await wrap_future(self._session.site.tape_pool.submit(open_result_cache().write))
         ended = [path for name, path in self.paths.items() if self.summary(name).merges and not self.is_running(name)]
         self._session.site.ledger_pool.submit(self._read_goodput, ended[:GOODPUT_MAX])
 

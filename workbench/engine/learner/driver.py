@@ -514,7 +514,7 @@ class LearnerDriver:
         elif kind is act.Fold:
             self._fold_update(action)
         elif kind is act.CopyState:
-            captured = action.captured if action.snapshot else None
+            captured = action.captured if action.is_checkpoint else None
             self._copier.put(action.number, self.arithmetic.state.hold(captured))
         elif kind is act.CancelState:
             self._network_work.messages.append(action)  # behind the state that it cancels, which may still wait there
@@ -651,7 +651,9 @@ class LearnerDriver:
             self.arithmetic.faults.poison(fragment, poison, part)  # corrupts numbers
 
         start_ns = self.now()
-        if not config.data.own:  # a fault may shrink the batch, but a custom one has the size that its function gives
+        if (
+            not config.data.custom
+        ):  # a fault may shrink the batch, but a custom one has the size that its function gives
             sequences = self.links.sequences(order.batch, order.step)  # in each micro-batch
             order = msgspec.structs.replace(order, batch=sequences)
         result = self.arithmetic.make_step(order, self._wake_network)  # called while the device computes
@@ -715,9 +717,9 @@ def load_part_source(value: str, run: Path) -> None:
         The run's folder, which stores the sources of its parts.
     """
     deadline_s = time.monotonic() + SOURCE_LIMIT_S
-    while not registry.known(value):
+    while not registry.has_sources(value):
         stored_sources = registry.stored(run)
         registry.trust(stored_sources)
-        if registry.known(value) or time.monotonic() > deadline_s:
+        if registry.has_sources(value) or time.monotonic() > deadline_s:
             return
         time.sleep(POLL_EVERY_S)

@@ -110,8 +110,8 @@ def compiled_arithmetic(
     size.
     """
     program = program_of(config, corpus_of(config) if corpus is None else corpus)
-    batch = config.inner.batch
-    others = set() if config.data.own else batches_under(faults, learner, batch) - {batch}
+    batch = config.inner.batch_size
+    others = set() if config.data.custom else batches_under(faults, learner, batch) - {batch}
     if isinstance(program, TrainingProgram):
         program.local_learners = [learner]
         check_kernel(config.model)

@@ -131,23 +131,23 @@ class StateProvider:
         return Adopted(order.digest)
 
     def _from_checkpoint(self, order: Adopt) -> Adopted:
-        part = Path(str(order.snapshot), learner_part(self._state.learner))
+        part = Path(str(order.checkpoint), learner_part(self._state.learner))
         if self._download is not None and self._checkpoints is not None and not (self._checkpoints / part).exists():
-            self._download(self._checkpoints, order.snapshot)
-        if self._checkpoints is None or (order.source != "own" and not self._has(order.snapshot)):
+            self._download(self._checkpoints, order.checkpoint)
+        if self._checkpoints is None or (order.source != "own" and not self._has(order.checkpoint)):
             return Adopted(0, whole=False, absent=True)
-        state = self._read(order.snapshot)
+        state = self._read(order.checkpoint)
         if order.source == "own":
             self._arithmetic.state.restore(state, self._state.n, self._state.base)
         elif self._arithmetic.state.is_sound(state):
-            self._arithmetic.state.load_opt_state(state.moments)
+            self._arithmetic.state.load_opt_state(state.opt_state)
         else:
             return NOT_WHOLE
         return Adopted(state.digest)
 
-    def _has(self, snapshot: int) -> bool:
-        return self._checkpoints is not None and (self._checkpoints / str(snapshot)).exists()
+    def _has(self, checkpoint: int) -> bool:
+        return self._checkpoints is not None and (self._checkpoints / str(checkpoint)).exists()
 
-    def _read(self, snapshot: int) -> StateArrays:
+    def _read(self, checkpoint: int) -> StateArrays:
         assert self._checkpoints is not None
-        return learner_state(read_part(self._checkpoints, snapshot, learner_part(self._state.learner)))
+        return learner_state(read_part(self._checkpoints, checkpoint, learner_part(self._state.learner)))

@@ -69,7 +69,7 @@ class MirrorProcess:
         self._folder = folder
         self._settings = settings
         self._standby = standby
-        self._kept = read_config(folder.path).snapshots_kept
+        self._kept = read_config(folder.path).checkpoints_kept
         self._orders: MirrorBeatMessage = {"alive": False, "address": "", "instance": ""}
         self._errors = {"log": "", "files": ""}
         self._reported: MirrorReport | None = None
@@ -241,7 +241,7 @@ class MirrorProcess:
             bundles.download(bucket, contents.bundles[PARTS], folder.path, self._is_new_part)
         for note in (download_weights if won else download_checkpoint)(bucket, contents, folder):
             logger.info("%s", note, extra=NO_PREFIX)
-        keep_newest(folder.snapshots, 1)
+        keep_newest(folder.checkpoints, 1)
 
     def _is_new_part(self, path: str) -> bool:
         """Return whether a custom part has to be downloaded; the syncer would execute it, so that needs trust."""

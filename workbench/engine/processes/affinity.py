@@ -80,7 +80,7 @@ def crowding(config: RunConfig, cores: int, free: float) -> str:
     full = needed > FILLED_MAX * free
     if slower < SLOWER_MAX:
         return ""
-    memory = f"about {byte_size(needed, 'GB')} of memory" + (" beside the model" if config.model.own else "")
+    memory = f"about {byte_size(needed, 'GB')} of memory" + (" beside the model" if config.model.custom else "")
     memory += f" of {byte_size(free, 'GB')} free" if free < math.inf else ""
     fits = max(1, 2 * cores)
     if full:

@@ -109,7 +109,7 @@ class CheckpointCollector:
         self._folder = states.path
         self._wake = wake
         # One worker, so that a checkpoint's jobs run in order: copy, hand over to the writer, remove.
-        self._thread = ThreadPoolExecutor(1, "snapshot")
+        self._thread = ThreadPoolExecutor(1, "checkpoint")
         self._taking: CheckpointParts | None = None
         self._ready: deque[WriteMessage] = deque()
         self._failed: deque[CheckpointWritten | BaseException] = deque()
@@ -118,10 +118,10 @@ class CheckpointCollector:
 
     def take(self, order: TakeCheckpoint) -> None:
         """Store Theta and outer state of these versions, while merges write other slots."""
-        checkpoint = self._taking = CheckpointParts(self._folder, order.snapshot, order.previous)
+        checkpoint = self._taking = CheckpointParts(self._folder, order.checkpoint, order.previous)
         self._states.make_room = checkpoint.make_room
         # Learners remove no checkpoints. One that finds no room sends its part through the socket.
-        self._run(make_room_for_next, self._folder.parent, order.snapshot, order.previous)
+        self._run(make_room_for_next, self._folder.parent, order.checkpoint, order.previous)
         self._run(self._copy_syncer_state, checkpoint, order.versions)
 
     def keep(self, order: KeepCheckpointPart) -> None:
@@ -193,10 +193,10 @@ class CheckpointCollector:
 
     def _order(self, checkpoint: CheckpointParts, order: WriteCheckpoint) -> None:
         if checkpoint.fault:
-            self._failed.append(CheckpointWritten(order.snapshot, 0, checkpoint.fault))
+            self._failed.append(CheckpointWritten(order.checkpoint, 0, checkpoint.fault))
             return
         message: WriteMessage = {
-            "write_snapshot": order.snapshot,
+            "write_snapshot": order.checkpoint,
             "manifest": {**order.manifest, "outer": checkpoint.rules},
             "parts": checkpoint.parts,
             "syncer_digest": checkpoint.syncer_digest,
@@ -230,7 +230,7 @@ def main(link: ProcessLink[WrittenMessage, ToWriter], arguments: ProcessArgument
             reason = ""
             try:
                 digest = write_ordered(folder, message)
-                thin_out(folder, config.snapshots_kept, config.machine.checkpoint_budget_gb)
+                thin_out(folder, config.checkpoints_kept, config.machine.checkpoint_budget_gb)
             except (OSError, ValueError) as error:
                 reason = why_unwritten(error)
             link.send({"snapshot_written": number, "digest": digest, "reason": reason})

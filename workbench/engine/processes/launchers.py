@@ -128,7 +128,7 @@ def load_programs(config: RunConfig, run: Path | None = None) -> None:
 
     with contextlib.suppress(OSError, ConfigError):  # the process that needs what is missing will report it
         warm_up()
-        custom = config.data.own or config.model.own or config.inner.optimizer not in INNER_OPTIMIZERS
+        custom = config.data.custom or config.model.custom or config.inner.optimizer not in INNER_OPTIMIZERS
         if custom or config.inner.mesh or config.model.pretrained or config.script.command:
             return  # they may touch a device or start threads, which forks do not survive
         program = TrainingProgram(config, open_text(config.data, run))

@@ -115,13 +115,13 @@ def prepare_resume(folder: RunFolder, request: ResumeRequest) -> PreparedMessage
 
 def put_in_place(run: ResumableRun, cut: CheckpointCut | None, faults: bool = True) -> ResumeInfo:
     """Replace the committed fragments by those of the checkpoint, if there is one; return the starting point."""
-    sweep(run.folder.snapshots)
+    sweep(run.folder.checkpoints)
     if cut is None:
         recover_slots(run)
     release_local_folder(run.folder)
     if cut is not None:
-        manifest = read_manifest(run.folder.snapshots, cut["snapshot"])
-        part = syncer_part(read_part(run.folder.snapshots, cut["snapshot"], SYNCER_PART), manifest["outer"])
+        manifest = read_manifest(run.folder.checkpoints, cut["snapshot"])
+        part = syncer_part(read_part(run.folder.checkpoints, cut["snapshot"], SYNCER_PART), manifest["outer"])
         if slots_of(run) is None:
             run.folder.slots.unlink(missing_ok=True)
         fragmentation = fragmentation_of_header(run.header, run.config.fragments)

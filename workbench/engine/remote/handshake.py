@@ -269,7 +269,7 @@ UNSAID: Claims = {key: setting.unclaimed for key, setting in SETTINGS.items() if
 
 def claims_of(config: RunConfig) -> dict[str, str]:
     """Return the settings that both ends must share."""
-    is_shuffled = config.data.shuffled or names_examples(config.data.own)
+    is_shuffled = config.data.shuffled or names_examples(config.data.custom)
     free = FREE - {"global_batch"} if is_shuffled else FREE  # it decides each learner's part of an epoch
     values = flatten(config)
     # Where a new default changes nothing, a learner that has it may join a run of an earlier release.

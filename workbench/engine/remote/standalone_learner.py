@@ -122,7 +122,7 @@ class JoinSettings(msgspec.Struct, frozen=True):
     array_folder: str = ""
 
 
-def become(joining: JoinSettings) -> NoReturn:
+def exec_learner(joining: JoinSettings) -> NoReturn:
     with tempfile.TemporaryFile() as file:
         file.write(msgspec.json.encode(joining))
         file.seek(0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from workbench.supervisor.events import ManagedProcess
-from workbench.supervisor.messages import SyncerAnswer, TicketedMessage, ToSyncer
+from workbench.supervisor.messages import AnswerMessage, SyncerAnswer, TicketedMessage, ToSyncer
 
 
 class SyncerClient:
@@ -30,7 +30,7 @@ class SyncerClient:
             self._callbacks[self._last_ticket] = on_answer
         return is_sent
 
-    def deliver_answer(self, answer: SyncerAnswer) -> None:
+    def deliver_answer(self, answer: AnswerMessage) -> None:
         """Pass an answer to whoever asked, if the request is still open."""
         on_answer = self._callbacks.pop(answer["answer"], None)
         if on_answer is not None:

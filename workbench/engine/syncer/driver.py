@@ -226,7 +226,7 @@ class SyncerDriver:
 
         state = self.machine.state
         max_wait_ms = math.ceil(min(most_ms, POLL_MAX_MS))
-        if state.snapshot is not None:  # a checkpoint is being collected, and its progress must be reported in time
+        if state.checkpoint is not None:  # a checkpoint is being collected, and its progress must be reported in time
             report_interval_ms = math.ceil(state.fixed.state_limit_ns / PROGRESS_REPORTS / 1e6)
             max_wait_ms = min(max_wait_ms, report_interval_ms)
         deadlines_ns = (self.machine.wake_at, self.links.next_at, self._pacer.next_at, self._next_flow_report_ns)
@@ -297,7 +297,7 @@ class SyncerDriver:
         """While a checkpoint is collected, tell the machine at intervals which learners' parts have made progress."""
         state = self.machine.state
         now_ns = self.now()
-        if state.snapshot is None or not state.flags.checkpoint_outlasts_late:
+        if state.checkpoint is None or not state.flags.checkpoint_outlasts_late:
             return
         report_interval_ns = state.fixed.state_limit_ns // PROGRESS_REPORTS
         if now_ns - self._parts_checked_ns < report_interval_ns:
@@ -381,7 +381,7 @@ class SyncerDriver:
         elif kind is act.WriteCheckpoint:
             self.checkpoints.write(action)
         elif kind is act.DropCheckpoint:
-            self.checkpoints.drop(action.snapshot)
+            self.checkpoints.drop(action.checkpoint)
         elif kind is act.Release:  # a received payload is no longer needed
             self.mergers.release(action.handle)
             self.wire.release(action.handle)

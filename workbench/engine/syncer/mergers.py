@@ -308,7 +308,7 @@ class MergeProcesses:
 
 def _overflow_folder(run: Path) -> Path:
     """Return where contributions wait for a merge process if shared memory is full."""
-    return RunFolder(run).snapshots / STATES
+    return RunFolder(run).checkpoints / STATES
 
 
 def _serve(number: int, sock: socket.socket, merger: Merger, run: Path, runtime: Path) -> int:
@@ -349,5 +349,5 @@ def _check_payload(merger: Merger, message: Fragment, folder: Path, place: Block
 
 def _trust(run: Path, *settings: str) -> None:
     """Allow this process to execute functions that were set during the run."""
-    if not all(map(registry.known, settings)):
+    if not all(map(registry.has_sources, settings)):
         registry.trust(registry.stored(run))

@@ -201,8 +201,8 @@ class SyncerProcess:
         self.aborted = recovered.aborted
         self.book = history.status
         self.book.restart_token_counts(recovered.fragments)
-        clear_states(folder.snapshots)  # left by a syncer that was killed
-        self.states = StateFolder(folder.snapshots / STATES)
+        clear_states(folder.checkpoints)  # left by a syncer that was killed
+        self.states = StateFolder(folder.checkpoints / STATES)
         self.states.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.working = working_folder(folder)
         arithmetic = self._arithmetic(fragmentation, state)
@@ -263,7 +263,7 @@ class SyncerProcess:
             )
         wire = self.reception.open(list(self.sizes), address, state, self.states)
         wire.answer(self._facts)
-        wire.serve_parts(partial(serve_chunk, self.folder.snapshots))
+        wire.serve_parts(partial(serve_chunk, self.folder.checkpoints))
         return wire
 
     def _facts(self, ask: RunInfoRequest) -> RunInfo | str:
@@ -328,7 +328,7 @@ class SyncerProcess:
         self.driver.close()
         self.telemetry.close()
         self.wire.close()
-        clear_states(self.folder.snapshots)
+        clear_states(self.folder.checkpoints)
         self.link.send({"closed": True})
         if self.orphaned:
             # The supervisor would have removed it; on tmpfs it would go on taking memory.
@@ -392,7 +392,7 @@ class SyncerProcess:
             give(ev.QuarantineRequested(message["release"], False, message["who"]))
             self.link.send({"answer": message["ticket"], "why_not": self.book.refused})
         elif "snapshot" in message:
-            self.book.tickets.append((state.snapshot_serial, message["ticket"]))
+            self.book.tickets.append((state.checkpoint_serial, message["ticket"]))
             give(ev.CheckpointRequested(message["snapshot"]))
         elif "snapshot_written" in message:
             give(ev.CheckpointWritten(message["snapshot_written"], message["digest"], message["reason"]))
@@ -454,14 +454,14 @@ class SyncerProcess:
         """
         config = self.config
         state = self.driver.machine.state
-        if not state.began or state.ending or state.finished or state.snapshot_wanted or state.snapshot is not None:
+        if not state.began or state.ending or state.finished or state.checkpoint_wanted or state.checkpoint is not None:
             return
         wait_s = autosave_interval_s(config) or math.inf
         wants_first = self.mirrored or self.write_behind is not None
-        if wants_first and state.snapshot_done < 0 and state.merges:
+        if wants_first and state.checkpoint_done < 0 and state.merges:
             # Without a checkpoint no other machine could take over. One that failed is tried again after a pause.
-            wait_s = min(wait_s, FIRST_CHECKPOINT_RETRY_S) if state.snapshot_serial else 0.0
-        if self.driver.now() - state.snapshot_at >= wait_s * SECOND:
+            wait_s = min(wait_s, FIRST_CHECKPOINT_RETRY_S) if state.checkpoint_serial else 0.0
+        if self.driver.now() - state.checkpoint_at >= wait_s * SECOND:
             self.driver.give(ev.CheckpointRequested("autosave"))
 
     def _pass_on_commits(self) -> None:
@@ -491,7 +491,7 @@ class SyncerProcess:
     def _secure_last_merge(self) -> None:
         """Put the merged weights on disk when the last checkpoint begins, since the machine may go before its end."""
         state = self.driver.machine.state
-        if self._has_secured or not state.ending or state.rounds or state.snapshot is None:
+        if self._has_secured or not state.ending or state.rounds or state.checkpoint is None:
             return
         self._has_secured = True
 
@@ -540,7 +540,9 @@ class SyncerProcess:
 
     def _report(self, last: bool = False) -> None:
         if self.write_behind is None or not self.write_behind.has_journal_room:
-            make_room_for_journal(self.folder.snapshots, self.driver.machine.state)  # the recorder needs that room too
+            make_room_for_journal(
+                self.folder.checkpoints, self.driver.machine.state
+            )  # the recorder needs that room too
         line = self.refusal_log.line(self.wire.refused, self.wire.last_refusal, math.inf if last else None)
         if line:
             logger.warning("syncer: %s", line, extra=NO_PREFIX)
@@ -558,7 +560,7 @@ class SyncerProcess:
 
     def _no_room(self, line: str) -> None:
         """Make room for the journal, or report that it cannot be written, and end the run if that was requested."""
-        if make_room_for_journal(self.folder.snapshots, self.driver.machine.state):
+        if make_room_for_journal(self.folder.checkpoints, self.driver.machine.state):
             return
         self._report()
         for message in self.link.read():

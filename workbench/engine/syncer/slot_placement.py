@@ -44,7 +44,7 @@ def place_slots(run: RunFolder, config: RunConfig, sizes: Sequence[int], version
     if not file_system.is_remote:
         return ""
     warning = f"merges may be slow: they write to {run.path} on {file_system.name}"
-    if not (config.machine.autosave_s or config.snapshot_every or config.snapshot_every_s):
+    if not (config.machine.autosave_s or config.checkpoint_every or config.checkpoint_every_s):
         return f"{warning}, because without checkpoints the run would be lost with a local disk; set machine.autosave_s"
     obstacle = _obstacle_in(root, _local_bytes(config, sum(sizes)))
     if not obstacle:

@@ -302,7 +302,7 @@ def check_learner_message(message: LearnerMessage, peer: Peer, sizes: Sequence[i
         _lists(len(sizes), message.base)
         _numbers((message.number, message.copied, message.step, message.origin))
     elif isinstance(message, Mark):
-        _numbers((message.incarnation, message.snapshot, message.origin))
+        _numbers((message.incarnation, message.checkpoint, message.origin))
         _in_range(message.channel, CHANNELS)
     elif isinstance(message, StateUnusable):
         _numbers((message.incarnation, message.number))
@@ -344,10 +344,10 @@ def check_syncer_message(message: SyncerMessage, sizes: Sequence[int]) -> None:
         _state(message, sizes)
         _numbers((message.number, message.donor, message.copied, message.origin))
     elif isinstance(message, Begin):
-        _numbers((message.snapshot, message.origin))
+        _numbers((message.checkpoint, message.origin))
         _words((message.source,))
     elif isinstance(message, Marker):
-        _numbers((message.snapshot, message.origin))
+        _numbers((message.checkpoint, message.origin))
         _in_range(message.channel, CHANNELS)
 
 

@@ -59,7 +59,7 @@ class IncomingState:
         self._part: StateFileWriter | None = None
         self._scratch: IO[bytes] | None = None
         self._folder = folder
-        if folder is not None and isinstance(message, StateCopy) and message.snapshot:
+        if folder is not None and isinstance(message, StateCopy) and message.is_checkpoint:
             self._begin_part(folder)
         else:
             self._scratch = scratch_file(message.nbytes, None if folder is None else folder.path)

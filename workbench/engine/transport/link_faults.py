@@ -209,7 +209,7 @@ class LinkFilter:
         self, now: int, connection: int, learner: int, message: StateCopy | PeerState, delay_ns: int
     ) -> None:
         """Let a state yield to fragments, and a part of a checkpoint replace an earlier one, as in a sender's queue."""
-        is_checkpoint = isinstance(message, StateCopy) and message.snapshot
+        is_checkpoint = isinstance(message, StateCopy) and message.is_checkpoint
         for earlier in list(self._background):
             if is_checkpoint and earlier.transfer.is_checkpoint and earlier.learner == learner:
                 self._take_out(now, earlier)

@@ -362,7 +362,7 @@ class Receiver:
         if incoming is None:
             return None
         message = incoming.message
-        is_for_checkpoint = isinstance(message, StateCopy) and message.snapshot
+        is_for_checkpoint = isinstance(message, StateCopy) and message.is_checkpoint
         if not is_for_checkpoint:
             return None
         return message.number, incoming.arrived_bytes

@@ -254,7 +254,7 @@ def put_state(queue: SendQueue, message: StateCopy, payload: np.ndarray | BlockD
         reference=reference,
         staged=StagedBuffer(payload),
         number=state_message.number,
-        is_checkpoint=state_message.snapshot,
+        is_checkpoint=state_message.is_checkpoint,
     )
     queue.put_state(state)
 

@@ -21,9 +21,9 @@ _AWAITED_SOURCES = ("peer", "snapshot")
 def begin_incarnation(core: LearnerCore, message: Welcome) -> None:
     """Handle a process's first WELCOME: number steps and records from the journal's end, and load a first state."""
     state = core.state
-    resumes_own_checkpoint = message.source == "own" and state.restored == message.snapshot
+    resumes_own_checkpoint = message.source == "own" and state.restored == message.checkpoint
     if resumes_own_checkpoint:
-        order = Adopt(source="own", snapshot=state.restored)
+        order = Adopt(source="own", checkpoint=state.restored)
     else:
         order = Adopt(source="initial")
         _reset_counters(state)
@@ -100,7 +100,7 @@ def on_begin(core: LearnerCore, message: Begin) -> None:
     if state.adopting is not None:  # the driver is still loading another state
         _queue_offer(core, message)
     elif message.source == "snapshot":
-        order = Adopt(source="snapshot", snapshot=message.snapshot)
+        order = Adopt(source="snapshot", checkpoint=message.checkpoint)
         boundary.start_adoption(core, order, cause=(SYNCER, message.origin))
     else:  # the learner has a fresh opt_state already
         state.awaiting = False
@@ -123,7 +123,7 @@ def on_peer_state(core: LearnerCore, message: PeerState) -> None:
         source="peer",
         handle=message.handle,
         fragments=missing_fragments,
-        snapshot=message.number,  # for a peer, this field holds the number of the request
+        checkpoint=message.number,  # for a peer, this field holds the number of the request
         digest=message.digest,
     )
     state.adopting_from = (message.donor, message.copied)  # the peer's process, and the seq of its record of the copy
@@ -182,10 +182,10 @@ def on_adopted(core: LearnerCore, event: Adopted) -> None:
 def _handle_unusable_state(core: LearnerCore, order: Adopt, event: Adopted) -> None:
     """Report a damaged or missing state, so that the syncer names the next peer or checkpoint, or a fresh opt_state."""
     if order.source == "peer":
-        core.send(StateUnusable, number=order.snapshot)  # the number of the request
+        core.send(StateUnusable, number=order.checkpoint)  # the number of the request
     elif order.source == "snapshot":  # a checkpoint
         if core.state.flags.tries_older_checkpoints:
-            core.send(StateUnusable, number=order.snapshot, snapshot=True, absent=event.absent)
+            core.send(StateUnusable, number=order.checkpoint, is_checkpoint=True, absent=event.absent)
         else:  # under older rules this was the last resort, so the learner starts with its fresh opt_state
             core.state.awaiting = False
 
@@ -197,7 +197,7 @@ def _complete_adoption(core: LearnerCore, order: Adopt, cause: tuple[int, int] |
         state_copy.on_renewed(core, event.digest)
     elif order.source == "own":  # the learner's whole state in a checkpoint
         state.restored = UNSET
-        core.record(Kind.RESTORED, cause, value=float(order.snapshot), step=state.n, digest=event.digest)
+        core.record(Kind.RESTORED, cause, value=float(order.checkpoint), step=state.n, digest=event.digest)
         core.send_metadata()
     elif order.source == "initial":
         core.record(Kind.STATE_ADOPTED, cause, reason="initial", step=state.n, digest=event.digest)
@@ -206,7 +206,7 @@ def _complete_adoption(core: LearnerCore, order: Adopt, cause: tuple[int, int] |
             Kind.STATE_ADOPTED,
             cause,
             reason="snapshot",
-            value=float(order.snapshot),
+            value=float(order.checkpoint),
             version=event.saved_step or UNSET,  # only an autosave has a saved step
             detail={"fragments": []},
             step=state.n,

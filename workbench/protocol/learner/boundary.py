@@ -73,7 +73,7 @@ def _count_step(core: LearnerCore, event: StepEnded) -> None:
     is_empty_step = state.has_ended_loop is True and event.tokens == 0
     if not is_empty_step and not math.isfinite(event.loss):
         state_copy.note_unsound(core, sound=False)
-    if state.spoilt:  # it holds NaN or infinity, or the syncer has asked for its replacement
+    if state.is_corrupt:  # it holds NaN or infinity, or the syncer has asked for its replacement
         state.healed = False  # so that the syncer does not pull a corrupt state
 
 
@@ -136,7 +136,7 @@ def finish_boundary(core: LearnerCore) -> None:
         return
     if state.adopting is not None:  # a state is being loaded; `adoption.on_adopted` will resume this boundary
         return
-    if state.spoilt:  # the corrupt state is replaced first
+    if state.is_corrupt:  # the corrupt state is replaced first
         start_adoption(core, Adopt(source=RENEWED), cause=None)
         return
 

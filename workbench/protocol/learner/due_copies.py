@@ -13,7 +13,7 @@ from workbench.protocol.messages import Pull
 
 def _due_at(state: LearnerState, g: int) -> int:
     fixed = state.fixed
-    return due_fragment(g, fixed.offsets, fixed.period) if fixed.captures_when_due else -1
+    return due_fragment(g, fixed.offsets, fixed.sync_interval) if fixed.captures_when_due else -1
 
 
 def step_starts(state: LearnerState) -> None:

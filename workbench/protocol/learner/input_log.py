@@ -37,7 +37,7 @@ class Begun(msgspec.Struct, tag="begun", gc=False):
     """First input of every process: its number, and the checkpoint of its counters (-1: none)."""
 
     number: int
-    snapshot: int
+    checkpoint: int = msgspec.field(name="snapshot")
 
 
 StoredInput = (

@@ -108,7 +108,7 @@ class PendingStateCopy(msgspec.Struct):
 class LearnerCheckpoint(msgspec.Struct):
     """A checkpoint that has reached this learner."""
 
-    snapshot: int  # its number
+    number: int = msgspec.field(name="snapshot")
     cause: tuple[int, int]  # the syncer's record of it
     marked: list[bool]  # for each channel, whether its MARKER has arrived
     taken: bool = False  # whether the state was recorded and copied
@@ -226,7 +226,7 @@ class LearnerState(msgspec.Struct):
     copies: dict[int, PendingStateCopy] = {}  # by the number of a peer's request, or the negative one of a checkpoint
     cut: LearnerCheckpoint | None = None  # checkpoint in progress
     healed: bool = False  # whether it may be merged: it has made a sound step with a base for every fragment
-    spoilt: bool = False
+    is_corrupt: bool = msgspec.field(default=False, name="spoilt")
     """Whether the learner must replace its state: it holds NaN or infinity, or the syncer asked for it."""
     renewal: int = 0  # number of the last renewal that the syncer asked for; 0 for none
 

@@ -47,11 +47,11 @@ def marker_came(core: LearnerCore, message: Marker) -> None:
     """Note a checkpoint's marker on one channel; the checkpoint is taken at the next boundary."""
     state = core.state
     cut = state.cut
-    if cut is None or cut.snapshot != message.snapshot:
-        if cut is not None and cut.snapshot > message.snapshot:  # of an abandoned checkpoint, on the slower channel
+    if cut is None or cut.number != message.checkpoint:
+        if cut is not None and cut.number > message.checkpoint:  # of an abandoned checkpoint, on the slower channel
             return
         _give_up(core)
-        cut = state.cut = LearnerCheckpoint(message.snapshot, (SYNCER, message.origin), [False, False])
+        cut = state.cut = LearnerCheckpoint(message.checkpoint, (SYNCER, message.origin), [False, False])
     cut.marked[message.channel] = True
     state.stopping = state.stopping or message.last
     send_what_is_acknowledged(core)
@@ -100,7 +100,7 @@ def _copy_for_peer(core: LearnerCore, joiner: int, request: CopyRequest) -> None
         detail={"base": list(state.base)},
     )
     state.copies[request.number] = PendingStateCopy(joiner, seq, state.n, list(state.base))
-    core.out.append(CopyState(request.number, snapshot=False))
+    core.out.append(CopyState(request.number, is_checkpoint=False))
     core.send_heartbeat()
 
 
@@ -109,19 +109,19 @@ def _take(core: LearnerCore, cut: LearnerCheckpoint) -> None:
     state = core.state
     cut.taken = True
     seq = core.record(
-        Kind.SNAPSHOT_RECORDED,
+        Kind.CHECKPOINT_RECORDED,
         cause=cut.cause,
-        value=float(cut.snapshot),
+        value=float(cut.number),
         step=state.n,
         global_step=state.g,
         detail={"base": list(state.base)},
     )
-    state.copies[-cut.snapshot] = PendingStateCopy(UNSET, seq, state.n, list(state.base), facts_of(state))
+    state.copies[-cut.number] = PendingStateCopy(UNSET, seq, state.n, list(state.base), facts_of(state))
     # A contribution in flight may yet be merged, and the fold after that needs its copy as the reference.
     captured = sorted({(p, c.step) for p, held in state.captures.items() for c in held if c.sent})
-    core.out.append(CopyState(-cut.snapshot, True, captured))
+    core.out.append(CopyState(-cut.number, True, captured))
     for channel in (CONTROL, BULK):
-        core.send(Mark, bulk=channel == BULK, snapshot=cut.snapshot, channel=channel, origin=seq)
+        core.send(Mark, bulk=channel == BULK, checkpoint=cut.number, channel=channel, origin=seq)
 
 
 def facts_of(state: LearnerState) -> dict[str, Any]:
@@ -139,7 +139,7 @@ def due_copies_in(facts: dict[str, Any]) -> dict[int, DueCopy]:
     return msgspec.convert(facts.get("due", {}), dict[int, DueCopy], str_keys=True)
 
 
-def restore(state: LearnerState, facts: dict[str, Any], snapshot: int) -> None:
+def restore(state: LearnerState, facts: dict[str, Any], checkpoint: int) -> None:
     """Give a new process its learner's counters from a checkpoint."""
     for name in RESTORED_FIELDS:
         value = facts[name]
@@ -148,7 +148,7 @@ def restore(state: LearnerState, facts: dict[str, Any], snapshot: int) -> None:
     captures = msgspec.convert(facts["captures"], dict[str, list[CapturedCopy]])
     state.captures = {int(p): copies for p, copies in captures.items()}
     state.due = due_copies_in(facts)
-    state.restored = snapshot
+    state.restored = checkpoint
 
 
 def release_what_is_behind(core: LearnerCore, given_up: bool = False) -> bool:
@@ -211,7 +211,7 @@ def send_what_is_acknowledged(core: LearnerCore) -> None:
         del state.copies[number]
         _send(core, number, copy)
     cut = state.cut
-    if cut is not None and cut.taken and all(cut.marked) and -cut.snapshot not in state.copies:
+    if cut is not None and cut.taken and all(cut.marked) and -cut.number not in state.copies:
         state.cut = None
 
 
@@ -220,7 +220,7 @@ def _send(core: LearnerCore, number: int, copy: PendingStateCopy) -> None:
     if number < 0 and state.cut is not None:
         copy.facts["in_flight"] = state.cut.in_flight
     fields = {name: getattr(copy, name) for name in ("step", "base", "digest", "nbytes", "origin", "facts", "handle")}
-    core.send(StateCopy, bulk=True, number=abs(number), snapshot=number < 0, copied=copy.seq, **fields)
+    core.send(StateCopy, bulk=True, number=abs(number), is_checkpoint=number < 0, copied=copy.seq, **fields)
 
 
 def forget_all(core: LearnerCore) -> None:
@@ -241,7 +241,7 @@ def _give_up(core: LearnerCore) -> None:
     cut = core.state.cut
     if cut is None:
         return
-    copy = core.state.copies.pop(-cut.snapshot, None)
+    copy = core.state.copies.pop(-cut.number, None)
     if copy is not None and copy.handle >= 0:
         core.out.append(Release(copy.handle))
     release_what_is_behind(core, given_up=True)
@@ -252,7 +252,7 @@ def note_unsound(core: LearnerCore, sound: bool) -> None:
     """Mark an unsound state (NaN or infinity), which the learner replaces at its next boundary."""
     state = core.state
     if not sound and state.flags.renews_corrupt_state and state.has_state:
-        state.spoilt = True
+        state.is_corrupt = True
 
 
 def on_renewed(core: LearnerCore, digest: int) -> None:
@@ -267,7 +267,7 @@ def on_renewed(core: LearnerCore, digest: int) -> None:
         tokens=sum(state.c_tokens),
         detail={"fragments": list(range(count))},
     )
-    state.spoilt = False
+    state.is_corrupt = False
     state.c_steps = [0] * count
     state.c_tokens = [0] * count
     state.published = PublishedCounters(state.n, [0] * count, [0] * count, state.total_tokens)

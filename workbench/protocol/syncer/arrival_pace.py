@@ -11,14 +11,14 @@ from workbench.protocol.syncer.state import Member, Round, RoundState, SyncerCor
 def local_steps(state: SyncerState, member: Member) -> int:
     """Return the steps in a learner's next contribution: H, or floor(H v_m / v_max) (DyLU, arXiv 2401.09135)."""
     if not state.fixed.dynamic_steps:
-        return state.fixed.period
+        return state.fixed.sync_interval
     fastest_ns = min(m.median_ns for m in state.members.values() if early_pulls.is_active(m))
-    return max(1, state.fixed.period * fastest_ns // max(member.median_ns, 1))
+    return max(1, state.fixed.sync_interval * fastest_ns // max(member.median_ns, 1))
 
 
 def _answer_limit_ns(state: SyncerState, member: Member) -> float:
-    # The learner holds the PULL for up to a period of steps before it answers.
-    return early_pulls.answer_limit_ns(state, member) + 2 * state.fixed.period * max(member.recent, default=0)
+    # The learner holds the PULL for up to a sync interval before it answers.
+    return early_pulls.answer_limit_ns(state, member) + 2 * state.fixed.sync_interval * max(member.recent, default=0)
 
 
 def _earliest_pull_at(state: SyncerState, member: Member) -> int | None:

@@ -71,14 +71,14 @@ def on_message(core: SyncerCore, event: Received) -> None:
         return
 
     core.merge_clock(message.clock)
-    is_checkpointing = core.state.snapshot is not None
+    is_checkpointing = core.state.checkpoint is not None
     if is_checkpointing and isinstance(message, msg.Metadata | msg.Fragment):
         checkpoints.note_in_flight(core, member, message)
     _dispatch_message(core, member, event)
 
 
 def _dispatch_message(core: SyncerCore, member: Member, event: Received) -> None:
-    """Pass an accepted message to the handler for its type; ``snapshot`` marks a state as part of a checkpoint."""
+    """Pass an accepted message to the handler for its type."""
     message = event.message
     if isinstance(message, msg.Metadata):
         membership.on_metadata(core, member, message)
@@ -89,7 +89,7 @@ def _dispatch_message(core: SyncerCore, member: Member, event: Received) -> None
     elif isinstance(message, msg.Refused):
         _on_pull_refused(core, member, message)
     elif isinstance(message, msg.StateCopy):
-        if message.snapshot:
+        if message.is_checkpoint:
             checkpoints.on_part_arrived(core, member, message)
         else:
             state_transfers.on_copy_arrived(core, member, message)
@@ -101,7 +101,7 @@ def _dispatch_message(core: SyncerCore, member: Member, event: Received) -> None
     elif isinstance(message, msg.Mark):
         checkpoints.on_marker(core, member, message)
     elif isinstance(message, msg.StateUnusable):
-        if message.snapshot:
+        if message.is_checkpoint:
             state_transfers.on_part_unusable(core, member, message)
         else:
             state_transfers.on_state_unusable(core, member, message)

@@ -64,9 +64,9 @@ def fallback_line(label: str, detail: Detail) -> str:
 
 def notice_of(record: Record) -> str:
     """Return the line for a checkpoint that failed, lacks a learner or cannot be used; "" for other records."""
-    if record.kind == Kind.SNAPSHOT_ABANDONED and record.reason != "run_ended":
+    if record.kind == Kind.CHECKPOINT_ABANDONED and record.reason != "run_ended":
         return f"checkpoint {record.value:.0f} failed: {why_given_up(record.reason, record.detail)}"
-    if record.kind == Kind.SNAPSHOT_COMPLETED and "late" in record.detail:
+    if record.kind == Kind.CHECKPOINT_COMPLETED and "late" in record.detail:
         labels = ", ".join(record.detail["late"])
         return f"checkpoint {record.value:.0f} is saved without {labels}: {why_without(record.detail)}"
     if record.kind == Kind.STATE_UNAVAILABLE and "checkpoint" in record.detail:

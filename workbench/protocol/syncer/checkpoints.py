@@ -37,22 +37,22 @@ STORED_PARTS_MAX = 3
 def on_request(core: SyncerCore, event: CheckpointRequested) -> None:
     """Handle a request for a checkpoint, which starts when no other is in progress."""
     if not core.state.ending:
-        core.state.snapshot_wanted = event.who
+        core.state.checkpoint_wanted = event.who
 
 
 def is_due(core: SyncerCore) -> bool:
     """Return whether a checkpoint is due, by request or by time."""
     state = core.state
     fixed = core.state.fixed
-    if state.snapshot_wanted:
+    if state.checkpoint_wanted:
         return True
     if not state.began or state.ending:
         return False
-    since = state.rounds_done - state.snapshot_merges
-    by_merges = 0 < fixed.snapshot_every_merges <= since
-    by_time = 0 < fixed.snapshot_every_ns <= core.now - state.snapshot_at
+    since = state.rounds_done - state.checkpoint_merges
+    by_merges = 0 < fixed.checkpoint_every_merges <= since
+    by_time = 0 < fixed.checkpoint_every_ns <= core.now - state.checkpoint_at
     if fixed.late_checkpoints:
-        by_merges = any(state.snapshot_merges < merges <= state.rounds_done for merges in fixed.late_checkpoints)
+        by_merges = any(state.checkpoint_merges < merges <= state.rounds_done for merges in fixed.late_checkpoints)
     return by_merges or by_time
 
 
@@ -65,7 +65,7 @@ def start_when_due(core: SyncerCore) -> None:
     committing = any(r.state == RoundState.COMMITTING for r in state.rounds.values())
     # That of a stop holds the last merge.
     is_too_late = bool(state.ending) and (state.save_until == UNSET or bool(state.rounds))
-    if state.snapshot is None and not (_waits_for_joiner(state) or is_too_late or committing) and is_due(core):
+    if state.checkpoint is None and not (_waits_for_joiner(state) or is_too_late or committing) and is_due(core):
         _start(core)
 
 
@@ -86,34 +86,34 @@ def _has_participants(state: SyncerState) -> bool:
 def last_sound(state: SyncerState) -> int:
     """Return the checkpoint that must outlast a full disk: the newest that no learner found damaged; -1 for none."""
     damaged = {number for member in state.members.values() for number in member.unusable_parts}
-    if state.snapshot_done not in damaged:
-        return state.snapshot_done
+    if state.checkpoint_done not in damaged:
+        return state.checkpoint_done
     stored = {number for numbers in state.stored_parts.values() for number in numbers}
-    return max(stored - damaged, default=state.snapshot_done)
+    return max(stored - damaged, default=state.checkpoint_done)
 
 
 def next_to_complete(state: SyncerState) -> int:
     """Return the number of the checkpoint in progress, or else of the next one."""
-    return state.snapshot_serial + 1 if state.snapshot is None else state.snapshot.number
+    return state.checkpoint_serial + 1 if state.checkpoint is None else state.checkpoint.number
 
 
 def _start(core: SyncerCore) -> None:
     state = core.state
-    state.snapshot_serial += 1
-    number = state.snapshot_serial
-    state.snapshot_wanted = ""
-    state.snapshot_at = core.now
-    state.snapshot_merges = state.rounds_done
+    state.checkpoint_serial += 1
+    number = state.checkpoint_serial
+    state.checkpoint_wanted = ""
+    state.checkpoint_at = core.now
+    state.checkpoint_merges = state.rounds_done
     manifest = manifest_of(state)
-    seq = core.record(Kind.SNAPSHOT_RECORDED, value=float(number), detail=manifest)
+    seq = core.record(Kind.CHECKPOINT_RECORDED, value=float(number), detail=manifest)
     parts = {m.learner: CheckpointParticipant(m.incarnation) for m in participants(state)}
-    state.snapshot = CheckpointInProgress(number, seq, core.now, manifest, parts)
+    state.checkpoint = CheckpointInProgress(number, seq, core.now, manifest, parts)
     core.out.append(TakeCheckpoint(number, list(state.versions), last_sound(state)))
     last = bool(state.ending)
     for learner in parts:
         member = state.members[learner]
         for channel in (CONTROL, BULK):  # messages keep their order only within a channel
-            core.send(member, Marker, bulk=channel == BULK, snapshot=number, channel=channel, origin=seq, last=last)
+            core.send(member, Marker, bulk=channel == BULK, checkpoint=number, channel=channel, origin=seq, last=last)
 
 
 def manifest_of(state: SyncerState) -> Detail:
@@ -127,9 +127,9 @@ def manifest_of(state: SyncerState) -> Detail:
     }
 
 
-def _part_of(core: SyncerCore, member: Member, snapshot: int) -> CheckpointParticipant | None:
-    checkpoint = core.state.snapshot
-    if checkpoint is None or checkpoint.number != snapshot or checkpoint.writing:
+def _part_of(core: SyncerCore, member: Member, number: int) -> CheckpointParticipant | None:
+    checkpoint = core.state.checkpoint
+    if checkpoint is None or checkpoint.number != number or checkpoint.writing:
         return None
     part = checkpoint.parts.get(member.learner)
     return part if part is not None and part.incarnation == member.incarnation else None
@@ -137,7 +137,7 @@ def _part_of(core: SyncerCore, member: Member, snapshot: int) -> CheckpointParti
 
 def on_marker(core: SyncerCore, member: Member, message: Mark) -> None:
     """Handle a learner's MARKER: later messages on this channel were sent after its state was taken."""
-    part = _part_of(core, member, message.snapshot)
+    part = _part_of(core, member, message.checkpoint)
     if part is not None:
         part.marked[message.channel] = True
         _write_when_whole(core)
@@ -146,7 +146,7 @@ def on_marker(core: SyncerCore, member: Member, message: Mark) -> None:
 def on_part_arrived(core: SyncerCore, member: Member, message: StateCopy) -> None:
     """Handle a learner's state; one that did not arrive whole does not count."""
     part = _part_of(core, member, message.number)
-    checkpoint = core.state.snapshot
+    checkpoint = core.state.checkpoint
     if part is None or checkpoint is None or part.kept:
         core.out.append(Release(message.handle))
         return
@@ -171,13 +171,13 @@ def on_part_arrived(core: SyncerCore, member: Member, message: StateCopy) -> Non
 def on_progress(core: SyncerCore, event: CheckpointPartProgressed) -> None:
     """Handle bytes of a learner's state: its time limit starts again."""
     for member in core.state.members.values():
-        if member.connection == event.connection and (part := _part_of(core, member, event.snapshot)):
+        if member.connection == event.connection and (part := _part_of(core, member, event.checkpoint)):
             part.progress_at = core.now
 
 
 def note_in_flight(core: SyncerCore, member: Member, message: Fragment | Metadata) -> None:
     """Note a message that was in flight when the syncer's state was taken."""
-    checkpoint = core.state.snapshot
+    checkpoint = core.state.checkpoint
     part = checkpoint.parts.get(member.learner) if checkpoint is not None else None
     channel = BULK if isinstance(message, Fragment) else CONTROL
     if checkpoint is None or part is None or part.marked[channel] or len(checkpoint.in_flight) >= IN_FLIGHT_MAX:
@@ -192,7 +192,7 @@ def note_in_flight(core: SyncerCore, member: Member, message: Fragment | Metadat
 
 def on_learner_lost(core: SyncerCore, learner: int) -> None:
     """Handle a lost participant: a sent state stays, else the checkpoint is taken without it, if others are left."""
-    checkpoint = core.state.snapshot
+    checkpoint = core.state.checkpoint
     if checkpoint is None or learner not in checkpoint.parts or checkpoint.writing:
         return
     if not _is_whole(checkpoint.parts[learner]):
@@ -208,7 +208,7 @@ def _is_whole(part: CheckpointParticipant) -> bool:
 
 
 def _write_when_whole(core: SyncerCore) -> None:
-    checkpoint = core.state.snapshot
+    checkpoint = core.state.checkpoint
     if checkpoint is None or checkpoint.writing or not all(map(_is_whole, checkpoint.parts.values())):
         return
     fault = inconsistency(checkpoint)
@@ -252,8 +252,8 @@ def whole_manifest(core: SyncerCore, checkpoint: CheckpointInProgress) -> dict[s
 
 def on_written(core: SyncerCore, event: CheckpointWritten) -> None:
     state = core.state
-    checkpoint = state.snapshot
-    if checkpoint is None or checkpoint.number != event.snapshot:
+    checkpoint = state.checkpoint
+    if checkpoint is None or checkpoint.number != event.checkpoint:
         return
     if event.reason:
         abandon(core, event.reason)
@@ -268,28 +268,28 @@ def on_written(core: SyncerCore, event: CheckpointWritten) -> None:
     if checkpoint.late:
         detail["late"] = {label_of(process_of(m)): cause for m, cause in sorted(checkpoint.late.items())}
         detail["limit_s"] = state.fixed.state_limit_ns / SECOND
-    core.record(Kind.SNAPSHOT_COMPLETED, value=float(checkpoint.number), digest=event.digest, detail=detail)
+    core.record(Kind.CHECKPOINT_COMPLETED, value=float(checkpoint.number), digest=event.digest, detail=detail)
     make_newest(state, checkpoint.number, detail["parts"])
     _over(core, checkpoint)
 
 
 def make_newest(state: SyncerState, number: int, parts: dict[str, int]) -> None:
     """Note a completed checkpoint, or a return to one; ``parts`` has the local step of each learner in it."""
-    state.snapshot_done = number
-    state.snapshot_steps = {int(m): step for m, step in parts.items()}
+    state.checkpoint_done = number
+    state.checkpoint_steps = {int(m): step for m, step in parts.items()}
     stored = {m: [older for older in numbers if older < number] for m, numbers in state.stored_parts.items()}
-    for learner in state.snapshot_steps:
+    for learner in state.checkpoint_steps:
         stored[learner] = [*stored.get(learner, ()), number][-STORED_PARTS_MAX:]
     state.stored_parts = stored
 
 
 def abandon(core: SyncerCore, reason: str, detail: AbandonedDetail | None = None) -> None:
     """Abandon the checkpoint; the previous one stays the newest."""
-    checkpoint = core.state.snapshot
+    checkpoint = core.state.checkpoint
     if checkpoint is None:
         return
     core.record(
-        Kind.SNAPSHOT_ABANDONED, value=float(checkpoint.number), reason=reason, detail=cast("Detail", detail or {})
+        Kind.CHECKPOINT_ABANDONED, value=float(checkpoint.number), reason=reason, detail=cast("Detail", detail or {})
     )
     core.out.append(DropCheckpoint(checkpoint.number))
     _over(core, checkpoint)
@@ -298,14 +298,14 @@ def abandon(core: SyncerCore, reason: str, detail: AbandonedDetail | None = None
 def _over(core: SyncerCore, checkpoint: CheckpointInProgress) -> None:
     for handle in checkpoint.handles:
         core.out.append(Release(handle))
-    core.state.snapshot = None
+    core.state.checkpoint = None
     state_transfers.checkpoint_over(core)
 
 
 def expire(core: SyncerCore) -> None:
     """Go on without the learners whose time is over; older rules abandon the checkpoint."""
     state = core.state
-    checkpoint = core.state.snapshot
+    checkpoint = core.state.checkpoint
     if checkpoint is None or checkpoint.writing:
         return
     late = {m: cause for m, (until, cause) in _deadlines(state, checkpoint).items() if core.now >= until}
@@ -339,7 +339,7 @@ def _leave_out(core: SyncerCore, checkpoint: CheckpointInProgress, causes: dict[
 
 def cut_short(core: SyncerCore, keeps_parts: bool) -> None:
     """End the wait for parts because the run ends; with ``keeps_parts`` those that are there are written."""
-    checkpoint = core.state.snapshot
+    checkpoint = core.state.checkpoint
     if checkpoint is None or checkpoint.writing:
         return
     whole = {learner: part for learner, part in checkpoint.parts.items() if _is_whole(part)}
@@ -353,15 +353,15 @@ def cut_short(core: SyncerCore, keeps_parts: bool) -> None:
 def wake_at(core: SyncerCore) -> int:
     """Return when the checkpoint times out, or when the next is due."""
     state = core.state
-    if state.snapshot is not None:
-        unanswered = (state.snapshot.started_at + state.fixed.state_limit_ns, "silent")
+    if state.checkpoint is not None:
+        unanswered = (state.checkpoint.started_at + state.fixed.state_limit_ns, "silent")
         return (
             FOREVER
-            if state.snapshot.writing
-            else min(_deadlines(state, state.snapshot).values(), default=unanswered)[0]
+            if state.checkpoint.writing
+            else min(_deadlines(state, state.checkpoint).values(), default=unanswered)[0]
         )
     if not _has_participants(state):
         return FOREVER
-    if state.began and state.fixed.snapshot_every_ns and not state.ending and not _waits_for_joiner(state):
-        return state.snapshot_at + state.fixed.snapshot_every_ns
+    if state.began and state.fixed.checkpoint_every_ns and not state.ending and not _waits_for_joiner(state):
+        return state.checkpoint_at + state.fixed.checkpoint_every_ns
     return FOREVER

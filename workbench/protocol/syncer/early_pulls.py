@@ -128,11 +128,11 @@ def _steps_ahead(state: SyncerState, needed_steps: float) -> float:
 
     An answer that cannot make this round aims at the first one that it can, so that it holds as many steps as possible.
     """
-    period = state.fixed.period
-    if needed_steps < period - 1 or needed_steps == math.inf:
+    sync_interval = state.fixed.sync_interval
+    if needed_steps < sync_interval - 1 or needed_steps == math.inf:
         return needed_steps
-    age = min((needed_steps + 1) // period, state.book.policy.max_staleness)
-    return max(needed_steps - age * period, 0.0)
+    age = min((needed_steps + 1) // sync_interval, state.book.policy.max_staleness)
+    return max(needed_steps - age * sync_interval, 0.0)
 
 
 def _is_holder(state: SyncerState, member: Member, round_: Round, now: int) -> bool:
@@ -157,7 +157,7 @@ def answer_deadline_ns(state: SyncerState, round_: Round, roster: Roster | None 
 
 def next_round(state: SyncerState, p: int) -> int:
     """Return the round of fragment ``p`` that is open, or opens next."""
-    unopened = state.next_t + (state.fixed.offsets[p] - state.next_t) % state.fixed.period
+    unopened = state.next_t + (state.fixed.offsets[p] - state.next_t) % state.fixed.sync_interval
     return next((round_.t for round_ in state.rounds.values() if round_.p == p), unopened)
 
 

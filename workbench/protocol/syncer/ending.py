@@ -26,7 +26,7 @@ def on_stop(core: SyncerCore, event: StopRequested) -> None:
         return
     saves = bool(event.save_within_ns) and state.flags.checkpoint_at_stop and state.rounds_done > 0
     if saves:
-        state.snapshot_wanted = "stop"
+        state.checkpoint_wanted = "stop"
         state.save_until = min(core.now + event.save_within_ns, FOREVER)
     _begin(core, event.reason)
     checkpoints.cut_short(core, keeps_parts=False)
@@ -52,7 +52,7 @@ def advance(core: SyncerCore) -> None:
     if not state.ending and (reason := budget.reached(state, core.now)):
         saves = state.saves_at_end is True
         if saves:  # the code after a script's loop runs on this machine, and needs a learner's state
-            state.snapshot_wanted = "stop"
+            state.checkpoint_wanted = "stop"
             state.save_until = FOREVER
         _begin(core, reason)
         checkpoints.cut_short(core, keeps_parts=state.flags.checkpoint_outlasts_late and not saves)
@@ -68,7 +68,7 @@ def advance(core: SyncerCore) -> None:
         _dismiss_learners(core)
     # Learners send their last records as they leave, so the syncer waits for them, but not for ever.
     has_learners = any(member.connected for member in state.members.values())
-    busy = has_learners or bool(state.rounds) or state.snapshot is not None
+    busy = has_learners or bool(state.rounds) or state.checkpoint is not None
     if not busy or core.now >= wake_at(state):
         if state.write_until != UNSET:
             checkpoints.abandon(core, "unwritten")
@@ -80,14 +80,14 @@ def advance(core: SyncerCore) -> None:
 def _needs_learners(core: SyncerCore) -> bool:
     """Return whether the checkpoint of a stop has yet to begin, or to get its parts."""
     state = core.state
-    if state.snapshot_wanted:
+    if state.checkpoint_wanted:
         return core.now < state.save_until and any(checkpoints.participants(state))
-    return state.snapshot is not None and not state.snapshot.writing
+    return state.checkpoint is not None and not state.checkpoint.writing
 
 
 def _dismiss_learners(core: SyncerCore) -> None:
     state = core.state
-    state.snapshot_wanted = ""
+    state.checkpoint_wanted = ""
     state.save_until = UNSET
     state.ending_until = core.now + state.fixed.heartbeat_limit_ns
     _await_write(core)
@@ -105,6 +105,6 @@ def wake_at(state: SyncerState) -> int:
     """Return when the present wait of an ending run is over [ns]."""
     if state.save_until != UNSET:
         return state.save_until
-    if state.snapshot is not None and state.write_until != UNSET:
+    if state.checkpoint is not None and state.write_until != UNSET:
         return state.write_until
     return state.ending_until

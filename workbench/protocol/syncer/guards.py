@@ -385,7 +385,7 @@ def release_if_recovered(core: SyncerCore, member: Member) -> None:
 
     # Exponential back-off for a learner that is refused again after each return: 0, 1, 3, 7 sync intervals.
     doublings = min(member.relapses - 1, RELAPSES_MAX)
-    quarantine_steps = core.state.fixed.period * (2**doublings - 1)
+    quarantine_steps = core.state.fixed.sync_interval * (2**doublings - 1)
     if member.n >= member.kept_since + quarantine_steps:  # local steps, now and at the quarantine's start
         _change_quarantine(core, member, quarantined=False, who=GUARD, reason=HEALED)
 

@@ -66,7 +66,7 @@ def is_over(state: SyncerState) -> bool:
     if not isinstance(state.loop_end, int):
         return False
     if state.fixed.pace == "steps":
-        return is_last_round(state, state.closed_below - state.fixed.period)
+        return is_last_round(state, state.closed_below - state.fixed.sync_interval)
     # Other rounds have no step. A learner that is more than an empty step beyond the end has not left its loop.
     members = [member for member in state.members.values() if member.connected]
     ending = [member for member in members if member.g <= state.loop_end + 1]

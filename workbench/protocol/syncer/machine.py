@@ -144,7 +144,7 @@ class SyncerMachine:
             state.finished = False  # it may have been shut down gracefully
             if cut is None:
                 state.resumed_from = -1  # no checkpoint
-        state.snapshot_at = now  # the interval to the next checkpoint starts again
+        state.checkpoint_at = now  # the interval to the next checkpoint starts again
 
         if cut is not None:
             _record_rollback(core, cut, aborted)

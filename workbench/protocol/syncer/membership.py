@@ -158,7 +158,7 @@ def _welcome(core: SyncerCore, member: Member, rejoin: bool, origin: int) -> Non
         rejoin=rejoin,
         origin=origin,
         source=member.source,
-        snapshot=state.resumed_from if member.source == "own" else state_transfers.checkpoint_for(state, member),
+        checkpoint=state.resumed_from if member.source == "own" else state_transfers.checkpoint_for(state, member),
         rules=state.rules,
     )
 

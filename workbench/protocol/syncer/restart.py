@@ -187,7 +187,7 @@ def chosen_cut(cuts: Cuts, checkpoint: int = -1) -> CheckpointCut | None:
 
 
 def _note_cut(cuts: Cuts, record: Record) -> None:
-    if record.kind == Kind.SNAPSHOT_COMPLETED:
+    if record.kind == Kind.CHECKPOINT_COMPLETED:
         number = int(record.value)
         detail = record.detail
         cuts[number] = {
@@ -229,7 +229,7 @@ def _go_back(restoring: RecoveryState, cut: CheckpointCut, epoch: int) -> None:
         member.last_step = steps.get(learner, 0)
     state.resumed_from = cut["snapshot"]
     checkpoints.make_newest(state, cut["snapshot"], cut["parts"])
-    state.snapshot_merges = state.rounds_done
+    state.checkpoint_merges = state.rounds_done
 
 
 def _learner_record(state: SyncerState, record: Record) -> None:
@@ -251,7 +251,7 @@ def _apply(restoring: RecoveryState, record: Record) -> None:
     if kind in _CHECKPOINT_KINDS and record.process == SYNCER:
         _apply_checkpoint(restoring, record)
         _note_cut(restoring.cuts, record)
-    elif kind == Kind.SNAPSHOT_RECORDED and state.budget is not None:
+    elif kind == Kind.CHECKPOINT_RECORDED and state.budget is not None:
         _apply_learner_part(restoring, record)
     elif kind == Kind.ROUNDS_BEGAN:
         state.began = True
@@ -314,18 +314,18 @@ def _apply_buffer(state: SyncerState, record: Record) -> None:
         state.member(learner_of(record.peer)).reserved.pop(record.fragment, None)
 
 
-_CHECKPOINT_KINDS = (Kind.SNAPSHOT_RECORDED, Kind.SNAPSHOT_COMPLETED, Kind.SYNCER_STARTED)
+_CHECKPOINT_KINDS = (Kind.CHECKPOINT_RECORDED, Kind.CHECKPOINT_COMPLETED, Kind.SYNCER_STARTED)
 
 
 def _apply_checkpoint(restoring: RecoveryState, record: Record) -> None:
     """Handle records of started and complete checkpoints, and of a return to one."""
     state = restoring.state
-    if record.kind == Kind.SNAPSHOT_RECORDED:
-        state.snapshot_serial = int(record.value)
-        state.snapshot_merges = state.rounds_done
+    if record.kind == Kind.CHECKPOINT_RECORDED:
+        state.checkpoint_serial = int(record.value)
+        state.checkpoint_merges = state.rounds_done
         # Encoded, which makes a deep copy: later records go on changing the state.
-        restoring.kept[state.snapshot_serial] = msgspec.msgpack.encode((state, restoring.fragments))
-    elif record.kind == Kind.SNAPSHOT_COMPLETED:
+        restoring.kept[state.checkpoint_serial] = msgspec.msgpack.encode((state, restoring.fragments))
+    elif record.kind == Kind.CHECKPOINT_COMPLETED:
         checkpoints.make_newest(state, int(record.value), record.detail["parts"])
     else:
         _started(restoring, record)

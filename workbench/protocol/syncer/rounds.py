@@ -76,7 +76,7 @@ def open_rounds(core: SyncerCore) -> bool:
         while state.version_rounds[state.next_p] >= state.next_t:  # a restored checkpoint has merged it already
             state.next_t, state.next_p = state.fixed.round_after(state.next_t)
 
-        fragments_previous_round = state.next_t - state.fixed.period  # one sync interval earlier
+        fragments_previous_round = state.next_t - state.fixed.sync_interval  # one sync interval earlier
         if loop_end.is_last_round(state, fragments_previous_round):  # the script's loop has ended
             state.renew_closed_below()
             break
@@ -115,7 +115,7 @@ def skip_backlog(core: SyncerCore) -> None:
     Only whole sync intervals are skipped, which keeps the order of the fragments.
     """
     state = core.state
-    sync_interval = state.fixed.period
+    sync_interval = state.fixed.sync_interval
     pace_step = admission.pace_step(state, core.roster)  # the global step that a quorum has reached
     reached_step = min(pace_step, loop_end.last_step(state))
     skipped_intervals = (reached_step - state.next_t) // sync_interval

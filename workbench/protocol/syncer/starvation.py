@@ -51,7 +51,7 @@ class _RoundTripEstimate(NamedTuple):
 def count_missed_round(core: SyncerCore, round_: Round) -> None:
     """Count a closing round for each healthy learner that it left out; report those that have missed 2 H in a row."""
     state = core.state
-    rounds_until_report = 2 * state.fixed.period
+    rounds_until_report = 2 * state.fixed.sync_interval
     contributors = set(round_.merging)
     for member in state.members.values():
         if member.learner in contributors:
@@ -171,7 +171,7 @@ def _describe_remedy(core: SyncerCore, member: Member, cause: str) -> str:
 def _propose_staleness_bound(state: SyncerState, round_trip_steps: float) -> str:
     """Return the remedy for a learner that is pulled early already: a larger ``max_staleness``, if that would help."""
     max_staleness = state.book.policy.max_staleness
-    expected_staleness = math.ceil(round_trip_steps / state.fixed.period)
+    expected_staleness = math.ceil(round_trip_steps / state.fixed.sync_interval)
     if state.flags.remedies_name_late_merges and max_staleness > expected_staleness:
         return "a larger period, or a smaller codec"
 
@@ -187,13 +187,13 @@ def _propose_longer_rounds(state: SyncerState, round_trip_steps: float) -> list[
         wait_steps /= policy.grace_gamma
     overlap = math.ceil(wait_steps)
     # Before the fragment's next round, the learner must receive the UPDATE, make a step, and report it.
-    period = math.ceil(overlap + round_trip_steps) + 1
+    sync_interval = math.ceil(overlap + round_trip_steps) + 1
 
     changes = []
     if overlap > state.fixed.overlap:
         changes.append(f"overlap = {overlap}")
-    if period > state.fixed.period:
-        changes.append(f"period = {period}")
+    if sync_interval > state.fixed.sync_interval:
+        changes.append(f"period = {sync_interval}")
     if policy.grace not in ("adaptive", "all"):
         changes.append("grace = adaptive")
     return changes
@@ -210,7 +210,7 @@ def _estimate_round_trip(core: SyncerCore, member: Member) -> _RoundTripEstimate
         return _RoundTripEstimate(steps=member.send_ema / step_ns)
 
     # It has confirmed no UPDATE within a sync interval. If its steps are too quick to explain that, its link is slow.
-    sync_interval = core.state.fixed.period
+    sync_interval = core.state.fixed.sync_interval
     if member.step_ema < step_ns * sync_interval / 2:
         return _RoundTripEstimate(steps=float(sync_interval), is_lower_bound=True)
     return None

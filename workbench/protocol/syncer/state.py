@@ -344,7 +344,19 @@ def new_member(learner: int, fragments: int) -> Member:
     )
 
 
-class SyncerState(msgspec.Struct):
+_STORED_NAMES = {
+    "checkpoint": "snapshot",
+    "checkpoint_wanted": "snapshot_wanted",
+    "checkpoint_serial": "snapshot_serial",
+    "checkpoint_done": "snapshot_done",
+    "checkpoint_steps": "snapshot_steps",
+    "checkpoint_at": "snapshot_at",
+    "checkpoint_merges": "snapshot_merges",
+}
+"""Fields of `SyncerState` that have another name in its files."""
+
+
+class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
     """Complete state of the syncer machine. The lists from ``versions`` to ``outer_revision`` are by fragment."""
 
     fixed: FixedSettings  # the settings that cannot change during the run
@@ -378,13 +390,13 @@ class SyncerState(msgspec.Struct):
     xi_sync_known: bool = False
     transfers: dict[int, StateTransfer] = {}  # states on their way, by joiner
     transfer_serial: int = 0  # number of the last request
-    snapshot: CheckpointInProgress | None = None  # the checkpoint in progress
-    snapshot_wanted: str = ""  # author of a request for another one; "" without a request
-    snapshot_serial: int = 0  # number of the last started one
-    snapshot_done: int = -1  # newest complete one, -1 for none
-    snapshot_steps: dict[int, int] = {}  # local steps of the learners in it
-    snapshot_at: int = 0  # start of the last one
-    snapshot_merges: int = 0  # `rounds_done` at that time
+    checkpoint: CheckpointInProgress | None = None  # the checkpoint in progress
+    checkpoint_wanted: str = ""  # author of a request for another one; "" without a request
+    checkpoint_serial: int = 0  # number of the last started one
+    checkpoint_done: int = -1  # newest complete one, -1 for none
+    checkpoint_steps: dict[int, int] = {}  # local steps of the learners in it
+    checkpoint_at: int = 0  # start of the last one
+    checkpoint_merges: int = 0  # `rounds_done` at that time
     resumed_from: int = -1  # checkpoint to which this epoch returned, -1 for none
     added: list[int] = []  # learners that were added during the run
     removed: list[int] = []  # learners that are gone for good
@@ -541,12 +553,12 @@ def shift(state: SyncerState, gap: int, heard_least: int = NEVER) -> None:
         for name in names:
             setattr(owner, name, moved(getattr(owner, name)))
 
-    move(state, "start_until", "short_since", "ending_until", "next_beat", "snapshot_at", "save_until", "write_until")
+    move(state, "start_until", "short_since", "ending_until", "next_beat", "checkpoint_at", "save_until", "write_until")
     if state.closing is not msgspec.UNSET:
         move(state.closing, "since", "stopped_at")
-    if state.snapshot is not None:
-        move(state.snapshot, "started_at")
-        for part in state.snapshot.parts.values():
+    if state.checkpoint is not None:
+        move(state.checkpoint, "started_at")
+        for part in state.checkpoint.parts.values():
             move(part, "progress_at")
     for transfer in state.transfers.values():
         move(transfer, "asked_at")

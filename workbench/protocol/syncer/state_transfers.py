@@ -47,16 +47,16 @@ def choose_source(core: SyncerCore, member: Member, message: Join | None) -> Non
 def own_checkpoint(state: SyncerState, learner: int) -> int:
     """Return the checkpoint from whose part a learner's next process can go on after a rollback, -1 for none."""
     member = state.members.get(learner)
-    if member is None or state.resumed_from != state.snapshot_done:
+    if member is None or state.resumed_from != state.checkpoint_done:
         return -1
-    return state.resumed_from if state.snapshot_steps.get(learner) == member.last_step else -1
+    return state.resumed_from if state.checkpoint_steps.get(learner) == member.last_step else -1
 
 
 def _without_peer(core: SyncerCore, learner: int) -> str:
     state = core.state
     if state.flags.tries_older_checkpoints:
         return "snapshot" if checkpoint_for(state, state.members[learner]) >= 0 else "initial"
-    return "snapshot" if learner in state.snapshot_steps else "initial"
+    return "snapshot" if learner in state.checkpoint_steps else "initial"
 
 
 def on_autosave_offered(core: SyncerCore, event: AutosaveOffered) -> None:
@@ -65,14 +65,14 @@ def on_autosave_offered(core: SyncerCore, event: AutosaveOffered) -> None:
     state.autosaved = {
         learner: state.members[learner].last_step
         for learner, step in event.steps.items()
-        if learner in state.members and step > state.snapshot_steps.get(learner, 0)
+        if learner in state.members and step > state.checkpoint_steps.get(learner, 0)
     }
 
 
 def checkpoint_for(state: SyncerState, member: Member) -> int:
     """Return the checkpoint from which a learner without a peer takes its opt_state, -1 for none."""
     if not state.flags.tries_older_checkpoints:
-        return state.snapshot_done
+        return state.checkpoint_done
     # Only until its next step: from then on, the content of the autosave depends on wall time.
     if (state.autosaved or {}).get(member.learner) == member.last_step and AUTOSAVE not in member.unusable_parts:
         return AUTOSAVE
@@ -123,7 +123,7 @@ def _donors(core: SyncerCore, joiner: int, tried: list[int]) -> list[Member]:
     candidates = [member for member in untried if _has_usable_state(state, member) and not member.stalled]
 
     # The state of a learner that is still sending its part of a checkpoint would queue behind that.
-    parts = state.snapshot.parts if state.snapshot is not None else {}
+    parts = state.checkpoint.parts if state.checkpoint is not None else {}
     sending = {learner for learner, part in parts.items() if part.progress_at != UNSET and not part.kept}
     requests = Counter[int]()
     if state.flags.spreads_state_requests:
@@ -151,7 +151,7 @@ def _ask_next(core: SyncerCore, transfer: StateTransfer, timed_out: bool = False
     if transfer.is_copying:
         transfer.is_copying = False
     _restart_limit(core, transfer)
-    if state.snapshot is not None and not (state.snapshot.writing or state.flags.checkpoint_in_background):
+    if state.checkpoint is not None and not (state.checkpoint.writing or state.flags.checkpoint_in_background):
         return
     donors = _donors(core, transfer.joiner, transfer.tried) or _silent_donors(state, transfer)
     if not donors:
@@ -199,7 +199,7 @@ def still_waits(core: SyncerCore, member: Member) -> None:
 
 def send_begin(core: SyncerCore, member: Member) -> None:
     origin = max(member.begin_seq, member.joined_seq)
-    core.send(member, Begin, source=member.source, snapshot=checkpoint_for(core.state, member), origin=origin)
+    core.send(member, Begin, source=member.source, checkpoint=checkpoint_for(core.state, member), origin=origin)
 
 
 def on_state_copied(core: SyncerCore, member: Member, number: int) -> None:

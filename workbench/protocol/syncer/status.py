@@ -109,7 +109,12 @@ class LearnerStatus(msgspec.Struct):
     where: str = ""
 
 
-CHECKPOINT_KINDS = (Kind.SNAPSHOT_RECORDED, Kind.SNAPSHOT_COMPLETED, Kind.SNAPSHOT_ABANDONED, Kind.STATE_UNAVAILABLE)
+CHECKPOINT_KINDS = (
+    Kind.CHECKPOINT_RECORDED,
+    Kind.CHECKPOINT_COMPLETED,
+    Kind.CHECKPOINT_ABANDONED,
+    Kind.STATE_UNAVAILABLE,
+)
 RECENT_CHECKPOINTS = 8
 """Checkpoints whose results, times and notices are kept."""
 
@@ -248,14 +253,14 @@ class StatusTracker(msgspec.Struct):
         notice = notice_of(record)
         if notice:
             self.checkpoint_notices = _most_recent(self.checkpoint_notices | {record.seq: notice})
-        if record.kind == Kind.SNAPSHOT_RECORDED:
+        if record.kind == Kind.CHECKPOINT_RECORDED:
             self.checkpoint_began_s = record.time_ns / 1e9
-        elif record.kind == Kind.SNAPSHOT_COMPLETED:
+        elif record.kind == Kind.CHECKPOINT_COMPLETED:
             self.checkpoint_cuts_s = _most_recent(self.checkpoint_cuts_s | {number: self.checkpoint_began_s})
             self.checkpoint_took_s = record.time_ns / 1e9 - self.checkpoint_began_s
             self.checkpoint_failed = ""
             self._note_result(number, None)
-        elif record.kind == Kind.SNAPSHOT_ABANDONED:
+        elif record.kind == Kind.CHECKPOINT_ABANDONED:
             self.checkpoint_failed = notice or self.checkpoint_failed  # one that the end cut short mends nothing
             self._note_result(number, why_given_up(record.reason, record.detail))
 
@@ -266,20 +271,20 @@ class StatusTracker(msgspec.Struct):
     def checkpoint_status(self, state: SyncerState, now: int, autosave_s: float = 0.0) -> CheckpointStatus:
         """Return how well the run is protected at a time of the syncer's clock [ns] (docs/reference/status.md)."""
         now_s = now / 1e9
-        number = state.snapshot_done
+        number = state.checkpoint_done
         running_s = 0.0 if self.began_s is None else max(now_s - self.began_s, 0.0)
         cut_s = self.checkpoint_cuts_s.get(number)
         if state.resumed_from == number >= 0:  # all that the run did between that cut and the resume is rolled back
             cut_s = self.resumed_at_s
         age_s = None if cut_s is None else max(now_s - cut_s, 0.0)
         interval_s = _checkpoint_interval_s(state, running_s, autosave_s)
-        lacking = [m for m in expected_learners(state) if number >= 0 and m not in state.snapshot_steps]
+        lacking = [m for m in expected_learners(state) if number >= 0 and m not in state.checkpoint_steps]
         return {
             "number": number if number >= 0 else None,
             "age_s": age_s,
             "unprotected_s": running_s if age_s is None else age_s,
             "due_s": None if interval_s is None else max(interval_s, self.checkpoint_took_s) + self.checkpoint_took_s,
-            "saving": None if state.snapshot is None else state.snapshot.number,
+            "saving": None if state.checkpoint is None else state.checkpoint.number,
             "without": [label_of(process_of(m)) for m in lacking],
             "failed": self.checkpoint_failed,
             "cuts_s": {str(number): cut_s for number, cut_s in self.checkpoint_cuts_s.items()},
@@ -412,7 +417,7 @@ def _most_recent(by_number: dict[int, Any]) -> dict[int, Any]:
 def _checkpoint_interval_s(state: SyncerState, running_s: float, autosave_s: float) -> float | None:
     """Return the time between two checkpoints, by the mean rate of merges if these are counted; None without one."""
     fixed = state.fixed
-    intervals_s = [interval_s for interval_s in (fixed.snapshot_every_ns / 1e9, autosave_s) if interval_s]
-    if fixed.snapshot_every_merges:
-        intervals_s.append(fixed.snapshot_every_merges * running_s / max(state.rounds_done, 1))
+    intervals_s = [interval_s for interval_s in (fixed.checkpoint_every_ns / 1e9, autosave_s) if interval_s]
+    if fixed.checkpoint_every_merges:
+        intervals_s.append(fixed.checkpoint_every_merges * running_s / max(state.rounds_done, 1))
     return min(intervals_s, default=None)

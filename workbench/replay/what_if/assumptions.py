@@ -68,10 +68,10 @@ def assumptions(
 
 def _learning_rates(parent: ParentRun, changes: Changes) -> Iterator[Caveat]:
     config = changes.config
-    if not sets_lr_schedule(config) or config.inner.schedule == "constant" or follows_budget(config, parent.rules):
+    if not sets_lr_schedule(config) or config.inner.lr_schedule == "constant" or follows_budget(config, parent.rules):
         return
     has_rounds = is_limit(config.rounds)
-    if not has_rounds and not config.inner.horizon:  # the schedule has no end, as in the parent
+    if not has_rounds and not config.inner.decay_steps:  # the schedule has no end, as in the parent
         return
 
     kept_steps = horizon_of(config)
@@ -166,7 +166,7 @@ def _changed_bytes(measured: MeasuredRun, parent: RunConfig, changes: Changes) -
 
 
 def _chance(measured: MeasuredRun, parent: RunConfig, time_s: float) -> Iterator[Caveat]:
-    if parent.virtual.loss:
+    if parent.virtual.packet_loss:
         yield Caveat("assumed_packet_loss", "messages are lost at the parent's rate, but not the same ones")
     if measured.has_pending_faults and time_s > (1 + NOTICEABLE) * measured.time_s:
         yield Caveat(

@@ -221,7 +221,7 @@ VALUES: dict[Kind, frozenset[str]] = {
     Kind.RESTORED: frozenset({"digest"}),
     Kind.STATE_LEFT: frozenset({"digest"}),
     Kind.STATE_SENT: frozenset({"digest"}),
-    Kind.SNAPSHOT_COMPLETED: frozenset({"digest", "detail"}),
+    Kind.CHECKPOINT_COMPLETED: frozenset({"digest", "detail"}),
     Kind.STEP_ENDED: frozenset({"value", "detail"}),
     Kind.UPDATE_FOLDED: frozenset({"steps", "tokens", "value", "reason"}),
     Kind.FRAGMENT_CAPTURED: frozenset({"steps", "tokens", "digest", "value"}),  # the value is the codec's error
@@ -367,13 +367,14 @@ def chosen(
         if not matching:
             raise ConfigError(
                 f"without = {name!r}: the tape has no such fault; allowed: its number, a kind (kill), a kind at a "
-                f"learner (kill:2), or a setting that was changed live; {_known([*injected, *live_changes])}"
+                "learner (kill:2), or a setting that was changed live; "
+                f"{_describe_incidents([*injected, *live_changes])}"
             )
         by_number.update({s.number: s for s in matching})
     return list(by_number.values())
 
 
-def _known(injected: Sequence[RecordedFault | RecordedChange]) -> str:
+def _describe_incidents(injected: Sequence[RecordedFault | RecordedChange]) -> str:
     more = f" and {len(injected) - SHOWN} more" if len(injected) > SHOWN else ""
     return f"the tape has {'; '.join(s.name.stored for s in injected[:SHOWN]) or 'none'}{more}"
 
@@ -385,7 +386,7 @@ def _check_moved(
     last = (parent.ended_ns - parent.began_ns) / SECOND
     for number, seconds in moved.items():
         if all(s.number != number for s in injected):
-            raise ConfigError(f"moved: there is no fault {number}; {_known(injected)}")
+            raise ConfigError(f"moved: there is no fault {number}; {_describe_incidents(injected)}")
         if any(s.number == number for s in removed):
             raise ConfigError(f"fault {number} is both removed and moved; leave one of the two out")
         if not 0.0 <= seconds <= last:

@@ -94,7 +94,7 @@ class RecordedDurations(Durations):
         """Epochs in the order in which they are asked."""
         return (self.measured, *reversed(self.by_epoch))
 
-    def _known(self, kind: str, learner: int, key: Hashable) -> int | None:
+    def _find_measured_ns(self, kind: str, learner: int, key: Hashable) -> int | None:
         """Return a duration of this epoch, or else the latest one with this key."""
         for measured in self._epochs:
             duration = measured.tables[kind].get((learner, key))
@@ -124,7 +124,7 @@ class RecordedDurations(Durations):
 
     def pause_ns(self, learner: int, n: int) -> int:
         """Return the time before local step ``n`` begins; the learner's smallest if it is missing."""
-        known = self._known("pause", learner, n)
+        known = self._find_measured_ns("pause", learner, n)
         return known if known is not None else min(self.measured.pool("pause", learner), default=0)
 
     def delay_ns(self, count: int) -> int:
@@ -139,11 +139,11 @@ class RecordedDurations(Durations):
         kind = "adopt" if source in ("initial", "own") else "taken"
         return self._of(kind, learner, self.measured.number(learner, number))
 
-    def copy_ns(self, learner: int, number: int, snapshot: bool) -> int:
-        return self._of("copy", learner, (int(snapshot), number))
+    def copy_ns(self, learner: int, number: int, is_checkpoint: bool) -> int:
+        return self._of("copy", learner, (int(is_checkpoint), number))
 
-    def write_ns(self, snapshot: int) -> int:
-        return self._of("write", -1, snapshot)
+    def write_ns(self, checkpoint: int) -> int:
+        return self._of("write", -1, checkpoint)
 
     def merge_ns(self, fragment: int, round_: int) -> int:
         return int(self._merge_ratio * self._of("merge", -1, (fragment, round_)))
@@ -162,11 +162,11 @@ class RecordedDurations(Durations):
         return self.measured.hand_offs_ns.get(origin, 0)
 
     def gone_ns(self, learner: int, number: int, count: int) -> int:
-        known = self._known("gone", learner, number)
+        known = self._find_measured_ns("gone", learner, number)
         return self.measured.delay_ns if known is None else known
 
     def ended_ns(self, learner: int, number: int) -> int:
-        return self._known("ended", learner, number) or 0
+        return self._find_measured_ns("ended", learner, number) or 0
 
     def late_ns(self, rounds: Sequence[int]) -> int:
         """Return how late the syncer wakes at the end of a grace window; the median if the tape's round has none."""
@@ -188,7 +188,7 @@ class RecordedDurations(Durations):
                 return self._of("meta", learner, message.n)
             case msg.Fragment() | msg.Refused():
                 return self._of("up", learner, message.round)
-            case msg.StateCopy(snapshot=False):
+            case msg.StateCopy(is_checkpoint=False):
                 return self._of("state", learner, (0, message.number))
             case msg.Pull():
                 return self._of("down", learner, message.round)
@@ -208,7 +208,7 @@ class RecordedDurations(Durations):
         if (redrawn := self._redraw(kind, learner, key)) is not None:
             return redrawn
         is_cut_off = kind == "step" and (learner, key, self.numbers.get(learner, 1)) in self.measured.cut_off
-        known = None if is_cut_off else self._known(kind, learner, key)
+        known = None if is_cut_off else self._find_measured_ns(kind, learner, key)
         if known is not None:
             return known
         self.drawn[kind] += 1

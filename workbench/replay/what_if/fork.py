@@ -194,9 +194,9 @@ class _WorldBuilder:
             self._starting(process, begun[-1])
 
     def _starting(self, process: VirtualLearner, incarnation: RecordedIncarnation) -> None:
-        if incarnation.snapshot >= 0:
-            facts = self.numbers.facts(incarnation.snapshot, process.learner)
-            state_copy.restore(process.machine.state, facts, incarnation.snapshot)
+        if incarnation.checkpoint >= 0:
+            facts = self.numbers.facts(incarnation.checkpoint, process.learner)
+            state_copy.restore(process.machine.state, facts, incarnation.checkpoint)
         at = incarnation.started_ns + self.times.start_ns(process.learner, incarnation.number)
         self._later(at, lifecycle.wake_up_learner, self.world, process)
 
@@ -437,7 +437,7 @@ class _WorldBuilder:
 
     def _checkpoint(self) -> None:
         """Add a checkpoint whose parts have arrived and that is not on disk yet."""
-        begun = {a.snapshot for a in self.branch.actions if isinstance(a, act.WriteCheckpoint)}
+        begun = {a.checkpoint for a in self.branch.actions if isinstance(a, act.WriteCheckpoint)}
         for number, (since, order) in self.replay.writing.items():
             if number not in begun:
                 at = since + self.times.write_ns(number)
@@ -457,7 +457,7 @@ class _WorldBuilder:
                 if message is not None:
                     self._later(item.time_ns, virtual.arrive_up, world, event.connection, message)
                 if isinstance(message, Fragment | StateCopy):
-                    is_state = isinstance(message, StateCopy) and not message.snapshot
+                    is_state = isinstance(message, StateCopy) and not message.is_checkpoint
                     report_until(world, event.connection, TO_SYNCER, item.time_ns, is_state)
             elif isinstance(event, ev.Disconnected) and self._closed_before(event.connection):
                 self._later(item.time_ns, world.give, world.syncer, event)

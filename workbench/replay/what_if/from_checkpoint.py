@@ -41,20 +41,20 @@ NOT_STORED = None
 class CheckpointBackend(JaxBackend):
     """Arithmetic that is idle until the syncer takes the checkpoint of ``start``, and then has its state.
 
-    Checkpoints up to that one are listed in ``snapshots`` as from the start, but read from the parent's folder.
+    Checkpoints up to that one are listed in ``checkpoints`` as from the start, but read from the parent's folder.
     """
 
-    snapshots: TemporaryCheckpointStore
+    checkpoints: TemporaryCheckpointStore
 
     def __init__(
         self,
         config: RunConfig,
         program: Program,
-        snapshots: TemporaryCheckpointStore,
+        checkpoints: TemporaryCheckpointStore,
         stored: StoredCheckpoints,
         start: CheckpointStart,
     ) -> None:
-        super().__init__(config, program, snapshots)
+        super().__init__(config, program, checkpoints)
         self._stored_checkpoints = stored
         self._number = start.number
         self._start: CheckpointStart | None = start  # until it is installed
@@ -113,7 +113,7 @@ class CheckpointBackend(JaxBackend):
         if learner in self._unrestored and order.source == "own":  # the run's own process went on without a restart
             self._unrestored.remove(learner)
             trainer = self.learners[learner].trainer
-            facts = self.facts(order.snapshot, learner)
+            facts = self.facts(order.checkpoint, learner)
             if isinstance(trainer, ScriptTrainer) and facts["n"]:
                 orders = [
                     step_order(self.config, learner, facts["n"] - back, max(facts["g"] - 1 - back, 0), 1.0)
@@ -124,10 +124,10 @@ class CheckpointBackend(JaxBackend):
 
     # checkpoints
 
-    def take_checkpoint(self, snapshot: int, versions: list[int], previous: int = -1) -> None:
-        if snapshot > self._number:
-            super().take_checkpoint(snapshot, versions, previous)
-        elif snapshot == self._number and self._start is not None:
+    def take_checkpoint(self, checkpoint: int, versions: list[int], previous: int = -1) -> None:
+        if checkpoint > self._number:
+            super().take_checkpoint(checkpoint, versions, previous)
+        elif checkpoint == self._number and self._start is not None:
             start = self._start
             self._start = None
             self._install(*start.syncer)
@@ -136,40 +136,40 @@ class CheckpointBackend(JaxBackend):
                 for version in kept:
                     self.syncer.add_base(p, version, start.bases[p, version])
 
-    def keep_part(self, snapshot: int, learner: int, handle: int) -> None:
-        if snapshot > self._number:
-            super().keep_part(snapshot, learner, handle)
+    def keep_part(self, checkpoint: int, learner: int, handle: int) -> None:
+        if checkpoint > self._number:
+            super().keep_part(checkpoint, learner, handle)
 
     def write_checkpoint(self, order: WriteCheckpoint) -> tuple[int, str]:
-        if order.snapshot > self._number:
+        if order.checkpoint > self._number:
             return super().write_checkpoint(order)
-        self.snapshots.write(order.snapshot, order.manifest, {})
-        self._is_written = order.snapshot == self._number
+        self.checkpoints.write(order.checkpoint, order.manifest, {})
+        self._is_written = order.checkpoint == self._number
         return 0, ""  # `CheckpointReplay` keeps the recorded digest
 
-    def go_back(self, snapshot: int) -> None:
+    def go_back(self, checkpoint: int) -> None:
         self._bases = [set() for _ in self._bases]
         if self.is_idle:
             return
         self._oldest = [0] * len(self._oldest)  # from the start, too, nothing older is left
-        if snapshot > self._number:
-            super().go_back(snapshot)
+        if checkpoint > self._number:
+            super().go_back(checkpoint)
         else:
             stored = self._stored_checkpoints
-            self._install(stored.syncer(snapshot), stored.recorded[snapshot].parts[SYNCER].versions)
+            self._install(stored.syncer(checkpoint), stored.recorded[checkpoint].parts[SYNCER].versions)
 
-    def facts(self, snapshot: int, learner: int) -> dict[str, Any]:
-        if snapshot <= self._number:
-            return self._stored_checkpoints.facts(snapshot, process_of(learner))
-        return super().facts(snapshot, learner)
+    def facts(self, checkpoint: int, learner: int) -> dict[str, Any]:
+        if checkpoint <= self._number:
+            return self._stored_checkpoints.facts(checkpoint, process_of(learner))
+        return super().facts(checkpoint, learner)
 
-    def _stored(self, snapshot: int, learner: int) -> StateArrays | None:
-        if snapshot > self._number:
-            return super()._stored(snapshot, learner)
-        is_listed = self.snapshots.has(snapshot) or (snapshot == self._number and not self._is_written)
-        if not is_listed or process_of(learner) not in self._stored_checkpoints.recorded[snapshot].parts:
+    def _stored(self, checkpoint: int, learner: int) -> StateArrays | None:
+        if checkpoint > self._number:
+            return super()._stored(checkpoint, learner)
+        is_listed = self.checkpoints.has(checkpoint) or (checkpoint == self._number and not self._is_written)
+        if not is_listed or process_of(learner) not in self._stored_checkpoints.recorded[checkpoint].parts:
             return None
-        return self._stored_checkpoints.learner(snapshot, process_of(learner))[0]
+        return self._stored_checkpoints.learner(checkpoint, process_of(learner))[0]
 
     def _install(self, part: SyncerArrays, versions: Sequence[int]) -> None:
         for p, version in enumerate(versions):
@@ -209,8 +209,8 @@ class CheckpointReplay(ScheduleReplay):
             raise lacks("a learner that goes on after the change")
         numbers = CheckpointBackend(config, program, parent.checkpoint_store(), stored, self.start)
         for number in stored.recorded:  # the machine will not order these again, but a joiner may ask for one
-            if parent.origin is not None and number <= parent.origin.syncer.snapshot_serial:
-                numbers.snapshots.write(number, {}, {})
+            if parent.origin is not None and number <= parent.origin.syncer.checkpoint_serial:
+                numbers.checkpoints.write(number, {}, {})
         super().__init__(parent, config, numbers, past, stop_ns, asked, renumbered, programs)
         self._executed = {step.event for steps in programs.steps.values() for step in steps}
         for process, part in checkpoint.parts.items():
@@ -278,7 +278,7 @@ class CheckpointReplay(ScheduleReplay):
             self.numbers.skip_merge(self.orders.pop(event.round))
             return event
         substituted = super().substituted(event)
-        is_stored = isinstance(event, ev.CheckpointWritten) and event.snapshot <= self.start.number
+        is_stored = isinstance(event, ev.CheckpointWritten) and event.checkpoint <= self.start.number
         return event if is_stored else substituted
 
     def _commit(self, event: ev.CommitDone) -> None:

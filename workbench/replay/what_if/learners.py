@@ -277,7 +277,7 @@ class RecomputedLearner:
                     getattr(self, METHODS[step.record.kind])(step, step.record) or RecordColumns()
                 )
         values = self._values.pop(event, {})
-        if record.kind == Kind.SNAPSHOT_RECORDED:  # the program may begin here, with the restoring of its state
+        if record.kind == Kind.CHECKPOINT_RECORDED:  # the program may begin here, with the restoring of its state
             return record
         if record.kind == Kind.STATE_LEFT:
             values["digest"] = self._handed_on.digest(self.process, record.version, record.digest)
@@ -346,7 +346,7 @@ class RecomputedLearner:
     def on_restored(self, step: ProgramStep, r: Record) -> RecordColumns:
         """Restore the learner from a checkpoint: arrays, counters, and copies without a fate."""
         number = int(r.value)
-        digest, is_complete = self._numbers.adopt_state(self.learner, Adopt("own", snapshot=number))
+        digest, is_complete = self._numbers.adopt_state(self.learner, Adopt("own", checkpoint=number))
         assert is_complete, "the checkpoint that the run went back to is on the shelf"
         facts = self._numbers.facts(number, self.learner)
         self._begin(r, facts)

@@ -42,7 +42,7 @@ def refits_schedule(parent: RunConfig, config: RunConfig, rules: int) -> bool:
 
 def keeps_parent_schedule(parent: RunConfig, config: RunConfig, rules: int) -> bool:
     """Return whether an answer with other ``rounds`` takes the length of its schedule from the parent's ``rounds``."""
-    if config.inner.horizon or not sets_lr_schedule(config):
+    if config.inner.decay_steps or not sets_lr_schedule(config):
         return False
     if follows_budget(parent, rules) or follows_budget(config, rules):
         return False

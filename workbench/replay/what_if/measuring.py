@@ -217,7 +217,7 @@ class _EpochReader:
         boundaries: dict[int, tuple[int, int]] = {}  # each learner's last: local step and time
         numbers: dict[int, int] = {}
         first_steps: dict[int, int] = {}
-        batches: dict[int, int] = defaultdict(lambda: self._parent.config.inner.batch)
+        batches: dict[int, int] = defaultdict(lambda: self._parent.config.inner.batch_size)
         for r in self._records:
             learner = learner_of(r.process)
             peer = learner_of(r.peer)
@@ -257,11 +257,16 @@ class _EpochReader:
         if not plans_tokens(config):
             return factor
         batch = detail["batch"]
-        if config.data.own:
-            batch = config.inner.batch
+        if config.data.custom:
+            batch = config.inner.batch_size
         elif self._faults.acted(("shrink",), learner_of(step.process), detail["start_ns"], step.time_ns):
             batch = ordered_batch  # a learner that has lost slices makes fewer sequences in the same time
-        return factor * batch * detail["accumulation"] / (config.inner.batch * config.inner.accumulation)
+        return (
+            factor
+            * batch
+            * detail["accumulation"]
+            / (config.inner.batch_size * config.inner.gradient_accumulation_steps)
+        )
 
     def _unended(self) -> None:
         """Keep the least duration of operations that a kill interrupted: steps, answers to PULLs."""
@@ -386,14 +391,14 @@ class _EpochReader:
         parts = self._times.parts
         for r in self._records:
             if r.kind == Kind.STATE_LEFT and (copied := record_at(self._parent, (r.process, r.version))):
-                key = (int(copied.kind == Kind.SNAPSHOT_RECORDED), int(r.value))
+                key = (int(copied.kind == Kind.CHECKPOINT_RECORDED), int(r.value))
                 self._keep("copy", learner_of(r.process), key, copied.time_ns, r.time_ns)
-            elif r.kind == Kind.SNAPSHOT_COMPLETED and int(r.value) in parts:
+            elif r.kind == Kind.CHECKPOINT_COMPLETED and int(r.value) in parts:
                 self._keep("write", -1, int(r.value), parts[int(r.value)], r.time_ns)
         last_ns = max((r.time_ns for r in self._records), default=0)
-        for snapshot, arrival_ns in parts.items():
-            if not self._measured.has("write", -1, snapshot):
-                self._measured.least["write", -1, snapshot] = last_ns - arrival_ns
+        for checkpoint, arrival_ns in parts.items():
+            if not self._measured.has("write", -1, checkpoint):
+                self._measured.least["write", -1, checkpoint] = last_ns - arrival_ns
 
 
 def _by_link(messages: Sequence[TimedMessage]) -> dict[tuple[int, int], list[TimedMessage]]:

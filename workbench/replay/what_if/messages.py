@@ -78,8 +78,8 @@ class MessageTimes:
             owners[event.connection] = message.learner
             if isinstance(message, msg.Metadata) and not (message.waiting or message.awaiting):
                 self.metadata.setdefault((message.learner, message.n), item.time_ns)
-            elif isinstance(message, msg.Mark) or (isinstance(message, msg.StateCopy) and message.snapshot):
-                self.parts[message.snapshot if isinstance(message, msg.Mark) else message.number] = item.time_ns
+            elif isinstance(message, msg.Mark) or (isinstance(message, msg.StateCopy) and message.is_checkpoint):
+                self.parts[message.checkpoint if isinstance(message, msg.Mark) else message.number] = item.time_ns
 
 
 def record_at(parent: ParentRun, name: tuple[int, int] | None) -> Record | None:

@@ -56,7 +56,7 @@ class RecordedResume(NamedTuple):
     cut: CheckpointCut | None  # of the checkpoint to which the run returned; None if it continued from the last merge
 
     @property
-    def snapshot(self) -> int:
+    def checkpoint(self) -> int:
         return int(self.cut["snapshot"]) if self.cut is not None else -1
 
 
@@ -237,7 +237,7 @@ class ParentRun:
     def checkpoint_store(self) -> TemporaryCheckpointStore:
         """Return an empty store for a counterfactual; it keeps the checkpoints to which the run returned."""
         return TemporaryCheckpointStore(
-            self.config.snapshots_kept, frozenset(resume.snapshot for resume in self.resumes)
+            self.config.checkpoints_kept, frozenset(resume.checkpoint for resume in self.resumes)
         )
 
     def decoded(self, number: int) -> Any:
@@ -299,7 +299,7 @@ def _continues(origin: MachineStates, records: Sequence[Record]) -> bool:
     if any(seq != origin.last_seqs.get(process, 0) + 1 for process, seq in first_seqs.items()):
         return False
     cuts = (record.detail.get("cut") for record in records if record.kind == Kind.SYNCER_STARTED)
-    return all(cut["snapshot"] > origin.syncer.snapshot_serial for cut in cuts if cut)
+    return all(cut["snapshot"] > origin.syncer.checkpoint_serial for cut in cuts if cut)
 
 
 class BranchPoint(NamedTuple):
@@ -367,7 +367,7 @@ class RecordedIncarnation(NamedTuple):
     started_ns: int
     ended_ns: int
     seen_ns: int
-    snapshot: int = -1
+    checkpoint: int = -1
 
     def has_ended(self, now: int) -> bool:
         return 0 <= self.ended_ns <= now
@@ -381,12 +381,12 @@ def incarnations_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
     by_learner: dict[int, list[RecordedIncarnation]] = {}
     first = 0
     parts = set[int]()
-    snapshot = -1
+    checkpoint = -1
     for resume in (*parent.resumes, None):
         incarnations = _incarnations_in(parent.records[first : resume.event if resume is not None else None])
         for learner, own in incarnations.items():
             if learner in parts:
-                own[0] = own[0]._replace(snapshot=snapshot)
+                own[0] = own[0]._replace(checkpoint=checkpoint)
             by_learner.setdefault(learner, []).extend(own)
         if resume is not None:
             for own in by_learner.values():
@@ -394,7 +394,7 @@ def incarnations_of(parent: ParentRun) -> dict[int, list[RecordedIncarnation]]:
                     _ended(incarnation, resume.at_ns) if incarnation.seen_ns < 0 else incarnation for incarnation in own
                 ]
             first = resume.event
-            snapshot = resume.snapshot
+            checkpoint = resume.checkpoint
             parts = {int(m) for m in resume.cut["parts"]} if resume.cut is not None else set()
     return by_learner
 

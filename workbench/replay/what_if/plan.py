@@ -270,7 +270,7 @@ class Planner:
                 plan = self._plan(question, parent)
                 if plan.route == SIMULATE:
                     return
-            completed = (r.value for r in parent.records[: plan.changed_at] if r.kind == Kind.SNAPSHOT_COMPLETED)
+            completed = (r.value for r in parent.records[: plan.changed_at] if r.kind == Kind.CHECKPOINT_COMPLETED)
             if checkpoint.number in completed:
                 yield replace(plan, checkpoint=checkpoint)
 
@@ -279,7 +279,7 @@ class Planner:
         if not (on_disk := self._checkpoints.on_disk()):
             return []
         faults = ChildFaults.of(self.outline, question.without, question.moved, question.added)
-        cuts = (r for r in self.outline.records if r.kind == Kind.SNAPSHOT_RECORDED and r.process == SYNCER)
+        cuts = (r for r in self.outline.records if r.kind == Kind.CHECKPOINT_RECORDED and r.process == SYNCER)
         numbers = {cut.value for cut in cuts if _is_before(cut, question.from_round, faults)}
         return [checkpoint for checkpoint in on_disk if checkpoint.number in numbers]
 

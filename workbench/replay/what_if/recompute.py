@@ -177,7 +177,7 @@ class ScheduleReplay(SyncerRerun):
         state = self.machine.state
         held = payload_handles(state)
         held += [transfer.handle for transfer in state.transfers.values()]
-        for handle in (*held, *(state.snapshot.handles if state.snapshot is not None else ())):
+        for handle in (*held, *(state.checkpoint.handles if state.checkpoint is not None else ())):
             self.numbers.release(handle)
         self.numbers.incomplete.clear()
         self.writing.clear()
@@ -274,14 +274,14 @@ class ScheduleReplay(SyncerRerun):
         for action in done:
             kind = type(action)
             if kind is act.TakeCheckpoint:
-                self.numbers.take_checkpoint(action.snapshot, action.versions, action.previous)
+                self.numbers.take_checkpoint(action.checkpoint, action.versions, action.previous)
             elif kind is act.KeepCheckpointPart:
-                self.numbers.keep_part(action.snapshot, action.learner, action.handle)
+                self.numbers.keep_part(action.checkpoint, action.learner, action.handle)
             elif kind is act.WriteCheckpoint:
-                self.writing[action.snapshot] = now, action
+                self.writing[action.checkpoint] = now, action
             elif kind is act.DropCheckpoint:
-                self.numbers.drop_checkpoint(action.snapshot)
-                self.writing.pop(action.snapshot, None)
+                self.numbers.drop_checkpoint(action.checkpoint)
+                self.writing.pop(action.checkpoint, None)
 
     def _release(self, done: list[Any]) -> None:
         for action in done:
@@ -303,9 +303,9 @@ class ScheduleReplay(SyncerRerun):
             return ev.RecordsReceived(event.process, [self._evaluated(record) for record in renumbered])
         if isinstance(event, ev.MergeDone) and event.round in self.orders:
             return self.numbers.merge(self.orders.pop(event.round))
-        if isinstance(event, ev.CheckpointWritten) and not event.reason and event.snapshot in self.writing:
-            _, order = self.writing.pop(event.snapshot)
-            return ev.CheckpointWritten(event.snapshot, *self.numbers.write_checkpoint(order))
+        if isinstance(event, ev.CheckpointWritten) and not event.reason and event.checkpoint in self.writing:
+            _, order = self.writing.pop(event.checkpoint)
+            return ev.CheckpointWritten(event.checkpoint, *self.numbers.write_checkpoint(order))
         return event
 
     def _received(self, event: ev.Received) -> ev.Received:
@@ -513,7 +513,7 @@ def present_at(
         replay.config,
         own,
         message,
-        lambda snapshot: replay.numbers.facts(snapshot, incarnation.learner),
+        lambda checkpoint: replay.numbers.facts(checkpoint, incarnation.learner),
     )
     if stored is not None:
         rerun.restore(deepcopy(stored))

@@ -139,7 +139,7 @@ def openings(records: Sequence[Record]) -> list[tuple[int, int]]:
     for event, r in enumerate(records):
         if r.kind == Kind.ROUND_OPENED:
             opened.append((event, r.round))
-        elif r.kind == Kind.SNAPSHOT_RECORDED and r.process == SYNCER:
+        elif r.kind == Kind.CHECKPOINT_RECORDED and r.process == SYNCER:
             oldest[r.value] = r.detail["round"]
         elif r.kind == Kind.SYNCER_STARTED and r.detail.get("cut"):
             first = oldest.get(float(r.detail["cut"]["snapshot"]), 0)

@@ -26,7 +26,7 @@ from workbench.config import flatten
 from workbench.config.fold_counts import fold_caveats
 from workbench.config.keys import slot_of, with_options
 from workbench.config.outer_step import step_length_change
-from workbench.config.registry import known
+from workbench.config.registry import has_sources
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import flags_of, recorded_rules
 from workbench.protocol.settings import MERGE_KEYS, is_another_part, live_value
@@ -64,7 +64,7 @@ def side_effect_caveats(plan: WhatIfPlan) -> Iterator[Caveat]:
 def _counts_steps(parent: ParentRun, fold: str) -> bool:
     if not flags_of(recorded_rules(parent.records)).counts_kept_steps:
         return False
-    return known(fold) and find_kept_steps(fold).since_sent
+    return has_sources(fold) and find_kept_steps(fold).since_sent
 
 
 def _switches(plan: WhatIfPlan) -> Iterator[_Switch]:

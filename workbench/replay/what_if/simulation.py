@@ -55,7 +55,7 @@ def resume_again(world: World, resume: RecordedResume, times: RecordedDurations)
     cut = None
     if resume.cut is not None:
         cuts = world.recovery().cuts
-        cut = restart.chosen_cut(cuts, resume.snapshot) or restart.chosen_cut(cuts)
+        cut = restart.chosen_cut(cuts, resume.checkpoint) or restart.chosen_cut(cuts)
     if cut is not None:
         times.epoch += 1
         times.sent.clear()

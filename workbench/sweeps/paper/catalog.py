@@ -26,8 +26,8 @@ STUDIES = tuple(
 )
 TRAINER = ("model.", "inner.", "eval_")
 """Beginnings of the settings that belong to the built-in model of the studies."""
-OWN_TRAINER = ("preset", "model.own", "model.pretrained", SCRIPT, COMMAND)
-OWN_DATA = ("data.path", "data.source", "data.own", "data.tokenizer")
+CUSTOM_TRAINER = ("preset", "model.own", "model.pretrained", SCRIPT, COMMAND)
+CUSTOM_DATA = ("data.path", "data.source", "data.own", "data.tokenizer")
 TUNED = (RATE, "outer_rate", "outer_momentum")
 """Settings that arms differ in only because each was tuned."""
 OF_BASELINES = ("learners", "method", "pace")
@@ -67,8 +67,8 @@ def adapt_study(study: SweepSpec, settings: Mapping[str, Any], conditions: Mappi
     placeholders = placeholder_keys(command)
     has_own_length = bool(command) and (STEPS not in placeholders or STEPS in given)
     has_own_rate = bool(command) and (BATCH_SCALE not in placeholders or given.get(BATCH_SCALE) == AS_TEXT)
-    has_trainer = any(given.get(key) for key in OWN_TRAINER) or given.get("model.kind") == "vit"
-    has_data = any(key in given for key in OWN_DATA)
+    has_trainer = any(given.get(key) for key in CUSTOM_TRAINER) or given.get("model.kind") == "vit"
+    has_data = any(key in given for key in CUSTOM_DATA)
     _refuse_conflicts(study, given, conditions)
 
     def is_kept(key: str) -> bool:

@@ -297,7 +297,7 @@ class CausalIndex:
         nonzero = np.flatnonzero(stops)
         lasts = [self.last(q, int(stops[q])) for q in nonzero.tolist()]
         links = {}
-        for q, candidate, is_known in zip(nonzero.tolist(), lasts, self._known(lasts), strict=True):
+        for q, candidate, is_known in zip(nonzero.tolist(), lasts, self._precede_another(lasts), strict=True):
             if q == own:
                 links[candidate] = PROGRAM_ORDER
             elif not is_known:
@@ -321,7 +321,7 @@ class CausalIndex:
             seen |= {(arrow.cause, arrow.effect) for arrow in arrows}
             future = {arrow.effect for arrow in arrows}
 
-    def _known(self, events: list[int]) -> list[bool]:
+    def _precede_another(self, events: list[int]) -> list[bool]:
         """Return for events of different processes whether each happened before another of them."""
         if not events:
             return []

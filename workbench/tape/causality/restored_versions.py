@@ -30,7 +30,7 @@ def restored_versions(
     checkpoints |= dict(zip(loads.tolist(), events["value"][loads].tolist(), strict=True))
     bases = {}
     for event, number in checkpoints.items():
-        recorded = events.last(Kind.SNAPSHOT_RECORDED, event, process=process, value=number)
+        recorded = events.last(Kind.CHECKPOINT_RECORDED, event, process=process, value=number)
         detail = details_of(np.array([recorded])).get(recorded, {}) if recorded >= 0 else {}
         bases[event] = list(detail.get("base", [NO_VERSION] * fragments))
     return bases

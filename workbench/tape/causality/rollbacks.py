@@ -25,7 +25,7 @@ def rollbacks_of(events: SlicedEvents, starts: Mapping[int, Detail]) -> list[Rol
     rollbacks = []
     for event, start in starts.items():
         if cut := start.get("cut"):
-            recorded = events.last(Kind.SNAPSHOT_RECORDED, event, process=SYNCER, value=cut["snapshot"])
+            recorded = events.last(Kind.CHECKPOINT_RECORDED, event, process=SYNCER, value=cut["snapshot"])
             rollbacks.append(Rollback(recorded, event, sum(cut["versions"])))
     return rollbacks
 

@@ -13,7 +13,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.config import RunConfig, from_toml
-from workbench.config.registry import own_names
+from workbench.config.registry import list_custom_names
 from workbench.protocol.records import EVALUATOR, RENEWED, SUPERVISOR, SYNCER, Kind, keeps_steps, learner_of, process_of
 from workbench.protocol.settings import FixedSettings, VersionedSettings, fixed_settings_of, settings_book_of
 from workbench.protocol.syncer.membership import REMOVED
@@ -170,7 +170,7 @@ class LearnerStateIndex:
         events = self.events
         steps = events.of(Kind.STEP_ENDED)
         folds = events.of(Kind.UPDATE_FOLDED)
-        if any(word == "delay_corrected" or own_names(word) for word in self._tree.attrs["words"]):
+        if any(word == "delay_corrected" or list_custom_names(word) for word in self._tree.attrs["words"]):
             folds = folds[keeps_steps(events["reason"][folds], events["value"][folds])]
         else:  # all reset the counters, so their columns need not be read
             folds = folds[:0]
@@ -277,19 +277,19 @@ def at(tree: xr.DataTree, event: int | None = None, time_s: float | None = None)
     TapeError
         Unless exactly one of both is given, or where there is no such event.
     """
-    scrubber = moments_of(tree)
+    scrubber = index_tape_states(tree)
     if (event is None) == (time_s is None):
         raise TapeError("a moment is one event or one time; type at(41), at(event=-1) or at(time_s=12.5)")
     return scrubber.at(scrubber.index.checked(event) if event is not None else scrubber.event_at(float(time_s or 0.0)))
 
 
-def moments_of(tree: xr.DataTree) -> MomentIndex:
-    """Return the index of a tape's moments; it is cached."""
-    moments: MomentIndex = tree.wb.kept(MomentIndex)
-    return moments
+def index_tape_states(tree: xr.DataTree) -> TapeStateIndex:
+    """Return the index of a tape's states at all events; it is cached."""
+    states: TapeStateIndex = tree.wb.kept(TapeStateIndex)
+    return states
 
 
-class MomentIndex:
+class TapeStateIndex:
     def __init__(self, tree: xr.DataTree) -> None:
         self.tree = tree
         self._tape = sliced(tree)

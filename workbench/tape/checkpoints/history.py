@@ -73,9 +73,9 @@ class RunHistory(msgspec.Struct):
             self.spent_budget = record.reason
         elif record.kind == Kind.SETTING_CHANGED:
             self._note_values(record.detail["values"])
-        elif record.kind == Kind.SNAPSHOT_RECORDED and record.process == SYNCER:
+        elif record.kind == Kind.CHECKPOINT_RECORDED and record.process == SYNCER:
             self.unfinished.append(int(record.value))
-        elif record.kind in (Kind.SNAPSHOT_COMPLETED, Kind.SNAPSHOT_ABANDONED):
+        elif record.kind in (Kind.CHECKPOINT_COMPLETED, Kind.CHECKPOINT_ABANDONED):
             self.unfinished = [number for number in self.unfinished if number != int(record.value)]
         elif record.kind == Kind.SYNCER_STARTED:
             self.starts[SYNCER] = max(self.starts.get(SYNCER, 0), record.incarnation)

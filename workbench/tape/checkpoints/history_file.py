@@ -83,7 +83,7 @@ def history_to_store(folder: RunFolder, checkpoint: int) -> bytes:
     sync_to_disk(folder.journal)
     try:
         history = _read(folder, checkpoint - 1, checkpoint).history
-        if history.syncer.state.snapshot_serial != checkpoint:
+        if history.syncer.state.checkpoint_serial != checkpoint:
             raise TapeError(f"{folder.journal} has no record of it")
         return encode_history(history, folder.journal)
     except JournalDamaged as error:
@@ -95,7 +95,7 @@ def history_to_store(folder: RunFolder, checkpoint: int) -> bytes:
 
 def encode_history(history: RunHistory, journal: Path) -> bytes:
     """Return the file for a history that ends at the cut of a checkpoint; it forgets the earlier ones."""
-    checkpoint = history.syncer.state.snapshot_serial
+    checkpoint = history.syncer.state.checkpoint_serial
     history.syncer.forget_before(checkpoint)
     # Decoding gives every number the type of its field, so that `_decoded` gets the same bytes again.
     typed = msgspec.msgpack.decode(msgspec.msgpack.encode(history), type=RunHistory)
@@ -144,14 +144,14 @@ def catch_up(history: RunHistory, journal: Path, until: int | None = None) -> No
         history.offset = end
         if records:
             history.advance(records)
-            if history.syncer.state.snapshot_serial == until:
+            if history.syncer.state.checkpoint_serial == until:
                 return
 
 
 def _starting_point(folder: RunFolder, newest: int | None) -> HistoryReading:
     header = read_header(folder.journal)
     notes = list[str]()
-    for number in reversed(list_checkpoints(folder.snapshots)):
+    for number in reversed(list_checkpoints(folder.checkpoints)):
         if newest is not None and number > newest:
             continue
         try:
@@ -190,7 +190,7 @@ def journal_offset(folder: RunFolder, checkpoint: int) -> int:
 def foreign_checkpoints(folder: RunFolder) -> dict[int, str]:
     """Return the checkpoints on disk that do not match the journal, each with the reason."""
     reasons = {}
-    for number in list_checkpoints(folder.snapshots):
+    for number in list_checkpoints(folder.checkpoints):
         try:
             _matching(folder, number)
         except CheckpointMismatch as error:
@@ -203,7 +203,7 @@ def foreign_checkpoints(folder: RunFolder) -> dict[int, str]:
 def named_parts(folder: RunFolder) -> list[str]:
     """Return the custom parts that stored histories name: a syncer would execute them like those in the journal."""
     names = []
-    for number in list_checkpoints(folder.snapshots):
+    for number in list_checkpoints(folder.checkpoints):
         try:
             names += _PART_NAME.findall(_content(folder, number))
         except CheckpointDamaged:
@@ -212,7 +212,7 @@ def named_parts(folder: RunFolder) -> list[str]:
 
 
 def _content(folder: RunFolder, checkpoint: int) -> bytes:
-    path = folder.snapshots / str(checkpoint) / HISTORY
+    path = folder.checkpoints / str(checkpoint) / HISTORY
     try:
         if path.stat().st_size > MANIFEST_BYTES_MAX:
             raise CheckpointDamaged(f"{path} has {path.stat().st_size} bytes; allowed: up to {MANIFEST_BYTES_MAX}")
@@ -229,7 +229,7 @@ def _matching(folder: RunFolder, checkpoint: int) -> _StoredHistory | None:
     """Return a checkpoint's file after a check of its place in the journal; None without one of this format."""
     if not (content := _content(folder, checkpoint)):
         return None
-    path = folder.snapshots / str(checkpoint) / HISTORY
+    path = folder.checkpoints / str(checkpoint) / HISTORY
     parsed = parse_frame(memoryview(content), 0)
     if parsed is None:
         raise CheckpointDamaged(f"{path} differs from its hash")

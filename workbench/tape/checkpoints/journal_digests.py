@@ -49,8 +49,8 @@ def write_run_checkpoint(
 
 def read_syncer_arrays(run: RunFolder, number: int) -> dict[str, np.ndarray]:
     """Return the syncer's part as `read_part` does; `CheckpointDamaged` also if it differs from the journal."""
-    arrays = read_part(run.snapshots, number, SYNCER)
-    _check_fragments(arrays, read_manifest(run.snapshots, number).get("outer", []), recorded_digests(run, number))
+    arrays = read_part(run.checkpoints, number, SYNCER)
+    _check_fragments(arrays, read_manifest(run.checkpoints, number).get("outer", []), recorded_digests(run, number))
     return arrays
 
 
@@ -59,7 +59,7 @@ def is_unverified(run: RunFolder, number: int) -> bool:
     with suppress(CheckpointDamaged):  # its readers report that
         history = stored_history(run, number)
         is_older = history is None or not history.has_all_last_merges
-        return is_older and read_manifest(run.snapshots, number).get("format") == FORMAT
+        return is_older and read_manifest(run.checkpoints, number).get("format") == FORMAT
     return False
 
 

@@ -47,7 +47,7 @@ FORMAT = 1
 # Least distance from the states to their checkpoint. Whatever is in flight at the checkpoint was sent within it, and it
 # holds enough durations of every learner to draw from.
 LEAD_MERGES = 64
-LEAD_PERIODS = 4
+LEAD_SYNC_INTERVALS = 4
 
 MILESTONES = frozenset(
     {
@@ -65,9 +65,9 @@ MILESTONES = frozenset(
         Kind.STATE_SENT,
         Kind.STATE_UNAVAILABLE,
         Kind.RESTORED,
-        Kind.SNAPSHOT_RECORDED,
-        Kind.SNAPSHOT_COMPLETED,
-        Kind.SNAPSHOT_ABANDONED,
+        Kind.CHECKPOINT_RECORDED,
+        Kind.CHECKPOINT_COMPLETED,
+        Kind.CHECKPOINT_ABANDONED,
         Kind.SETTING_CHANGED,
         Kind.SETTING_APPLIED,
         Kind.FAULT_INJECTED,
@@ -117,7 +117,7 @@ def merges_at_states(config: RunConfig, checkpoint_merges: int) -> int:
     """Return the merge after which the states for a checkpoint are taken; 0 if the run is read from its start."""
     if not checkpoints_all_state(config) or needs_simulation(config):  # no what-if of these begins at a checkpoint
         return 0
-    lead = max(LEAD_MERGES, LEAD_PERIODS * config.fragments)
+    lead = max(LEAD_MERGES, LEAD_SYNC_INTERVALS * config.fragments)
     return max(0, checkpoint_merges // lead - 1) * lead
 
 
@@ -149,7 +149,7 @@ def store_machine_states(folder: RunFolder) -> None:
         return
     with suppress(OSError, ValueError, TapeError):
         config = from_toml(with_place_of(folder, read_header(folder.journal).get("config") or ""))
-        manifests = [read_manifest(folder.snapshots, number) for number in list_checkpoints(folder.snapshots)]
+        manifests = [read_manifest(folder.checkpoints, number) for number in list_checkpoints(folder.checkpoints)]
         needed = {merges_at_states(config, sum(manifest["versions"])) for manifest in manifests}
         stored = set(_stored_merges(folder))
         for merges in sorted(needed - stored):
@@ -249,7 +249,7 @@ class _MachineFollower:
         message = event.message if isinstance(event, Received) else None
         if isinstance(message, Join) or isinstance(event, SettingsRequested):
             states.requests.append((len(states.milestones), item))
-        elif isinstance(message, StateCopy) and message.snapshot:
+        elif isinstance(message, StateCopy) and message.is_checkpoint:
             states.counters.setdefault(message.number, {})[message.learner] = message.facts
         self._note_actions(item.time_ns, self._syncer.handle(item.time_ns, event))
 

@@ -259,13 +259,13 @@ def set_tape_aside(run: ResumableRun) -> str:
 def set_foreign_aside(run: ResumableRun) -> None:
     """Rename the checkpoints that do not match the journal, so that no learner loads one by its number."""
     for number in run.foreign:
-        path = run.folder.snapshots / str(number)
+        path = run.folder.checkpoints / str(number)
         path.rename(next(aside for n in count(1) if not (aside := path.with_name(f"{number}.foreign-{n}")).exists()))
 
 
 def checkpoint_numbers(run: ResumableRun) -> list[int]:
     """Return the checkpoints that a resume can return to, ascending: complete, on disk, of the present epoch."""
-    available = list_checkpoints(run.folder.snapshots)
+    available = list_checkpoints(run.folder.checkpoints)
     return [number for number in available if number in run.history.syncer.cuts and number not in run.unusable]
 
 
@@ -483,7 +483,7 @@ def damage_of(run: ResumableRun, cut: CheckpointCut) -> str:
 def _check_parts(run: ResumableRun, cut: CheckpointCut) -> None:
     from workbench.training.checkpoints.states import learner_state, syncer_part  # loads model code
 
-    folder = run.folder.snapshots
+    folder = run.folder.checkpoints
     number = cut["snapshot"]
     sizes = list(fragmentation_of_header(run.header, run.config.fragments).sizes)
     manifest = read_manifest(folder, number)

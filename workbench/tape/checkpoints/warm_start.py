@@ -24,8 +24,8 @@ def resolve_pretrained(config: RunConfig) -> RunConfig:
 
     config = _with_origin(_with_frozen_parent(config))
     # The code of a custom model may take a device from the learners; its tensors are checked when they are loaded.
-    check_pretrained(config, [] if config.model.own else [tensor.name for tensor in manifest(config.model)])
-    if not config.model.own:
+    check_pretrained(config, [] if config.model.custom else [tensor.name for tensor in manifest(config.model)])
+    if not config.model.custom:
         frozen_tensors(config.model)  # refuses a wrong pattern
     if _needs_token_shards(config) and not open_text(config.data).tokenized:
         raise ConfigError(
@@ -44,7 +44,7 @@ def _with_origin(config: RunConfig) -> RunConfig:
 
 
 def _needs_token_shards(config: RunConfig) -> bool:
-    if config.data.tokenizer or config.data.own or config.model.kind == "gpt2":
+    if config.data.tokenizer or config.data.custom or config.model.kind == "gpt2":
         return False
     parent = parent_settings(config.model.pretrained)
     return parent is None or build(parent).data.tokenized

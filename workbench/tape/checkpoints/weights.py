@@ -112,7 +112,7 @@ def with_counters(
     judged: Sequence[np.ndarray],
     header: Mapping[Any, Any],
     run: Path | None,
-    snapshot: int | None = None,
+    checkpoint: int | None = None,
 ) -> RunWeights:
     """Return the weights with a learner's values of the integer buffers that a script's training changes.
 
@@ -122,7 +122,7 @@ def with_counters(
         return weights
     from workbench.training.script.side_state import stored_counters
 
-    counters = {} if run is None else stored_counters(run, digest_of_weights(judged), snapshot)
+    counters = {} if run is None else stored_counters(run, digest_of_weights(judged), checkpoint)
     if not counters:
         logger.warning("%s has its first values: the run stores neither its script's end nor a checkpoint", names[0])
     aliases = {alias: counters[name] for alias, name in header["script"]["tied"].items() if name in counters}
@@ -164,7 +164,7 @@ class MergeLog:
             if record.kind == Kind.MERGED:
                 self._digests[record.fragment][record.version] = record.digest
                 self.current[record.fragment] = (record.version, record.digest)
-            elif record.kind == Kind.SNAPSHOT_COMPLETED:
+            elif record.kind == Kind.CHECKPOINT_COMPLETED:
                 self.checkpoints[int(record.value)] = self._with_digests(record.detail["versions"])
                 if record.value == self._until:
                     break
@@ -181,7 +181,7 @@ class MergeLog:
 
 def _read_merge_log(folder: RunFolder, fragments: int, checkpoint: int | None) -> MergeLog:
     """Read the journal from the newest checkpoint that allows it, to the end or until ``checkpoint`` is complete."""
-    for number in reversed(list_checkpoints(folder.snapshots)):
+    for number in reversed(list_checkpoints(folder.checkpoints)):
         if checkpoint is not None and number > checkpoint:
             continue
         with suppress(CheckpointDamaged, _BeforeHistory):
@@ -190,7 +190,7 @@ def _read_merge_log(folder: RunFolder, fragments: int, checkpoint: int | None) -
     return MergeLog(folder.journal, fragments, until=checkpoint)
 
 
-def stored_weights(run: str | Path, snapshot: int | None = None, averaged: bool = True) -> RunWeights:
+def stored_weights(run: str | Path, checkpoint: int | None = None, averaged: bool = True) -> RunWeights:
     """Return the weights after the last merge, or those of a checkpoint. The run may be running.
 
     ``averaged`` chooses the evaluation params of an optimiser that averages, and not its training params.
@@ -202,15 +202,15 @@ def stored_weights(run: str | Path, snapshot: int | None = None, averaged: bool 
     header = read_header(folder.journal)
     if not header.get("config") or not header.get("initial_digest"):
         raise TapeError(f"{folder.path} has no weights: it is an imported log or a simulated cluster")
-    log = _read_merge_log(folder, from_toml(header["config"]).fragments, snapshot)
-    link = read_link(folder) if snapshot is None else None
+    log = _read_merge_log(folder, from_toml(header["config"]).fragments, checkpoint)
+    link = read_link(folder) if checkpoint is None else None
     if link is None:
-        return _checked_weights(folder, folder, header, log, snapshot, averaged)
+        return _checked_weights(folder, folder, header, log, checkpoint, averaged)
     if (local := local_folder(folder)) is not None:
         with suppress(TapeError):  # the run has just ended, or this is a copy of it
-            return _checked_weights(folder, local, header, log, snapshot, averaged)
+            return _checked_weights(folder, local, header, log, checkpoint, averaged)
     try:
-        return _checked_weights(folder, folder, header, log, snapshot, averaged)
+        return _checked_weights(folder, folder, header, log, checkpoint, averaged)
     except _VersionMissing:
         raise TapeError(
             f"{folder.path} lacks its last merges, which were made in {link}; export it there, or export a checkpoint "
@@ -219,18 +219,18 @@ def stored_weights(run: str | Path, snapshot: int | None = None, averaged: bool 
 
 
 def _checked_weights(
-    folder: RunFolder, working: RunFolder, header: dict[str, Any], log: MergeLog, snapshot: int | None, averaged: bool
+    folder: RunFolder, working: RunFolder, header: dict[str, Any], log: MergeLog, checkpoint: int | None, averaged: bool
 ) -> RunWeights:
     """Return the result of `stored_weights`, with ``slots`` and ``memory`` from the folder ``working``."""
-    if snapshot is None:
+    if checkpoint is None:
         flats, judged = _read_current(working, header, log)
         source = working.slots
     else:
-        flats, judged = _read_checkpoint(folder, snapshot, log)
-        source = folder.snapshots / str(snapshot)
+        flats, judged = _read_checkpoint(folder, checkpoint, log)
+        source = folder.checkpoints / str(checkpoint)
     if averaged and judged is None:
         raise TapeError(f"the evaluation params in {working.memory} are missing or damaged; {RECOMPUTE}")
-    recorded = log.current if snapshot is None else log.checkpoints[snapshot]
+    recorded = log.current if checkpoint is None else log.checkpoints[checkpoint]
     try:
         frozen = recorded_frozen(folder.path, header)
     except PartArrayDamaged as error:
@@ -243,7 +243,7 @@ def _checked_weights(
             raise TapeError(f"{source} is damaged: fragment {fragment} differs from its recorded hash; {RECOMPUTE}")
     merges = sum(version for version, _ in recorded)
     weights = run_weights(header, flats, merges, frozen, judged if averaged else None)
-    return with_counters(weights, judged or flats, header, folder.path, snapshot)
+    return with_counters(weights, judged or flats, header, folder.path, checkpoint)
 
 
 def final_params(tape: xr.DataTree) -> dict[str, np.ndarray] | None:

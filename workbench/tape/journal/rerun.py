@@ -137,7 +137,7 @@ class LearnerRerun:
         learner_settings = learner_settings_of(self.config)
         # ``begun.number`` tells the learner's processes apart.
         state = new_state(self.learner, begun.number, fixed_settings, learner_settings)
-        checkpoint = begun.snapshot  # stored as -1 if the process did not start from one
+        checkpoint = begun.checkpoint  # stored as -1 if the process did not start from one
         if checkpoint >= 0:
             state_copy.restore(state, self._get_checkpoint_facts(checkpoint), checkpoint)
 

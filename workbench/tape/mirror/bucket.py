@@ -233,8 +233,8 @@ class Bucket:
         with self._errors():
             listing = self._store.list_with_delimiter(prefix or None)
         # A cloud's console makes a "folder" as an empty object, which is listed under the prefix's own name.
-        own_names = (prefix, urlsplit(self.url).path.strip("/"))
-        keys = [meta["path"] for meta in listing["objects"] if meta["size"] or meta["path"] not in own_names]
+        list_custom_names = (prefix, urlsplit(self.url).path.strip("/"))
+        keys = [meta["path"] for meta in listing["objects"] if meta["size"] or meta["path"] not in list_custom_names]
         return [*listing["common_prefixes"], *keys]
 
     def keys_after(self, prefix: str, key: str) -> list[str]:

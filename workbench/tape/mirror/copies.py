@@ -75,10 +75,10 @@ def download_checkpoint(
     notes = []
     for candidate in reversed(contents.checkpoints) if number is None else [number]:
         try:
-            if candidate not in list_checkpoints(folder.snapshots):
+            if candidate not in list_checkpoints(folder.checkpoints):
                 bundles.download(bucket, contents.bundles[f"{CHECKPOINT}{candidate}"], folder.path)
             if reason := foreign_checkpoints(folder).get(candidate):
-                remove_checkpoint(folder.snapshots, candidate)
+                remove_checkpoint(folder.checkpoints, candidate)
                 raise MirrorDamaged(f"checkpoint {candidate} in {bucket.url} does not match the journal: {reason}")
             break
         except MirrorDamaged as error:

@@ -79,7 +79,7 @@ class Uploader:
             self._uploaded[PARTS] = upload.run(self._folder.path, [*registry.later_arrays(self._folder.path), *parts])
             self._parts = parts
         for record in gained.records:
-            if record.kind == Kind.SNAPSHOT_COMPLETED:
+            if record.kind == Kind.CHECKPOINT_COMPLETED:
                 self._completed[int(record.value)] = gained.offset
             elif record.kind == Kind.SYNCER_STARTED and (cut := record.detail.get("cut")):
                 self._rolled_back |= {number for number in self._completed if number > cut["snapshot"]}
@@ -147,7 +147,7 @@ class Uploader:
         if is_evicted:
             return None
         newest = max(self._completed.keys() - self._rolled_back, default=0) if self.caught_up else 0
-        if newest and f"{CHECKPOINT}{newest}" not in names and newest in list_checkpoints(self._folder.snapshots):
+        if newest and f"{CHECKPOINT}{newest}" not in names and newest in list_checkpoints(self._folder.checkpoints):
             return lambda: self._upload_checkpoint(newest)
         if self._swept != {*committed.bundles.values()} and self.wanted(committed).bundles == committed.bundles:
             self._swept = {*committed.bundles.values()}
@@ -169,14 +169,14 @@ class Uploader:
     def _upload_checkpoint(self, number: int) -> None:
         """Upload hard links to a checkpoint, which outlive it if newer ones replace it during a slow upload."""
         staging = self._folder.path / STAGING
-        name = f"{self._folder.snapshots.name}/{number}"
+        name = f"{self._folder.checkpoints.name}/{number}"
         shutil.rmtree(staging, ignore_errors=True)
         try:
             staging.mkdir(mode=0o700)
             for path in bundles.files_in(self._folder.path, [name]):
                 (staging / path).parent.mkdir(parents=True, exist_ok=True)
                 link_or_copy(self._folder.path / path, staging / path)
-            if number in list_checkpoints(self._folder.snapshots)[-self._kept :]:  # else its deletion may have begun
+            if number in list_checkpoints(self._folder.checkpoints)[-self._kept :]:  # else its deletion may have begun
                 self._upload(f"{CHECKPOINT}{number}", staging, (name,))
         finally:
             shutil.rmtree(staging, ignore_errors=True)

@@ -30,7 +30,7 @@ FRAGMENTS_MAX = 65536
 
 SETTING_KINDS = (Kind.SETTING_CHANGED, Kind.SETTING_APPLIED)
 CHECKPOINT_KINDS = frozenset(
-    (Kind.SNAPSHOT_RECORDED, Kind.STATE_LEFT, Kind.SNAPSHOT_COMPLETED, Kind.SNAPSHOT_ABANDONED)
+    (Kind.CHECKPOINT_RECORDED, Kind.STATE_LEFT, Kind.CHECKPOINT_COMPLETED, Kind.CHECKPOINT_ABANDONED)
 )
 """Kinds that start, complete or end the rows of a checkpoint."""
 
@@ -342,7 +342,7 @@ def add_checkpoint(table: TableBuffer, record: Record, event: int, reason_code: 
         Unused; every `RecordHandler` is given it.
     """
     checkpoint = convert_to_int(record.value)
-    if record.kind == Kind.SNAPSHOT_RECORDED:
+    if record.kind == Kind.CHECKPOINT_RECORDED:
         _append_checkpoint_part(table, record, event, checkpoint)
     elif record.kind == Kind.STATE_LEFT:  # a learner has sent a copy of its state
         if record.peer == SYNCER:  # otherwise the state is for a joining learner, and not for a checkpoint
@@ -399,7 +399,7 @@ def _set_checkpoint_fate(table: TableBuffer, record: Record, checkpoint: int) ->
 
 def _is_part_complete(record: Record, process: int) -> bool:
     """Return whether a record completes a checkpoint with this process's part. Late learners may be left out."""
-    if record.kind != Kind.SNAPSHOT_COMPLETED:
+    if record.kind != Kind.CHECKPOINT_COMPLETED:
         return False
     if process == SYNCER:
         return True

@@ -36,14 +36,14 @@ class ArraySpec(NamedTuple):
 class StateHeader(msgspec.Struct, frozen=True):
     """Content of the bytes, in this order.
 
-    ``sizes`` are the parameters of each fragment, ``moments`` shapes and types, ``bases`` the fragments whose base is
+    ``sizes`` are the parameters of each fragment, ``opt_state`` shapes and types, ``bases`` the fragments whose base is
     there, ``captured`` fragment and own step of the captured copies; all but
-    moments are float32. ``coded`` are memories of codecs by fragment and own step [bytes]. A state without them has the
-    bytes, and so the digest, that it had before there were any.
+    opt_state are float32. ``coded`` are memories of codecs by fragment and own step [bytes]. A state without them has
+    the bytes, and so the digest, that it had before there were any.
     """
 
     sizes: list[int]
-    moments: list[tuple[list[int], str]]
+    opt_state: list[tuple[list[int], str]] = msgspec.field(name="moments")
     bases: list[int] = []
     captured: list[tuple[int, int]] = []
     coded: list[tuple[int, int, int]] | msgspec.UnsetType = msgspec.UNSET
@@ -53,7 +53,7 @@ class StateHeader(msgspec.Struct, frozen=True):
         """Shape and type of every following array, by its name in a checkpoint."""
         shapes: dict[str, tuple[tuple[int, ...], str]]
         shapes = {f"parameters/{p}": ((size,), "float32") for p, size in enumerate(self.sizes)}
-        shapes |= {f"moments/{index}": (tuple(shape), dtype) for index, (shape, dtype) in enumerate(self.moments)}
+        shapes |= {f"moments/{index}": (tuple(shape), dtype) for index, (shape, dtype) in enumerate(self.opt_state)}
         shapes |= {f"bases/{p}": ((self.sizes[p],), "float32") for p in self.bases}
         shapes |= {f"captured/{p}/{n}": ((self.sizes[p],), "float32") for p, n in self.captured}
         return shapes | {f"coded/{p}/{n}": ((nbytes,), "uint8") for p, n, nbytes in self.coded or ()}

@@ -30,14 +30,14 @@ OF_TRIGGER = -2
 class StateArrays(NamedTuple):
     """A learner's state in arrays.
 
-    Parameters, bases and captured copies are flat float32 (size,), moments the leaves of the inner optimiser's state.
+    Parameters, bases and captured copies are flat float32 (size,), and ``opt_state`` holds leaves.
     ``captured`` and ``coded`` are keyed by fragment and own step. ``coded`` (nbytes,), uint8, is what the codec
     remembers if that copy is taken; step `TAKEN`: of the last one that was. `OF_FOLD` and `OF_TRIGGER` stand for the
     learner's other parts.
     """
 
     parameters: list[np.ndarray]
-    moments: list[np.ndarray]
+    opt_state: list[np.ndarray]
     bases: dict[int, np.ndarray]
     captured: dict[tuple[int, int], np.ndarray]
     coded: Mapping[tuple[int, int], np.ndarray] = MappingProxyType({})
@@ -45,11 +45,11 @@ class StateArrays(NamedTuple):
     @property
     def header(self) -> StateHeader:
         sizes = [flat.size for flat in self.parameters]
-        moments = [(list(leaf.shape), str(leaf.dtype)) for leaf in self.moments]
+        opt_state = [(list(leaf.shape), str(leaf.dtype)) for leaf in self.opt_state]
         bases = sorted(self.bases)
         captured = sorted(self.captured)
         coded = [(p, n, memory.nbytes) for (p, n), memory in sorted(self.coded.items())]
-        return StateHeader(sizes, moments, bases, captured, coded or msgspec.UNSET)
+        return StateHeader(sizes, opt_state, bases, captured, coded or msgspec.UNSET)
 
     @property
     def arrays(self) -> list[np.ndarray]:
@@ -93,7 +93,7 @@ class StateReferences(NamedTuple):
     """
 
     tensors: Mapping[str, Any]
-    moments: list[Any]
+    opt_state: list[Any]
     bases: dict[int, np.ndarray]
     captured: dict[tuple[int, int], np.ndarray]
     coded: Mapping[tuple[int, int], bytes] = MappingProxyType({})
@@ -103,7 +103,7 @@ class StateReferences(NamedTuple):
         layouts = [fragmentation.layout(p) for p in range(fragmentation.fragments)]
         return StateArrays(
             [flatten(self.tensors, layout) for layout in layouts],
-            [np.asarray(leaf) for leaf in self.moments],
+            [np.asarray(leaf) for leaf in self.opt_state],
             self.bases,
             self.captured,
             {key: np.frombuffer(memory, np.uint8) for key, memory in self.coded.items()},
@@ -164,7 +164,7 @@ def syncer_part(arrays: Mapping[str, np.ndarray], rules: list[str]) -> SyncerArr
 def learner_arrays(state: StateArrays) -> dict[str, np.ndarray]:
     """Return a learner's state as arrays by name, in the order of `StateHeader`."""
     arrays = {f"parameters/{p}": flat for p, flat in enumerate(state.parameters)}
-    arrays |= {f"moments/{index}": leaf for index, leaf in enumerate(state.moments)}
+    arrays |= {f"moments/{index}": leaf for index, leaf in enumerate(state.opt_state)}
     arrays |= {f"bases/{p}": flat for p, flat in sorted(state.bases.items())}
     arrays |= {f"captured/{p}/{n}": state.captured[p, n] for p, n in sorted(state.captured)}
     return arrays | {f"coded/{p}/{n}": state.coded[p, n] for p, n in sorted(state.coded)}

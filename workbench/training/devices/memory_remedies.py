@@ -24,17 +24,20 @@ def smaller_steps(config: RunConfig) -> list[Changes]:
     model = config.model
     inner = config.inner
     ladder = list[Changes]()
-    if not model.own and model.remat:
+    if not model.custom and model.remat:
         ladder += [{"model.remat_policy": policy} for policy in POLICIES[POLICIES.index(model.remat_policy) + 1 :]]
-    elif not model.own:
+    elif not model.custom:
         ladder += [{"model.remat": True} | ({} if model.remat_policy == "full" else {"model.remat_policy": "full"})]
-    if config.data.own:  # its function decides the size of a batch
+    if config.data.custom:  # its function decides the size of a batch
         return ladder
     least_kept = ladder[-1] if ladder else {}
-    per_device = inner.batch // parse_mesh(inner.mesh).get(DATA, 1)
+    per_device = inner.batch_size // parse_mesh(inner.mesh).get(DATA, 1)
     for parts in range(2, per_device + 1):
         if per_device % parts == 0:
-            changes = {"inner.batch": inner.batch // parts, "inner.accumulation": inner.accumulation * parts}
+            changes = {
+                "inner.batch": inner.batch_size // parts,
+                "inner.accumulation": inner.gradient_accumulation_steps * parts,
+            }
             if config.global_batch:
                 changes["accumulation_max"] = config.accumulation_max * parts
             ladder.append(least_kept | changes)
@@ -71,8 +74,8 @@ def fewer_layers(config: RunConfig) -> list[list[Changes]]:
 
 def without_checkpoints(config: RunConfig) -> list[Changes]:
     schedules = {
-        "snapshot_every": config.snapshot_every,
-        "snapshot_every_s": config.snapshot_every_s,
+        "snapshot_every": config.checkpoint_every,
+        "snapshot_every_s": config.checkpoint_every_s,
         "machine.autosave_s": config.machine.autosave_s,
     }
     return [{key: 0 for key, interval in schedules.items() if interval}]

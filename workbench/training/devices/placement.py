@@ -85,7 +85,7 @@ def groups_of(config: RunConfig, hosts: int = 1, among: AcceleratorGroup = ()) -
         count = max(1, len(available(config)) // config.learners)  # it may have several ranks
     if count > len(devices) or (count > 1 and devices[0].kind == "MIG instance"):
         most = 1 if devices[0].kind == "MIG instance" else len(devices)
-        changes = {"inner.mesh": f"data={math.gcd(most * devices[0].devices, config.inner.batch)}"}
+        changes = {"inner.mesh": f"data={math.gcd(most * devices[0].devices, config.inner.batch_size)}"}
         if are_exclusive(devices) and hosts == 1:
             each = _needed(config.set(changes), devices, hosts)
             changes |= limit_learners(config, len(devices) // each or 1)

@@ -115,7 +115,7 @@ def check_room(demand: Demand) -> str:
 
 def _describe_fewer_checkpoints(demand: Demand, room_bytes: int) -> str:
     """Return a warning if a disk cannot hold ``checkpoints_kept``. Older ones only ever take room that is spare."""
-    kept = demand.config.snapshots_kept
+    kept = demand.config.checkpoints_kept
     wanted_bytes = _estimate(demand, checkpoints_max=kept + 1 if kept else math.inf).disk_bytes
     if wanted_bytes <= room_bytes:
         return ""

@@ -23,7 +23,7 @@ class FragmentPublisher:
     def __init__(self, config: RunConfig, params: LearnerParams) -> None:
         self._config = config
         self._params = params
-        self._offsets = offsets(config.fragments, config.period, config.first_round)
+        self._offsets = offsets(config.fragments, config.sync_interval, config.first_round)
         self._captures_when_due = captures_when_due(config)
         self._is_scripted = bool(config.script.command)
 
@@ -78,7 +78,7 @@ class FragmentPublisher:
 
     def find_due_fragment(self, global_step: int) -> int | None:
         """Return the fragment that has a round at this global step, or None."""
-        fragment = due_fragment(global_step, self._offsets, self._config.period)
+        fragment = due_fragment(global_step, self._offsets, self._config.sync_interval)
         return fragment if fragment >= 0 else None
 
     def keep_due(self, global_step: int) -> None:

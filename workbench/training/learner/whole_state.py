@@ -66,7 +66,7 @@ class WholeState:
 
         The state of another model or optimiser raises `ValueError`.
         """
-        self.load_opt_state(state.moments)
+        self.load_opt_state(state.opt_state)
         for fragment in fragments:
             self.adopt(fragment, state.parameters[fragment])
 
@@ -96,9 +96,9 @@ class WholeState:
     def is_sound(self, state: StateArrays) -> bool:
         """Return whether a state, this learner's or a peer's, shows no corruption.
 
-        Its params must be finite and below 2^63. The trainer judges ``state.moments``, all leaves of the opt_state.
+        Its params must be finite and below 2^63. The trainer judges all leaves of ``state.opt_state``.
         """
-        return all(map(is_sound, state.parameters)) and self._params.trainer.accepts(state.moments)
+        return all(map(is_sound, state.parameters)) and self._params.trainer.accepts(state.opt_state)
 
     def hold(self, captured: Iterable[tuple[int, int]] | None = None) -> StateReferences:
         """Return references to the learner's present state, which another thread may read while training goes on.
@@ -114,7 +114,7 @@ class WholeState:
         params = self._params.trainer.held_params()
         opt_state = self._params.trainer.opt_state()
         if captured is None:
-            return StateReferences(tensors=params, moments=opt_state, bases={}, captured={})
+            return StateReferences(tensors=params, opt_state=opt_state, bases={}, captured={})
 
         bases = self._bases.hold()
         captures = self._contributions.hold_captures(captured)
@@ -122,7 +122,7 @@ class WholeState:
         due_copies = self._publisher.hold_due_copies()
         return StateReferences(
             tensors=params,
-            moments=[*opt_state, *self._params.pending_gradient.leaves()],
+            opt_state=[*opt_state, *self._params.pending_gradient.leaves()],
             bases=bases,
             captured=due_copies | captures,
             coded=part_states,
@@ -142,9 +142,9 @@ class WholeState:
         """
         # All arrays are copied, since a view would keep the checkpoint's file on the disk after its removal.
         self.load(state.parameters)
-        self.load_opt_state(state.moments)
+        self.load_opt_state(state.opt_state)
         if self._params.sends_gradient:
-            self._params.pending_gradient.restore([leaf.copy() for leaf in state.moments])
+            self._params.pending_gradient.restore([leaf.copy() for leaf in state.opt_state])
         self._params.local_step = local_step
 
         self._bases.restore(state.bases, base_versions)

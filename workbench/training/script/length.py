@@ -16,7 +16,7 @@ import math
 
 from workbench.algorithms.fragments import offsets
 from workbench.config import RunConfig, load
-from workbench.config.budgets import NO_LIMIT, horizon_of, merges_in_period
+from workbench.config.budgets import NO_LIMIT, horizon_of, merges_per_sync_interval
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.length import is_limit
 from workbench.config.placeholders import STEPS, takes_steps
@@ -56,9 +56,14 @@ def rounds_for(config: RunConfig, steps: int) -> int:
     if config.pace == "any_step":  # their number is unknown, so the end of the loop alone ends the run
         return NO_LIMIT - 1
     if config.pace != "steps":
-        return max(math.ceil(math.ceil(steps / config.period) * merges_in_period(vars(config))), config.fragments)
-    first_rounds = [offset or config.period for offset in offsets(config.fragments, config.period, config.first_round)]
-    earlier = sum(len(range(first, steps, config.period)) for first in first_rounds)
+        return max(
+            math.ceil(math.ceil(steps / config.sync_interval) * merges_per_sync_interval(vars(config))),
+            config.fragments,
+        )
+    first_rounds = [
+        offset or config.sync_interval for offset in offsets(config.fragments, config.sync_interval, config.first_round)
+    ]
+    earlier = sum(len(range(first, steps, config.sync_interval)) for first in first_rounds)
     return earlier + config.fragments
 
 
@@ -72,10 +77,14 @@ def ending_after(config: RunConfig, steps: int) -> RunConfig:
     if not steps:
         rounds = load().rounds
         if config.chosen_method is not None and config.chosen_method.name != ChosenMethod().name:
-            rounds = math.ceil(horizon_of(load()) * merges_in_period(vars(config)) / config.period)  # as many steps
+            rounds = math.ceil(
+                horizon_of(load()) * merges_per_sync_interval(vars(config)) / config.sync_interval
+            )  # as many steps
         return config.set(rounds=rounds)
-    if (config.fragments, config.pace, config.first_round) == (1, "steps", 0) and steps % config.period:
-        config = config.set(first_round=steps % config.period)  # a short first period puts a round on the last step
+    if (config.fragments, config.pace, config.first_round) == (1, "steps", 0) and steps % config.sync_interval:
+        config = config.set(
+            first_round=steps % config.sync_interval
+        )  # a short first interval puts a round on the last step
     return config.set(rounds=min(rounds_for(config, steps), NO_LIMIT - 1))
 
 

@@ -73,7 +73,7 @@ def check_placeholders(program: Program) -> None:
         return
     script = program.config.script
     typed = with_typed_batch(script)
-    scales_rate = takes_batch(script) and program.config.inner.rate != 1.0
+    scales_rate = takes_batch(script) and program.config.inner.learning_rate != 1.0
     if script == typed and not takes_steps(script) and not scales_rate:
         return
     if program.description.revision == FIRST_REVISION:

@@ -122,7 +122,7 @@ class ScriptTrainer:
         self._last_loss = math.nan
         self._fresh_data = fresh_data
         self._first_batch = first_batch
-        self._offsets = offsets(config.fragments, config.period, config.first_round)
+        self._offsets = offsets(config.fragments, config.sync_interval, config.first_round)
         self._config = config
         self._inner = inner
         self._fragmentation = fragmentation
@@ -193,7 +193,7 @@ class ScriptTrainer:
         time_s: float | None = None,
         decay_steps: float = 0.0,
     ) -> StepResult:
-        rate_scale *= self._inner.rate  # with a script, that setting is a factor
+        rate_scale *= self._inner.learning_rate  # with a script, that setting is a factor
         order = step_order(self._config, self._learner, n, g, rate_scale, self._fresh_data())
         meanwhile()
         empty_step = StepResult(self._last_loss, 0, sequences, accumulation, {LOOP_END: 1.0})
@@ -246,9 +246,11 @@ class ScriptTrainer:
             return []
         wanted = takewhile(lambda p: self._wanted.issuperset(self._names[p]), self._upcoming)
         count = 0 if config.eligibility == "step" or awaits_all(config) else len(list(wanted))
-        self._upcoming = sorted(range(config.fragments), key=lambda p: (self._offsets[p] - g - 1) % config.period)
+        self._upcoming = sorted(
+            range(config.fragments), key=lambda p: (self._offsets[p] - g - 1) % config.sync_interval
+        )
         self._wanted = set()
-        is_due = due_fragment(g + 1, self._offsets, config.period) >= 0
+        is_due = due_fragment(g + 1, self._offsets, config.sync_interval) >= 0
         return [name for p in self._upcoming[: max(count, is_due)] for name in self._names[p]]
 
     def _begin_boundary(self, rounded_off: dict[str, np.ndarray]) -> None:

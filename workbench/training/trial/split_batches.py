@@ -58,7 +58,7 @@ def check_token_count(subject: TrialSubject, findings: TrialFindings) -> None:
 def check_training_weights(subject: TrialSubject, findings: TrialFindings) -> None:
     """Check the weights of micro-batches, and of the learners' gradients, if the run takes a mean of either."""
     config = subject.config
-    accumulates = config.inner.accumulation > 1 or bool(config.global_batch)
+    accumulates = config.inner.gradient_accumulation_steps > 1 or bool(config.global_batch)
     merges_gradients = config.inner.payload == "gradient"
     if not accumulates and not merges_gradients:
         return
@@ -163,11 +163,11 @@ def _check_validation_batch_size(subject: TrialSubject, findings: TrialFindings)
     """Note validation batches of another size than a step's, for a loss whose examples may interact."""
     config = subject.config
     is_baseline = config.data.streams > 1  # it must keep the validation set of its run
-    if has_data_function(config) or is_baseline or config.eval_batch == config.inner.batch:
+    if has_data_function(config) or is_baseline or config.eval_batch == config.inner.batch_size:
         return
     findings.notes.append(
         f"such a loss depends on the batch size, which is {config.eval_batch} in validation; set "
-        f"eval_batch={config.inner.batch} for that of training"
+        f"eval_batch={config.inner.batch_size} for that of training"
     )
 
 

@@ -13,7 +13,7 @@ from workbench.tape.run_files import folder_of
 from workbench.utils.paths import local_path
 from workbench.views.sharing.run_file import MergeRange, SharedFile, run_file
 from workbench.views.sharing.sweep_file import is_sweep, sweep_file
-from workbench.views.sources import FigureSource, known
+from workbench.views.sources import FigureSource, load_source
 
 
 def share(
@@ -62,7 +62,7 @@ def write_shared(
             raise ConfigError("a range of merges is for one run; share that run's folder, or leave the range out")
         shared = sweep_file(source, note)
     else:
-        tape = known(source)
+        tape = load_source(source)
         if not isinstance(tape, xr.DataTree):
             raise ConfigError("this table is not a study: it has no seed; give a tape, a run folder or a sweep")
         folder = folder_of(tape)

@@ -97,7 +97,7 @@ def run_file(
     if tape.attrs.get("imported"):
         report = imported(tape)
         heading = imported_heading(report)
-        details = [_curves(tape), _untold(report)]
+        details = [_curves(tape), _render_unsupported(report)]
     else:
         report = overview(tape, written=folder is not None and being_written(folder))
         story = document.columns(_result(report), _incidents(report))
@@ -214,7 +214,7 @@ def _figures(tape: xr.DataTree) -> Iterator[Markup]:
         if len(curve_of(tables, metric, "time_s").x):
             yield document.figure_html(views.training_curves(tape, metrics=[metric], x="time_s", **size), text)
     for name in FIGURES if len(tables.merged_ns) else ():
-        if name not in tape.wb.untold:
+        if name not in tape.wb.unsupported:
             yield document.figure_html(getattr(views, name)(tape, **size), caption(name))
 
 
@@ -233,7 +233,7 @@ def _value_text(value: Any) -> str:
     return "none" if value in (None, "") else value_as_text(value)
 
 
-def _untold(report: Report) -> Markup:
+def _render_unsupported(report: Report) -> Markup:
     by_reason: dict[str, list[str]] = {}
     for name, reason in report["untold"].items():
         by_reason.setdefault(reason, []).append(name.replace("_", " "))

@@ -12,7 +12,7 @@ from workbench.analysis.merge_reasons import why
 from workbench.analysis.tables import tables_of
 from workbench.protocol.records import FIRST_LEARNER, SYNCER
 from workbench.tape.causality.queries import index_of
-from workbench.tape.causality.state_at import moments_of
+from workbench.tape.causality.state_at import index_tape_states
 from workbench.views import tape_text
 from workbench.views.timeline.model import SYNCER_LANE, AbsenceText, EventCone, MergeExplanation
 
@@ -62,7 +62,7 @@ def explain_merge(tape: xr.DataTree, merge: int, first: int = -1) -> MergeExplan
     reasons = why(tape, merge)
     absent = sorted(reasons.missed, key=lambda missed: (missed.learner != first, not missed.cause))
     decided = [missed.decided for missed in absent if missed.reason in DECIDING_KEYS and not missed.cause]
-    book = moments_of(tape).settings(min(decided)) if decided else None
+    book = index_tape_states(tape).settings(min(decided)) if decided else None
     settings = book.in_force() if book else {}
     lines = cause_lines({missed.learner: missed.cause or cause_text(missed.reason, settings) for missed in absent})
     # The logs of another trainer give no weights.

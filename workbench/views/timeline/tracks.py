@@ -115,7 +115,7 @@ def timeline_data(
     track = TAPE_BUILDER.build_merge_track(merges.series, group_starts, merges.describe)
 
     track["why"] = [None for _ in track["number"]]
-    why_unexplained = str(tape.wb.untold.get("why", ""))
+    why_unexplained = str(tape.wb.unsupported.get("why", ""))
     if not why_unexplained:
         for index in sorted(tape_merges.choose_explained_merges(track, explained, around_s)):
             track["why"][index] = explain_merge(tape, track["number"][index])
@@ -141,7 +141,7 @@ def timeline_data(
     work = tape_lanes.read_window_work(tables, window, merge_rows, run_end_s=span[1])
     merges_s = tape_merges.read_merged_s(tables, np.arange(first, stop))
     add_staleness(lanes, work, merges_s, fragments=len(tables.sizes), marks_max=2 * merges_max)
-    if with_shares and "merged_share" not in tape.wb.untold:
+    if with_shares and "merged_share" not in tape.wb.unsupported:
         data["merged_shares"] = round_for_json([row["merged_share"] for row in by_learner(ledger_of(tables))])
     if series := logged_series(tables):
         data["logged"] = logged_lines(list(series), series.__getitem__, window, logged)

@@ -37,15 +37,15 @@ class CheckpointAgeChecker:
             return
         if record.kind == Kind.MERGE_COMMITTED or (record.kind == Kind.ROUND_SKIPPED and record.reason == DECLINED):
             self._rounds += 1
-        elif record.kind == Kind.SNAPSHOT_RECORDED:
+        elif record.kind == Kind.CHECKPOINT_RECORDED:
             self._begun = (world.now, self._rounds)
-        elif record.kind == Kind.SNAPSHOT_COMPLETED:
+        elif record.kind == Kind.CHECKPOINT_COMPLETED:
             self._begin_interval(world, self._begun)
         elif record.kind == Kind.SELF_STOPPED:
             self._skip_suspension(world, round(record.value * SECOND))
         elif record.kind == Kind.SYNCER_STARTED or record.reason == "every learner is gone":
             self._begin_interval(world, (world.now, self._rounds))
-        if 0 < world.fixed.snapshot_every_merges <= self._rounds - self._newest[1]:
+        if 0 < world.fixed.checkpoint_every_merges <= self._rounds - self._newest[1]:
             self._rounds_due_at = min(self._rounds_due_at, world.now)
 
     def _begin_interval(self, world: World, cut: tuple[int, int]) -> None:
@@ -73,7 +73,7 @@ class CheckpointAgeChecker:
             self._waits_since = FOREVER
             return
         self._waits_since = min(self._waits_since, world.now)
-        time_due_at = self._newest[0] + fixed.snapshot_every_ns if fixed.snapshot_every_ns else FOREVER
+        time_due_at = self._newest[0] + fixed.checkpoint_every_ns if fixed.checkpoint_every_ns else FOREVER
         due_at = max(min(time_due_at, self._rounds_due_at), self._waits_since)
         limit = max(due_at, self._flowed_at) + fixed.state_limit_ns
         if world.now > limit + SLACK_NS:

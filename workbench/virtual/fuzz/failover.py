@@ -126,14 +126,14 @@ class FailoverSimulation:
             seed=self.seed,
             learners=learners,
             rounds=10,
-            period=2,
+            sync_interval=2,
             fragments=2,
             overlap=rng.choice((0, 1)),
             quorum=rng.choice((1, learners)),
             fold=rng.choice(("overwrite", "blend", "delay_corrected")),
             recovery=rng.choice(("peer", "peer", "fresh")),
             max_staleness=rng.choice((0, 2)),
-            snapshot_every=rng.choice((2, 3)),
+            checkpoint_every=rng.choice((2, 3)),
             eval_every=0,
             virtual=virtual,
         )
@@ -229,7 +229,7 @@ class FailoverSimulation:
         records = host.world.records
         numbers = set(committed.checkpoints)
         for record in records[host.scanned :]:
-            if record.kind == Kind.SNAPSHOT_COMPLETED:
+            if record.kind == Kind.CHECKPOINT_COMPLETED:
                 host.uploaded_at[int(record.value)] = self.now + self.rng.uniform(0.0, 0.3)
         host.scanned = len(records)
         numbers |= {number for number, at_s in host.uploaded_at.items() if at_s <= self.now}

@@ -225,25 +225,25 @@ class InvariantChecker:
 
     def _checkpoint_begins(self, world: World, process: int, order: act.TakeCheckpoint) -> None:
         if order.versions != self.ledger.versions:
-            broken("12: a snapshot of other versions than the slots hold", (order.versions, self.ledger.versions))
+            broken("12: a checkpoint of other versions than the slots hold", (order.versions, self.ledger.versions))
         inside = {
             learner: max(
                 (steps[-1] for (m, _), held in self.merged_by.items() if m == learner for _, steps in held), default=0
             )
             for learner in world.learners
         }
-        self.checkpoints[order.snapshot] = (list(order.versions), inside)
+        self.checkpoints[order.checkpoint] = (list(order.versions), inside)
 
     def _part_comes(self, world: World, process: int, order: act.KeepCheckpointPart) -> None:
         """Check a checkpoint by what the learner's parameters contain, not by its counters."""
         held = self.ledger.payloads[order.handle]
         assert isinstance(held, SymbolicState)
-        versions, inside = self.checkpoints[order.snapshot]
+        versions, inside = self.checkpoints[order.checkpoint]
         if held.learner != order.learner:
             broken("12: another learner's part", (order.learner, held.learner))
         if any(base > version for base, version in zip(held.base, versions, strict=True)):
-            broken("12: a snapshot with a base above its version", (order.learner, held.base, versions))
-        part = world.syncer.machine.state.snapshot.parts[order.learner]
+            broken("12: a checkpoint with a base above its version", (order.learner, held.base, versions))
+        part = world.syncer.machine.state.checkpoint.parts[order.learner]
         if inside.get(order.learner, 0) > part.step:
             broken("12: Theta holds work captured after the stored step", (order.learner, inside, part.step))
 
@@ -291,7 +291,7 @@ class InvariantChecker:
         stamp = self.journal.stamps.get(message.number, [])
         held = self.ledger.payloads[message.handle]
         assert isinstance(held, SymbolicState)
-        if not message.snapshot and any(base < least for base, least in zip(held.base, stamp, strict=True)):
+        if not message.is_checkpoint and any(base < least for base, least in zip(held.base, stamp, strict=True)):
             broken("11 (section): a peer's state from before the stamp", (label_of(process), held.base, stamp))
 
     def _captures(self, world: World, process: int, order: act.Capture) -> None:

@@ -112,7 +112,7 @@ class JournalChecks:
 
     def on_snapshot_abandoned(self, world: World, record: Record) -> None:
         if record.reason == "inconsistent":
-            broken("12: an inconsistent snapshot", record.detail)
+            broken("12: an inconsistent checkpoint", record.detail)
 
     def on_step_ended(self, world: World, record: Record) -> None:
         learner = learner_of(record.process)
@@ -120,7 +120,7 @@ class JournalChecks:
             broken("8: own steps are not consecutive", (learner, self.steps.get(learner, 0), record.step))
         self.steps[learner] = record.step
         if record.value != record.value and record.process not in self.injected:
-            broken("11 (section): a learner trains on another's spoilt numbers", (learner, record.step))
+            broken("11 (section): a learner trains on another's corrupt numbers", (learner, record.step))
 
     def on_fault_applied(self, world: World, record: Record) -> None:
         if record.detail["round"] < 0:
@@ -152,7 +152,7 @@ class JournalChecks:
 
     def on_round_opened(self, world: World, record: Record) -> None:
         fixed = world.fixed
-        if record.round <= self.last_t or fixed.offsets[record.fragment] != record.round % fixed.period:
+        if record.round <= self.last_t or fixed.offsets[record.fragment] != record.round % fixed.sync_interval:
             broken("rounds open in order of t, each with its fragment", (self.last_t, record.round, record.fragment))
         self.last_t = record.round
         self.open[record.round] = record.fragment
@@ -160,7 +160,7 @@ class JournalChecks:
 
     def on_round_skipped(self, world: World, record: Record) -> None:
         if record.reason == "backlog":
-            if (int(record.value) - record.round) % world.fixed.period:
+            if (int(record.value) - record.round) % world.fixed.sync_interval:
                 broken("backlog is skipped by whole periods", (record.round, record.value))
             return
         self._forget_round(record.round)
@@ -294,7 +294,7 @@ def bound_ns(state: SyncerState, now: int) -> int:
     if policy.grace == "all":
         return FOREVER
     cap = {"none": 0.0, "fixed": policy.grace_s * SECOND}.get(policy.grace, policy.grace_cap_steps * longest[-1])
-    rounds = -(-fixed.period // fixed.fragments) + fixed.overlap + 2
+    rounds = -(-fixed.sync_interval // fixed.fragments) + fixed.overlap + 2
     return int(rounds * step + cap + admission.pull_limit_ns(state, list(state.members.values())) + SECOND // 2)
 
 

@@ -37,15 +37,15 @@ def draw(seed: int, without: Collection[str] = ()) -> Schedule:
     """
     rng = random.Random(seed)
     learners = rng.randint(2, 6)
-    period = rng.randint(1, 5)
-    fragments = rng.randint(max(1, period - 2), period)
+    sync_interval = rng.randint(1, 5)
+    fragments = rng.randint(max(1, sync_interval - 2), sync_interval)
     lead = rng.choice((None, None, None, None, 0, 1, 2))
     config: dict[str, Any] = {
         "learners": learners,
         "rounds": ROUNDS,
-        "period": period,
+        "period": sync_interval,
         "fragments": fragments,
-        "overlap": rng.randint(0, min(3, period - 1)),
+        "overlap": rng.randint(0, min(3, sync_interval - 1)),
         "quorum": rng.choice((1, 1, rng.randint(1, learners), learners)),
         "eligibility": rng.choice(("fresh", "fresh", "paced", "step")),
         "grace": rng.choice(("adaptive", "adaptive", "none", "fixed", "all")),
@@ -68,7 +68,7 @@ def draw(seed: int, without: Collection[str] = ()) -> Schedule:
         "start_s": rng.choice((0.05, 0.3)),
         "merge_s": rng.choice((0.0005, 0.01)),
     }
-    horizon = ROUNDS / fragments * period * 0.1 * 0.9
+    horizon = ROUNDS / fragments * sync_interval * 0.1 * 0.9
     faults = [draw_fault(rng, learners, horizon) for _ in range(rng.randint(3, 7))]
     by_step = config["eligibility"] == "step"
     changes = tuple(draw_change(rng, learners, horizon, by_step) for _ in range(rng.choice((0, 0, 0, 1, 2))))
