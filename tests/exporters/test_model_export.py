@@ -64,6 +64,7 @@ def test_stored_weights_are_those_of_a_replay(run: TrainedRun) -> None:
     session = wb.replay(run.path)
     assert (weights.digest, weights.merges) == (f"{run.digest:016x}", 12)
     checkpoint = wb.load_weights(run.path, checkpoint=1)
+    assert wb.load_weights(run.path, snapshot=1).digest == checkpoint.digest
     assert checkpoint.merges == 5
     np.testing.assert_equal(checkpoint.params, session.weights(4))
     np.testing.assert_equal(weights.params, session.weights())

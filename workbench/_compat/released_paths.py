@@ -305,6 +305,7 @@ MOVED_MODULES: dict[str, str] = {
     "views.states": "views.status",
     "views.svg_renderer": "views.static",
     "views.words": "views.tape_text",
+    "utils.side_effects": "reporting.side_effects",
     "virtual.failover": "virtual.fuzz.failover",
 }
 """Today's module by released module."""

@@ -62,7 +62,8 @@ def tables() -> Iterator[str]:
     rest = []
     for name in dir(accessor):
         method = getattr(accessor, name)
-        if name == "yardstick":  # the released name of validation_set
+        if name == "yardstick":  # an alias has no docstring of its own
+            rest.append("| `yardstick()` | Another name for `validation_set`. |")
             continue
         if not callable(method):
             rest.append(f"| `{name}` | {sentence(getattr(type(accessor), name))} |")

@@ -12,8 +12,8 @@ from workbench.config.aliases import documented_key
 from workbench.config.learning_rates import OUTER_LEARNING_RATES, UNKNOWN_OUTER
 from workbench.config.outer_step import step_length_change
 from workbench.reporting.caveat import Caveat
+from workbench.reporting.side_effects import PARTS, SideEffects
 from workbench.utils.formatting import listed
-from workbench.utils.side_effects import PARTS, SideEffects
 
 
 def find_other_causes(judge: Judge, leading_label: Any, trailing_label: Any) -> tuple[Caveat, ...]:

@@ -34,7 +34,7 @@ from workbench.replay.what_if.parent import ParentRun
 from workbench.replay.what_if.plan import WhatIfPlan
 from workbench.replay.what_if.renumbering import changes_up_to, in_force
 from workbench.reporting.caveat import Caveat
-from workbench.utils.side_effects import PARTS, SideEffects
+from workbench.reporting.side_effects import PARTS, SideEffects
 
 
 class _Switch(NamedTuple):
