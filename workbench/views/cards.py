@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import xarray as xr
 
 from workbench.analysis.compare.comparison import Comparison
-from workbench.analysis.compare.conditions import name_sides_by_faults
+from workbench.analysis.compare.conditions import name_faults, name_sides_by_faults
 from workbench.analysis.compare.divergence import setting_title
 from workbench.analysis.compare.injected_faults import (
     ADDED,
@@ -231,7 +231,7 @@ def names_of(comparison: Comparison, names: Sequence[str], *, as_data: bool = Fa
         own = ["the original run", "the what-if"]
     if any(run["parent"] for run in comparison.runs):  # a what-if with another schedule is always virtual
         varied = {key: values for key, values in varied.items() if key != "clock"}
-    if len(varied) > KEYS_MAX:
+    if len(varied) > KEYS_MAX or (not as_data and _replaces_a_fault(varied)):
         return own
     if not as_data:
         varied = {key: list(map(format_history, values)) for key, values in varied.items()}
@@ -240,6 +240,15 @@ def names_of(comparison: Comparison, names: Sequence[str], *, as_data: bool = Fa
         if 0 < len(listed := ", ".join(parts.values())) <= NAME_MAX:
             own[number] = listed if as_data or len(parts) < 2 else _phrase({key: varied[key] for key in parts}, number)
     return own
+
+
+def _replaces_a_fault(varied: Mapping[str, Sequence[Any]]) -> bool:
+    """Return whether a removed and an added fault have one short name, so a run would be both with and without it."""
+
+    def collect_short_names(key: str) -> set[str]:
+        return {name_faults([fault]) for faults in varied.get(key, ()) for fault in faults or ()}
+
+    return bool(collect_short_names(WITHOUT) & collect_short_names(ADDED))
 
 
 def _phrase(varied: Mapping[str, Sequence[Any]], number: int) -> str:

@@ -12,6 +12,7 @@ from workbench.analysis.metrics.shared_evaluations import count_common_merges
 from workbench.analysis.reports import overview
 from workbench.utils.formatting import two_digits
 from workbench.views import cards
+from workbench.views.cards import names_of
 
 KILL = {"kind": "kill", "learner": 1, "at_s": 1, "down_s": 0.5}
 PASTED = '```toml\n[[fault]]\nkind = "kill"\nlearner =\u00a01\nat_merge = 8\ndown_s = 0.5\n```\n'
@@ -176,3 +177,9 @@ def test_a_fault_that_is_added_again_is_the_planned_one_only_if_it_lasts_as_long
     comparison = wb.compare(*(replaced_kills[name] for name in names.split()))
     assert [group["runs"] for group in comparison.groups] == groups
     assert {WITHOUT, ADDED} & set(comparison.settings)
+
+
+def test_a_run_whose_fault_was_replaced_keeps_its_own_name(replaced_kills):
+    names = ["replaced", "planned"]
+    comparison = wb.compare(*(replaced_kills[name] for name in names))
+    assert names_of(comparison, names) == names
