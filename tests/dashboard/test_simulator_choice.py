@@ -114,7 +114,9 @@ def test_sliders_stand_near_their_values_and_reach_nothing_impossible(preset: st
     case, _ = case_of(choice)
     assert case is not None
     for key, field in build_field_states(case, choice, 1).items():
-        assert case_of(choice._replace(**{key: field.text}))[0] == case._replace(own=1 if key == "learners" else 0)
+        assert case_of(choice._replace(**{key: field.text}))[0] == case._replace(
+            chosen_learners=1 if key == "learners" else 0
+        )
         for stop in field.stops:
             assert case_of(choice._replace(**{key: stop}))[1] == {}, (key, stop)
 
