@@ -1,4 +1,4 @@
-"""Copies to the host that overlap a step: a snapshot on the accelerator is quick, and the transfer runs beside it.
+"""Copies to the host that overlap a step: a copy on the accelerator is quick, and the transfer runs beside it.
 
 The fragments that the syncer may pull are copied to the host before each step. If the quorum is all learners, or with
 ``eligibility=step``, that is only the fragment that is due. Otherwise up to ``overlap`` further fragments are copied.
@@ -19,7 +19,7 @@ from workbench_loop.state import ALL_ROWS, split_rows
 from workbench_loop.wire import ScriptChannel
 
 Transfer = Callable[[], np.ndarray]
-"""Waits until a snapshot is on the host, and returns it. Any thread may call it."""
+"""Waits until a device copy is on the host, and returns it. Any thread may call it."""
 
 
 class BackgroundSender:
@@ -30,7 +30,7 @@ class BackgroundSender:
         self._sending: Future[None] | None = None
 
     def send(self, channel: ScriptChannel, head: MessageHead, transfers: dict[str, Transfer]) -> None:
-        """Send snapshots once they are on the host. The channel is this thread's until `wait` returns."""
+        """Send device copies once they are on the host. The channel is this thread's until `wait` returns."""
         self._sending = self._executor.submit(
             lambda: channel.send(head, {name: transfers[name]() for name in transfers})
         )
@@ -41,7 +41,7 @@ class BackgroundSender:
 
 
 def can_overlap(state: Any) -> bool:
-    """Return whether all params are whole on one accelerator. On a CPU the snapshot would cost as much as the copy."""
+    """Return whether all params are whole on one accelerator. On a CPU a device copy costs as much as the transfer."""
     if not hasattr(state, "leaf"):
         return False
     leaves = map(state.leaf, state.listing.shapes)
@@ -55,12 +55,12 @@ def can_overlap(state: Any) -> bool:
 
 
 def begin_transfer(state: Any, name: str) -> Transfer:
-    """Take a snapshot of a tensor or a block of its rows, which the step may then change or donate."""
+    """Take a device copy of a tensor or a block of its rows, which the step may then change or donate."""
     tensor, rows = split_rows(name)
     if state.framework == "torch":
         from workbench_loop.torch_tensors import begin_to_host
 
         return begin_to_host(state.leaf(tensor), rows)
-    checkpoint = (state.leaf(tensor) if rows is ALL_ROWS else state.leaf(tensor)[rows]).copy()
-    checkpoint.copy_to_host_async()
-    return lambda: np.asarray(checkpoint).astype(np.float32, copy=False)
+    device_copy = (state.leaf(tensor) if rows is ALL_ROWS else state.leaf(tensor)[rows]).copy()
+    device_copy.copy_to_host_async()
+    return lambda: np.asarray(device_copy).astype(np.float32, copy=False)

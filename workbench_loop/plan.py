@@ -81,6 +81,11 @@ class StartState:
     schedules: list[int]
     files: dict[str, str]
 
+    @property
+    def opt_state_digest(self) -> str:
+        """The digest that files and messages call ``moments``."""
+        return self.moments
+
 
 @dataclass(frozen=True)
 class CopyPlan:

@@ -36,9 +36,10 @@ class StartCheck:
         description, leaves = state.opt_state()
         objects, object_leaves = carried.describe_objects()
         of_rank = [_digest(None, leaves), _digest([description, objects], object_leaves), loaded_files()]
-        moments, others, files = zip(*([of_rank] if ranks is None else ranks.exchange(of_rank)))
+        opt_state_digests, others, files = zip(*([of_rank] if ranks is None else ranks.exchange(of_rank)))
         self.own = StartState(
-            moments=_digest(sorted(set(moments)), []),  # learners may have different numbers of ranks
+            # learners may have different numbers of ranks
+            moments=_digest(sorted(set(opt_state_digests)), []),
             others=_digest(sorted(set(others)), []),
             schedules=state.schedule_starts(),
             files={path: digest for digests in files for path, digest in digests.items()},
@@ -51,11 +52,13 @@ class StartCheck:
         first = self._first
         if self.own.schedules != first.schedules:
             raise self._refusal(f"its schedules begin at {self.own.schedules}, and the run's at {first.schedules}")
-        if not self.has_own_state or (self.own.moments, self.own.others) == (first.moments, first.others):
+        if not self.has_own_state or (
+            self.own.opt_state_digest == first.opt_state_digest and self.own.others == first.others
+        ):
             return
         if differing_files(first.files, self.own.files):
             raise self._refusal("it begins with another opt_state or carried state than the run")
-        if self.own.moments != first.moments:
+        if self.own.opt_state_digest != first.opt_state_digest:
             warn(
                 "unseeded_opt_state",
                 "the script's opt_state at join differs from one start to the next, so its copies begin differently "

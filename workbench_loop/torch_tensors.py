@@ -59,16 +59,16 @@ def to_host(tensor: Any, rows: Any = ALL_ROWS) -> np.ndarray:
 
 
 def begin_to_host(tensor: Any, rows: Any) -> Callable[[], np.ndarray]:
-    """Start the transfer of a float32 snapshot of rows; the returned function waits for it."""
-    checkpoint = tensor.detach()[rows].to(torch.float32, copy=True)
-    if not checkpoint.is_cuda:
-        return lambda: checkpoint.cpu().numpy()
-    pinned = torch.empty(checkpoint.shape, dtype=torch.float32, device="cpu", pin_memory=True)
-    stream = _transfer_stream(checkpoint.device)
-    stream.wait_stream(torch.cuda.current_stream(checkpoint.device))
+    """Start the transfer of a float32 device copy of rows; the returned function waits for it."""
+    device_copy = tensor.detach()[rows].to(torch.float32, copy=True)
+    if not device_copy.is_cuda:
+        return lambda: device_copy.cpu().numpy()
+    pinned = torch.empty(device_copy.shape, dtype=torch.float32, device="cpu", pin_memory=True)
+    stream = _transfer_stream(device_copy.device)
+    stream.wait_stream(torch.cuda.current_stream(device_copy.device))
     with torch.cuda.stream(stream):
-        pinned.copy_(checkpoint, non_blocking=True)
-    checkpoint.record_stream(stream)  # else the step could reuse its memory during the transfer
+        pinned.copy_(device_copy, non_blocking=True)
+    device_copy.record_stream(stream)  # else the step could reuse its memory during the transfer
     transferred = stream.record_event()
 
     def wait() -> np.ndarray:

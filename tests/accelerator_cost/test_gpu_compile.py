@@ -45,7 +45,7 @@ def lowered_steps():
 @pytest.fixture(scope="module")
 def steps(real_processes):
     """A process of its own, since the number of CPU devices is fixed at their first use."""
-    code = "import json, tests.analysis.test_gpu_compile as test; print(json.dumps(test.lowered_steps()))"
+    code = "import json, tests.accelerator_cost.test_gpu_compile as test; print(json.dumps(test.lowered_steps()))"
     process = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
     assert process.returncode == 0, process.stderr[-3000:]
     return json.loads(process.stdout.splitlines()[-1])

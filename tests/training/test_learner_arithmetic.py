@@ -226,7 +226,7 @@ def test_state_of_a_peer_continues_like_the_peer(
 
 
 def test_opt_state_of_another_optimizer_is_refused(arithmetic: LearnerArithmetic) -> None:
-    with pytest.raises(ValueError, match=r"moments with 1 arrays came; expected .* 'adamw'"):
+    with pytest.raises(ValueError, match=r"opt_state with 1 arrays came; expected .* 'adamw'"):
         arithmetic.state.load_opt_state([np.zeros(3, np.float32)])
 
 

@@ -19,3 +19,9 @@ def test_two_different_checkpoints_are_refused(name, arguments, tmp_path):
     with pytest.raises(wb.ConfigError) as refusal:
         getattr(wb, name)(tmp_path, *arguments, checkpoint=1, snapshot=2)
     assert (refusal.value.code, refusal.value.key) == ("conflict", "checkpoint")
+
+
+def test_a_text_is_refused(tmp_path):
+    with pytest.raises(wb.ConfigError) as refusal:
+        wb.load_weights(tmp_path, checkpoint="latest")
+    assert refusal.value.key == "checkpoint"

@@ -473,6 +473,7 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
         "efficiency_ratio": "analysis.metrics.efficiency_ratio.efficiency_ratio",
     },
     "analysis.presence": {"Faults": "FaultIntervals", "Life": "IncarnationSpan"},
+    "analysis.run_sets.dataset": {"texts_of": "describe_outcome_and_flaws"},
     "analysis.statistics": {"Interval": "ConfidenceInterval", "Spread": "SummaryStatistics"},
     "analysis.tables": {
         "yardstick": "read_validation_set",

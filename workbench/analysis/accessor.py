@@ -50,12 +50,15 @@ _INTERNAL = ("records", "inputs", "kept", "words", "arrows", "what_if_caveats", 
 """Names that ``dir(tape.wb)`` leaves out."""
 
 
-def _method(function: Callable[Concatenate[Any, P], R], needs: str = "") -> Callable[Concatenate[Any, P], R]:
+def _method(
+    function: Callable[Concatenate[Any, P], R], needs: str = "", name: str | None = None
+) -> Callable[Concatenate[Any, P], R]:
     """Turn a function of a tape into a method with the same signature and docstring.
 
     An imported tape refuses the call if it lacks the data of this analysis, or of the analysis ``needs``.
+    ``name`` is that of the method, if it is not the function's.
     """
-    name = function.__name__
+    name = name or function.__name__
     parameters = list(signature(function).parameters.values())[1:]
     has_required = any(parameter.default is parameter.empty for parameter in parameters)
 
@@ -118,7 +121,7 @@ class TapeAnalyses(TapeAccessor):
     tokens_to = _method(tokens_to)
     why = _method(why)
     within = _method(within)
-    validation_set = _method(read_validation_set)
+    validation_set = _method(read_validation_set, name="validation_set")
     yardstick = validation_set  # released name
 
     # The one list of metrics. A line here makes the method, its row of ACCESSORS and its reference entry.

@@ -254,7 +254,7 @@ def at_rows(column: Array | SlicedColumn, rows: Array, none: Any = np.nan) -> Ar
 
 
 def total_before(positions: Array, events: Array, values: Array) -> Array:
-    """Return the sum of the values of the events before each moment."""
+    """Return the sum of the values of the events before each position."""
     order = np.argsort(events, kind="stable")
     return np.r_[0, np.cumsum(values[order])][np.searchsorted(events[order], positions)]
 

@@ -126,7 +126,7 @@ def horizon_of(config: RunConfig) -> int:
 
 
 def steps_of_rounds(config: RunConfig) -> int:
-    """Return the global steps that a run's ``rounds`` take, at `merges_in_period` merges in every H steps."""
+    """Return the global steps that a run's ``rounds`` take, at `merges_per_sync_interval` merges in every H steps."""
     return math.ceil(config.rounds * config.sync_interval / merges_per_sync_interval(vars(config)))
 
 

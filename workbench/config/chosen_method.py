@@ -11,11 +11,11 @@ DEFAULT_METHOD = "decoupled"
 
 
 class MergeCount(NamedTuple):
-    """A number of merges, with the pace at which it was given: ``merges_in_period`` in ``period`` steps."""
+    """A number of merges, with the pace at which it was given. It is stored as a list."""
 
     merges: float
-    merges_in_period: float
-    period: int
+    merges_per_sync_interval: float
+    sync_interval: int  # [steps]
 
 
 @dataclass(frozen=True)

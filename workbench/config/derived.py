@@ -38,11 +38,11 @@ LOSS_UNITS = {"decoder": "nats per byte", "moe": "nats per byte", "vit": "nats p
 
 def loss_unit(model: Any, data: Any, script: Any = None) -> str:
     """Return the unit of a run's losses, from its groups of settings; "nats" for custom batches and for a script."""
-    if data.own or (script is not None and script.command):
+    if data.custom or (script is not None and script.command):
         return "nats"
     if data.tokenized:
         return "nats per token"
-    return LOSS_UNITS["decoder" if model.own else model.kind]
+    return LOSS_UNITS["decoder" if model.custom else model.kind]
 
 
 def add_implied_settings(given: Mapping[str, Any]) -> dict[str, Any]:

@@ -24,9 +24,8 @@ def effective_values(config: RunConfig) -> dict[str, Any]:
     for key, value in settings.items():
         if SETTINGS[key].slot and value:
             values |= options_of(key, value)
-    if (
-        config.outer == "sgd" and config.outer_learning_rate == 1.0
-    ):  # plain averaging, as in data parallel and local SGD
+    # Plain averaging, as in data parallel and local SGD.
+    if config.outer == "sgd" and config.outer_learning_rate == 1.0:
         values.pop("outer_rate", None)
     return values
 

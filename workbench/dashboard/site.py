@@ -128,9 +128,8 @@ class Site:
 
         parent = self._new_runs()
         stem = stem or config.preset or "run"
-        config = config.set(
-            sync_interval=config.sync_interval
-        )  # as the form shows it: data_parallel would else merge more rarely
+        # As the form shows it: data_parallel would else merge more rarely.
+        config = config.set(sync_interval=config.sync_interval)
         with self._lock, reserved_folder(check_name(parent, name) if name else None, stem, parent) as folder:
             run = launch(config, folder, detach=True, faults=faults, under=under, trust=self.trust)
         self.watch(run)

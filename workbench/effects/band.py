@@ -21,6 +21,7 @@ def estimate_band(
 ) -> CostBand:
     """Return at each merge the mean cost over pairs and its t-interval, beginning with 0 at the fork.
 
+    The interval is ``mean ± t(n - 1) * sd / sqrt(n)``, for n independent pairs whose costs are about normal.
     Each interval holds for its own merge, and not for the whole curve at once.
 
     Parameters

@@ -105,6 +105,7 @@ def estimate_added_s(row: Effect) -> float | None:
 
     It is None if an arm failed, if it is within `NOTICEABLE_TIME` of the unchanged arms' duration, or if its t-interval
     includes 0. One pair has no interval, so there the size alone decides.
+    The interval is ``mean ± t(n - 1) * sd / sqrt(n)``, for n independent pairs whose differences are about normal.
     """
     if not has_finished_arms(row):
         return None

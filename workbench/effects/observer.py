@@ -168,7 +168,9 @@ class ArmObserver:
         learner = learner_of(step.process)
         fresh_step = self._fresh_step_by_learner.get(learner, FRESH_STEP_FROM_START)
         loss = step.value
-        if step.step == fresh_step and loss and math.isfinite(loss):
+        # Pairs with an equal loss have had the same batch. But any batches can share a loss of 0 or infinity.
+        identifies_batch = loss != 0 and math.isfinite(loss)
+        if step.step == fresh_step and identifies_batch:
             self.fresh_losses.setdefault(learner, loss)
 
     def _count_merge(self, merge: Record) -> None:

@@ -91,7 +91,7 @@ def find(run: Path | ResumableRun, request: ResumeRequest) -> tuple[ResumableRun
 
 def resume(
     run: str | Path,
-    snapshot: int | None = None,
+    snapshot: int | None = None,  # the released name for a checkpoint's number
     detach: bool = False,
     faults: bool = True,
     trust: Any = False,

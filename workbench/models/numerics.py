@@ -62,7 +62,7 @@ class NumericsFlags:
         """A custom inner optimiser may get the model's own tree instead of a flat dict, and gets ``value``."""
         self.schedules_follow_run: Final = is_fourth
         """A schedule inside an inner optimiser follows the global step, and no unused learning rate is recorded."""
-        self.evaluates_averages: Final = is_fourth
+        self.evaluates_averages: Final = is_fourth  # only the reference of revisions reads it
         """The evaluation params of an averaging inner optimiser travel with the fragments, and are evaluated."""
 
         is_fifth = revision >= CUSTOM_NUMERICS

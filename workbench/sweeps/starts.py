@@ -32,7 +32,9 @@ class SharedStarts:
         if not (first.start and first.loop and other.start and other.loop):
             return
         has_moved = (first.loop.first, first.start.schedules) != (other.loop.first, other.start.schedules)
-        if not has_moved and (first.weights_digest, first.start.moments) == (other.weights_digest, other.start.moments):
+        has_same_weights = first.weights_digest == other.weights_digest
+        has_same_opt_state = first.start.opt_state_digest == other.start.opt_state_digest
+        if not has_moved and has_same_weights and has_same_opt_state:
             return
         paths = differing_files(first.start.files, other.start.files)
         if paths or has_moved:

@@ -384,7 +384,7 @@ class TrainStep:
         """Return whether the shards of the axis ``data`` may average their grads once a step, not once a micro-batch.
 
         That gives the same grads only if the loss is a mean over sequences that do not interact. Experts share their
-        capacity among a micro-batch, and custom models (``own``) and data may do anything.
+        capacity among a micro-batch, and custom models and data may do anything.
         """
         if self._model.custom or self._model.kind == "moe" or isinstance(batch, CustomBatch):
             return False

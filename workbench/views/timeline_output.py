@@ -57,7 +57,7 @@ class TimelineOutput:
         self._cursor_s = _opening_time_s(data) if time_s is None else round(float(time_s), TIME_DECIMALS)
         merges = data["merges"]
         row = bisect_right(merges["t"], self._cursor_s) - 1
-        if row >= 0 and not data["untold"]:  # the picture shows no other reasons than these
+        if row >= 0 and not data["why_unexplained"]:  # the picture shows no other reasons than these
             merges["why"][row] = explain_merge(tape, merges["number"][row])
         left_out = [thinning_of(data)]
         if data["window"][1] - data["window"][0] < 0.9 * (window[1] - window[0]):

@@ -64,7 +64,7 @@ class _Resumption(NamedTuple):
 @call_scope()
 def resume_virtual(
     run: str | Path | ResumableRun,
-    snapshot: int | None = None,
+    snapshot: int | None = None,  # the released name for a checkpoint's number
     progress: Callable[[TrainingProgress], None] | None = None,
     faults: bool = True,
     say: Callable[[str], None] = lambda line: None,

@@ -21,7 +21,7 @@ from workbench.analysis.compare.settings import choose_naming_settings, infer_me
 from workbench.analysis.compare.sides import Side, SideRun
 from workbench.analysis.compare.tuning_caveats import check_tuning
 from workbench.analysis.metrics.shared_evaluations import read_shared_curves
-from workbench.analysis.run_sets.dataset import texts_of
+from workbench.analysis.run_sets.dataset import describe_outcome_and_flaws
 from workbench.analysis.run_sets.figures import number
 from workbench.analysis.run_sets.reading import read_record
 from workbench.analysis.run_sets.records import RunRecord, differences_of_inputs
@@ -203,7 +203,7 @@ def _make_table_row(
     place = place._replace(tuned=[*place.tuned, *tuning.tuned], at_edge=[*place.at_edge, *tuning.at_edge])
 
     figures = {name: number(run.record.figures, name) for name in (LAST_LOSS, "tokens", "time", "merged_share")}
-    texts = texts_of(run.record, place, changed_keys)
+    texts = describe_outcome_and_flaws(run.record, place, changed_keys)
     return {**figures, **texts, "incomparable": differences_of_inputs(run.record, reference)}
 
 

@@ -170,7 +170,7 @@ def tabulate(standings: Sequence[Standing], wording: Wording, margin: float = 0.
         time=TIME_HEAD,
         tokens=TOKENS_HEAD,
         seeds_needed="seeds to decide",
-        released_token_ratio=RELEASED_TOKENS_HEAD,
+        released_token_ratio=RELEASED_TOKENS_HEAD,  # the same ratio, for programs that read an earlier heading
     )
     other_rows = [_make_row(standing, shows_parity=bool(margin)) for standing in standings]
     return ResultTable(

@@ -143,6 +143,9 @@ def measure_gap(
     Seeds are taken as independent samples of a normal figure. A saving is estimated only if no run has failed, and
     every run has a loss curve.
 
+    Paired, the interval is ``mean(d) ± t(n - 1) * sd(d) / sqrt(n)``, for the n differences d within seeds.
+    Unpaired, its half width is ``t(df) * sqrt(var1 / n1 + var2 / n2)``, with Welch's degrees of freedom.
+
     Parameters
     ----------
     first, second : Contender

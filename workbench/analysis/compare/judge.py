@@ -256,7 +256,7 @@ class Judge:
         past = find_shared_past(first_run, second_run, self.criterion.axis)
         if past is None:
             return
-        if self.point is not None:
+        if self.point is not None:  # the ends of the runs do not compare, so all were cut there
             axis, place = self.point
             advice = "the shorter one ends there"
         elif self.judged_as == LAST_LOSS:

@@ -289,7 +289,7 @@ def _incomparable(records: Sequence[RunRecord]) -> list[str]:
     return [differences_of_inputs(record, usual) for record in records]
 
 
-def texts_of(record: RunRecord, place: SweepPlace | None, varied: Iterable[str]) -> dict[str, str]:
+def describe_outcome_and_flaws(record: RunRecord, place: SweepPlace | None, varied: Iterable[str]) -> dict[str, str]:
     """Return the `TEXTS` of a run that do not depend on other runs; ``varied`` are the settings that differ."""
     settings = record.settings
     tuned = place.tuned if place else []
@@ -327,10 +327,10 @@ def _results(
             )
     varied = [key for key in layout.coords if key in layout.dims or layout.dims == (RUN,)]
     rows = [
-        {RUN: name, **texts_of(record, place, varied), "incomparable": difference}
+        {RUN: name, **describe_outcome_and_flaws(record, place, varied), "incomparable": difference}
         for name, record, place, difference in zip(names, records, places, _incomparable(records), strict=True)
     ]
-    empty = texts_of(NO_RUN, None, ())
+    empty = describe_outcome_and_flaws(NO_RUN, None, ())
     for name, about in TEXTS.items():
         if name not in layout.coords:
             column = layout.spread([row[name] for row in rows], empty.get(name, ""))

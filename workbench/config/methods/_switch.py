@@ -157,7 +157,9 @@ def user_count(key: str, values: Mapping[str, Any], chosen: ChosenMethod) -> Mer
 
 def convert_merges(key: str, count: MergeCount, values: Mapping[str, Any]) -> int:
     """Return the number of merges that takes as many of a learner's steps under ``values`` as ``count`` did."""
-    factor = count.period * merges_per_sync_interval(values) / (count.merges_in_period * values["period"])
+    factor = (
+        count.sync_interval * merges_per_sync_interval(values) / (count.merges_per_sync_interval * values["period"])
+    )
     if key == "rounds":
         return max(1, math.ceil(round(count.merges * factor, 6)))
     return max(1, round(count.merges * factor))

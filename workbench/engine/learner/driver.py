@@ -651,9 +651,8 @@ class LearnerDriver:
             self.arithmetic.faults.poison(fragment, poison, part)  # corrupts numbers
 
         start_ns = self.now()
-        if (
-            not config.data.custom
-        ):  # a fault may shrink the batch, but a custom one has the size that its function gives
+        # A fault may shrink the batch, but a custom one has the size that its function gives.
+        if not config.data.custom:
             sequences = self.links.sequences(order.batch, order.step)  # in each micro-batch
             order = msgspec.structs.replace(order, batch=sequences)
         result = self.arithmetic.make_step(order, self._wake_network)  # called while the device computes

@@ -65,7 +65,7 @@ def script_differences(syncer: ScriptFacts, learner: ScriptFacts) -> dict[str, s
     steps = [facts.shape.total_steps(1) for facts in (learner, syncer)]
     if all(steps) and steps[0] != steps[1]:
         differences["length"] = f"a loop of {steps[0]:,} steps in place of {steps[1]:,}"
-    if syncer.start and learner.start and syncer.start.moments != learner.start.moments:
+    if syncer.start and learner.start and syncer.start.opt_state_digest != learner.start.opt_state_digest:
         paths = differing_files(syncer.start.files, learner.start.files)
         differences["opt_state"] = "another first opt_state" + (f" (see {files_text(paths)})" if paths else "")
     return differences

@@ -540,9 +540,8 @@ class SyncerProcess:
 
     def _report(self, last: bool = False) -> None:
         if self.write_behind is None or not self.write_behind.has_journal_room:
-            make_room_for_journal(
-                self.folder.checkpoints, self.driver.machine.state
-            )  # the recorder needs that room too
+            # The recorder needs that room too.
+            make_room_for_journal(self.folder.checkpoints, self.driver.machine.state)
         line = self.refusal_log.line(self.wire.refused, self.wire.last_refusal, math.inf if last else None)
         if line:
             logger.warning("syncer: %s", line, extra=NO_PREFIX)

@@ -233,8 +233,8 @@ class Bucket:
         with self._errors():
             listing = self._store.list_with_delimiter(prefix or None)
         # A cloud's console makes a "folder" as an empty object, which is listed under the prefix's own name.
-        list_custom_names = (prefix, urlsplit(self.url).path.strip("/"))
-        keys = [meta["path"] for meta in listing["objects"] if meta["size"] or meta["path"] not in list_custom_names]
+        folder_keys = (prefix, urlsplit(self.url).path.strip("/"))
+        keys = [meta["path"] for meta in listing["objects"] if meta["size"] or meta["path"] not in folder_keys]
         return [*listing["common_prefixes"], *keys]
 
     def keys_after(self, prefix: str, key: str) -> list[str]:

@@ -37,9 +37,9 @@ class StateHeader(msgspec.Struct, frozen=True):
     """Content of the bytes, in this order.
 
     ``sizes`` are the parameters of each fragment, ``opt_state`` shapes and types, ``bases`` the fragments whose base is
-    there, ``captured`` fragment and own step of the captured copies; all but
-    opt_state are float32. ``coded`` are memories of codecs by fragment and own step [bytes]. A state without them has
-    the bytes, and so the digest, that it had before there were any.
+    there, ``captured`` fragment and own step of the captured copies. All but ``opt_state`` are float32.
+    ``coded`` are memories of codecs by fragment and own step [bytes]. A state without them has the bytes, and so the
+    digest, that it had before there were any.
     """
 
     sizes: list[int]

@@ -77,14 +77,12 @@ def ending_after(config: RunConfig, steps: int) -> RunConfig:
     if not steps:
         rounds = load().rounds
         if config.chosen_method is not None and config.chosen_method.name != ChosenMethod().name:
-            rounds = math.ceil(
-                horizon_of(load()) * merges_per_sync_interval(vars(config)) / config.sync_interval
-            )  # as many steps
+            # The rounds that take as many steps as the default run.
+            rounds = math.ceil(horizon_of(load()) * merges_per_sync_interval(vars(config)) / config.sync_interval)
         return config.set(rounds=rounds)
     if (config.fragments, config.pace, config.first_round) == (1, "steps", 0) and steps % config.sync_interval:
-        config = config.set(
-            first_round=steps % config.sync_interval
-        )  # a short first interval puts a round on the last step
+        # A short first interval puts a round on the last step.
+        config = config.set(first_round=steps % config.sync_interval)
     return config.set(rounds=min(rounds_for(config, steps), NO_LIMIT - 1))
 
 

@@ -161,7 +161,7 @@ def thinning_of(timeline: TimelineData) -> str:
     track = timeline["merges"]
     incomplete = [why for why, missing in zip(track["why"], track["missing"], strict=True) if missing]
     explained = sum(why is not None for why in incomplete)
-    if explained < len(incomplete) and not timeline["untold"]:
+    if explained < len(incomplete) and not timeline["why_unexplained"]:
         ways.append(f"{explained:,} of the {len(incomplete):,} merges shown with a missing learner are explained")
     return "; ".join(filter(None, ways))
 

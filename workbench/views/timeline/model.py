@@ -204,7 +204,7 @@ class TimelineData(TypedDict):
     logged: each value that the run logged, in the order of the menu
     merged_shares: by learner, the share of its tokens that were merged in the whole run; None before its first step
     thinned: how the window was thinned; "" if it is complete
-    untold: why this tape cannot explain merges; "" if it can
+    why_unexplained: why this tape cannot explain merges; "" if it can
     """
 
     span: tuple[float, float]
@@ -221,7 +221,7 @@ class TimelineData(TypedDict):
     effects: NotRequired[list[EffectTrack]]
     merged_shares: NotRequired[list[float | None]]
     thinned: NotRequired[str]
-    untold: NotRequired[str]
+    why_unexplained: NotRequired[str]
 
 
 class WhatIfLine(TypedDict):

@@ -135,7 +135,7 @@ def timeline_data(
         "changes": _build_changes(tables),
         "effects": stored_effects(tape),
         "thinned": describe_thinning(len(group_starts), len(merge_rows), aggregated_steps),
-        "untold": why_unexplained,
+        "why_unexplained": why_unexplained,
     }
 
     work = tape_lanes.read_window_work(tables, window, merge_rows, run_end_s=span[1])

@@ -47,7 +47,7 @@ const reasonsOf = ({ data, merge, learner, palette }) => {
   const others = merge.missing.filter(absent => !lines.some(line => line.learners.includes(absent)));
   const shown = lines.map(({ text, learners }) => sentence(text, learners.length > 1 ? palette.quiet : learnerColour(palette, learners[0])));
   if (others.length) shown.push(sentence(`${lines.length ? "Also without" : "Without"} ${namesText(others)}.`, palette.faint));
-  if (data.untold) shown.push(element("p", "tl-quiet", `No explanation is available: ${data.untold}.`));
+  if (data.why_unexplained) shown.push(element("p", "tl-quiet", `No explanation is available: ${data.why_unexplained}.`));
   return shown;
 };
 
