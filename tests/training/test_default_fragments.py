@@ -165,7 +165,7 @@ def test_python_and_the_command_train_what_the_stored_fragments_train(tmp_path, 
 
 def test_a_standalone_learner_joins_with_the_fragments_of_its_syncer(tmp_path, monkeypatch):
     joined = []
-    monkeypatch.setattr(standalone_learner, "become", joined.append)
+    monkeypatch.setattr(standalone_learner, "exec_learner", joined.append)
     (tmp_path / "run.toml").write_text(to_toml(config_of()))
     words = [f"--config={tmp_path}/run.toml", "--connect=tcp://127.0.0.1:7000", "--learner=0"]
     run_learner(parser_of("learner").parse_args(words, Namespace(debug=False)))
