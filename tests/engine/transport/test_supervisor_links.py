@@ -6,8 +6,10 @@ import socket
 import struct
 import threading
 import time
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -105,3 +107,13 @@ def test_a_drain_ends_at_its_timeout_or_when_the_peer_is_gone() -> None:
     threading.Timer(0.01, supervisor.close).start()
     child.drain()
     assert child.closed
+
+
+def test_a_closed_link_is_freed_although_its_callback_refers_to_it():
+    link, other_end = pair()
+    other_end.close()
+    link.on_close = partial(id, link)
+    reference = weakref.ref(link)
+    link.close()
+    del link
+    assert reference() is None

@@ -1,5 +1,6 @@
 """A what-if from stored machine states is the what-if from the whole tape, and stands alone."""
 
+import gc
 import shutil
 from unittest import mock
 
@@ -108,6 +109,23 @@ def test_the_tail_yields_the_durations_that_the_whole_tape_has_for_it(eventful):
     whole = measure(read_parent(eventful)).by_epoch[-1]
     for kind in ("step", "up", "down", "update", "merge", "start"):
         assert part.tables[kind] and part.tables[kind].items() <= whole.tables[kind].items(), kind
+
+
+def test_computing_machine_states_leaves_none_to_the_garbage_collector(eventful, tmp_path):
+    def count_states():
+        return sum(type(value) is machine_states.MachineStates for value in gc.get_objects())
+
+    folder = RunFolder(shutil.copytree(eventful, tmp_path / "run", ignore=shutil.ignore_patterns("machines")))
+    config = from_toml(folder.config.read_text())
+    gc.disable()
+    try:
+        count_before = count_states()
+        merges = machine_states.states_after(folder, config, 48).place.merges
+        count_after = count_states()
+    finally:
+        gc.enable()
+    assert merges == 48
+    assert count_after == count_before
 
 
 @pytest.mark.slow

@@ -170,6 +170,7 @@ class ProcessLink(Generic[Outgoing, Incoming]):
         self.closed = True
         if self.on_close is not None:
             self.on_close()
+            self.on_close = None  # it refers to this link, which only the garbage collector could then free
         self.sock.close()
 
 

@@ -10,6 +10,7 @@ import logging
 from collections import defaultdict, deque
 from contextlib import suppress
 from copy import deepcopy
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -314,11 +315,14 @@ class _MachineFollower:
                 learner,
                 self._config,
                 self._learner_records[process],
-                self._deliver,
+                # A bound method would make a cycle, in which all states would wait for the garbage collector.
+                partial(_deliver, self._states),
                 lambda checkpoint: counters[checkpoint][learner],
             )
         return self._learners[process]
 
-    def _deliver(self, serial: int) -> tuple[int, Any]:
-        _, send = self._states.mail.pop(serial)
-        return send.connection, send.message
+
+def _deliver(states: MachineStates, serial: int) -> tuple[int, Any]:
+    """Take a message of the syncer out of the mail; return its connection and itself."""
+    _, send = states.mail.pop(serial)
+    return send.connection, send.message
