@@ -77,7 +77,7 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A run with checkpoints of which everything was killed."""
     path = tmp_path_factory.mktemp("killed") / "run"
     # All checkpoints of a longer run would not fit on every disk, and each resume would then print a note.
-    run = launch(tiny(2, rounds=20_000, sync_interval=12, lead=6, checkpoint_every=8, checkpoints_kept=0), path)
+    run = launch(tiny(2, rounds=20_000, period=12, lead=6, checkpoint_every=8, checkpoints_kept=0), path)
     run.wait(rounds=5, timeout_s=GUARD_S)
     journal = Journal(path)
     until(lambda: len(of_kind(journal.records(), Kind.CHECKPOINT_COMPLETED)) >= 2, "two snapshots lie on disk")
