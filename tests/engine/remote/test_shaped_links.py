@@ -48,6 +48,11 @@ def slowly(condition):
     return condition()
 
 
+def count_last_merged(hand):
+    last_merge = hand.run.status().get("last_merge")
+    return len(last_merge["learners"]) if last_merge else 0
+
+
 def join_over_a_narrow_link(namespaces, folder, state_s, peers, values):
     """Let a learner join over a link on which its state alone takes ``state_s``; return the records of the run.
 
@@ -58,7 +63,7 @@ def join_over_a_narrow_link(namespaces, folder, state_s, peers, values):
     hand = ByHand(folder, listen=f"tcp://{NEAR}:5601", within=here, learners=joiner + 1, quorum=1, **values)
     try:
         commands = [hand.learner(m, f"peer-{m}", within=there if is_far else here) for m, is_far in enumerate(peers)]
-        until(lambda: slowly(lambda: hand.run.status()["merges"] > 0), "the peers merge", guard_s=600)
+        until(lambda: slowly(lambda: count_last_merged(hand) == len(peers)), "the peers merge", guard_s=600)
         commands.append(hand.learner(joiner, "joiner", within=there))
         until(lambda: slowly(lambda: hand.state(joiner).get("healed")), "the joiner steps", guard_s=20 * state_s)
         assert hand.state(joiner)["fresh_opt_state_at_s"] is None
@@ -74,11 +79,14 @@ def join_over_a_narrow_link(namespaces, folder, state_s, peers, values):
 
 def transfer_of(records, learners):
     """Check that the first peer's state was adopted and nobody was lost; return the three times [s] and the merges."""
+    joins = of_kind(records, Kind.LEARNER_JOINED)
+    assert len(joins) == learners
+    # A peer whose start outlasted the start limit has taken a state too, before the joiner was started.
+    records = [record for record in records if record.time_ns >= joins[-1].time_ns]
     (asked,) = of_kind(records, Kind.STATE_ASKED)
     (sent,) = of_kind(records, Kind.STATE_SENT)
     (adopted,) = [record for record in of_kind(records, Kind.STATE_ADOPTED) if record.reason == "peer"]
     assert (adopted.process, adopted.peer) == (process_of(learners - 1), asked.peer)
-    assert len(of_kind(records, Kind.LEARNER_JOINED)) == learners
     merges = [record for record in of_kind(records, Kind.MERGED) if asked.time_ns < record.time_ns < adopted.time_ns]
     up_s = (sent.time_ns - asked.time_ns) / SECOND
     down_s = (adopted.time_ns - sent.time_ns) / SECOND
