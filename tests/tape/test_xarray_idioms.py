@@ -224,6 +224,8 @@ def test_a_learner_is_selected_on_the_axis_of_merges_too(tape):
         (lambda t: t.sel(lerner=3), KeyError, "learner"),
         (lambda t: t["evals"].sel(learner=1), KeyError, "learner"),
         (lambda t: t.isel(learner=1), KeyError, "sel"),
+        (lambda t: t.sel({"learner": 1}, fragment=0), ValueError, "sel"),
+        (lambda t: t["steps"]["loss"].sel(1), ValueError, "sel"),
         (lambda t: t.sel(step=slice(0, 9, 2)), ValueError, "isel"),
         (lambda t: t["steps"]["loss"].plot(hue="incarnation"), ValueError, "set_coords"),
         (lambda t: t.sel(learner=1).wb, wb.TapeError, "learner=1"),

@@ -16,7 +16,6 @@ import numpy as np
 import pandas as pd
 import xarray as xr
 from xarray.core.datatree import DatasetView
-from xarray.core.utils import either_dict_or_kwargs
 from xarray.plot.accessor import DataArrayPlotAccessor
 
 from workbench import display
@@ -142,7 +141,7 @@ class RowArray(OwnName, xr.DataArray, _HoloViewsTable):
         **labels: Any,
     ) -> Self:
         """Select by labels; see `RowDataset.sel`."""
-        indexers = either_dict_or_kwargs(indexers, labels, "sel")
+        indexers = selection.choose_indexers(indexers, labels, "sel")
         selected = selection.select(self.to_dataset(name=_VALUES), indexers, method, tolerance, drop)[_VALUES]
         selected.name = self.name
         return _as(type(self), selected)
@@ -177,7 +176,7 @@ class RowDataset(OwnName, xr.Dataset, _HoloViewsTable):
         KeyError
             No row has a scalar, or an item of a list.
         """
-        indexers = either_dict_or_kwargs(indexers, labels, "sel")
+        indexers = selection.choose_indexers(indexers, labels, "sel")
         return selection.select(self, indexers, method, tolerance, drop)  # type: ignore[return-value]
 
     def __getitem__(self, key: Any) -> Any:
@@ -265,7 +264,7 @@ class TapeTree(OwnName, xr.DataTree):  # type: ignore[misc]  # DataTree itself n
         KeyError
             No table has a label, or a name is no coordinate of all tables that have it.
         """
-        indexers = either_dict_or_kwargs(indexers, labels, "sel")
+        indexers = selection.choose_indexers(indexers, labels, "sel")
         tables = {path: xr.DataTree.to_dataset(node, inherit=False) for path, node in self.subtree_with_keys}
         if self.is_leaf and not all(name in self.variables for name in indexers):
             return type(self)(self.to_dataset().sel(indexers, method, tolerance, drop), name=self.name)
@@ -287,7 +286,7 @@ class TapeTree(OwnName, xr.DataTree):  # type: ignore[misc]  # DataTree itself n
         KeyError
             For ``learner`` and ``fragment``, which are an axis of some tables; the others would stay whole.
         """
-        indexers = either_dict_or_kwargs(indexers, rows, "isel")
+        indexers = selection.choose_indexers(indexers, rows, "isel")
         for name in {"learner", "fragment"} & indexers.keys():
             if any(name in node.coords and name not in node.dims for node in self.subtree):
                 raise KeyError(f"{name} is no dimension in some tables, so it has no position; type sel({name}=...)")

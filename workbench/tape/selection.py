@@ -27,6 +27,17 @@ _NUMBERED = ("merge", "event", "contribution")
 """Dimensions whose positions are numbers that other tables, commands and pages refer to."""
 
 
+def choose_indexers(positional: Indexers | None, keywords: Indexers, method_name: str) -> Indexers:
+    """Return the indexers that a method got as a mapping or as keywords; like xarray, refuse both at once."""
+    if positional is None:
+        return keywords
+    if not hasattr(positional, "keys"):
+        raise ValueError(f"{method_name} takes a mapping or keywords, such as {method_name}(merge=0)")
+    if len(positional) and keywords:
+        raise ValueError(f"{method_name} takes a mapping or keywords, but not both")
+    return keywords or positional
+
+
 def stored_name(name: Any, variables: Container[Hashable]) -> Any:
     """Return the variable that any spelling of a setting means, also after a word like ``tuned``; else ``name``.
 
