@@ -130,13 +130,10 @@ class Finding(NamedTuple):
 
     @property
     def qualified_claim(self) -> str:
-        """The claim with its proviso, for places that show no caveats.
-
-        The released field ``claim`` holds a whole sentence, so the proviso goes before its full stop.
-        """
+        """The claim followed by its proviso, for places that show no caveats."""
         if not self.proviso or self.proviso in self.unfair:
             return self.warned_claim
-        return f"{self.warned_claim.removesuffix('.')} ({PROVISOS[self.proviso]})."
+        return f"{self.warned_claim} ({PROVISOS[self.proviso].capitalize()}.)"
 
     @property
     def sentences(self) -> list[str]:
