@@ -183,3 +183,24 @@ def test_a_run_whose_fault_was_replaced_keeps_its_own_name(replaced_kills):
     names = ["replaced", "planned"]
     comparison = wb.compare(*(replaced_kills[name] for name in names))
     assert names_of(comparison, names) == names
+
+
+@pytest.fixture(scope="module")
+def planned_kill_of_another_seed(corpus_path, tmp_path_factory):
+    config = config_of(corpus_path, rounds=20, eval_every=4).set(seed=41)
+    return wb.train_virtual(config, tmp_path_factory.mktemp("seed") / "planned", faults=[KILL]).tape
+
+
+@pytest.mark.parametrize(("name", "groups"), [("restored", [[0, 1]]), ("longer", [[0], [1]]), ("replaced", [[0], [1]])])
+def test_a_what_if_is_a_further_seed_only_if_its_fault_lasts_as_long(
+    replaced_kills, planned_kill_of_another_seed, name, groups
+):
+    comparison = wb.compare(planned_kill_of_another_seed, replaced_kills[name])
+    assert [group["runs"] for group in comparison.groups] == groups
+
+
+def test_a_replaced_fault_is_not_put_down_to_the_delays_of_a_real_run(replaced_kills, planned_kill_of_another_seed):
+    as_real = planned_kill_of_another_seed.copy()
+    as_real.attrs["clock"] = "real"
+    assert ADDED in wb.compare(as_real, replaced_kills["replaced"]).settings
+    assert ADDED not in wb.compare(as_real, replaced_kills["restored"]).settings

@@ -33,6 +33,8 @@ SAME_PLANNED_TIME_S = 0.5
 """Largest offset in runs of different seeds, whose supervisors each had a delay [s]."""
 SAME_DURATION_S = 0.05
 """Largest difference in the duration of one fault in two runs of the same seed; a real supervisor ends it late [s]."""
+SAME_PLANNED_DURATION_S = 0.5
+"""Largest such difference in runs of different seeds, whose supervisors each had a delay [s]."""
 
 
 class InjectedFault(NamedTuple):
@@ -185,6 +187,7 @@ class _RunFaults(NamedTuple):
     lineage: the header's ``parent``; empty unless the run is a what-if
     plan: the header's ``faults``, as far as runs of different seeds can share them
     end_s: its end, from the start of training
+    is_punctual: whether its faults certainly lasted as long as was asked for, as in an original virtual run
     """
 
     run_id: str
@@ -193,6 +196,7 @@ class _RunFaults(NamedTuple):
     seed: int
     learners: int
     end_s: float
+    is_punctual: bool
     faults: list[InjectedFault]
 
     @classmethod
@@ -202,14 +206,16 @@ class _RunFaults(NamedTuple):
         plan = {key: value for key, value in stored_plan.items() if value}
         if "chaos" in plan:  # the drawn faults follow from the seed and the length of the run
             plan.pop("faults", None)
+        lineage = tape.attrs.get("parent") or {}
         _start_ns, end_ns = tables.span_ns
         return cls(
             run_id=str(tape.attrs.get("run_id")),
-            lineage=tape.attrs.get("parent") or {},
+            lineage=lineage,
             plan=plan,
             seed=tables.config.seed,
             learners=tables.learners,
             end_s=tables.since_began(end_ns),
+            is_punctual=tape.attrs.get("clock") == "virtual" and not lineage,
             faults=read_injected_faults(tables, plan.get("scenario", "")),
         )
 
@@ -239,6 +245,16 @@ class _RunFaults(NamedTuple):
     def could_have(self, injected: InjectedFault) -> bool:
         """Return whether this run lasted until the fault of another, and had its target."""
         return injected.time_s <= self.end_s and injected.fault.learner < self.learners
+
+    def has_left_out_one_like(self, injected: InjectedFault) -> bool:
+        """Return whether this what-if left out a fault of that kind and target, at about that time."""
+        for stored in self.left_out:
+            name = IncidentName.read(stored)
+            if name is None or (name.kind, name.target) != (injected.name.kind, injected.name.target):
+                continue
+            if abs(name.time_s - injected.time_s) <= SAME_PLANNED_TIME_S:
+                return True
+        return False
 
     def is_child_of(self, other: _RunFaults) -> bool:
         """Return whether this run is a what-if of another, and has kept its plan."""
@@ -413,13 +429,13 @@ def _names_an_injection(stored: str) -> bool:
     return name is not None and name.kind not in (END, CHANGE)
 
 
-def _acted_alike(first: InjectedFault, second: InjectedFault) -> bool:
+def _acted_alike(first: InjectedFault, second: InjectedFault, tolerance_s: float) -> bool:
     """Return whether two faults have equal values, and one was asked to last about as long as the other really did."""
     first_with_second_duration = first._replace(fault=replace(first.fault, for_ns=second.fault.for_ns))
     if first_with_second_duration.parameters != second.parameters:
         return False
-    first_repeats_second = abs(first.fault.for_ns * NS - second.lasted_s) <= SAME_DURATION_S
-    second_repeats_first = abs(second.fault.for_ns * NS - first.lasted_s) <= SAME_DURATION_S
+    first_repeats_second = abs(first.fault.for_ns * NS - second.lasted_s) <= tolerance_s
+    second_repeats_first = abs(second.fault.for_ns * NS - first.lasted_s) <= tolerance_s
     return first_repeats_second or second_repeats_first
 
 
@@ -444,8 +460,12 @@ def _is_same_fault(
     if injection.parameters != other_injection.parameters:
         if not may_be_inherited:
             return False
-        # A run of another seed had delays of its own, so its durations say nothing about these.
-        if what_if.seed == other.seed and not _acted_alike(injection, other_injection):
+        # A real run of another seed had delays of its own. They explain nothing of a fault that the what-if added.
+        has_other_delays = what_if.seed != other.seed and not other.is_punctual
+        duration_tolerance_s = SAME_DURATION_S
+        if has_other_delays and not what_if.has_left_out_one_like(injection):
+            duration_tolerance_s = SAME_PLANNED_DURATION_S
+        if not _acted_alike(injection, other_injection, duration_tolerance_s):
             return False
     if has_same_plan and injection.trigger is not None and injection.trigger == other_injection.trigger:
         return True
