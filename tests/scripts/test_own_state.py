@@ -218,7 +218,7 @@ EVALUATED = """
 @pytest.mark.slow
 def test_each_pair_of_an_effect_has_other_batches(train):
     run = train(EVALUATED.format("range(64)"), **DECOUPLED)
-    wb.effect(run.path, outer_learning_rate=0.5, pairs=2, from_round=4, horizon=4)
+    wb.effect(run.path, outer_learning_rate=1.0, pairs=2, from_round=4, horizon=4)
     (folder,) = (path for path in (run.path / "effects").iterdir() if path.is_dir())
     first, second = (pair["changed"].points for pair in read_pairs(run.path, folder.name).values())
     assert first[0].loss == second[0].loss and abs(first[-1].loss - second[-1].loss) > 0.1
