@@ -97,7 +97,21 @@ def add_api(app: Sphinx, name: str, source: list[str]) -> None:
         "`wl`": [getattr(wl, public) for public in wl.__all__],
     }
     for title, members in sections.items():
+        for member in members:
+            hide_offered_settings(member)
         source[0] += f"\n## Details of {title}\n\n```{{eval-rst}}\n{autodoc_directives(members)}\n```\n"
+
+
+def hide_offered_settings(member: Any) -> None:
+    """Keep ``**settings`` short in a function, or in the methods of a class; the settings have a page of their own.
+
+    No event of autodoc comes early enough: it first matches a signature with the defaults in the source.
+    """
+    if inspect.isclass(member):
+        for _name, method in inspect.getmembers(member, inspect.isfunction):
+            hide_offered_settings(method)
+    elif inspect.isfunction(member) and "__signature__" in vars(member):
+        member.__signature__ = drop_offered_keywords(inspect.signature(member))
 
 
 def autodoc_directives(members: Iterable[Any]) -> str:
@@ -148,17 +162,10 @@ def markdown_blocks(cell: nbformat.NotebookNode) -> Iterator[str]:
             yield f"```text\n{output.get('text') or data['text/plain']}\n```"
 
 
-def hide_offered_settings(app: Sphinx, function: Any, is_bound: bool) -> None:
-    """Keep ``**settings`` short in the API reference; the settings have a page of their own."""
-    if inspect.isfunction(function) and "__signature__" in vars(function):
-        function.__signature__ = drop_offered_keywords(inspect.signature(function))
-
-
 def setup(app: Sphinx) -> None:
     """Register the hooks."""
     app.connect("source-read", add_navigation)
     app.connect("source-read", embed_scenes)
     app.connect("build-finished", write_scenes)
     app.connect("source-read", add_api)
-    app.connect("autodoc-before-process-signature", hide_offered_settings)
     app.connect("source-read", add_notebooks)
