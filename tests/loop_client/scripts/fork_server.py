@@ -58,6 +58,7 @@ def run_script(request, outputs):
         os.dup2(descriptor, number)
     os.chdir(request["cwd"])
     os.environ.update(request["environment"])
+    sys.modules["tempfile"].tempdir = None  # the imports have cached the server's, and a copy has its own TMPDIR
     sys.argv = request["command"]
     sys.path[0] = os.path.dirname(os.path.abspath(sys.argv[0]))
     # New interpreters differ in their random states, and a replay must not depend on them.
