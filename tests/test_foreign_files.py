@@ -188,6 +188,7 @@ def name_of(case):
     "train --clock virtual --config tiny.toml --out mine",
     "train --clock virtual --config tiny.toml --out runs/unbegun",
     "resume runs/stopped",
+    "sweep grid.toml --out mine",
     "sweep grid.toml --out runs/run",
     "what-if runs/run --set quorum=1 --out mine",
     "replay runs/run --out runs/run/slots --force",

@@ -59,7 +59,7 @@ is_sweep_place = _begins_with(_json_keys("format", "values") + r"\{")
 _is_numbered_inputs = _begins_with(_json_keys("format", "settings") + '"[0-9a-f]{16}"')
 _is_table_of_texts = _begins_with(r"\{\}", r'\{("format": \d+, )?"[^"]+": "')
 _is_finished_result = _begins_with(_json_keys("val_loss"))
-_is_count = _begins_with(r"\d+\Z")
+_is_progress = _begins_with(r"\d+ \d+\.\d{6}\Z", r"\d+\Z")  # rounds and a share; earlier releases wrote only the rounds
 _is_traceback = _begins_with(r"[ +]*(Exception Group )?Traceback \(most recent call last\)")
 
 
@@ -80,7 +80,7 @@ def is_sweep_inputs(path: Path) -> bool:
 
 
 def is_sweep_progress(path: Path) -> bool:
-    return _is_count(path) and is_sweep_run(path.parent)
+    return _is_progress(path) and is_sweep_run(path.parent)
 
 
 def is_sweep_traceback(path: Path) -> bool:
