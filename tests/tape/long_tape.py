@@ -12,7 +12,7 @@ from tests.analysis import runs
 from tests.analysis.runs import SECOND
 from workbench.config import RunConfig, to_toml
 from workbench.faults.kinds import Fault, FaultPlan
-from workbench.protocol.records import FIRST_LEARNER, Kind, Record
+from workbench.protocol.records import FIRST_LEARNER, SYNCER, Kind, Record
 from workbench.tape import JournalWriter, Recorder
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
@@ -68,12 +68,30 @@ def laps(records: list[Record]) -> Iterator[list[Record]]:
 
     Each lap begins like the run did, so that all learners seem to start anew; the syncer seems to restart.
     """
+    records = [*records, *_abort_open_rounds(records)]
     yield records
     shift = _Shift(records)
     lap = 1
     while True:
         yield [shift.record(record, lap) for record in records]
         lap += 1
+
+
+def _abort_open_rounds(records: list[Record]) -> Iterator[Record]:
+    """Yield an abort of each open round. The next lap does not take them up, as a restarted syncer would."""
+    open_rounds = {}
+    for record in records:
+        if record.kind == Kind.ROUND_OPENED:
+            open_rounds[record.round] = record
+        elif record.kind in (Kind.MERGE_COMMITTED, Kind.ROUND_SKIPPED, Kind.ROUND_ABORTED):
+            open_rounds.pop(record.round, None)
+
+    last = next(record for record in reversed(records) if record.process == SYNCER)
+    for seq, opened in enumerate(open_rounds.values(), last.seq + 1):
+        clock = tuple(seq if process == SYNCER else known for process, known in enumerate(last.clock))
+        yield msgspec.structs.replace(
+            opened, kind=Kind.ROUND_ABORTED, seq=seq, clock=clock, cause=None, time_ns=last.time_ns, reason="restart"
+        )
 
 
 class _Shift:
