@@ -125,8 +125,14 @@ class GoodputTracker:
         useful_s = 0.0
         tokens = 0.0
         for step in self._steps[learner]:
-            overlap_s = max(0.0, min(step.end_s, end_s) - max(step.start_s, start_s))
-            share = overlap_s / max(step.end_s - step.start_s, 1e-9)
+            # Every tick of the live page comes here for every step, and few steps cross an edge of the window.
+            if step.end_s <= start_s:
+                continue
+            if start_s <= step.start_s < step.end_s <= end_s:
+                share = 1.0
+            else:
+                overlap_s = max(0.0, min(step.end_s, end_s) - max(step.start_s, start_s))
+                share = overlap_s / max(step.end_s - step.start_s, 1e-9)
             useful_s += step.useful_s * share
             tokens += step.tokens * share
         return _LearnerWork(learner=learner, allocated_s=end_s - start_s, useful_s=useful_s, tokens=tokens)
