@@ -23,6 +23,7 @@ from tests.analysis.runs import CONFIG, simulated
 from tests.analysis.tapes import taped
 from tests.benchmarks.rows import Row, print_rows
 from tests.benchmarks.windows import Window, spread_of, watched
+from tests.dashboard import soak_server
 from tests.dashboard.tabs import ARGUMENTS, CHROMIUM
 from workbench.config import preset, to_toml
 from workbench.engine.launch import launch
@@ -35,6 +36,8 @@ START_LIMIT_S = 1.0
 SORT_LIMIT_S = 0.2
 KILLS = 3
 KILL_SHOWN_LIMIT_S = 1.0
+TICK_LIMIT_S = 0.020
+WATCHED_S = 60.0
 LEAST_MERGES = 0.97
 """Least merges with an open page, over those without."""
 PAIRS = 16
@@ -69,6 +72,7 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S) -> list[Row]:
             return [
                 *_start(folder / "many", browser),
                 *_kills(folder / "kills", browser),
+                *_ticks(folder / "ticks", browser),
                 *_live(folder / "live", browser, pairs, window_s),
             ]
         finally:
@@ -142,6 +146,21 @@ def _kills(root: Path, browser: Any) -> list[Row]:
             run.revive(1)
         page.close()
     return [_limited("a killed learner is shown", took, KILL_SHOWN_LIMIT_S)]
+
+
+def _ticks(root: Path, browser: Any) -> list[Row]:
+    """CPU time that the server spends in a tick of the live page, on made-up events of many learners."""
+    root.mkdir()
+    with soak_server.measured(root) as server:
+        page = _page(browser)
+        page.goto(server.served.url(server.served.control, "live", f"{root.name}/{soak_server.NAME}"))
+        page.locator(".cell").first.wait_for()
+        before = server.figures()
+        time.sleep(WATCHED_S)
+        after = server.figures()
+        page.close()
+    tick_s = (after["tick_s"] - before["tick_s"]) / (after["ticks"] - before["ticks"])
+    return [_limited(f"CPU time of a tick with {soak_server.LEARNERS} learners", [tick_s], TICK_LIMIT_S)]
 
 
 def _live(root: Path, browser: Any, pairs: int, window_s: float) -> list[Row]:

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import psutil
+from panel.io.logging import panel_log_handler
 
 from tests.dashboard.serving import STOP_LIMIT_S, Served
 from workbench.config import RunConfig, to_toml
@@ -214,6 +215,7 @@ def main(root: str) -> None:
     """Serve, and print port and tokens on a line; then answer."""
     from workbench.dashboard.server import Pages
 
+    panel_log_handler.setStream(sys.stderr)  # stdout carries the answers
     site = _Site(RunDirectories([Path(root), *demo_folder()]), new_access())
     pages = Pages(site)
     site.get_ready()

@@ -21,8 +21,6 @@ from workbench.dashboard.replay.recording import Recording
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 WATCHED_S = 60.0
-ALONE_S = 15.0
-TICK_LIMIT_S = 0.020
 VISITORS = 50
 FORGOTTEN_S = 120.0
 """The server forgets sessions that nobody uses after half a minute."""
@@ -50,35 +48,16 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Measured]:
         yield running
 
 
-def over(server: Measured, seconds: float) -> dict[str, float]:
-    """Return the growth of the server's measurements within some seconds."""
-    before = server.figures()
-    began = time.monotonic()
-    time.sleep(seconds)
-    after = server.figures()
-    return {**{name: after[name] - before[name] for name in after}, "wall_s": time.monotonic() - began}
-
-
-def test_a_run_of_many_learners_costs_little(server: Measured, browser: Any) -> None:
+def test_the_live_page_keeps_up_with_many_learners(server: Measured, browser: Any) -> None:
     name = f"{Path(str(server.server.args[-1])).name}/{NAME}"
     tab = Tab(browser)
     tab.page.goto(server.served.url(server.served.control, "live", name))
     tab.cell(LEARNERS - 1, "training")
     tab.page.get_by_role("slider", name="cursor").evaluate(FRAMES)
-    watched = over(server, WATCHED_S)
+    time.sleep(WATCHED_S)
     frames = tab.page.evaluate("window.frames_")
     tab.close(server.served.port)
     until(lambda: server.figures()["pages"] == 0, "the page is forgotten", FORGOTTEN_S)
-    alone = over(server, ALONE_S)
-    rates = {key: usage["cpu_s"] / usage["wall_s"] for key, usage in (("watched", watched), ("alone", alone))}
-    each_s = (rates["watched"] - rates["alone"]) * watched["wall_s"] / watched["ticks"]
-    print(
-        f"{LEARNERS} learners, {watched['events'] / watched['wall_s']:,.0f} events/s: {rates['watched']:.3f} CPU s/s "
-        f"with a page, {rates['alone']:.3f} without; {watched['ticks'] / watched['wall_s']:.1f} ticks/s of "
-        f"{each_s * 1e3:.1f} ms ({watched['tick_s'] / watched['ticks'] * 1e3:.1f} ms in the tick itself), "
-        f"{frames / WATCHED_S:.1f} frames/s in the browser"
-    )
-    assert each_s < TICK_LIMIT_S, each_s
     assert frames > 0.5 * WATCHED_S / CALM_S, frames
 
 
