@@ -81,6 +81,7 @@ def failures(seeds):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("seeds", [range(SEEDS), range(SEEDS, SEARCHED_SEEDS)])
 def test_all_invariants_hold(seeds):
     assert list(failures(seeds)) == []
