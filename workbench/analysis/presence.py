@@ -226,16 +226,31 @@ def faults(tables: Tables) -> FaultIntervals:
 @once
 def ends(tables: Tables) -> dict[int, int]:
     """Return when faults were over, healed, used up or cut short by a revival [ns], by their number in the run."""
+    details = tables.details_of(Kind.FAULT_ENDED)
+    times_ns = tables.events["time_ns"][np.fromiter(details, np.int64)].tolist()
+    recorded = {int(detail["fault"]): time_ns for detail, time_ns in zip(details.values(), times_ns, strict=True)}
+    return _revivals(tables) | recorded
+
+
+def _revivals(tables: Tables) -> dict[int, int]:
+    """Return when processes restarted before the planned end of their fault [ns], by the fault's number in the run."""
+    # Each column is read once: on a long tape, a read visits all slices.
     events = tables.events
-    revived = {}
-    times = events["time_ns"]
     starts = tables.events_of(Kind.PROCESS_STARTED)
-    for event, detail in tables.details_of(Kind.FAULT_INJECTED).items():
-        if events["reason"][event] in ENDING_KINDS and acted(detail) and {"fault", "until_ns"} <= detail.keys():
-            restarts_ns = times[starts[(starts > event) & (events["peer"][starts] == events["peer"][event])]]
+    started_processes = events["peer"][starts]
+    starts_ns = events["time_ns"][starts]
+    details = tables.details_of(Kind.FAULT_INJECTED)
+    injections = np.fromiter(details, np.int64)
+    kinds = events["reason"][injections]
+    targets = events["peer"][injections]
+
+    revived = {}
+    for (event, detail), kind, target in zip(details.items(), kinds, targets, strict=True):
+        if kind in ENDING_KINDS and acted(detail) and {"fault", "until_ns"} <= detail.keys():
+            restarts_ns = starts_ns[(starts > event) & (started_processes == target)]
             if len(restarts_ns) and not 0 <= detail["until_ns"] <= restarts_ns[0]:
                 revived[int(detail["fault"])] = int(restarts_ns[0])
-    return revived | {int(detail["fault"]): int(times[e]) for e, detail in tables.details_of(Kind.FAULT_ENDED).items()}
+    return revived
 
 
 def acted(detail: Detail) -> bool:
