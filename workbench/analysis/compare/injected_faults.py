@@ -234,8 +234,7 @@ class _RunFaults(NamedTuple):
     @property
     def replacements(self) -> list[InjectedFault]:
         """Its faults with the kind, target and time of one that it left out."""
-        left_out_names = [_drop_number(stored) for stored in self.left_out]
-        return [fault for fault in self.faults if fault.name.unnumbered in left_out_names]
+        return [fault for fault in self.faults if self.is_replacement(fault)]
 
     @property
     def distance_from_plan(self) -> tuple[int, int, int]:
@@ -246,13 +245,16 @@ class _RunFaults(NamedTuple):
         """Return whether this run lasted until the fault of another, and had its target."""
         return injected.time_s <= self.end_s and injected.fault.learner < self.learners
 
-    def has_left_out_one_like(self, injected: InjectedFault) -> bool:
-        """Return whether this what-if left out a fault of that kind and target, at about that time."""
+    def is_replacement(self, injected: InjectedFault, tolerance_s: float = 0.0) -> bool:
+        """Return whether this what-if left out a fault of that kind, target and time.
+
+        Times are compared as names have them, rounded to 0.01 s, and may differ by ``tolerance_s``.
+        """
         for stored in self.left_out:
             name = IncidentName.read(stored)
             if name is None or (name.kind, name.target) != (injected.name.kind, injected.name.target):
                 continue
-            if abs(name.time_s - injected.time_s) <= SAME_PLANNED_TIME_S:
+            if abs(name.time_s - injected.name.time_s) <= tolerance_s:
                 return True
         return False
 
@@ -265,7 +267,7 @@ class _RunFaults(NamedTuple):
 
         It did if that run is its parent, or if it left out the parent's fault of that kind, target and time.
         """
-        return self.is_child_of(other) or injected in self.replacements
+        return self.is_child_of(other) or self.is_replacement(injected)
 
 
 class _DescribedRun(NamedTuple):
@@ -463,7 +465,7 @@ def _is_same_fault(
         # A real run of another seed had delays of its own. They explain nothing of a fault that the what-if added.
         has_other_delays = what_if.seed != other.seed and not other.is_punctual
         duration_tolerance_s = SAME_DURATION_S
-        if has_other_delays and not what_if.has_left_out_one_like(injection):
+        if has_other_delays and not what_if.is_replacement(injection, SAME_PLANNED_TIME_S):
             duration_tolerance_s = SAME_PLANNED_DURATION_S
         if not _acted_alike(injection, other_injection, duration_tolerance_s):
             return False
