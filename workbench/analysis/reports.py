@@ -7,7 +7,7 @@ A report answers a reader's first questions (totals, spreads, causes, remedies).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar, cast
 
 import numpy as np
 import xarray as xr
@@ -24,17 +24,30 @@ from workbench.analysis.metrics import (
     validation,
 )
 from workbench.analysis.metrics.contribution_staleness import measure_contributions
-from workbench.analysis.metrics.faults import fault_effects, uninjected_faults
+from workbench.analysis.metrics.faults import UninjectedFault, fault_effects, uninjected_faults
 from workbench.analysis.metrics.geometry import cancelled
 from workbench.analysis.metrics.goodput import time_shares
+from workbench.analysis.metrics.incident_rows import (
+    StarvedLearner,
+)
 from workbench.analysis.metrics.lost_work import long_rounds, lost_work
 from workbench.analysis.metrics.participation import advice_for, participation_of, standings
 from workbench.analysis.presence import presences
+from workbench.analysis.report_types import (
+    ImportedReplica,
+    ImportedReport,
+    LearnerOverview,
+    OverviewReport,
+    RunIncidents,
+    SurprisesReport,
+)
 from workbench.analysis.run_summary import RUNNING, facts, processes_started, step_times
 from workbench.analysis.statistics import spread
 from workbench.analysis.tables import NS, Tables, TableSource, or_none, tables_of
 from workbench.faults.plan import plan_clock
 from workbench.health.changes import changes_text
+
+SummaryT = TypeVar("SummaryT")
 
 
 class MetricReport(NamedTuple):
@@ -65,51 +78,62 @@ METRIC_REPORTS = {
 }
 
 
-def overview(source: TableSource, *, written: bool = False) -> dict[str, Any]:
-    """Report a run as a whole; ``written``: a process writes it at present.
-
-    ``run`` is from `workbench.analysis.run_summary.facts`. The parts with the name of a report hold its summary.
-    ``faults_unstruck`` is empty while the run goes on. ``quorum_awaited_s`` was spent before rounds began. ``learners``
-    has one row each.
-    """
+def overview(source: TableSource, *, written: bool = False) -> OverviewReport:
+    """Report a run as a whole; ``written`` says whether a process writes it at present."""
     tables = tables_of(source)
-    parts = {name: metric.report(source) for name, metric in METRIC_REPORTS.items()}
-    lost = incidents.quorums_lost(tables)
+    ledger_report = ledger.report(source)
+    participation_report = participation.report(source)
+    goodput_report = goodput.report(source)
     run = facts(source, written=written)
     return {
         "run": run,
         "epochs": epochs(source),
-        **{name: {key: part[key] for key in part if key not in _OF_PARTS} for name, part in parts.items()},
+        "ledger": _summarize(ledger_report, ledger.LedgerSummary),
+        "participation": _summarize(participation_report, participation.ParticipationSummary),
+        "staleness": _summarize(staleness.report(source), staleness.StalenessSummary),
+        "goodput": _summarize(goodput_report, goodput.GoodputSummary),
+        "rounds": rounds.report(source),
+        "validation": _summarize(validation.report(source), validation.ValidationSummary),
         "exchanges": exchanges.report(source),
         "faults": fault_effects(tables),
         "faults_unstruck": [] if run["state"] == RUNNING else _uninjected(tables, run["faults_planned"], run["clock"]),
-        "incidents": {
-            "lost_work": lost_work(tables),
-            "long_rounds": long_rounds(tables, run["clock"]),
-            "starved": _starved(tables),
-            "stalled": incidents.stalled(tables),
-            "quorums_lost": [row for row in lost if not row["awaited"]],
-            "quorum_lost_s": sum(row["for_s"] for row in lost if not row["awaited"]),
-            "quorum_awaited_s": sum(row["for_s"] for row in lost if row["awaited"]),
-            "own_stops": incidents.own_stops(tables),
-            "storage_waits": incidents.storage_waits(tables),
-            "syncer_restarts": incidents.syncer_restarts(tables),
-            "own_ends": incidents.own_ends(tables),
-            "functions_failed": incidents.functions_failed(tables),
-            "left_by_hand": incidents.left_by_hand(tables),
-            "settings_changed": incidents.settings_changed(tables),
-            "directions": cancelled(tables),
-            "refused": incidents.refused(tables),
-            "quarantines": incidents.quarantines(tables),
-            "recoveries": incidents.recoveries(tables),
-            "snapshots": incidents.checkpoints_taken(tables),
-            "resumes": incidents.resumes(tables),
-        },
-        "learners": _learners(tables, parts),
+        "incidents": _collect_incidents(tables, run["clock"]),
+        "learners": _learners(tables, ledger_report, participation_report, goodput_report),
     }
 
 
-def unexpected_incidents(tape: xr.DataTree) -> dict[str, Any]:
+def _summarize(report: Mapping[str, object], summary_type: type[SummaryT]) -> SummaryT:
+    """Return a report with only the keys that the type of its summary declares."""
+    return cast(SummaryT, {key: value for key, value in report.items() if key in summary_type.__annotations__})
+
+
+def _collect_incidents(tables: Tables, clock: str) -> RunIncidents:
+    lost = incidents.quorums_lost(tables)
+    return {
+        "lost_work": lost_work(tables),
+        "long_rounds": long_rounds(tables, clock),
+        "starved": _starved(tables),
+        "stalled": incidents.stalled(tables),
+        "quorums_lost": [row for row in lost if not row["awaited"]],
+        "quorum_lost_s": sum(row["for_s"] for row in lost if not row["awaited"]),
+        "quorum_awaited_s": sum(row["for_s"] for row in lost if row["awaited"]),
+        "own_stops": incidents.own_stops(tables),
+        "storage_waits": incidents.storage_waits(tables),
+        "syncer_restarts": incidents.syncer_restarts(tables),
+        "own_ends": incidents.own_ends(tables),
+        "functions_failed": incidents.functions_failed(tables),
+        "left_by_hand": incidents.left_by_hand(tables),
+        "settings_changed": incidents.settings_changed(tables),
+        "directions": cancelled(tables),
+        "refused": incidents.refused(tables),
+        "quarantines": incidents.quarantines(tables),
+        "recoveries": incidents.recoveries(tables),
+        "snapshots": incidents.checkpoints_taken(tables),
+        "resumes": incidents.resumes(tables),
+    }
+
+
+def unexpected_incidents(tape: xr.DataTree) -> SurprisesReport:
     """Return the parts of a finished run's `overview` that `workbench.views.incident_text.surprises` reads."""
     tables = tables_of(tape)
     clock = str(tape.attrs.get("clock", ""))
@@ -126,11 +150,11 @@ def unexpected_incidents(tape: xr.DataTree) -> dict[str, Any]:
     }
 
 
-def _uninjected(tables: Tables, planned: dict[str, Any], clock: str) -> list[Any]:
+def _uninjected(tables: Tables, planned: dict[str, Any], clock: str) -> list[UninjectedFault]:
     return uninjected_faults(tables, str(planned.get("scenario", "")), plan_clock(planned, clock))
 
 
-def _starved(tables: Tables) -> list[dict[str, Any]]:
+def _starved(tables: Tables) -> list[StarvedLearner]:
     """Return the learners that missed many rounds in a row, with advice under the settings of that time.
 
     The cause of each is its most frequent one over the run, as in the table of participation.
@@ -147,13 +171,17 @@ def _starved(tables: Tables) -> list[dict[str, Any]]:
     return rows
 
 
-_OF_PARTS = ("by_learner", "by_fragment", "behind", "effective_period", "edges_s", "reached")
-
-
-def _learners(tables: Tables, parts: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
+def _learners(
+    tables: Tables,
+    ledger_report: ledger.LedgerReport,
+    participation_report: participation.ParticipationReport,
+    goodput_report: goodput.GoodputReport,
+) -> list[LearnerOverview]:
     """Return one row for each learner from the reports with rows by learner."""
     rows = zip(
-        *(parts[name]["by_learner"] for name in ("ledger", "participation", "goodput")),
+        ledger_report["by_learner"],
+        participation_report["by_learner"],
+        goodput_report["by_learner"],
         step_times(tables),
         processes_started(tables),
         strict=True,
@@ -176,11 +204,8 @@ def _learners(tables: Tables, parts: Mapping[str, Mapping[str, Any]]) -> list[di
     ]
 
 
-def imported(source: xr.DataTree) -> dict[str, Any]:
-    """Report a run that `workbench.import_logs` made: what was imported, and what the logs can tell.
-
-    ``untold`` has the reasons for missing tables. ``goodput`` is None if it cannot be told.
-    """
+def imported(source: xr.DataTree) -> ImportedReport:
+    """Report a run that `workbench.import_logs` made: what was imported, and what the logs can tell."""
     tables = tables_of(source)
     unsupported = source.wb.unsupported
     masks = participation_of(tables)
@@ -191,7 +216,7 @@ def imported(source: xr.DataTree) -> dict[str, Any]:
     incarnations = presences(tables)
     step_counts = source.attrs["imported"].get("steps_by_replica")  # a row may stand for several steps
 
-    def replica(learner: int, name: str) -> dict[str, Any]:
+    def replica(learner: int, name: str) -> ImportedReplica:
         is_learner = steps["learner"] == learner
         synced = stale["learner"] == learner
         return {

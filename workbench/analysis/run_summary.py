@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypedDict
 
 import numpy as np
 import xarray as xr
@@ -72,17 +72,45 @@ SHOWN = (
 """Most important keys of the configuration."""
 
 
-def facts(source: TableSource, *, written: bool = False) -> dict[str, Any]:
-    """Describe a run: its configuration, how far it came, and whether it ended.
+class RunFacts(TypedDict):
+    """The configuration of a run, how far it came, and whether it ended.
 
-    ``written``: a process writes it at present. ``config`` has the keys of `SHOWN`, ``changed`` those that differ from
-    the preset with both values; both are of the start. ``config_last`` is ``config`` after the live changes that last.
-    ``duration_s`` counts from the start of training, which was at ``began_s`` on the
-    processes' clocks. ``torn_bytes`` are of records that a crash cut off in mid-write. Of an ``imported`` run no key of
-    ``config`` is known. ``merges`` are all on the tape, also the ``merges_rolled_back`` by a resume or a failover.
-    ``limits`` are the fields of its `RunLength`, and ``progress`` those of `measure_progress`. Under a budget,
-    ``merges_wanted`` is extrapolated from the spent share.
+    config: the keys of `SHOWN` at the start; all None for an ``imported`` run
+    config_last: the same after the live changes that last
+    changed: the settings that differ from the preset at the start, with both values
+    merges: all on the tape, also the ``merges_rolled_back`` by a resume or a failover
+    merges_wanted: under a budget, extrapolated from the spent share
+    limits, progress: the fields of its `RunLength`, and those of `measure_progress`
+    duration_s: from the start of training, which was at ``began_s`` on the processes' clocks
+    torn_bytes: of records that a crash cut off in mid-write
     """
+
+    run_id: str
+    clock: str
+    code_version: str
+    journal_head: str
+    preset: str
+    config: dict[str, Any]
+    config_last: dict[str, Any]
+    changed: dict[str, list[Any]]
+    state: str
+    state_reason: str
+    closed: bool
+    merges: int
+    merges_rolled_back: int
+    merges_wanted: int
+    limits: dict[str, Any]
+    progress: dict[str, Any]
+    duration_s: float
+    began_s: float
+    learners_seen: int
+    torn_bytes: int
+    faults_planned: dict[str, Any]
+    imported: bool
+
+
+def facts(source: TableSource, *, written: bool = False) -> RunFacts:
+    """Describe a run; ``written`` says whether a process writes it at present."""
     tables = tables_of(source)
     config = tables.config
     attrs = source.attrs if isinstance(source, xr.DataTree) else {}
@@ -104,7 +132,10 @@ def facts(source: TableSource, *, written: bool = False) -> dict[str, Any]:
     changes = [change for change in settings_changed(tables) if not change.get("rolled_back")]
     live = {key: value for change in changes for key, value in change["values"].items()}
     return {
-        **{name: str(attrs.get(name, "")) for name in ("run_id", "clock", "code_version", "journal_head")},
+        "run_id": str(attrs.get("run_id", "")),
+        "clock": str(attrs.get("clock", "")),
+        "code_version": str(attrs.get("code_version", "")),
+        "journal_head": str(attrs.get("journal_head", "")),
         "preset": config.preset,
         "config": first,
         "config_last": {key: live.get(key, value) for key, value in first.items()},

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from workbench.cli import options, output
 from workbench.cli.options import numbers_in
@@ -57,8 +57,10 @@ def run_inspect(arguments: argparse.Namespace) -> int:
     if table is not None:
         more: dict[str, Any] = {"losses": losses} if table == "validation" else {}
         report = dict(REPORTS[table](tape, **more))
+    elif tape.attrs.get("imported"):
+        report = dict(imported(tape))
     else:
-        report = imported(tape) if tape.attrs.get("imported") else overview(tape, written=written)
+        report = dict(overview(tape, written=written))
     about = report.get("run") or facts(tape, written=written)
     ended = None if written else read_outcome(folder)
     report["run"] = about | {"outcome": None if ended is None else {"code": ended[0], "line": ended[1]}}
@@ -76,6 +78,7 @@ def run_inspect(arguments: argparse.Namespace) -> int:
 def _render_report(path: Path | str, tape: Any, table: str | None, report: dict[str, Any], rows: Any) -> Iterator[Any]:
     """Yield what ``inspect`` prints: the run's header, and then raw ``rows``, the named ``table`` or the overview."""
     from workbench.analysis.metrics.faults import fault_effects
+    from workbench.analysis.report_types import OverviewReport
     from workbench.analysis.tables import tables_of
     from workbench.cli import overview, tables
 
@@ -94,7 +97,7 @@ def _render_report(path: Path | str, tape: Any, table: str | None, report: dict[
     elif is_imported:
         yield from overview.imported(report, width)
     else:
-        yield from overview.overview(report, width)
+        yield from overview.overview(cast(OverviewReport, report), width)
         yield f"\nmore: workbench inspect {typed(path)} TABLE"
         yield f"TABLE is {', '.join(TABLES[:-1])} or {TABLES[-1]}"
 

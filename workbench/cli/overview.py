@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rich.text import Text
 
@@ -24,6 +24,11 @@ from workbench.views import tape_text
 from workbench.views.incident_text import FAULTS_MAX, effect, heading, injected, injected_at, sentences, uninjected_text
 from workbench.views.summary_table import summary_rows
 from workbench.views.tape_text import describe_end, describe_progress, first_settings, label, setting_text, word
+
+if TYPE_CHECKING:
+    from workbench.analysis.report_types import (
+        OverviewReport,
+    )
 
 Report = Mapping[str, Any]
 LEARNERS_MAX = 40
@@ -75,7 +80,7 @@ def state(run: Report) -> tuple[str, str]:
     }[run["state"]]
 
 
-def overview(report: Report, width: int) -> Iterator[Any]:
+def overview(report: OverviewReport, width: int) -> Iterator[Any]:
     run = report["run"]
     yield Text(settings(run["config_last"]), style="dim")
     if began_with := first_settings(run):
@@ -165,7 +170,7 @@ def _describe_outer_optimizer(config: Report) -> str:
     return f"outer {config['outer']} ({', '.join(hyperparameters)})"
 
 
-def summary_lines(report: Report) -> Iterator[tuple[str, str]]:
+def summary_lines(report: OverviewReport) -> Iterator[tuple[str, str]]:
     """Yield the summary of a run as labels and lines; the loss has a sparkline."""
     rows = summary_rows(report)
     loss_row = rows.pop("val_loss")
@@ -178,7 +183,7 @@ def summary_lines(report: Report) -> Iterator[tuple[str, str]]:
     yield from ((row.label, row.line) for key, row in rows.items() if key not in SHOWN_ELSEWHERE)
 
 
-def incidents(report: Report) -> Iterator[Any]:
+def incidents(report: OverviewReport) -> Iterator[Any]:
     """Yield the faults and incidents of a run; nothing if there were none."""
     if report["faults"]:
         yield ""

@@ -26,6 +26,7 @@ from workbench.analysis.metrics.faults import fault_effects
 from workbench.analysis.run_summary import (
     FINISHED,
     RUNNING,
+    RunFacts,
     facts,
     processes_started,
     step_times,
@@ -309,7 +310,7 @@ def tape_card(tape: xr.DataTree) -> str:
     return markup.card(str(tape.name or "tape"), "tape", parts)
 
 
-def _lines(tape: xr.DataTree, run: dict[str, Any]) -> list[tuple[str, str]]:
+def _lines(tape: xr.DataTree, run: RunFacts) -> list[tuple[str, str]]:
     evaluated = validation.report(tape)
     config = run["config_last"]
     injected = fault_effects(tables_of(tape))

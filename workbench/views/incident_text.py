@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from workbench.faults.kinds import COUNTED_KINDS, LASTING_KINDS
 from workbench.health.text import HealthNote, health_notes
@@ -12,6 +12,25 @@ from workbench.protocol.records import RENEWED
 from workbench.protocol.syncer.checkpoint_notices import checkpoint_name
 from workbench.utils import formatting
 from workbench.views import tape_text
+
+if TYPE_CHECKING:
+    from workbench.analysis.metrics.faults import FaultOutcome, UninjectedFault
+    from workbench.analysis.metrics.incident_rows import (
+        ChangedSettings,
+        Departure,
+        FailedFunction,
+        LostQuorum,
+        QuarantineChange,
+        RecoveredState,
+        UnplannedExit,
+    )
+    from workbench.analysis.metrics.rounds import MergePace
+    from workbench.analysis.report_types import (
+        OverviewReport,
+        RunIncidents,
+        SurprisesReport,
+        UnexpectedIncidents,
+    )
 
 FAULTS_MAX = 8
 LOSSES = tape_text.REASONS | {
@@ -21,14 +40,14 @@ LOSSES = tape_text.REASONS | {
 }
 
 
-def heading(rows: list[Mapping[str, Any]]) -> str:
+def heading(rows: list[FaultOutcome]) -> str:
     counts = Counter(row["kind"].removesuffix("_syncer") for row in rows if row["effect"])
     kinds = ", ".join(f"{number} {kind}" for kind, number in counts.most_common()) or "none"
     missed = len(rows) - counts.total()
     return f"faults injected: {kinds}{f' ({missed:,} without a target)' if missed else ''}"
 
 
-def uninjected_text(rows: list[Mapping[str, Any]]) -> str:
+def uninjected_text(rows: list[UninjectedFault]) -> str:
     """Return the faults that were planned for after the end of the run."""
     shown, _ = formatting.some(rows, FAULTS_MAX)
     places = {"at_s": "at {:g} s", "at_round": "at round {:,}", "at_merge": "at merge {:,}"}
@@ -112,7 +131,7 @@ def _some(lines: list[tuple[str, str]], rest: str) -> Iterator[tuple[str, str]]:
         yield "", more
 
 
-def lost_work_of(incidents: Mapping[str, Any]) -> list[tuple[str, HealthNote]]:
+def lost_work_of(incidents: UnexpectedIncidents) -> list[tuple[str, HealthNote]]:
     """Return labelled notes on lost work and long rounds, and on further learners that missed many rounds in a row."""
     notes = health_notes(incidents)
     named = {learner for _, note in notes for learner in note.learners}
@@ -125,7 +144,7 @@ def lost_work_of(incidents: Mapping[str, Any]) -> list[tuple[str, HealthNote]]:
     return notes
 
 
-def sentences(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
+def sentences(incidents: RunIncidents, rest: str = "") -> Iterator[tuple[str, str]]:
     """Yield the syncer's incidents, by kind; ``rest`` says where those are that are not shown."""
     yield from _some([(label, note.line) for label, note in lost_work_of(incidents)], rest)
     if incidents["stalled"]:
@@ -154,7 +173,7 @@ def sentences(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[st
     yield from _some([("settings", _changed(row)) for row in incidents["settings_changed"]], rest)
 
 
-def beside_interventions(report: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
+def beside_interventions(report: OverviewReport, rest: str = "") -> Iterator[tuple[str, str]]:
     """Yield the incidents of an overview that a timeline's list of interventions lacks."""
     if not report["ledger"]["balanced"]:
         yield "token accounting", f"does not balance: {report['ledger']['fault']}"
@@ -166,7 +185,7 @@ def beside_interventions(report: Mapping[str, Any], rest: str = "") -> Iterator[
         yield "never injected", uninjected_text(report["faults_unstruck"])
 
 
-def surprises(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def surprises(report: SurprisesReport | OverviewReport) -> Iterator[tuple[str, str]]:
     """Yield the incidents of an overview that are no routine, and that the run has not reported as they happened."""
     if report["faults_unstruck"]:
         yield "never injected", uninjected_text(report["faults_unstruck"])
@@ -175,16 +194,16 @@ def surprises(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     yield from guarded(incidents)
 
 
-def _own_end(row: Mapping[str, Any]) -> str:
+def _own_end(row: UnplannedExit) -> str:
     suffix = f": {row['line']}" if row["line"] else ""
     return f"{row['process']} {formatting.at(row['time_s'])}, {row['how']}{suffix}"
 
 
-def _failed(row: Mapping[str, Any]) -> str:
+def _failed(row: FailedFunction) -> str:
     return f"{row['place']}, {times(row['times'])} from {formatting.moment(row['first_s'])} on: {row['error']}"
 
 
-def _left(row: Mapping[str, Any]) -> str:
+def _left(row: Departure) -> str:
     again = (
         "it never came back" if row["again_s"] is None else f"it came back {formatting.seconds(row['again_s'])} later"
     )
@@ -192,7 +211,7 @@ def _left(row: Mapping[str, Any]) -> str:
     return f"{tape_text.label(row['learner'])} {formatting.at(row['time_s'])}, {how}; {again}"
 
 
-def _changed(row: Mapping[str, Any]) -> str:
+def _changed(row: ChangedSettings) -> str:
     who = f", by {row['who']}" if row["who"] else ""
     text = f"{tape_text.change(row)}, changed {formatting.at(row['time_s'])} (revision {row['revision']}{who})"
     if row.get("rolled_back"):
@@ -201,9 +220,7 @@ def _changed(row: Mapping[str, Any]) -> str:
     return f"{text}; {moved}" if moved else text
 
 
-def pace_change(
-    before: Mapping[str, Any] | None, after: Mapping[str, Any] | None, confounders: Sequence[str] = ()
-) -> str:
+def pace_change(before: MergePace | None, after: MergePace | None, confounders: Sequence[str] = ()) -> str:
     """Return the pace of merging around a change, with whatever else happened then; "" if one side is too short.
 
     >>> before = {"merges_per_s": 5.3, "learners": 3.1, "grace_s": 0.285}
@@ -221,12 +238,12 @@ def pace_change(
     )
 
 
-def came_back(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
+def came_back(incidents: RunIncidents, rest: str = "") -> Iterator[tuple[str, str]]:
     """Yield how learners and the run recovered, and the checkpoints."""
     yield from _some([("recovered", recovered(row)) for row in incidents.get("recoveries", ())], rest)
     taken = incidents.get("snapshots", {})
-    if taken.get("complete"):
-        newest = f"the newest is number {taken['newest']}, {formatting.at(taken['newest_s'])}"
+    if (newest_s := taken.get("newest_s")) is not None:
+        newest = f"the newest is number {taken['newest']}, {formatting.at(newest_s)}"
         yield "checkpoints", f"{taken['complete']:,} complete; {newest}"
     given_up = [
         ("checkpoint", f"{row['snapshot']} was not saved {formatting.at(row['time_s'])}: {row['reason']}")
@@ -247,14 +264,14 @@ def came_back(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[st
         yield "resumed", f"{formatting.at(row['time_s'])}, {back}"
 
 
-def recovered(row: Mapping[str, Any]) -> str:
+def recovered(row: RecoveredState) -> str:
     """Return the state that a learner started with."""
     who = f"{tape_text.label(row['learner'])} {formatting.at(row['time_s'])}"
     if row["source"] == "own":
         return f"{who}: restored from checkpoint {row['snapshot']}"
     if row["source"] == RENEWED:
         return f"{who}: its state was corrupt; reset to the last merged versions, with a new optimiser state"
-    if row["source"] == "snapshot":
+    if row["source"] == "snapshot" and row["snapshot"] is not None:
         return f"{who}: loaded its optimiser state from {checkpoint_name(row['snapshot'])}"
     unit = "GB" if (row["bytes"] or 0) >= 999e6 else "MB"
     size = "" if row["bytes"] is None else f", {formatting.byte_size(row['bytes'], unit, '.3g')}"
@@ -262,7 +279,7 @@ def recovered(row: Mapping[str, Any]) -> str:
     return f"{who}: copied the state of {row['donor']}{size}{took}"
 
 
-def guarded(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str, str]]:
+def guarded(incidents: UnexpectedIncidents, rest: str = "") -> Iterator[tuple[str, str]]:
     directions = incidents.get("directions")
     if directions and directions["cancelled"]:
         yield (
@@ -280,7 +297,7 @@ def guarded(incidents: Mapping[str, Any], rest: str = "") -> Iterator[tuple[str,
     yield from _some([_quarantine(row) for row in incidents.get("quarantines", ())], rest)
 
 
-def _quarantine(row: Mapping[str, Any]) -> tuple[str, str]:
+def _quarantine(row: QuarantineChange) -> tuple[str, str]:
     why = f": {row['why']}" if row["why"] else ""
     text = f"{tape_text.label(row['learner'])} at {formatting.seconds(row['time_s'])}, by {row['who']}{why}"
     return "quarantined" if row["quarantined"] else "released", text
@@ -291,7 +308,7 @@ def times(number: int) -> str:
     return "once" if number == 1 else f"{number:,} times"
 
 
-def lost_quorums(rows: list[Mapping[str, Any]], total_s: float) -> str:
+def lost_quorums(rows: list[LostQuorum], total_s: float) -> str:
     """Return how often and how long the quorum was lost, and who was missing during the longest loss."""
     longest = max(rows, key=lambda row: row["for_s"])
     span = f"{formatting.seconds(longest['for_s'])}, starting {formatting.at(longest['start_s'])}"

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
 from workbench.protocol.divergence import FAILED
 from workbench.utils.formatting import percent, plural, seconds
@@ -12,7 +12,14 @@ from workbench.views.page_parts import KeyFigure, StateTone
 from workbench.views.summary_table import quantity
 from workbench.views.tape_text import describe_end
 
-Report = Mapping[str, Any]
+if TYPE_CHECKING:
+    from workbench.analysis.metrics.faults import FaultOutcome
+    from workbench.analysis.report_types import (
+        ImportedReport,
+        OverviewReport,
+        RunIncidents,
+    )
+    from workbench.analysis.run_summary import RunFacts
 
 
 class RunHeading(NamedTuple):
@@ -24,7 +31,7 @@ class RunHeading(NamedTuple):
     tone: StateTone = ""
 
 
-def heading_of(report: Report) -> RunHeading:
+def heading_of(report: OverviewReport) -> RunHeading:
     """Return the heading from a result of `workbench.analysis.reports.overview`."""
     run = report["run"]
     ledger = report["ledger"]
@@ -61,7 +68,7 @@ def heading_of(report: Report) -> RunHeading:
     return RunHeading(run["state"].replace("_", " "), sentence, figures, tones.get(run["state"], ""))
 
 
-def imported_heading(report: Report) -> RunHeading:
+def imported_heading(report: ImportedReport) -> RunHeading:
     """Return the heading from a result of `workbench.analysis.reports.imported`."""
     participation = quantity("participation_of_possible")
     goodput = quantity("goodput")
@@ -80,7 +87,7 @@ def _loss_text(loss: float | None, decimals: int) -> str:
     return f"{loss:.{decimals}f}" if abs(loss) < 1e4 else f"{loss:.1e}"
 
 
-def _progress(run: Report, losses: Sequence[float | None]) -> str:
+def _progress(run: RunFacts, losses: Sequence[float | None]) -> str:
     learners = plural(run["learners_seen"], "learner")
     merges = plural(run["merges"], "merge")
     if len(losses) < 2:
@@ -88,7 +95,7 @@ def _progress(run: Report, losses: Sequence[float | None]) -> str:
     return f"{learners} took the loss from {_loss_text(losses[0], 2)} to {_loss_text(losses[-1], 2)} in {merges}"
 
 
-def _faults(faults: Sequence[Report]) -> str:
+def _faults(faults: Sequence[FaultOutcome]) -> str:
     """Return the end of the sentence: how many faults acted, and which one made a learner miss most merges.
 
     That need not be the one that cost most loss, which only an effect can tell.
@@ -106,7 +113,7 @@ def _faults(faults: Sequence[Report]) -> str:
     return f", with {len(acted):,} faults. Longest absence: {fault}, {missed} missed"
 
 
-def _changes(incidents: Report) -> str:
+def _changes(incidents: RunIncidents) -> str:
     """Return a sentence on the settings that were changed live, if any were."""
     names = [tape_text.values(row["values"]) for row in incidents["settings_changed"] if row["values"]]
     if len(names) > 2:

@@ -16,6 +16,16 @@ from workbench.views.staleness_text import format_ranking
 from workbench.views.tape_text import label, word
 
 if TYPE_CHECKING:
+    from workbench.analysis.metrics.exchanges import ExchangesReport
+    from workbench.analysis.metrics.goodput import GoodputSummary
+    from workbench.analysis.metrics.ledger import LedgerSummary
+    from workbench.analysis.report_types import (
+        LearnerOverview,
+        OverviewReport,
+    )
+    from workbench.analysis.run_summary import RunFacts
+
+if TYPE_CHECKING:
     from workbench.analysis.compare.comparison import Comparison
 
 Report = Mapping[str, Any]
@@ -185,7 +195,7 @@ class SummaryRow(NamedTuple):
         return "; ".join([f"{self.value} {self.unit}".rstrip(), *self.details])
 
 
-def summary_rows(report: Report) -> dict[str, SummaryRow]:
+def summary_rows(report: OverviewReport) -> dict[str, SummaryRow]:
     """Return the summary of a run by key, in the order of the terminal.
 
     Parameters
@@ -210,7 +220,7 @@ def summary_rows(report: Report) -> dict[str, SummaryRow]:
     return {row.key: row for row in rows}
 
 
-def _training(report: Report) -> Iterator[SummaryRow]:
+def _training(report: OverviewReport) -> Iterator[SummaryRow]:
     validation = report["validation"]
     losses = validation["curve"]["loss"]
     accuracy = validation["accuracy"]
@@ -225,7 +235,7 @@ def _training(report: Report) -> Iterator[SummaryRow]:
         yield SummaryRow("epochs", f"{epochs:,.0f}" if epochs >= 100 else f"{epochs:.3g}")
 
 
-def _merges(run: Report) -> SummaryRow:
+def _merges(run: RunFacts) -> SummaryRow:
     value = f"{run['merges']:,}"
     progress = RunProgress(**run["progress"])
     if progress.unit == "merges" and progress.total is not None and progress.total > run["merges"]:
@@ -233,26 +243,26 @@ def _merges(run: Report) -> SummaryRow:
     return SummaryRow("merges", value)
 
 
-def _merged_share(ledger: Report, learners: Sequence[Report]) -> SummaryRow:
+def _merged_share(ledger: LedgerSummary, learners: Sequence[LearnerOverview]) -> SummaryRow:
     """Return the merged share of the run, with that of the learner that has the lowest."""
     shares = [(row["merged_share"], row["learner"]) for row in learners if row["merged_share"] is not None]
     details: tuple[str, ...] = ()
     if len(shares) > 1:
         share, learner = min(shares)
         details = (f"lowest: {label(learner)} with {percent(share)}",)
-    if unknown := sum(row["share"] for row in ledger["reasons"] if row["reason"] == CUSTOM_FOLD):
+    if unknown := sum(row["share"] or 0.0 for row in ledger["reasons"] if row["reason"] == CUSTOM_FOLD):
         details += (f"the custom fold may have kept {percent(unknown)} more",)
     return SummaryRow("merged_share", percent(ledger["shares"]["merged"]), "of the tokens processed", details)
 
 
-def _goodput(goodput: Report) -> SummaryRow:
+def _goodput(goodput: GoodputSummary) -> SummaryRow:
     by_share = sorted(((share or 0.0, cause) for cause, share in goodput["badput"].items()), reverse=True)
     causes = [f"{cause} {percent(share)}" for share, cause in by_share if share >= BADPUT_MIN]
     details = (f"badput: {', '.join(causes)}",) if causes else ()
     return SummaryRow("goodput", percent(goodput["goodput"]), details=details)
 
 
-def _merge_availability(report: Report) -> SummaryRow:
+def _merge_availability(report: OverviewReport) -> SummaryRow:
     run = report["run"]
     if run["state_reason"] in FAILED:
         value = f"nothing merged after merge {run['merges']:,}: the run {run['state_reason']}"
@@ -337,7 +347,7 @@ def _beside_staleness(staleness: Report) -> Iterator[SummaryRow]:
     yield SummaryRow("versions_behind", behind, "(median/p95/max)")
 
 
-def _exchanges(exchanges: Report) -> Iterator[SummaryRow]:
+def _exchanges(exchanges: ExchangesReport) -> Iterator[SummaryRow]:
     """Yield the bytes up and down, and what a topology, a trigger or a work policy did."""
     if traffic := exchanges["payload_bytes"]:
         up, down = (formatting.byte_size(traffic[direction], "MB", ",.2f") for direction in ("up", "down"))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypedDict
 
 import numpy as np
 import xarray as xr
@@ -128,18 +128,29 @@ def consensus(source: TableSource) -> xr.Dataset:
     return dataset("merge", columns, meanings)
 
 
-def steered_settings(tables: Tables) -> list[dict[str, Any]]:
+class SteeredSetting(TypedDict):
+    """A row of `steered_settings`, which explains its keys."""
+
+    key: str
+    times: int
+    last: Any
+    idle_with: str
+
+
+def steered_settings(tables: Tables) -> list[SteeredSetting]:
     """Return each ``key`` that the work policy has changed, how many ``times``, and its ``last`` value from it.
 
     ``idle_with`` is the setting that has kept the key from having an effect throughout the run, or else empty.
     """
-    rows: dict[str, dict[str, Any]] = {}
+    values_by_key: dict[str, list[Any]] = {}
     for event, detail in tables.details_of(Kind.SETTING_CHANGED).items():
         if "assignments" in detail and not is_undone(event, tables.rollbacks):
             for key, value in detail["values"].items():
-                row = rows.setdefault(key, {"key": key, "times": 0})
-                row.update(times=row["times"] + 1, last=value)
-    return [row | {"idle_with": _idle_with(tables, key)} for key, row in rows.items()]
+                values_by_key.setdefault(key, []).append(value)
+    return [
+        {"key": key, "times": len(values), "last": values[-1], "idle_with": _idle_with(tables, key)}
+        for key, values in values_by_key.items()
+    ]
 
 
 def _idle_with(tables: Tables, key: str) -> str:
@@ -151,7 +162,21 @@ def _idle_with(tables: Tables, key: str) -> str:
     return idle_beside(key, flatten(tables.config), SETTINGS[key].clock)
 
 
-def report(source: TableSource) -> dict[str, Any]:
+class ExchangesReport(TypedDict):
+    """The result of `report`. ``sequences`` are the fewest and the most that a work policy gave to a step."""
+
+    emulated: list[str]
+    bytes_sent: int
+    payload_bytes: dict[str, int] | None
+    consensus_distance: float | None
+    declined_rounds: int | None
+    sequences: list[int] | None
+    steered: list[SteeredSetting]
+    steps_cut_off: int | None
+    mean_progress: float | None
+
+
+def report(source: TableSource) -> ExchangesReport:
     """Report the parts beyond the star; None stands for a figure that the run's parts do not have.
 
     ``mean_progress`` is the mean share of a step that was done by its deadline. ``payload_bytes`` has the ``up`` and

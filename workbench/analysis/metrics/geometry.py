@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, TypedDict
 
 import numpy as np
 import xarray as xr
@@ -75,7 +75,16 @@ CANCELLING = 0.5
 """Directions cancel where their mean resultant length is below that of orthogonal ones times this."""
 
 
-def cancelled(tables: Tables) -> dict[str, Any]:
+class CancelledDirections(TypedDict):
+    """The result of `cancelled`, which explains its keys."""
+
+    merges: int
+    cancelled: int
+    least: float | None
+    least_round: int | None
+
+
+def cancelled(tables: Tables) -> CancelledDirections:
     """Count merges whose directions cancel, so that the outer gradient is mostly magnified noise.
 
     ``merges`` have a known resultant length, of which ``least`` is the smallest (None without any).

@@ -353,12 +353,17 @@ class LearnerGoodput(GoodputShares):
     over_time: list[float]
 
 
-class GoodputReport(GoodputShares):
-    """The result of `report`, which explains its keys."""
+class GoodputSummary(GoodputShares):
+    """The part of `report` that an overview holds."""
 
     duration_s: float
     uptime: float | None
     causes: list[str]
+
+
+class GoodputReport(GoodputSummary):
+    """The result of `report`, which explains its keys."""
+
     by_learner: list[LearnerGoodput]
     edges_s: list[float]
 

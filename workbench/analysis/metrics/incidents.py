@@ -8,9 +8,30 @@ from __future__ import annotations
 from bisect import bisect
 from collections import Counter
 from itertools import groupby
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from workbench.analysis.metrics.confounders import confounders
+from workbench.analysis.metrics.incident_rows import (
+    BatchShares,
+    ChangedSettings,
+    CheckpointProblem,
+    CheckpointsTaken,
+    Departure,
+    Dropout,
+    FailedFunction,
+    LostQuorum,
+    PaceChange,
+    QuarantineChange,
+    RecoveredState,
+    RefusedContributions,
+    RestoreProblem,
+    ResumedRun,
+    RollbackMark,
+    StalledLearner,
+    StarvedLearner,
+    SyncerPause,
+    UnplannedExit,
+)
 from workbench.analysis.metrics.rounds import around
 from workbench.analysis.tables import NS, Tables
 from workbench.config.registry import list_custom_names
@@ -70,13 +91,13 @@ def _by_learner(tables: Tables, kind: Kind) -> list[tuple[int, list[_EventRow]]]
     ]
 
 
-def starved(tables: Tables) -> list[dict[str, Any]]:
+def starved(tables: Tables) -> list[StarvedLearner]:
     """Return learners that were left out of 2 H rounds in a row while connected and healed, by learner.
 
     ``cause`` is the one that was named most often.
     """
     remedies = {event.reason: str(event.detail.get("remedy", "")) for event in _events(tables, Kind.LEARNER_STARVED)}
-    rows = []
+    rows: list[StarvedLearner] = []
     for learner, learner_events in _by_learner(tables, Kind.LEARNER_STARVED):
         causes = Counter[str]()
         for event in learner_events:
@@ -96,7 +117,7 @@ def starved(tables: Tables) -> list[dict[str, Any]]:
     return rows
 
 
-def stalled(tables: Tables) -> list[dict[str, Any]]:
+def stalled(tables: Tables) -> list[StalledLearner]:
     """Return learners whose METADATA became too old because they made no step, by learner."""
     stalls = _by_learner(tables, Kind.LEARNER_STALLED)
     return [
@@ -105,7 +126,7 @@ def stalled(tables: Tables) -> list[dict[str, Any]]:
     ]
 
 
-def quorums_lost(tables: Tables) -> list[dict[str, Any]]:
+def quorums_lost(tables: Tables) -> list[LostQuorum]:
     """Return the times in which fewer than K learners could have taken part.
 
     ``for_s`` lasts up to the end of the run if the quorum was not ``regained``. Of the ``missing`` learners those
@@ -114,7 +135,7 @@ def quorums_lost(tables: Tables) -> list[dict[str, Any]]:
     first = tables.events_of(Kind.ROUNDS_BEGAN)
     regained = _events(tables, Kind.QUORUM_REGAINED)
     closed = tables.span_ns[1]
-    result = []
+    result: list[LostQuorum] = []
     for lost in _events(tables, Kind.QUORUM_LOST):
         at = bisect(regained, lost.event, key=lambda other: other.event)
         again = regained[at] if at < len(regained) else None
@@ -133,7 +154,7 @@ def quorums_lost(tables: Tables) -> list[dict[str, Any]]:
     return result
 
 
-def own_stops(tables: Tables) -> list[dict[str, Any]]:
+def own_stops(tables: Tables) -> list[SyncerPause]:
     """Return the suspensions that the syncer noticed, except its waits for room on the disk."""
     waits = _events(tables, Kind.STORAGE_FREED)
     return [
@@ -143,7 +164,7 @@ def own_stops(tables: Tables) -> list[dict[str, Any]]:
     ]
 
 
-def storage_waits(tables: Tables) -> list[dict[str, Any]]:
+def storage_waits(tables: Tables) -> list[SyncerPause]:
     """Return when the disk was full, and for how long [s]."""
     return [{"time_s": wait.time_s - wait.value, "for_s": wait.value} for wait in _events(tables, Kind.STORAGE_FREED)]
 
@@ -153,7 +174,7 @@ def syncer_restarts(tables: Tables) -> int:
     return sum(event.reason == "restart" for event in _events(tables, Kind.SYNCER_STARTED))
 
 
-def own_ends(tables: Tables) -> list[dict[str, Any]]:
+def own_ends(tables: Tables) -> list[UnplannedExit]:
     """Return processes that ended without an injected fault and before the end of the run.
 
     ``how`` is an exit code or a signal, ``line`` the last line of output, or empty.
@@ -163,7 +184,7 @@ def own_ends(tables: Tables) -> list[dict[str, Any]]:
         if event.reason in DEADLY:
             injected.setdefault(event.peer, []).append(event.time_ns)
     closed = tables.span_ns[1]
-    rows = []
+    rows: list[UnplannedExit] = []
     for event in _events(tables, Kind.PROCESS_ENDED):
         by_fault = any(0 <= event.time_ns - at_ns < FAULT_SHOWS_NS for at_ns in injected.get(event.peer, ()))
         if event.reason != "exit 0" and event.time_ns < closed and not by_fault:
@@ -172,15 +193,16 @@ def own_ends(tables: Tables) -> list[dict[str, Any]]:
     return rows
 
 
-def functions_failed(tables: Tables) -> list[dict[str, Any]]:
+def functions_failed(tables: Tables) -> list[FailedFunction]:
     """Return where functions of the user failed (name and line), how often, and the last ``error`` there."""
-    by_place: dict[str, dict[str, Any]] = {}
+    by_place: dict[str, FailedFunction] = {}
     refusals = _events(tables, Kind.ROUND_SKIPPED, Kind.PULL_REFUSED, Kind.FRAGMENT_DROPPED, Kind.SETTING_REFUSED)
     failures = [(event.time_s, str(event.detail["line"])) for event in refusals if "line" in event.detail]
     for time_s, line in (*failures, *_failed_folds(tables)):
         place, _, error = line.partition(": ")
-        row = by_place.setdefault(place, {"place": place, "first_s": time_s, "times": 0})
-        row.update(times=row["times"] + 1, error=error)
+        row = by_place.setdefault(place, {"place": place, "first_s": time_s, "times": 0, "error": ""})
+        row["times"] += 1
+        row["error"] = error
     return list(by_place.values())
 
 
@@ -197,7 +219,7 @@ def _failed_folds(tables: Tables) -> list[tuple[float, str]]:
     ]
 
 
-def left_by_hand(tables: Tables) -> list[dict[str, Any]]:
+def left_by_hand(tables: Tables) -> list[Departure]:
     """Return processes without a supervisor that the syncer lost for good before the end of the run.
 
     ``reason`` is that of the loss, ``again_s`` the time until another process of the learner joined, or None.
@@ -207,7 +229,7 @@ def left_by_hand(tables: Tables) -> list[dict[str, Any]]:
         learner: [event for event in learner_events if (event.peer, event.value) not in watched]
         for learner, learner_events in _by_learner(tables, Kind.LEARNER_JOINED)
     }
-    rows = []
+    rows: list[Departure] = []
     for lost in _events(tables, Kind.LEARNER_LOST):
         learner_joins = joins.get(lost.learner, [])
         at = bisect(learner_joins, lost.event, key=lambda join: join.event)
@@ -220,7 +242,7 @@ def left_by_hand(tables: Tables) -> list[dict[str, Any]]:
     return rows
 
 
-def settings_changed(tables: Tables) -> list[dict[str, Any]]:
+def settings_changed(tables: Tables) -> list[ChangedSettings]:
     """Return accepted changes of live settings in order, with the pace of merging before and after each.
 
     One that a return to a checkpoint undid has ``rolled_back``.
@@ -230,28 +252,42 @@ def settings_changed(tables: Tables) -> list[dict[str, Any]]:
         for event in _events(tables, Kind.SETTING_CHANGED)
         if "quarantined" not in event.detail.get("values", {}) and "assignments" not in event.detail
     ]
-    times = [event.time_ns for event in changed]
-    rows = []
-    for change, low, high in zip(changed, [tables.span_ns[0], *times], [*times[1:], tables.span_ns[1]], strict=False):
-        before, after = around(tables.effective_merges, change.time_ns, low, high)
-        shares: dict[str, Any] = {key: change.detail[key] for key in ("shares", "in_turn") if key in change.detail}
-        rows.append(
-            {
-                "time_s": change.time_s,
-                "revision": change.setting,
-                "who": str(change.detail.get("who", "")),
-                "values": dict(change.detail.get("values", {})),
-                **shares,
-                **({"rolled_back": True} if is_undone(change.event, tables.rollbacks) else {}),
-                "before": before,
-                "after": after,
-                **({"confounders": confounders(tables, change.time_ns, low, high)} if before and after else {}),
-            }
-        )
-    return rows
+    began_ns, ended_ns = tables.span_ns
+    bounds_ns = [began_ns, *(change.time_ns for change in changed), ended_ns]
+    return [
+        _describe_change(tables, change, previous_ns=bounds_ns[index], next_ns=bounds_ns[index + 2])
+        for index, change in enumerate(changed)
+    ]
 
 
-def refused(tables: Tables) -> list[dict[str, Any]]:
+def _describe_change(tables: Tables, change: _EventRow, previous_ns: int, next_ns: int) -> ChangedSettings:
+    """Return the row of a change, given the times of the changes beside it, or of the ends of the run."""
+    batch_shares: BatchShares = {}
+    if "shares" in change.detail:
+        batch_shares["shares"] = change.detail["shares"]
+    if "in_turn" in change.detail:
+        batch_shares["in_turn"] = change.detail["in_turn"]
+
+    rollback_mark: RollbackMark = {}
+    if is_undone(change.event, tables.rollbacks):
+        rollback_mark["rolled_back"] = True
+
+    before, after = around(tables.effective_merges, change.time_ns, previous_ns, next_ns)
+    pace_change: PaceChange = {"before": before, "after": after}
+    if before and after:
+        pace_change["confounders"] = confounders(tables, change.time_ns, previous_ns, next_ns)
+    return {
+        "time_s": change.time_s,
+        "revision": change.setting,
+        "who": str(change.detail.get("who", "")),
+        "values": dict(change.detail.get("values", {})),
+        **batch_shares,
+        **rollback_mark,
+        **pace_change,
+    }
+
+
+def refused(tables: Tables) -> list[RefusedContributions]:
     """Return refused contributions (how often by reason) and the number of flags in merges, by learner."""
     events = tables.events
     reasons = dict[int, Counter[str]]()
@@ -266,7 +302,7 @@ def refused(tables: Tables) -> list[dict[str, Any]]:
     ]
 
 
-def quarantines(tables: Tables) -> list[dict[str, Any]]:
+def quarantines(tables: Tables) -> list[QuarantineChange]:
     """Return quarantines and releases in order; ``why`` is the reason of a guard."""
     return [
         {
@@ -286,7 +322,7 @@ WANTED = ("ended", "removed")
 NEVER_JOINED = "never joined"
 
 
-def dropouts(tables: Tables, learners: int) -> list[dict[str, Any]]:
+def dropouts(tables: Tables, learners: int) -> list[Dropout]:
     """Return the first drop-out of every learner that had one, by learner.
 
     ``learners`` is the number that the run began with. One that never joined has that ``reason``, and no ``time_s``.
@@ -303,7 +339,7 @@ def dropouts(tables: Tables, learners: int) -> list[dict[str, Any]]:
     ]
 
 
-def dropouts_text(rows: list[dict[str, Any]]) -> str:
+def dropouts_text(rows: list[Dropout]) -> str:
     """Return one line that names the learners that dropped out; empty without any."""
     named = [
         f"{row['learner']} {row['reason']}"
@@ -314,7 +350,7 @@ def dropouts_text(rows: list[dict[str, Any]]) -> str:
     return f"dropped out: {', '.join(named)}" if named else ""
 
 
-def recoveries(tables: Tables) -> list[dict[str, Any]]:
+def recoveries(tables: Tables) -> list[RecoveredState]:
     """Return the states that learners started with, other than the first weights, in order.
 
     ``source`` is ``peer``, ``snapshot`` (opt_state alone), ``own`` (all of itself, after a resume) or ``renewed`` (the
@@ -325,7 +361,7 @@ def recoveries(tables: Tables) -> list[dict[str, Any]]:
         (d["donor"], event.version): d["bytes"] for event in _events(tables, Kind.STATE_SENT) if (d := event.detail)
     }
     since: dict[int, int] = {}
-    rows = []
+    rows: list[RecoveredState] = []
     for event in _events(tables, Kind.STATE_ADOPTED, Kind.RESTORED):
         learner = learner_of(event.process)
         if learner < 0:
@@ -351,7 +387,7 @@ def recoveries(tables: Tables) -> list[dict[str, Any]]:
     return rows
 
 
-def checkpoints_taken(tables: Tables) -> dict[str, Any]:
+def checkpoints_taken(tables: Tables) -> CheckpointsTaken:
     """Return how many checkpoints are ``complete``, the newest and when it lay on disk, and those ``given_up``.
 
     Where there are any, ``partial`` lists those without a late learner, and ``unusable`` the checkpoints, or parts of
@@ -359,34 +395,7 @@ def checkpoints_taken(tables: Tables) -> dict[str, Any]:
     """
     complete = _events(tables, Kind.CHECKPOINT_COMPLETED)
     newest = complete[-1] if complete else None
-    troubles = {
-        "partial": [
-            {"time_s": event.time_s, "snapshot": int(event.value), "reason": why_without(event.detail)}
-            for event in complete
-            if "late" in event.detail
-        ],
-        "unusable": [
-            {
-                "time_s": event.time_s,
-                "snapshot": event.detail["checkpoint"],
-                "learner": event.learner,
-                "reason": fallback_line(label_of(event.peer), event.detail),
-            }
-            for event in _events(tables, Kind.STATE_UNAVAILABLE)
-            if "checkpoint" in event.detail
-        ],
-    }
-    for event in _events(tables, Kind.SYNCER_STARTED):
-        troubles["unusable"] += [
-            {
-                "time_s": event.time_s,
-                "snapshot": row["snapshot"],
-                "learner": None,
-                "reason": f"checkpoint {row['snapshot']} was not used: {row['reason']}",
-            }
-            for row in _passed_over(event.detail)
-        ]
-    return {
+    taken: CheckpointsTaken = {
         "complete": len(complete),
         "newest": None if newest is None else int(newest.value),
         "newest_s": None if newest is None else newest.time_s,
@@ -394,8 +403,36 @@ def checkpoints_taken(tables: Tables) -> dict[str, Any]:
             {"time_s": event.time_s, "snapshot": int(event.value), "reason": why_given_up(event.reason, event.detail)}
             for event in _events(tables, Kind.CHECKPOINT_ABANDONED)
         ],
-        **{name: rows for name, rows in troubles.items() if rows},
     }
+    partial: list[CheckpointProblem] = [
+        {"time_s": event.time_s, "snapshot": int(event.value), "reason": why_without(event.detail)}
+        for event in complete
+        if "late" in event.detail
+    ]
+    if partial:
+        taken["partial"] = partial
+    if unusable := _unusable_checkpoints(tables):
+        taken["unusable"] = unusable
+    return taken
+
+
+def _unusable_checkpoints(tables: Tables) -> list[RestoreProblem]:
+    """Return the parts of checkpoints that learners could not use, then the checkpoints that the syncer passed over."""
+    unusable: list[RestoreProblem] = [
+        {
+            "time_s": event.time_s,
+            "snapshot": event.detail["checkpoint"],
+            "learner": event.learner,
+            "reason": fallback_line(label_of(event.peer), event.detail),
+        }
+        for event in _events(tables, Kind.STATE_UNAVAILABLE)
+        if "checkpoint" in event.detail
+    ]
+    for event in _events(tables, Kind.SYNCER_STARTED):
+        for row in _passed_over(event.detail):
+            reason = f"checkpoint {row['snapshot']} was not used: {row['reason']}"
+            unusable.append({"time_s": event.time_s, "snapshot": row["snapshot"], "learner": None, "reason": reason})
+    return unusable
 
 
 def _passed_over(detail: Detail) -> list[PassedOverCheckpoint]:
@@ -403,7 +440,7 @@ def _passed_over(detail: Detail) -> list[PassedOverCheckpoint]:
     return cut.get("passed_over", []) if cut else []
 
 
-def resumes(tables: Tables) -> list[dict[str, Any]]:
+def resumes(tables: Tables) -> list[ResumedRun]:
     """Return the resumes of the run in order, and the checkpoint that each returned to (None: nothing lost)."""
     return [
         {

@@ -125,8 +125,8 @@ class LearnerTokens(TypedDict):
     merged_share: float | None
 
 
-class LedgerReport(TypedDict):
-    """The result of `report`, which explains its keys."""
+class LedgerSummary(TypedDict):
+    """The part of `report` that an overview holds."""
 
     balanced: bool
     fault: str
@@ -138,6 +138,11 @@ class LedgerReport(TypedDict):
     shares: dict[str, float | None]
     difference: float
     reasons: list[TokensByReason]
+
+
+class LedgerReport(LedgerSummary):
+    """The result of `report`, which explains its keys."""
+
     by_learner: list[LearnerTokens]
 
 

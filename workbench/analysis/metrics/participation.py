@@ -284,14 +284,19 @@ class ParticipationOverTime(TypedDict):
     contributors: list[float | None]
 
 
-class ParticipationReport(ParticipationCounts):
-    """The result of `report`, which explains its keys."""
+class ParticipationSummary(ParticipationCounts):
+    """The part of `report` that an overview holds."""
 
     possible: int
     remedies: dict[str, str]
     remedy_settings: dict[str, Changes]
-    by_learner: list[LearnerParticipation]
     over_time: ParticipationOverTime
+
+
+class ParticipationReport(ParticipationSummary):
+    """The result of `report`, which explains its keys."""
+
+    by_learner: list[LearnerParticipation]
 
 
 def report(source: TableSource) -> ParticipationReport:

@@ -278,7 +278,20 @@ PARTS = {
 """Parts of a merge's time, with the columns of /merges that bound them."""
 
 
-def pace(merges: Columns, low_ns: int, high_ns: int) -> dict[str, Any] | None:
+class MergePace(TypedDict):
+    """The result of `pace`, which explains its keys."""
+
+    merges_per_s: float
+    learners: float
+    tokens_per_s: float
+    quorum_s: float
+    grace_s: float
+    pull_s: float
+    merge_s: float
+    total_s: float
+
+
+def pace(merges: Columns, low_ns: int, high_ns: int) -> MergePace | None:
     """Describe the merges between two times of the syncer's clock; None for fewer than `FEWEST`.
 
     ``merges`` are `Tables.effective_merges`.
@@ -290,21 +303,25 @@ def pace(merges: Columns, low_ns: int, high_ns: int) -> dict[str, Any] | None:
     inside = np.flatnonzero((at > low_ns) & (at <= high_ns))
     if len(inside) < FEWEST:
         return None
+
+    def median_s(part: str) -> float:
+        begin, end = PARTS[part]
+        return float(np.median(merges[end][inside] - merges[begin][inside])) * NS
+
     length_s = (high_ns - low_ns) * NS
     return {
         "merges_per_s": len(inside) / length_s,
         "learners": float(merges["included"][inside].sum(1, dtype=np.int64).mean()),
         "tokens_per_s": float(merges["tokens"][inside].sum()) / length_s,
-        **{
-            name: float(np.median(merges[end][inside] - merges[begin][inside])) * NS
-            for name, (begin, end) in PARTS.items()
-        },
+        "quorum_s": median_s("quorum_s"),
+        "grace_s": median_s("grace_s"),
+        "pull_s": median_s("pull_s"),
+        "merge_s": median_s("merge_s"),
+        "total_s": median_s("total_s"),
     }
 
 
-def around(
-    merges: Columns, at_ns: int, low_ns: int, high_ns: int
-) -> tuple[dict[str, Any] | None, dict[str, Any] | None]:
+def around(merges: Columns, at_ns: int, low_ns: int, high_ns: int) -> tuple[MergePace | None, MergePace | None]:
     """Return the `pace` before and after a change; the changes beside it, or the ends of the run, bound both."""
     before = pace(merges, max(low_ns, at_ns - WINDOW_NS), at_ns)
     return before, pace(merges, at_ns, min(high_ns, at_ns + WINDOW_NS))

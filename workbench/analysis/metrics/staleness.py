@@ -193,14 +193,14 @@ class FragmentSpreads(MetricSpreads):
     fragment: int
 
 
-class StalenessReport(TypedDict):
+class StalenessSummary(TypedDict):
     """The staleness of a run as plain data; the keys are those of ``--json``.
 
     contributions, stale: numbers of merged contributions, and of those among them with a staleness above 0
     mean: mean staleness of merged work [versions]
     varies: whether any merged work was stale, or the run's anchor allows that
-    behind_all: the spread of ``behind`` over all learners
-    period, effective_period: the configured sync interval, and the measured ones [steps]
+    behind_all: the spread of a report's ``behind`` over all learners
+    period: the configured sync interval [steps]
     """
 
     contributions: int
@@ -210,11 +210,16 @@ class StalenessReport(TypedDict):
     learners: list[LearnerStaleness]
     varies: bool
     all: MetricSpreads
+    behind_all: SummaryStatistics
+    period: int
+
+
+class StalenessReport(StalenessSummary):
+    """The summary with its breakdowns. ``effective_period`` has the measured sync intervals [steps]."""
+
     by_learner: list[LearnerSpreads]
     by_fragment: list[FragmentSpreads]
     behind: list[LearnerVersionsBehind]
-    behind_all: SummaryStatistics
-    period: int
     effective_period: list[LearnerSyncIntervals]
 
 

@@ -142,7 +142,7 @@ class CostsToTarget(TypedDict):
     brackets: dict[str, list[float] | None]
 
 
-class ValidationReport(ApproximationMark):
+class ValidationSummary(ApproximationMark):
     """The validation loss of a run as plain data; the keys are those of ``--json``.
 
     evaluations: their number
@@ -164,8 +164,13 @@ class ValidationReport(ApproximationMark):
     last: float | None
     best: float | None
     curve: dict[str, list[float]]
-    reached: list[CostsToTarget]
     yardstick: dict[str, str | int] | None
+
+
+class ValidationReport(ValidationSummary):
+    """The summary with the costs at which some losses were reached."""
+
+    reached: list[CostsToTarget]
 
 
 def report(source: TableSource, *, losses: Sequence[float] = ()) -> ValidationReport:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
+from workbench.analysis.report_types import (
+    OverviewReport,
+)
 from workbench.analysis.reports import overview
 from workbench.analysis.run_summary import CUT_OFF, FINISHED, STOPPED
 from workbench.engine.run_files import PLAN_FILE
@@ -164,7 +167,7 @@ class FinalResults(NamedTuple):
     merges: int = 0
     progress: str | None = None
     end: str | None = None
-    report: Mapping[str, Any] | None = None
+    report: OverviewReport | None = None
 
 
 def read_final_results(path: Path) -> FinalResults:

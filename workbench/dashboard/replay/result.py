@@ -8,6 +8,10 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from workbench.analysis.metrics.faults import fault_effects
+from workbench.analysis.report_types import (
+    ImportedReport,
+    OverviewReport,
+)
 from workbench.analysis.reports import imported, overview
 from workbench.analysis.tables import tables_of
 from workbench.dashboard.components import style
@@ -113,15 +117,15 @@ class ResultPanel:
         tape = self._recording.tape
         asks = self._session.may_control
         if tape.attrs.get("imported"):
-            report = imported(tape)
-            return _Contents(imported_heading(report), imported_html(report))
+            imported_report = imported(tape)
+            return _Contents(imported_heading(imported_report), imported_html(imported_report))
         report = overview(tape, written=self._is_running)
         shares = [row["merged_share"] for row in report["learners"]]
         remedies = remedies_html(report, asks=asks)
         return _Contents(heading_of(report), incidents_html(report), sums_html(report), remedies, shares)
 
 
-def sums_html(report: Report) -> str:
+def sums_html(report: OverviewReport) -> str:
     """Return the summary of a run as cards, and the staleness of each learner."""
     rows = summary_rows(report)
     shown = (rows[key] for key in CARDS)
@@ -132,13 +136,13 @@ def sums_html(report: Report) -> str:
     return html('{}<div class="boxed">{}</div>', cards, learners)
 
 
-def incidents_html(report: Report) -> str:
+def incidents_html(report: OverviewReport) -> str:
     lines = incident_text.beside_interventions(report, " (workbench inspect lists all)")
     rows = [(html("<th>{}</th>", name), table_cell(text, "long")) for name, text in lines]
     return html("<h2>Incidents</h2>{}", data_table((), rows) if rows else html('<p class="quiet">None.</p>'))
 
 
-def remedies_html(report: Report, *, asks: bool) -> str:
+def remedies_html(report: OverviewReport, *, asks: bool) -> str:
     """Return the settings that would help, if there are any; ``asks``: with buttons for a what-if."""
     helps = join(
         html("<li>{}; try {} {}</li>", what, remedy, _ask(settings) if asks else "")
@@ -147,7 +151,7 @@ def remedies_html(report: Report, *, asks: bool) -> str:
     return html('<h2 class="next">What would help</h2><ul class="plain">{}</ul>', helps) if helps else ""
 
 
-def _remedies(report: Report) -> Iterator[tuple[str, str, Report]]:
+def _remedies(report: OverviewReport) -> Iterator[tuple[str, str, Report]]:
     """Yield each remedy once: the problem, the remedy, and the settings in it."""
     if report["run"]["state_reason"] == DIVERGED:  # who was excluded on the way is then beside the point
         yield "The run diverged", "a lower inner.learning_rate or outer_learning_rate", {}
@@ -175,7 +179,7 @@ def _ask(settings: Report) -> str:
     return style.do("ask", "what if?", title, key=key, to=str(value).lower(), more=more)
 
 
-def imported_html(report: Report) -> str:
+def imported_html(report: ImportedReport) -> str:
     unsupported = join(html("<li>{}: {}</li>", name, str(why)) for name, why in report["untold"].items())
     missing = html('<p>Not available from these logs:</p><ul class="plain">{}</ul>', unsupported) if unsupported else ""
     return html("<h2>Imported from the logs of another trainer</h2>{}", missing)

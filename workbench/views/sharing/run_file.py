@@ -5,14 +5,20 @@ from __future__ import annotations
 import math
 import re
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 import xarray as xr
 from markupsafe import Markup
 
 from workbench import views
+from workbench.analysis.report_types import (
+    ImportedReport,
+    OverviewReport,
+    RunIncidents,
+)
 from workbench.analysis.reports import imported, overview
+from workbench.analysis.run_summary import RunFacts
 from workbench.analysis.tables import tables_of
 from workbench.analysis.training_metrics import curve_of
 from workbench.config import flatten
@@ -37,7 +43,6 @@ from workbench.views.staleness_text import staleness_html
 from workbench.views.summary_table import summary_rows
 from workbench.views.timeline import TimelineData, merge_window, timeline_data, timeline_html
 
-Report = Mapping[str, Any]
 MergeRange = tuple[int | None, int | None]
 """First and last merge; None stands for an end of the run."""
 
@@ -95,9 +100,9 @@ def run_file(
     if note is None:
         note = read_note(folder) if folder else ""
     if tape.attrs.get("imported"):
-        report = imported(tape)
-        heading = imported_heading(report)
-        details = [_curves(tape), _render_unsupported(report)]
+        imported_report = imported(tape)
+        heading = imported_heading(imported_report)
+        details = [_curves(tape), _render_unsupported(imported_report)]
     else:
         report = overview(tape, written=folder is not None and being_written(folder))
         story = document.columns(_result(report), _incidents(report))
@@ -176,16 +181,16 @@ def _coverage(timeline: TimelineData, merges: MergeRange | None, thinned: str) -
     return document.remark(" ".join(sentences))
 
 
-def _result(report: Report) -> Markup:
+def _result(report: OverviewReport) -> Markup:
     return document.card("Result", document.definitions((row.label, row.line) for row in summary_rows(report).values()))
 
 
-def _incidents(report: Report) -> Markup:
+def _incidents(report: OverviewReport) -> Markup:
     lines = list(incident_text.beside_interventions({**report, "incidents": _without_messages(report["incidents"])}))
     return document.card("Incidents", document.definitions(lines)) if lines else Markup()
 
 
-def _without_messages(incidents: Report) -> Report:
+def _without_messages(incidents: RunIncidents) -> RunIncidents:
     """Return the incidents with the type of each error in place of its message, and without who changed a setting."""
     return {
         **incidents,
@@ -218,7 +223,7 @@ def _figures(tape: xr.DataTree) -> Iterator[Markup]:
             yield document.figure_html(getattr(views, name)(tape, **size), caption(name))
 
 
-def _settings(run: Report) -> Markup:
+def _settings(run: RunFacts) -> Markup:
     # A command is redacted while its words are still apart, since they tell where a key ends.
     values = KeyRedactor().data({key: now for key, (_, now) in run["changed"].items() if key != "preset"})
     changed = [(documented_key(key), _value_text(as_typed(key, value))) for key, value in values.items()]
@@ -233,7 +238,7 @@ def _value_text(value: Any) -> str:
     return "none" if value in (None, "") else value_as_text(value)
 
 
-def _render_unsupported(report: Report) -> Markup:
+def _render_unsupported(report: ImportedReport) -> Markup:
     by_reason: dict[str, list[str]] = {}
     for name, reason in report["untold"].items():
         by_reason.setdefault(reason, []).append(name.replace("_", " "))
