@@ -48,7 +48,6 @@ class Seeming(Run):
         super().__init__(RunFolder(folder), None)
         self.began_s = time.monotonic()
         self.sent_until_s = 0.0
-        self.made = 0
         self._journal = JournalWriter(self.folder.journal, {"run_id": NAME})
         self._journal.append([Record(Kind.ROUNDS_BEGAN, SYNCER, 0, 0, 0)])
 
@@ -111,7 +110,6 @@ class Seeming(Run):
         records = sorted(
             (*_steps(since, self.sent_until_s), *_merges(since, self.sent_until_s)), key=lambda record: record.time_ns
         )
-        self.made += len(records)
         self._journal.append(records)
         return [TelemetryBatch(1, 0, records, None, 0)]
 
@@ -165,8 +163,7 @@ class Measured(NamedTuple):
         """Return the server's measurements.
 
         Processor time but that of its answers [s], resident memory [bytes], blocks of memory that Python objects take,
-        pages, sessions, events that the seeming run told, ticks, looks at tapes; the longest look, and the longest
-        showing of one, since the last call [s].
+        pages, sessions and ticks; the longest look at a tape, and the longest showing of one, since the last call [s].
         """
         self.server.stdin.write("\n")
         self.server.stdin.flush()
@@ -223,7 +220,7 @@ def main(root: str) -> None:
     looks = _timed(replay_page.ReplayView, "_read")
     shows = _timed(replay_page.ReplayView, "_show")
     print(pages.port, site.access.control, site.access.view, flush=True)
-    threading.Thread(target=_answer, args=(site, pages, ticks, looks, shows), daemon=True).start()
+    threading.Thread(target=_answer, args=(pages, ticks, looks, shows), daemon=True).start()
     pages.run()
 
 
@@ -244,7 +241,7 @@ def _timed(owner: type, name: str) -> list[float]:
     return times
 
 
-def _answer(site: _Site, pages: Any, ticks: list[float], looks: list[float], shows: list[float]) -> None:
+def _answer(pages: Any, ticks: list[float], looks: list[float], shows: list[float]) -> None:
     me = psutil.Process()
     for _ in sys.stdin:
         gc.collect()
@@ -258,10 +255,8 @@ def _answer(site: _Site, pages: Any, ticks: list[float], looks: list[float], sho
             "documents": names.count("Document"),
             "figures": names.count("figure"),
             "sessions": len(pages._server.get_sessions("/")),
-            "events": 0 if site.seeming is None else site.seeming.made,
             "ticks": ticks[0],
             "tick_s": ticks[1],
-            "looks": looks[0],
             "look_most_s": looks[2],
             "show_most_s": shows[2],
         }
