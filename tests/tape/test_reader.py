@@ -30,6 +30,7 @@ from workbench.tape import (
     open_tape,
     reader,
 )
+from workbench.tape.run_folder import FileLock
 from workbench.tape.schema import GROUPS
 from workbench.tape.store import repository as store
 
@@ -110,6 +111,34 @@ def test_a_torn_tail_is_reported_and_earlier_records_are_read(cut: int, tmp_path
         assert open_tape(tmp_path).attrs["torn_bytes"] == end - cut - whole
     tree = open_tape(tmp_path)
     assert tree.wb.records() == RECORDS[:7] and tree.attrs["torn_bytes"] == end - cut - whole
+
+
+def crash(run, committed):
+    """Leave a journal of `RECORDS` with 11 torn bytes behind them, and a tape of the first ``committed``, if any."""
+    with JournalWriter(run / "journal", {"run_id": "r"}) as journal:
+        for count, record in enumerate(RECORDS, 1):
+            end = journal.append([record])
+            if count == committed:
+                recorder = Recorder(run)
+                recorder.drain()
+                recorder.release()
+        journal.append(RECORDS[:1])
+    os.truncate(run / "journal", end + 11)
+
+
+@pytest.mark.parametrize("committed", [0, 5, len(RECORDS)])
+def test_a_crashed_run_opens_whole_while_another_reader_completes_its_tape(committed, tmp_path):
+    crash(tmp_path, committed)
+    with FileLock(tmp_path / "tape.lock", "the tape"):
+        tape = open_tape(tmp_path)
+    assert tape.wb.records() == RECORDS
+    assert tape.attrs["torn_bytes"] == 11
+
+
+def test_a_supervised_run_without_its_syncer_opens_at_its_last_commit(tmp_path):
+    crash(tmp_path, committed=5)
+    with FileLock(tmp_path / "supervisor.lock", "the run"), FileLock(tmp_path / "tape.lock", "the tape"):
+        assert open_tape(tmp_path).wb.records() == RECORDS[:5]
 
 
 def test_a_folder_that_cannot_be_written_is_read_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

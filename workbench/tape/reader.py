@@ -57,7 +57,8 @@ _TRIES = 3
 def open_tape(path: PathArgument) -> Tape:
     """Open the tape of a run, which may still be training.
 
-    A crashed run is completed first from its journal (in memory if the folder cannot be written, or the disk is full).
+    A crashed run is completed first from its journal. That is done in memory if the folder cannot be written, the disk
+    is full, or another reader is completing it.
     While a run is running the tape reaches to the recorder's last commit; before the first, it is built in memory from
     the journal. It stays as it was when it was opened.
 
@@ -138,20 +139,24 @@ def _open_run(folder: RunFolder) -> xr.DataTree:
 
 
 def _opened(folder: RunFolder) -> xr.DataTree:
+    # The tape's lock alone does not mean that the run goes on: another reader may be completing it after a crash.
+    is_tape_locked = held(folder.tape_lock)
+    is_running = held(folder.journal_lock) or (is_tape_locked and held(folder.supervisor_lock))
     if awaits_first_commit(folder):
-        return _in_memory(folder, written=True)
-    written = held(folder.journal_lock) or held(folder.tape_lock)
+        return _in_memory(folder, written=is_running)
+
+    written = is_running or is_tape_locked
     repository = store.open_repository(folder.tape) if written or folder.tape.exists() else None
-    if not written and (repository is None or _behind(folder, repository)):
+    if not is_running and (repository is None or _behind(folder, repository)):
         existing = [path for path in (folder.path, folder.tape, folder.tape_lock) if path.exists()]
-        if not all(os.access(path, os.W_OK) for path in existing):
+        if is_tape_locked or not all(os.access(path, os.W_OK) for path in existing):
             return _in_memory(folder)
         try:
             _complete(folder)
         except StorageFull:
             return _in_memory(folder)
         repository = store.open_repository(folder.tape)
-    return _with_torn_bytes(_tree(repository, folder.tape, written), folder, written)
+    return _with_torn_bytes(_tree(repository, folder.tape, written), folder, is_running)
 
 
 def _with_torn_bytes(tree: xr.DataTree, folder: RunFolder, written: bool = False) -> xr.DataTree:
