@@ -138,7 +138,7 @@ def _calls(tables: Any) -> int:
     return count
 
 
-@pytest.mark.parametrize("name", ROWS)
+@pytest.mark.parametrize("name", REPORTS)
 def test_a_report_has_its_declared_type(name: str) -> None:
     declared = get_type_hints(REPORTS[name])["return"]
     for records in ([], with_evals(simulated())):

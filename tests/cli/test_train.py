@@ -48,7 +48,7 @@ def calls(stand_in: Put) -> list[dict[str, Any]]:
 
     empty = REPORTS["overview"](tables_of_records([]))
     stand_in("workbench.virtual.train", train_config=train)
-    stand_in("workbench.analysis.reports", REPORTS={"overview": lambda tape: empty})
+    stand_in("workbench.analysis.reports", overview=lambda tape: empty)
     stand_in("workbench.analysis.run_summary", summary=summary)
     stand_in("workbench.tape.checkpoints.last_failure", last_checkpoint_failure=lambda tape: "")
     stand_in("workbench.tape", open_tape=lambda path: SimpleNamespace(attrs={}))

@@ -162,7 +162,7 @@ def _show_log(log: FailureLog, description: dict[str, Any], node_chips: int) -> 
 
 
 def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.Namespace) -> int:
-    from workbench.analysis import reports
+    from workbench.analysis.reports import overview as report_overview
     from workbench.analysis.run_summary import summary
     from workbench.cli import overview
     from workbench.cli.train import remark
@@ -184,7 +184,7 @@ def _write_tape(cluster: Cluster, numbers: dict[str, Any], arguments: argparse.N
             progress=lambda now: report(now.merges, rounds, remark(now)),
         )
     tape = open_tape(path)
-    overview_report = reports.overview(tape)
+    overview_report = report_overview(tape)
     parts = [
         *overview.header(str(path), overview_report["run"]),
         output.pairs("", [*overview.summary_lines(overview_report)]),

@@ -360,12 +360,12 @@ def remark(now: TrainingProgress) -> str:
 
 def render_results(tape: xr.DataTree, results: dict[str, Any]) -> Iterator[Any]:
     """Yield the results in the words of ``workbench inspect``, and the next commands."""
-    from workbench.analysis import reports
+    from workbench.analysis.reports import overview as report_overview
     from workbench.cli import overview
     from workbench.cli.tables import verdict
     from workbench.utils.formatting import seconds
 
-    report = reports.overview(tape)
+    report = report_overview(tape)
     path = results["tape"]
     wall_time = seconds(results["wall_s"]) + (" since the resume" if report["incidents"]["resumes"] else "")
     more = [("wall time", wall_time), ("weights", f"hash {results['digest']}")]
