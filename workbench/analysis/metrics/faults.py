@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import NamedTuple, NotRequired, TypedDict
 
 import numpy as np
@@ -98,7 +99,13 @@ def fault_costs(source: TableSource) -> xr.Dataset:
 
 def fault_effects(tables: Tables) -> list[FaultOutcome]:
     """Return the outcome of each injected fault, in journal order."""
-    return [_measure_outcome(tables, fault) for fault in _read_injections(tables)]
+    return deepcopy(list(_measure_outcomes(tables).values()))  # the rows reach users, who may change them
+
+
+@once
+def _measure_outcomes(tables: Tables) -> dict[int, FaultOutcome]:
+    """Return the outcome of each fault, by the event of its injection."""
+    return {fault.event: _measure_outcome(tables, fault) for fault in _read_injections(tables)}
 
 
 class FaultSpan(NamedTuple):
@@ -136,7 +143,7 @@ def fault_spans(tables: Tables) -> list[FaultSpan]:
     spans = []
     for fault, until_ns in zip(injections, faults(tables).end_ns.tolist(), strict=True):
         injection_end_ns = max(fault.start_ns, min(until_ns, run_end_ns))
-        recovery_s = _measure_outcome(tables, fault)["after_s"]["merge"]
+        recovery_s = _measure_outcomes(tables)[fault.event]["after_s"]["merge"]
         back_ns = fault.left_ns
         if recovery_s is not None:
             back_ns = fault.start_ns + round(recovery_s / NS)
@@ -172,6 +179,7 @@ class _Injection(NamedTuple):
     left_ns: int
 
 
+@once
 def _read_injections(tables: Tables) -> list[_Injection]:
     """Return all injected faults, in journal order."""
     events = tables.events
@@ -212,12 +220,20 @@ def _find_departure_ns(tables: Tables, process: int, after_event: int) -> int:
     """Return when a process first shut down gracefully after an event, at the latest the end of the run."""
     _, run_end_ns = tables.span_ns
     exits = _list_signs(tables, process, Kind.PROCESS_ENDED)
-    is_departure = (exits > after_event) & (tables.events["reason"][exits] == LEFT)
-    return int(tables.events["time_ns"][exits[is_departure]].min(initial=run_end_ns))
+    is_departure = (exits.event > after_event) & (exits.reason == LEFT)
+    return int(exits.time_ns[is_departure].min(initial=run_end_ns))
+
+
+class _Signs(NamedTuple):
+    """Columns of some events, (event,). They are read once for all faults: a read visits every slice of a long tape."""
+
+    event: Array
+    time_ns: Array
+    reason: Array
 
 
 @once
-def _list_signs(tables: Tables, process: int, *kinds: Kind) -> Array:
+def _list_signs(tables: Tables, process: int, *kinds: Kind) -> _Signs:
     """Return the events of the given kinds that concern a process; of dropped fragments those that were refused."""
     events = tables.events
     candidates = tables.events_of(*kinds)
@@ -226,17 +242,18 @@ def _list_signs(tables: Tables, process: int, *kinds: Kind) -> Array:
     is_of_syncer = np.isin(kind, (Kind.SELF_STOPPED, Kind.SYNCER_STARTED))  # these name no peer
     concerns_process = is_of_syncer | (events["peer"][candidates] == process)
     is_ordinary_drop = (kind == Kind.FRAGMENT_DROPPED) & ~np.isin(reason, REFUSED)
-    return candidates[concerns_process & ~is_ordinary_drop]
+    is_sign = concerns_process & ~is_ordinary_drop
+    signs = candidates[is_sign]
+    return _Signs(event=signs, time_ns=events["time_ns"][signs], reason=reason[is_sign])
 
 
 def _find_sign(tables: Tables, fault: _Injection, *kinds: Kind) -> int | None:
     """Return the first event of the given kinds that a fault may have caused; None without one."""
     signs = _list_signs(tables, fault.process, *kinds)
-    time_ns = tables.events["time_ns"][signs]
-    is_in_reach = (time_ns >= fault.start_ns - EARLY_NS) & (time_ns < min(fault.next_ns, fault.left_ns))
+    is_in_reach = (signs.time_ns >= fault.start_ns - EARLY_NS) & (signs.time_ns < min(fault.next_ns, fault.left_ns))
     if not is_in_reach.any():
         return None
-    return int(signs[is_in_reach][0])
+    return int(signs.event[is_in_reach][0])
 
 
 def _find_sign_ns(tables: Tables, fault: _Injection, *kinds: Kind) -> int | None:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from workbench.analysis.tables import tables_of
 from workbench.config.aliases import documented_key
 from workbench.config.keys import CHOICES, as_typed, parse, split_values
 from workbench.dashboard.components import style
@@ -191,11 +192,13 @@ class ForkForm:
         return self._recording.round_of(opened[following]) if following else -1
 
     def _name(self, event: int) -> str:
-        record = self._recording.record(event)
-        learner = learner_of(record.peer)
+        # A whole record would read all columns and details, in every slice that has a fault.
+        events = tables_of(self._recording.tape).events
+        kind = str(events["reason"][event])
+        learner = learner_of(int(events["peer"][event]))
         if learner < 0:
-            return record.reason
-        return f"{record.reason}:{learner}"
+            return kind
+        return f"{kind}:{learner}"
 
     def questions(self) -> list[WhatIfRequest]:
         """Return the questions in the fields, one for each value. Raises ConfigError: the questions are not possible
