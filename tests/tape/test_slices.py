@@ -188,3 +188,12 @@ def test_why_reads_few_slices_of_a_closed_tape(closed_run: Path, monkeypatch: py
     monkeypatch.setattr(columns.SlicedColumn, "_read", lambda column, n: (numbers.add(n), read(column, n))[1])
     assert tape.wb.why(-3).taken
     assert len(numbers) < sliced(tape).events.slices / 2
+
+
+def test_the_first_event_of_a_range_is_that_of_a_plain_search(closed_run):
+    tape = open_tape(closed_run)
+    kinds = tape["events"]["kind"].values
+    for start in range(0, 3 * SLICE_ROWS, 7):
+        for stop in range(start, start + 2 * SLICE_ROWS):
+            expected = next((event for event in range(start, stop) if kinds[event] == Kind.MERGED), -1)
+            assert sliced(tape).events.first(Kind.MERGED, start, stop) == expected

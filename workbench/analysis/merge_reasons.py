@@ -137,8 +137,7 @@ def _unanswered(merged: MergeRound, learner: int, pulled: int) -> Missed:
     """Explain a pull without any recorded answer."""
     known_seq = merged.clock_entry(pulled, learner)
     asked_ns = merged.time_ns(pulled)
-    where = {"round": merged.round, "fragment": merged.fragment}
-    captured = merged.next_of(learner, Kind.FRAGMENT_CAPTURED, known_seq, **where)
+    captured = merged.next_capture(learner, known_seq)
     lost = merged.lost(learner)
     if lost > pulled:
         by_s = (merged.time_ns(lost) - asked_ns) * NS

@@ -80,6 +80,19 @@ class MergeRound(NamedTuple):
         """Return the learner's first event of a kind after its record ``seq``; -1 for none."""
         return self.tape_events.first(kind, self.last_known(learner, seq) + 1, process=process_of(learner), **equal)
 
+    def next_capture(self, learner: int, seq: int) -> int:
+        """Return the learner's first capture for this round after its record ``seq``; -1 for none."""
+        events = self.tape_events
+        process = process_of(learner)
+        start = self.last_known(learner, seq) + 1
+
+        # A process that started after the merge got no pull for it, so the rest of the tape need not be read.
+        restart = events.first(Kind.STATE_ADOPTED, max(start, self.event), process=process, reason="initial")
+        stop = restart if restart >= 0 else events.count
+        return events.first(
+            Kind.FRAGMENT_CAPTURED, start, stop, process=process, round=self.round, fragment=self.fragment
+        )
+
 
 def merge_round(tape: xr.DataTree, merge: int) -> MergeRound:
     """Return a merge by its row in /merges (negative: from the end), with its round."""

@@ -249,14 +249,17 @@ class SlicedEvents(SlicedTable):
                     return int(events[place - 1])
         return -1
 
-    def first(self, kind: int, start: int, **equal: Any) -> int:
-        """Return the first event from ``start`` on that has a kind, and these values in these columns."""
+    def first(self, kind: int, start: int, stop: int | None = None, **equal: Any) -> int:
+        """Return the first event from ``start`` up to ``stop`` that has a kind, and these values in these columns."""
+        stop = self.count if stop is None else stop
         numbers = self.of_kind(kind).slices
         wanted = tuple(equal.items())
-        for at in range(bisect_left(numbers, start // self.slice_rows), len(numbers)):
+        first_slice = start // self.slice_rows
+        last_slice = (stop - 1) // self.slice_rows
+        for at in range(bisect_left(numbers, first_slice), bisect_right(numbers, last_slice)):
             if self._may_hold(numbers[at], equal.get("process")):
                 events = self._matching(numbers[at], kind, wanted)
-                if (place := events.searchsorted(start)) < len(events):
+                if (place := events.searchsorted(start)) < events.searchsorted(stop):
                     return int(events[place])
         return -1
 
