@@ -27,9 +27,7 @@ from workbench.analysis.metrics.contribution_staleness import measure_contributi
 from workbench.analysis.metrics.faults import UninjectedFault, fault_effects, uninjected_faults
 from workbench.analysis.metrics.geometry import cancelled
 from workbench.analysis.metrics.goodput import time_shares
-from workbench.analysis.metrics.incident_rows import (
-    StarvedLearner,
-)
+from workbench.analysis.metrics.incident_rows import StarvedLearner
 from workbench.analysis.metrics.lost_work import long_rounds, lost_work
 from workbench.analysis.metrics.participation import advice_for, participation_of, standings
 from workbench.analysis.presence import presences

@@ -12,23 +12,14 @@ from workbench.cli.output import REST, aligned, pairs, some, sparkline, table
 from workbench.cli.tables import fates, verdict
 from workbench.config.validate import idle_beside
 from workbench.protocol.divergence import FAILED
-from workbench.utils.formatting import (
-    compact,
-    count,
-    median_p95_max,
-    percent,
-    plural,
-    seconds,
-)
+from workbench.utils.formatting import compact, count, median_p95_max, percent, plural, seconds
 from workbench.views import tape_text
 from workbench.views.incident_text import FAULTS_MAX, effect, heading, injected, injected_at, sentences, uninjected_text
 from workbench.views.summary_table import summary_rows
 from workbench.views.tape_text import describe_end, describe_progress, first_settings, label, setting_text, word
 
 if TYPE_CHECKING:
-    from workbench.analysis.report_types import (
-        OverviewReport,
-    )
+    from workbench.analysis.report_types import OverviewReport
 
 Report = Mapping[str, Any]
 LEARNERS_MAX = 40

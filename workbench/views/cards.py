@@ -11,11 +11,7 @@ import xarray as xr
 from workbench.analysis.compare.comparison import Comparison
 from workbench.analysis.compare.conditions import name_faults, name_sides_by_faults
 from workbench.analysis.compare.divergence import setting_title
-from workbench.analysis.compare.injected_faults import (
-    ADDED,
-    WITHOUT,
-    is_fault_key,
-)
+from workbench.analysis.compare.injected_faults import ADDED, WITHOUT, is_fault_key
 from workbench.analysis.compare.setting_history import format_history
 from workbench.analysis.compare.settings import choose_naming_settings
 from workbench.analysis.compare.standings import report_comparison
@@ -23,14 +19,7 @@ from workbench.analysis.merge_reasons import Why
 from workbench.analysis.metrics import goodput, participation, validation
 from workbench.analysis.metrics.contribution_staleness import summarize_learners
 from workbench.analysis.metrics.faults import fault_effects
-from workbench.analysis.run_summary import (
-    FINISHED,
-    RUNNING,
-    RunFacts,
-    facts,
-    processes_started,
-    step_times,
-)
+from workbench.analysis.run_summary import FINISHED, RUNNING, RunFacts, facts, processes_started, step_times
 from workbench.analysis.tables import Tables, tables_of
 from workbench.config import flatten
 from workbench.config.aliases import documented_key

@@ -25,12 +25,7 @@ if TYPE_CHECKING:
         UnplannedExit,
     )
     from workbench.analysis.metrics.rounds import MergePace
-    from workbench.analysis.report_types import (
-        OverviewReport,
-        RunIncidents,
-        SurprisesReport,
-        UnexpectedIncidents,
-    )
+    from workbench.analysis.report_types import OverviewReport, RunIncidents, SurprisesReport, UnexpectedIncidents
 
 FAULTS_MAX = 8
 LOSSES = tape_text.REASONS | {

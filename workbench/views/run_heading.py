@@ -14,11 +14,7 @@ from workbench.views.tape_text import describe_end
 
 if TYPE_CHECKING:
     from workbench.analysis.metrics.faults import FaultOutcome
-    from workbench.analysis.report_types import (
-        ImportedReport,
-        OverviewReport,
-        RunIncidents,
-    )
+    from workbench.analysis.report_types import ImportedReport, OverviewReport, RunIncidents
     from workbench.analysis.run_summary import RunFacts
 
 

@@ -19,10 +19,7 @@ if TYPE_CHECKING:
     from workbench.analysis.metrics.exchanges import ExchangesReport
     from workbench.analysis.metrics.goodput import GoodputSummary
     from workbench.analysis.metrics.ledger import LedgerSummary
-    from workbench.analysis.report_types import (
-        LearnerOverview,
-        OverviewReport,
-    )
+    from workbench.analysis.report_types import LearnerOverview, OverviewReport
     from workbench.analysis.run_summary import RunFacts
 
 if TYPE_CHECKING:

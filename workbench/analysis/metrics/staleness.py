@@ -20,13 +20,8 @@ from workbench.analysis.metrics.contribution_staleness import (
 )
 from workbench.analysis.metrics.learner_staleness import LEARNER_MEANINGS, LearnerStaleness, average_finite_values
 from workbench.analysis.metrics.participation import participation_of
-from workbench.analysis.metrics.sync_intervals import (
-    compute_usual_range,
-    measure_sync_intervals,
-)
-from workbench.analysis.metrics.versions_behind import (
-    measure_versions_behind,
-)
+from workbench.analysis.metrics.sync_intervals import compute_usual_range, measure_sync_intervals
+from workbench.analysis.metrics.versions_behind import measure_versions_behind
 from workbench.analysis.statistics import SummaryStatistics, grouped_spread, spread
 from workbench.analysis.tables import Array, Tables, TableSource, dataset, tables_of, variable
 from workbench.tape.slices.merged_work import has_entered_merge

@@ -19,12 +19,7 @@ from workbench.analysis.metrics.evaluations import (
     read_approximation_mark,
     read_last_metrics,
 )
-from workbench.analysis.metrics.loss_curves import (
-    MEANINGS,
-    check_axis,
-    read_loss_and_costs,
-    read_validation_curve,
-)
+from workbench.analysis.metrics.loss_curves import MEANINGS, check_axis, read_loss_and_costs, read_validation_curve
 from workbench.analysis.tables import (
     Array,
     Tables,

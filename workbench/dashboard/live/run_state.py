@@ -7,9 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from workbench.analysis.report_types import (
-    OverviewReport,
-)
+from workbench.analysis.report_types import OverviewReport
 from workbench.analysis.reports import overview
 from workbench.analysis.run_summary import CUT_OFF, FINISHED, STOPPED
 from workbench.engine.run_files import PLAN_FILE

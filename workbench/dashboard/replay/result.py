@@ -8,10 +8,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from workbench.analysis.metrics.faults import fault_effects
-from workbench.analysis.report_types import (
-    ImportedReport,
-    OverviewReport,
-)
+from workbench.analysis.report_types import ImportedReport, OverviewReport
 from workbench.analysis.reports import imported, overview
 from workbench.analysis.tables import tables_of
 from workbench.dashboard.components import style

@@ -12,11 +12,7 @@ import xarray as xr
 from markupsafe import Markup
 
 from workbench import views
-from workbench.analysis.report_types import (
-    ImportedReport,
-    OverviewReport,
-    RunIncidents,
-)
+from workbench.analysis.report_types import ImportedReport, OverviewReport, RunIncidents
 from workbench.analysis.reports import imported, overview
 from workbench.analysis.run_summary import RunFacts
 from workbench.analysis.tables import tables_of
