@@ -100,7 +100,7 @@ def draw_in_regime(seed: int) -> Schedule:
 
     Every third one has the timing of `LongRoundRegime`, and every seventh one a budget.
     """
-    schedule = draw(seed)
+    schedule = with_faults_in_grace(draw(seed))
     if seed % 7 == 2:
         schedule = with_budget(schedule)
     if seed % 3:
@@ -112,6 +112,24 @@ def draw_in_regime(seed: int) -> Schedule:
     narrow_link = regime.narrow_link(FRAGMENT_BYTES / merge_every_s, int(ROUNDS * merge_every_s * SECOND))
     faults = tuple(sorted([*schedule.faults, narrow_link], key=lambda fault: fault.at_ns))
     return msgspec.structs.replace(schedule, virtual=schedule.virtual | regime.timing(step_s), faults=faults)
+
+
+def with_faults_in_grace(schedule: Schedule) -> Schedule:
+    """Return a schedule in which two of its faults happen once more, inside a grace window, if it can have one.
+
+    Most schedules have none, so the faults that `draw` ties to a grace window are seldom injected.
+    """
+    config = schedule.config
+    if config["grace"] == "none" or config["quorum"] == config["learners"] or config.get("pace") == "arrivals":
+        return schedule
+
+    rng = random.Random(f"grace {schedule.seed}")
+    repeatable = [fault for fault in schedule.faults if fault.kind != "late"]  # that one comes before any round
+    faults = list(schedule.faults)
+    for fault in rng.sample(repeatable, 2):
+        at_ns = _time(rng, fault.at_ns / SECOND)
+        faults.append(replace(fault, at_ns=at_ns, round_state=int(RoundState.GRACE), at_round=-1, at_merge=-1))
+    return msgspec.structs.replace(schedule, faults=tuple(sorted(faults, key=lambda fault: fault.at_ns)))
 
 
 def with_budget(schedule: Schedule) -> Schedule:
