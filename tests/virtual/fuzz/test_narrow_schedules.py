@@ -22,6 +22,14 @@ SEARCHED_SEEDS = 1000
 FIRST_FAILING_SEED = {"a fragment's bytes do not restart its limit": 10, "no state is given up": 47}
 """Seeds that found a bug late, tried first."""
 
+FALSE_ALARMS = {
+    215: "a fragment that was lost, and whose bytes never flow",
+    655: "a cancellation that was lost before the state left",
+    540: "a joiner whose WELCOME was lost, and which cannot report bytes",
+    424: "a lost PULL whose limit is longer than that of a schedule",
+}
+"""Seeds in which the protocol keeps its rules, although it looks otherwise."""
+
 BUGS = {
     "a state's bytes do not restart its limit": (
         state_transfers,
@@ -78,6 +86,11 @@ def failures(seeds):
     for seed in seeds:
         if failure := fuzzer.run(narrow_schedule(seed)).failure:
             yield seed, failure
+
+
+@pytest.mark.parametrize("seed", FALSE_ALARMS)
+def test_a_lost_message_breaks_no_invariant(seed):
+    assert list(failures([seed])) == []
 
 
 @pytest.mark.slow

@@ -303,7 +303,7 @@ def _update_reservations(core: SyncerCore) -> None:
 
 
 DOUBLINGS_MAX = 10
-"""Connections closed in a row after which the limit of `_stuck_limit_ns` no longer doubles."""
+"""Connections closed in a row after which the limit of `stuck_limit_ns` no longer doubles."""
 
 
 def _timeout_at(state: SyncerState, member: Member) -> int | None:
@@ -348,14 +348,14 @@ def _handle_timeouts(core: SyncerCore) -> None:
     guards.check_quorum_before_start(core)
 
 
-def _stuck_limit_ns(core: SyncerCore, member: Member) -> int:
+def stuck_limit_ns(state: SyncerState, member: Member) -> int:
     """Return the time limit of a pull in a round without a quorum, after which the connection counts as broken.
 
     The limit doubles each time it expires, until an answer arrives. A link on which a fragment takes longer is slow,
     not broken, and after reconnecting the learner would only send the fragment again.
     """
     mean_round_trip_ns = member.pull_ema
-    first_limit_ns = max(2 * core.state.fixed.heartbeat_limit_ns, int(8 * mean_round_trip_ns))
+    first_limit_ns = max(2 * state.fixed.heartbeat_limit_ns, int(8 * mean_round_trip_ns))
     doublings = min(member.unanswered, DOUBLINGS_MAX)
     return first_limit_ns << doublings
 
@@ -372,7 +372,7 @@ def _drop_unanswering_learners(core: SyncerCore, round_: Round) -> None:
             continue
 
         waiting_since_ns = max(round_.stuck_since, member.uploaded_at)  # arriving bytes restart the wait
-        if core.now - waiting_since_ns >= _stuck_limit_ns(core, member):
+        if core.now - waiting_since_ns >= stuck_limit_ns(core.state, member):
             member.unanswered += 1
             membership.lose(core, member, "unanswered")
 

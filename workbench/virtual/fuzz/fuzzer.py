@@ -15,7 +15,9 @@ import msgspec
 from workbench.faults.kinds import FAULT_KINDS, LOSING_KINDS, FaultPlan
 from workbench.host.worker_pool import parallel_map
 from workbench.protocol.events import CheckpointRequested, QuarantineRequested, SettingsRequested, StopRequested
-from workbench.protocol.records import FOREVER, Kind, Record, label_of
+from workbench.protocol.records import FOREVER, UNSET, Kind, Record, label_of
+from workbench.protocol.syncer.machine import stuck_limit_ns
+from workbench.protocol.syncer.pull_deadlines import is_outstanding
 from workbench.protocol.syncer.restart import cut_of
 from workbench.protocol.syncer.state import RoundState
 from workbench.supervisor.machine import AGAINST
@@ -121,6 +123,8 @@ def play(world: World, schedule: Schedule) -> str:
         world.run(until_ns=last_ns(schedule) + int(LIMIT_S * SECOND))
         if not (world.failed or world.finished) and (slowdown := _slowdown(world)) > 1.0:
             world.run(until_ns=last_ns(schedule) + int(slowdown * LIMIT_S * SECOND))
+        if not (world.failed or world.finished):
+            world.run(until_ns=world.now + _pending_pull_limit_ns(world))
         if world.failed:
             return f"the syncer stopped: {world.failed}"
         if not world.finished:
@@ -136,6 +140,20 @@ def _slowdown(world: World) -> float:
     """Return the largest factor by which the work policy has lengthened a step; `LIMIT_S` is for steps without one."""
     steps = (record for record in world.records if record.kind == Kind.STEP_ENDED)
     return max((record.detail.get("time_factor", 1.0) for record in steps), default=1.0)
+
+
+def _pending_pull_limit_ns(world: World) -> int:
+    """Return the longest time limit of an unanswered PULL that a quorum needs, 0 without one.
+
+    It is a multiple of the measured round trip, so after a narrow link it can outlast `LIMIT_S`.
+    """
+    state = world.syncer.machine.state
+    limits_ns = [0]
+    for round_ in state.rounds.values():
+        if round_.stuck_since != UNSET:
+            awaited = (member for member in state.members.values() if is_outstanding(round_, member))
+            limits_ns += [stuck_limit_ns(state, member) for member in awaited]
+    return max(limits_ns)
 
 
 def _never_trained(world: World, code: int) -> bool:

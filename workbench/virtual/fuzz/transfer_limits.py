@@ -29,7 +29,19 @@ class _StateOnLink:
     seen_at: int
     is_first: bool = False  # in its lane, so that its bytes flow
     first_at: int = NEVER
-    wanted_at: int = NEVER  # last time at which the syncer waited for it
+
+
+@dataclass
+class _Upload:
+    """A fragment that a learner has sent; times are in ns."""
+
+    connection: VirtualConnection
+    sent_at: int
+    leaves_at: int
+
+    def is_on_link(self, now: int) -> bool:
+        """Return whether its bytes are still leaving; a fragment that was lost has never occupied the link."""
+        return now < self.leaves_at <= self.connection.free_at[TO_SYNCER][BULK]
 
 
 class TransferChecker:
@@ -38,27 +50,27 @@ class TransferChecker:
     def __init__(self) -> None:
         self._states: dict[tuple[int, int], _StateOnLink] = {}  # by request and direction
         self._moved_at: dict[tuple[int, bool], int] = {}  # by request and leg: last time with a busy link
+        self._wanted_at: dict[int, int] = {}  # by request: last time at which the syncer waited for it
         self._disturbed_at: dict[int, int] = {}  # by learner
         self._resumed_at = 0  # end of the syncer's last suspension
-        self._uploads: dict[int, list[tuple[int, int]]] = {}  # by learner: times of sending and leaving of fragments
+        self._uploads: dict[int, list[_Upload]] = {}  # by learner
 
     def before_input(self, world: World) -> None:
         """Look at the network before an input of the syncer; raise `InvariantBroken` for a state that nobody wants."""
         state = world.syncer.machine.state
         if not (state.transfers or self._states or self._uploads):
             return
-        for learner, process in world.learners.items():
-            faults = world.network.acting.of(learner)
-            if process.stops or process.queue or any(acting.fault.kind not in HARMLESS_FAULTS for acting in faults):
+        for learner in world.learners:
+            if _is_disturbed(world, learner):
                 self._disturbed_at[learner] = world.now
         self._follow_states(world)
-        wanted = {transfer.number for transfer in state.transfers.values()}
+        for transfer in state.transfers.values():
+            self._wanted_at[transfer.number] = world.now
         for (number, _), on_link in self._states.items():
-            if number in wanted:
-                on_link.wanted_at = world.now
-            since = max(on_link.wanted_at, on_link.seen_at, self._resumed_at)
-            # One fault may have lost the cancellation for good.
-            is_undisturbed = self._disturbed_at.get(on_link.learner, NEVER) < on_link.seen_at
+            wanted_at = self._wanted_at.get(number, on_link.seen_at)
+            since = max(wanted_at, on_link.seen_at, self._resumed_at)
+            # The cancellation is sent once, perhaps long before the state leaves. A fault since then may have lost it.
+            is_undisturbed = self._disturbed_at.get(on_link.learner, NEVER) < wanted_at
             if is_undisturbed and world.now - since > 2 * SLACK_NS + world.fixed.heartbeat_ns:
                 broken("20: an abandoned state is still being sent", f"request {number}")
 
@@ -85,7 +97,7 @@ class TransferChecker:
         takes_ns = sending_ns(message.nbytes, world.network.bytes_per_s(connection, BULK))
         if takes_ns > world.fixed.heartbeat_limit_ns:
             leaves_at = max(world.now, connection.free_at[TO_SYNCER][BULK]) + takes_ns
-            self._uploads.setdefault(connection.learner, []).append((world.now, leaves_at))
+            self._uploads.setdefault(connection.learner, []).append(_Upload(connection, world.now, leaves_at))
 
     def note(self, world: World, record: Record) -> None:
         """Raise `InvariantBroken` if a record gives up a payload whose bytes flow."""
@@ -95,8 +107,8 @@ class TransferChecker:
             self._resumed_at = world.now
         elif record.kind == Kind.LEARNER_LOST:
             learner = learner_of(record.peer)
-            for sent_at, leaves_at in self._uploads.pop(learner, ()):
-                is_flowing = world.now < leaves_at and self._was_reportable(world, learner, sent_at)
+            for upload in self._uploads.pop(learner, ()):
+                is_flowing = upload.is_on_link(world.now) and self._was_reportable(world, learner, upload.sent_at)
                 if record.reason == "unanswered" and is_flowing:
                     broken("20: a fragment expired while its bytes flowed", record)
         elif "timed_out" in record.detail:
@@ -125,6 +137,16 @@ class TransferChecker:
             limit_ns = state.fixed.state_limit_ns + DONOR_STEPS * holder.median_ns + 2 * SLACK_NS
             if world.now - max(self._moved_at[key], self._resumed_at) > limit_ns:
                 broken("20: a state that stands still is not given up", f"request {transfer.number}")
+
+
+def _is_disturbed(world: World, learner: int) -> bool:
+    """Return whether a learner's reports, or a cancellation for it, may be lost or held up now."""
+    process = world.learners[learner]
+    if process.stops or process.queue:
+        return True
+    if not process.machine.state.welcomed:  # after a lost WELCOME, this outlasts the fault
+        return True
+    return any(acting.fault.kind not in HARMLESS_FAULTS for acting in world.network.acting.of(learner))
 
 
 def _present_connections(world: World) -> list[VirtualConnection]:
