@@ -64,6 +64,7 @@ INTRODUCED = {
     21: {"keeps_eval_params"},
     22: {"counts_kept_steps", "tells_time", "tells_row_learner"},
     23: {"measures_budgets"},
+    24: {"donates_before_due_fold"},
 }
 """Flags by the revision that sets them. Journals store these numbers, so a row never changes."""
 

@@ -295,6 +295,15 @@ def train_measured_budget(small):
     wb.train_virtual(config.ending_at(tokens=14 * step_tokens), "measured_budget", faults=[kill])
 
 
+def train_waiting_donor(small):
+    """Restart a learner whose peer waits for it with a fold that is not due; before revision 24 it gets no state."""
+    import workbench as wb
+
+    config = wb.RunConfig().set(small).set(learners=2, quorum=2, lead=0, fold_at="due", state_limit_s=1.0)
+    kill = {"kind": "kill", "learner": 1, "at_merge": 4, "down_s": 0.2}
+    wb.train_virtual(config.set(period=4, fragments=2, overlap=3), "waiting_donor", faults=[kill])
+
+
 def train_custom_model(small, out, model, numerics):
     """Train a custom model in which ``model.numerics`` 4 and 5 differ.
 
@@ -323,6 +332,7 @@ SCENARIOS = {
     "gossip_parts": train_gossip_parts,
     "token_budget": train_token_budget,
     "measured_budget": train_measured_budget,
+    "waiting_donor": train_waiting_donor,
     "numerics_4": partial(train_custom_model, out="numerics_4", model="fixed_norm", numerics=4),
     "bare_state": partial(train_custom_model, out="bare_state", model="bare_state", numerics=4),
     "numerics_5": partial(train_custom_model, out="numerics_5", model="ready_norm", numerics=5),

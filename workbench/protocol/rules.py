@@ -43,7 +43,8 @@ STATEFUL_PARTS = 20
 EVAL_PARAMS = 21
 EQUAL_PARTS = 22
 MEASURED_BUDGETS = 23
-NEWEST = MEASURED_BUDGETS
+WAITING_DONORS = 24
+NEWEST = WAITING_DONORS
 """Revision of new runs."""
 
 
@@ -185,6 +186,9 @@ class RuleFlags:
 
         self.measures_budgets: Final = revision >= MEASURED_BUDGETS
         """The learning rate schedule follows the spent share of a budget, at whose end outstanding work is merged."""
+
+        self.donates_before_due_fold: Final = revision >= WAITING_DONORS
+        """A peer that waits for a round sends its state even if it holds UPDATEs whose fold is not due yet."""
 
 
 @functools.cache

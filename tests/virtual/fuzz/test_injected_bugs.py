@@ -131,7 +131,7 @@ BUGS: dict[str, tuple[ModuleType, str, str]] = {
     ),
     "peer answers before the stamp": (
         state_copy,
-        "        if state.healed and _has(state, request.stamp):\n",
+        "        if state.healed and meets_stamp:\n",
         "        if state.healed:\n",
     ),
     "peer's parameters over what the syncer has sent": (

@@ -156,8 +156,10 @@ def finish_boundary(core: LearnerCore) -> None:
 
     if not must_wait(state) and not _must_wait_for_budget(core):
         _start_step(core)
-    elif state.waiting_since == UNSET:
+        return
+    if state.waiting_since == UNSET:
         state.waiting_since = core.now
+    state_copy.serve_while_waiting(core)
 
 
 def _apply_settings_and_updates(core: LearnerCore) -> None:

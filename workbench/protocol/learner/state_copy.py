@@ -74,17 +74,35 @@ def serve(core: LearnerCore) -> None:
     state = core.state
     if not state.welcomed:
         return
-    for joiner in sorted(state.wanted):
-        request = state.wanted[joiner]
-        if state.healed and _has(state, request.stamp):
-            del state.wanted[joiner]
-            _copy_for_peer(core, joiner, request)
+    _serve_peers(core, state.base)
     if state.cut is not None and not state.cut.taken and any(state.cut.marked):
         _take(core, state.cut)
 
 
-def _has(state: LearnerState, stamp: list[int]) -> bool:
-    return all(base >= version for base, version in zip(state.base, stamp, strict=True))
+def serve_while_waiting(core: LearnerCore) -> None:
+    """Make the copies for peers that lack only folds which are not due yet, when the next step has to wait.
+
+    Otherwise the wait could be circular: the fold needs a step, the step a round, and the round the joiner.
+    The older params do no harm, because the joiner makes no step before it has the syncer's fragments.
+    """
+    state = core.state
+    if not (state.welcomed and state.inbox and state.flags.donates_before_due_fold):
+        return
+    received_versions = list(state.base)
+    for fragment, update in state.inbox.items():
+        received_versions[fragment] = update.version
+    _serve_peers(core, received_versions)
+
+
+def _serve_peers(core: LearnerCore, versions: list[int]) -> None:
+    """Make a copy for each request whose stamp is met by ``versions``, one for each fragment."""
+    state = core.state
+    for joiner in sorted(state.wanted):
+        request = state.wanted[joiner]
+        meets_stamp = all(version >= least for version, least in zip(versions, request.stamp, strict=True))
+        if state.healed and meets_stamp:
+            del state.wanted[joiner]
+            _copy_for_peer(core, joiner, request)
 
 
 def _copy_for_peer(core: LearnerCore, joiner: int, request: CopyRequest) -> None:

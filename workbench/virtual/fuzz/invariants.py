@@ -41,6 +41,7 @@ class InvariantChecker:
         self.checkpoints: dict[int, tuple[list[int], dict[int, int]]] = {}
         self.kept_bases: dict[int, set[int]] = {}
         self.captured_on: dict[tuple[int, int, int], int] = {}  # base by (learner, fragment, own step)
+        self.unfolded: dict[int, dict[int, int]] = {}  # by request and fragment: version in a waiting donor's inbox
         self.journal = JournalChecks(learners, ledger.fragments)
         self.liveness = LivenessChecker(bound)
         self.checkpoint_age = CheckpointAgeChecker()
@@ -57,6 +58,7 @@ class InvariantChecker:
             act.KeepCheckpointPart: self._part_comes,
             act.StartStep: self._starts,
             act.Capture: self._captures,
+            act.CopyState: self._copies,
             act.Fold: self._folds,
             act.Adopt: self._adopts,
         }
@@ -284,6 +286,12 @@ class InvariantChecker:
             if message.steps != len(payload.steps) or message.base_version != payload.base_version:
                 broken("counters captured with another copy", (learner, message.steps, payload))
 
+    def _copies(self, world: World, process: int, order: act.CopyState) -> None:
+        """Note the versions that a donor has received, but cannot fold while it waits for a round."""
+        state = world.learners[learner_of(process)].machine.state
+        if state.flags.donates_before_due_fold and not (order.is_checkpoint or state.stepping):
+            self.unfolded[order.number] = {fragment: update.version for fragment, update in state.inbox.items()}
+
     def _copy_leaves(self, world: World, process: int, message: StateCopy) -> None:
         """Check that a state leaves only after its boundary is in the journal, and not before the stamp."""
         if self.journal.seqs.get(process, 0) < message.copied:
@@ -291,7 +299,11 @@ class InvariantChecker:
         stamp = self.journal.stamps.get(message.number, [])
         held = self.ledger.payloads[message.handle]
         assert isinstance(held, SymbolicState)
-        if not message.is_checkpoint and any(base < least for base, least in zip(held.base, stamp, strict=True)):
+        if message.is_checkpoint:
+            return
+        unfolded = self.unfolded.pop(message.number, {})
+        versions = [unfolded.get(fragment, base) for fragment, base in enumerate(held.base)]
+        if any(version < least for version, least in zip(versions, stamp, strict=True)):
             broken("11 (section): a peer's state from before the stamp", (label_of(process), held.base, stamp))
 
     def _captures(self, world: World, process: int, order: act.Capture) -> None:

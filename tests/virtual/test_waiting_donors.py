@@ -1,0 +1,66 @@
+"""Peers that wait for a joiner give it their state (docs/design/protocol.md, "State of a joining learner")."""
+
+from __future__ import annotations
+
+import pytest
+
+import workbench as wb
+from tests.engine.real_runs import records_of, tiny
+from tests.virtual.worlds import SECOND, config_of, of_kind
+from workbench.faults.kinds import Fault, FaultPlan
+from workbench.protocol.records import Kind
+from workbench.protocol.rules import NEWEST, WAITING_DONORS
+from workbench.replay.machines import rerun_machines
+from workbench.virtual.backend import SymbolicBackend
+from workbench.virtual.fuzz.invariants import InvariantChecker
+from workbench.virtual.world import World
+
+KILL = Fault("kill", 2 * SECOND, learner=1, for_ns=SECOND)
+NAN = Fault("nan", 2 * SECOND, learner=1, part="weights")
+OVERLAP = 3
+DUE_FOLDS = {"period": 4, "fragments": 4, "overlap": OVERLAP, "fold_at": "due"}
+
+
+def finished_world(fault, lead, rules):
+    config = config_of({"step_s": 0.1}, learners=4, quorum=4, rounds=40, lead=lead, **DUE_FOLDS)
+    backend = SymbolicBackend(config.fragments)
+    world = World(config, backend, FaultPlan((fault,)), observer=InvariantChecker(config.learners, backend))
+    world.syncer.machine.state.rules = rules
+    world.run(until_ns=300 * SECOND)
+    assert world.finished
+    return world
+
+
+@pytest.mark.parametrize("fault", [KILL, NAN])
+@pytest.mark.parametrize("lead", range(OVERLAP))
+def test_the_first_peer_answers_although_its_folds_are_not_due(fault, lead):
+    world = finished_world(fault, lead, NEWEST)
+    (asked,) = of_kind(world, Kind.STATE_ASKED)
+    adopted = of_kind(world, Kind.STATE_ADOPTED)[-1]
+    assert (adopted.reason, adopted.peer) == ("peer", asked.peer)
+    assert adopted.time_ns - asked.time_ns < SECOND / 2
+
+
+def test_under_earlier_rules_every_request_times_out():
+    world = finished_world(KILL, 0, WAITING_DONORS - 1)
+    assert len(of_kind(world, Kind.STATE_ASKED)) == 6
+    (given_up,) = of_kind(world, Kind.STATE_UNAVAILABLE)
+    assert given_up.time_ns > 3 * world.fixed.state_limit_ns
+
+
+@pytest.mark.parametrize("lead", [OVERLAP, None])
+def test_peers_that_reach_their_folds_act_as_under_earlier_rules(lead):
+    def records_under(rules):
+        return [record for record in finished_world(KILL, lead, rules).records if record.kind != Kind.SYNCER_STARTED]
+
+    assert records_under(WAITING_DONORS) == records_under(WAITING_DONORS - 1)
+
+
+def test_a_run_with_a_waiting_donor_replays_bit_for_bit(tmp_path):
+    kill = {"kind": "kill", "learner": 1, "at_merge": 4, "down_s": 0.3}
+    wb.train_virtual(tiny(2, rounds=12, quorum=2, lead=0, **DUE_FOLDS), tmp_path / "run", faults=[kill])
+    last_of_kind = {record.kind: record for record in records_of(tmp_path / "run")}
+    assert last_of_kind[Kind.STATE_ADOPTED].reason == "peer"
+    assert sum(last_of_kind[Kind.STATE_COPIED].detail["base"]) < sum(last_of_kind[Kind.STATE_ASKED].detail["stamp"])
+    assert wb.replay(tmp_path / "run").report.bit_exact
+    assert rerun_machines(wb.open_tape(tmp_path / "run")).equal
