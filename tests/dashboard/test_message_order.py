@@ -12,9 +12,10 @@ from panel.models.esm import DataEvent
 from workbench.dashboard.components.timeline import Timeline
 
 DRAG = [{"cursor_s": 1.0, "end": False}, {"cursor_s": 2.0, "end": False}, {"cursor_s": 3.0, "end": True}]
+FIRST_IS_DROPPED = (1, 2)
 
 
-@pytest.mark.parametrize("order", list(permutations(range(len(DRAG)))))
+@pytest.mark.parametrize("order", [*permutations(range(len(DRAG))), FIRST_IS_DROPPED])
 def test_a_drag_keeps_its_order_however_panel_schedules_its_events(order, monkeypatch):
     postponed = []
     monkeypatch.setattr(pn.custom.JSComponent, "_server_event", lambda self, doc, event: postponed.append(event))

@@ -41,21 +41,24 @@ class Component(pn.custom.JSComponent):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**{"sizing_mode": "stretch_width", **options})
+        self._is_served = False
         self._unhandled_events: deque[Any] = deque()  # in the order of their arrival at a server
 
     def _server_event(self, doc: Any, event: Any) -> None:
+        self._is_served = True
         self._unhandled_events.append(event)
         super()._server_event(doc, event)
 
     def _process_event(self, event: Any) -> None:
-        """Handle the oldest event that waits, so that the end of a drag is handled last.
+        """Handle an event once, after all that arrived before it, so that the end of a drag comes last.
 
         Panel postpones an event while a change of any property is pending, such as a scroll position. The next event
         can then overtake it. A notebook's events take another route, which keeps their order.
         """
-        if self._unhandled_events:
-            event = self._unhandled_events.popleft()
-        super()._process_event(event)
+        if not self._is_served:
+            super()._process_event(event)
+        while event in self._unhandled_events:
+            super()._process_event(self._unhandled_events.popleft())
 
     def _handle_msg(self, data: Any) -> None:
         if self.on_message is not None and isinstance(data, dict):
