@@ -71,6 +71,8 @@ method and back changes nothing. Naming the current method again resets its sett
   The defaults are tuned for the built-in one.
 - Without overlap, `streaming_diloco` overwrites a learner's fragment with the merged one, because the learner has taken
   no steps in the meantime that blending could preserve.
+- With an overlap above 2, `streaming_diloco` receives more bytes here than the method needs, because
+  [UPDATEs are repeated until their fold](../design/protocol.md#updates-and-re-sending).
 - The asynchronous methods have a [pace by arrivals](../design/protocol.md#pace-by-arrivals).
   `quorum` is FedBuff's buffer size, and `outer_learning_rate` FedAsync's mixing rate.
   Their outer learning rates are not tuned.
