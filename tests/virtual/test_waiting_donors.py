@@ -19,10 +19,11 @@ KILL = Fault("kill", 2 * SECOND, learner=1, for_ns=SECOND)
 NAN = Fault("nan", 2 * SECOND, learner=1, part="weights")
 OVERLAP = 3
 DUE_FOLDS = {"period": 4, "fragments": 4, "overlap": OVERLAP, "fold_at": "due"}
+LONG_ROUNDS = {"merge_s": 0.3, "slow": (1.0, 1.0, 1.3, 2.0)}
 
 
-def finished_world(fault, lead, rules):
-    config = config_of({"step_s": 0.1}, learners=4, quorum=4, rounds=40, lead=lead, **DUE_FOLDS)
+def finished_world(fault, lead, rules, **timing):
+    config = config_of({"step_s": 0.1, **timing}, learners=4, quorum=4, rounds=40, lead=lead, **DUE_FOLDS)
     backend = SymbolicBackend(config.fragments)
     world = World(config, backend, FaultPlan((fault,)), observer=InvariantChecker(config.learners, backend))
     world.syncer.machine.state.rules = rules
@@ -33,8 +34,9 @@ def finished_world(fault, lead, rules):
 
 @pytest.mark.parametrize("fault", [KILL, NAN])
 @pytest.mark.parametrize("lead", range(OVERLAP))
-def test_the_first_peer_answers_although_its_folds_are_not_due(fault, lead):
-    world = finished_world(fault, lead, NEWEST)
+@pytest.mark.parametrize("timing", [{}, LONG_ROUNDS])
+def test_the_first_peer_answers_although_its_folds_are_not_due(fault, lead, timing):
+    world = finished_world(fault, lead, NEWEST, **timing)
     (asked,) = of_kind(world, Kind.STATE_ASKED)
     adopted = of_kind(world, Kind.STATE_ADOPTED)[-1]
     assert (adopted.reason, adopted.peer) == ("peer", asked.peer)

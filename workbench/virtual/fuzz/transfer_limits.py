@@ -97,7 +97,8 @@ class TransferChecker:
         takes_ns = sending_ns(message.nbytes, world.network.bytes_per_s(connection, BULK))
         if takes_ns > world.fixed.heartbeat_limit_ns:
             leaves_at = max(world.now, connection.free_at[TO_SYNCER][BULK]) + takes_ns
-            self._uploads.setdefault(connection.learner, []).append(_Upload(connection, world.now, leaves_at))
+            upload = _Upload(connection=connection, sent_at=world.now, leaves_at=leaves_at)
+            self._uploads.setdefault(connection.learner, []).append(upload)
 
     def note(self, world: World, record: Record) -> None:
         """Raise `InvariantBroken` if a record gives up a payload whose bytes flow."""
