@@ -10,13 +10,14 @@ from typing import Any, NamedTuple
 from workbench.config import RunConfig, load, to_toml
 from workbench.config.aliases import with_known_keys
 from workbench.config.arguments import ConfigLike, resolve_config
-from workbench.config.budgets import check_length, step_tokens
 from workbench.config.capabilities import opens_corpus
+from workbench.config.length.budgets import check_length
+from workbench.config.length.conversions import step_tokens
+from workbench.config.length.smallest_budget import check_token_budget
 from workbench.config.load import TYPED, asked
 from workbench.config.methods import is_whole
 from workbench.config.script_limits import refuse_ignored
 from workbench.config.script_trust import admit_command
-from workbench.config.smallest_budget import check_token_budget
 from workbench.config.sync_interval import with_rare_hand_overs
 from workbench.config.validate import check_split, idle_in
 from workbench.datasets import corpus_of

@@ -7,8 +7,8 @@ import pytest
 from tests.virtual.worlds import SECOND, of_kind, world_of
 from workbench.cli.main import main
 from workbench.config import ConfigError, RunConfig, flatten
+from workbench.config.length import NO_LIMIT
 from workbench.config.methods import horizon_of, method_of, step_tokens
-from workbench.config.schema import NO_LIMIT
 from workbench.config.sync_interval import with_rare_hand_overs
 from workbench.protocol.records import Kind
 from workbench.virtual.backend import SymbolicBackend

@@ -9,7 +9,7 @@ import pytest
 
 from tests.virtual.worlds import SECOND, config_of
 from workbench.config import ConfigError
-from workbench.config.budgets import horizon_of
+from workbench.config.length.conversions import horizon_of
 from workbench.faults.kinds import Fault, FaultPlan, ended, injected
 from workbench.faults.plan import (
     FaultHistory,

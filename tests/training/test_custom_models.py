@@ -14,7 +14,7 @@ import workbench as wb
 from tests.replay.runs import live, replayed
 from tests.training.custom_models import DEVIATION, MEAN, points
 from workbench.config import ConfigError, load
-from workbench.config.budgets import step_tokens
+from workbench.config.length.conversions import step_tokens
 from workbench.datasets import open_text
 from workbench.faults.kinds import Fault
 from workbench.models.building import manifest

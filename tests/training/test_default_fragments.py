@@ -12,9 +12,9 @@ from workbench.cli.main import main, parser_of
 from workbench.cli.multihost import run_learner
 from workbench.config import from_toml, load, to_toml
 from workbench.config.adapted_defaults import has_chosen_length
-from workbench.config.budgets import steps_of_rounds
 from workbench.config.checkpoint_schedule import has_preset_checkpoints
 from workbench.config.fewer_fragments import may_need_fewer_fragments
+from workbench.config.length.conversions import steps_of_rounds
 from workbench.engine.remote import standalone_learner
 from workbench.models.building import manifest
 from workbench.sweeps.plan_warnings import FRAGMENTS_FOLLOW_SYNC_INTERVAL

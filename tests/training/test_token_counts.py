@@ -11,8 +11,8 @@ import pytest
 import workbench as wb
 from tests.virtual.worlds import SECOND, of_kind, world_of
 from workbench.config import ConfigError, load
-from workbench.config.budgets import step_tokens
-from workbench.config.smallest_budget import check_token_budget, check_virtual_time_budget
+from workbench.config.length.conversions import step_tokens
+from workbench.config.length.smallest_budget import check_token_budget, check_virtual_time_budget
 from workbench.faults.plan import facts_of, numbered, plan_of
 from workbench.protocol.records import Kind
 from workbench.run_plan import plan_run

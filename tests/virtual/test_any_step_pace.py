@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from workbench.config import InnerConfig, RunConfig
-from workbench.config.budgets import step_tokens
 from workbench.config.keys import flatten
+from workbench.config.length.conversions import step_tokens
 from workbench.config.methods._infer import infer_method
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault, FaultPlan

@@ -45,6 +45,7 @@ MOVED_MODULES: dict[str, str] = {
     "config.accelerators": "host.accelerators",
     "config.architectures": "config.hf.architectures",
     "config.as_typed": "config.aliases",
+    "config.budgets": "config.length.conversions",
     "config.capture": "config.custom_code.as_written",
     "config.cgroups": "host.cgroups",
     "config.completing": "config.derived",
@@ -529,7 +530,13 @@ RENAMED_NAMES: dict[str, dict[str, str]] = {
     "cluster_sim.runs": {"SHARES": "_compat.released_keys.SHARES", "Life": "LearnerLifecycle", "Run": "ClusterRun"},
     "cluster_sim.sweeps": {"CELLS_MAX": "utils.limits.SIMULATED_CELLS_MAX", "Task": "SimulationTask"},
     "config.aliases": {"usual_name": "documented_key", "about": "utils.formatting.about"},
-    "config.budgets": {"merges_in_period": "merges_per_sync_interval", "merges_per_period": "merges_per_fragment"},
+    "config.budgets": {
+        "ENDS": "config.length.budgets.ENDS",
+        "changes_for": "config.length.budgets.changes_for",
+        "parse_until": "config.length.budgets.parse_until",
+        "merges_in_period": "config.length.conversions.merges_per_sync_interval",
+        "merges_per_period": "config.length.conversions.merges_per_fragment",
+    },
     "config.combinations": {"Needs": "Requirements"},
     "config.custom_code.as_written": {
         "plain": "config.custom_code.inspection.unwrap_function",

@@ -30,7 +30,6 @@ from workbench.algorithms.context import NotLogged, SteeringContext
 from workbench.algorithms.custom_parts import RuleFailed, call_part, check_recordable
 from workbench.algorithms.part_errors import expect_errors
 from workbench.config.aliases import documented_key, known_key, with_known_keys
-from workbench.config.budgets import NO_LIMIT
 from workbench.config.keys import (
     INT_MAX,
     SETTINGS,
@@ -42,6 +41,7 @@ from workbench.config.keys import (
     slot_of,
     with_options,
 )
+from workbench.config.length import NO_LIMIT
 from workbench.config.registry import read_part, where
 from workbench.errors import ConfigError
 

@@ -20,7 +20,7 @@ from rich.live import Live
 from rich.text import Text
 
 from workbench.cli import output
-from workbench.config.length_text import merges_and_progress_text, progress_text
+from workbench.config.length.text import merges_and_progress_text, progress_text
 from workbench.errors import ConfigError
 from workbench.faults.plan import skipped_line
 from workbench.health.text import health_notes

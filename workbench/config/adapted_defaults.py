@@ -11,10 +11,10 @@ from workbench.config.chosen_keys import EVAL_BATCHES, record_chosen_keys
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.clipping import MAX_GRAD_NORM, default_max_grad_norm
 from workbench.config.keys import SETTINGS, flatten
-from workbench.config.length import BUDGET_KEYS, RunLength
+from workbench.config.length import BUDGET_KEYS, NO_LIMIT, RunLength
 from workbench.config.methods import current_method, is_whole, user_count
 from workbench.config.presets import PRESETS
-from workbench.config.schema import NO_LIMIT, RunConfig
+from workbench.config.schema import RunConfig
 
 
 def chooses_clipping(values: Mapping[str, Any], otherwise: bool = False) -> bool:

@@ -5,9 +5,9 @@ No user asked for these. So they replace no timed checkpoint, and runs that are 
 
 from __future__ import annotations
 
-from workbench.config.budgets import horizon_of
 from workbench.config.keys import flatten
 from workbench.config.length import is_limit
+from workbench.config.length.conversions import horizon_of
 from workbench.config.methods import current_method, user_count
 from workbench.config.presets import PRESETS
 from workbench.config.schema import RunConfig

@@ -14,6 +14,7 @@ from workbench.config.hf.hub import file_of as file_of
 from workbench.config.hf.pretrained import checkpoint_settings, parent_settings, with_pretrained
 from workbench.config.hf.pretrained import facts_of as facts_of
 from workbench.config.hf.tokenizer import NO_EOS, published_bos, with_tokenizer
+from workbench.config.length import NO_LIMIT
 from workbench.config.splits import count_classes
 
 DIGITS_SIDE = 8
@@ -24,7 +25,7 @@ PATCH = 4
 """Side of a patch [pixels]."""
 
 SCRIPT_CHECKPOINTS = "script.checkpoints"
-SCRIPT_DEFAULTS = {"start_limit_s": 600.0, "inner.rate": 1.0, "rounds": 10**9, SCRIPT_CHECKPOINTS: 4}
+SCRIPT_DEFAULTS = {"start_limit_s": 600.0, "inner.rate": 1.0, "rounds": NO_LIMIT, SCRIPT_CHECKPOINTS: 4}
 """Defaults of a run with a script: each learner starts an interpreter, and the rate is a factor on the script's own.
 
 The highest ``rounds`` stands for no limit, until the script's trial has shown its length.

@@ -5,10 +5,10 @@ from __future__ import annotations
 import dataclasses
 
 from workbench.config.aliases import documented_key
-from workbench.config.budgets import steps_of_rounds
 from workbench.config.chosen_keys import chosen_keys
 from workbench.config.keys import flatten
 from workbench.config.length import is_limit
+from workbench.config.length.conversions import steps_of_rounds
 from workbench.config.methods import COUNTED_KEYS, convert_merges, current_method, user_count
 from workbench.config.schema import RunConfig
 

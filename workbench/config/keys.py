@@ -34,8 +34,8 @@ from workbench.config.custom_code.bare_models import refuse_bare_model
 from workbench.config.data_paths import join_paths
 from workbench.config.declaration import Setting, declared
 from workbench.config.grace_window import GRACE, GRACE_S, is_grace_duration
-from workbench.config.length import is_limit
-from workbench.config.schema import NO_LIMIT, RunConfig
+from workbench.config.length import NO_LIMIT, is_limit
+from workbench.config.schema import RunConfig
 from workbench.errors import ConfigError
 
 METHOD = "method"

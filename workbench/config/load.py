@@ -63,7 +63,7 @@ from workbench.config.keys import (
     with_options,
 )
 from workbench.config.keywords import PresetName, RunKeywords, collect_run_settings
-from workbench.config.length import RunLength
+from workbench.config.length import NO_LIMIT, RunLength
 from workbench.config.methods import (
     METHODS,
     SettingLayers,
@@ -83,7 +83,7 @@ from workbench.config.methods import (
 from workbench.config.placeholders import AS_TEXT, PLACEHOLDERS, placeholder_keys
 from workbench.config.presets import PRESETS, warn_of_unused_preset
 from workbench.config.registry import from_file, is_optimizer
-from workbench.config.schema import NO_LIMIT, RunConfig
+from workbench.config.schema import RunConfig
 from workbench.config.script_limits import refuse_ignored
 from workbench.config.script_trust import trust_command
 from workbench.errors import ConfigError

@@ -39,6 +39,7 @@ from workbench.config.groups import (
     VirtualConfig,
 )
 from workbench.config.keywords import RunConfigNames, RunKeywords, collect_run_settings
+from workbench.config.length import NO_LIMIT
 from workbench.config.presets import warn_of_unused_preset
 from workbench.errors import ConfigError as ConfigError  # released under this path
 
@@ -47,8 +48,6 @@ WITH_MOMENTUM = ("nesterov", "momentum_lookahead", "heavy_ball")
 OTHER_FRAGMENTS = "the rounds of the tape would be of other fragments"
 ADAPTIVE = ("grace", "adaptive")
 """Setting with which those of the adaptive grace have an effect (`Setting.acts_with`)."""
-NO_LIMIT = 10**9
-"""Stored ``rounds`` of a run that they do not limit."""
 
 
 def _budget_replaces_default_rounds(cls: type[ConfigT]) -> type[ConfigT]:
@@ -514,7 +513,7 @@ class RunConfig(_ValueOrigins, RunConfigNames):
         >>> RunConfig(learners=4).ending_at(tokens=1e6).until.tokens
         1000000
         """
-        from workbench.config.budgets import changes_for
+        from workbench.config.length.budgets import changes_for
 
         budget = {"tokens": tokens, "seconds": seconds, "loss": loss, "epochs": epochs}
         return self.set(changes_for(self, {name: value for name, value in budget.items() if value}))

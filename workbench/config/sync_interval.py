@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from collections.abc import Collection
 
-from workbench.config.budgets import NO_LIMIT, horizon_of
 from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.keys import flatten
-from workbench.config.length import RunLength
+from workbench.config.length import NO_LIMIT, RunLength
+from workbench.config.length.conversions import horizon_of
 from workbench.config.methods import METHODS, current_method, resolved
 from workbench.config.methods.data_parallel import COUNTS, DATA_PARALLEL
 from workbench.config.schema import RunConfig

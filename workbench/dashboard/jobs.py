@@ -11,9 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from workbench.config import length_text
 from workbench.config.aliases import documented_key
 from workbench.config.length import RunProgress
+from workbench.config.length import text as length_text
 from workbench.host.priority import BACKGROUND
 from workbench.utils.environ import import_variables, user_environment
 from workbench.utils.interpreter import python_command

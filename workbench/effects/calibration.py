@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from workbench.config import RunConfig
-from workbench.config.budgets import horizon_of
 from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.length import RunLength
+from workbench.config.length.conversions import horizon_of
 from workbench.config.registry import read_part
 from workbench.effects.codes import BETTER, WORSE
 from workbench.effects.comparison import PairedComparison

@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 from operator import itemgetter
 
 from workbench.config import RunConfig
-from workbench.config.budgets import estimate_steps, step_tokens
 from workbench.config.capabilities import plans_tokens
 from workbench.config.keys import SETTINGS
+from workbench.config.length.conversions import estimate_steps, step_tokens
 from workbench.faults.kinds import COUNTED_KINDS, LASTING_KINDS, Fault
 from workbench.protocol.settings import SECOND
 from workbench.utils.limits import CONCURRENT_FAULTS_MAX, PLANNED_FAULTS_MAX, REPEATED_FAULTS_MAX, check_total

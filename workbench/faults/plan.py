@@ -15,7 +15,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from workbench.config import RunConfig
-from workbench.config.budgets import NO_LIMIT, estimate_steps, nominal_seconds
+from workbench.config.length import NO_LIMIT
+from workbench.config.length.conversions import estimate_steps, nominal_seconds
 from workbench.errors import ConfigError
 from workbench.faults.active import seeded
 from workbench.faults.counts import check_fault_counts

@@ -17,9 +17,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from workbench.config import RunConfig
-from workbench.config.budgets import horizon_of
 from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.length import RunLength
+from workbench.config.length.conversions import horizon_of
 from workbench.config.registry import list_custom_names
 from workbench.config.requirements import ALWAYS
 from workbench.health.bandwidth import EXCHANGE_SHARE_MAX, LinkLoad, changes_that_fit, has_regular_traffic

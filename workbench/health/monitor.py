@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from itertools import chain
 
 from workbench.config import RunConfig, flatten
-from workbench.config.budgets import merges_per_sync_interval
+from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.health import diagnosis
 from workbench.health.changes import changes_text
 from workbench.health.injected_limits import FAULT_RECORDS, InjectedLimits

@@ -10,7 +10,6 @@ import msgspec
 
 from workbench.algorithms.fragments import due_fragment, next_due, offsets
 from workbench.config import RunConfig, flatten
-from workbench.config.budgets import NO_LIMIT, joint_sequences, steps_of_rounds
 from workbench.config.capabilities import plans_tokens, sets_lr_schedule
 from workbench.config.checkpoint_schedule import late_checkpoints
 from workbench.config.combinations import ALWAYS, FIXED, STAR, WHOLE, batch_unit, check_combinations
@@ -22,7 +21,8 @@ from workbench.config.keys import (
 )
 from workbench.config.keys import live_value as live_value
 from workbench.config.keys import require_live as require_live
-from workbench.config.length import RunLength
+from workbench.config.length import NO_LIMIT, RunLength
+from workbench.config.length.conversions import joint_sequences, steps_of_rounds
 from workbench.config.methods import merges_per_fragment, step_tokens
 from workbench.config.registry import read_part, without_options
 from workbench.config.script_limits import refuse_ignored

@@ -10,11 +10,12 @@ from typing import Any, NamedTuple
 
 from workbench.cluster_sim.hardware import Cluster, cluster_of
 from workbench.config import RunConfig
-from workbench.config.budgets import NO_LIMIT, estimate_steps
 from workbench.config.capabilities import is_built_in_model, sets_lr_schedule
+from workbench.config.length import NO_LIMIT
+from workbench.config.length.conversions import estimate_steps
+from workbench.config.length.smallest_budget import PARAM_BYTES
 from workbench.config.placeholders import STEPS, takes_steps
 from workbench.config.sizes import parameters_of
-from workbench.config.smallest_budget import PARAM_BYTES
 from workbench.errors import ConfigError
 from workbench.faults.counts import check_fault_counts
 from workbench.faults.kinds import NO_FAULTS, FaultPlan

@@ -11,8 +11,8 @@ import numpy as np
 from threadpoolctl import threadpool_limits
 
 from workbench.config import RunConfig
-from workbench.config.budgets import estimate_steps, merges_per_sync_interval, step_tokens
 from workbench.config.capabilities import knows_step_cost
+from workbench.config.length.conversions import estimate_steps, merges_per_sync_interval, step_tokens
 from workbench.config.sizes import parameters_of
 from workbench.host.cores import usable_cores
 from workbench.utils.formatting import about, plural

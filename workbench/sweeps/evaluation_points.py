@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 from fractions import Fraction
 
-from workbench.config.budgets import merges_per_sync_interval
+from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.sweeps.training import SweepCell
 
 STRETCH_MAX = 2

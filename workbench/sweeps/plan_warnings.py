@@ -8,11 +8,11 @@ from itertools import chain
 
 from workbench.analysis.compare.settings import WITHIN
 from workbench.config import RunConfig
-from workbench.config.budgets import merges_per_sync_interval
 from workbench.config.capabilities import plans_tokens
 from workbench.config.clipping import has_chosen_clipping
 from workbench.config.continuation import continuation_warnings
 from workbench.config.learning_rates import has_unknown_outer_learning_rate
+from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.config.placeholders import UNFITTED_SCHEDULE, takes_batch, takes_steps
 from workbench.config.validate import idle_in_all
 from workbench.datasets.prepare import data_warnings

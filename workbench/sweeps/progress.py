@@ -6,7 +6,8 @@ import itertools
 import time
 from collections.abc import Callable, Mapping
 
-from workbench.config.length import RunLength, extrapolate_merges
+from workbench.config.length import RunLength
+from workbench.config.length.limits import extrapolate_merges
 from workbench.host.cores import usable_cores
 from workbench.sweeps.training import RunSpec, read_run_progress, result_of
 from workbench.utils.formatting import about, percent

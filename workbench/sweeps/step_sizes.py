@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from workbench.config import RunConfig
-from workbench.config.budgets import joint_sequences
 from workbench.config.capabilities import plans_tokens
 from workbench.config.length import RunLength
+from workbench.config.length.conversions import joint_sequences
 from workbench.errors import ConfigError
 from workbench.training.token_counts import TokenCounter, describe_token_source, has_data_function, has_nominal_tokens
 

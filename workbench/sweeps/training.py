@@ -39,7 +39,6 @@ from workbench.analysis.run_sets.sweep_files import (
 )
 from workbench.config import RunConfig, flatten, from_toml, load, registry
 from workbench.config.aliases import documented_key, known_key
-from workbench.config.budgets import check_length
 from workbench.config.capabilities import opens_corpus, plans_tokens
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
 from workbench.config.chosen_keys import with_adapting
@@ -48,6 +47,7 @@ from workbench.config.derived import SCRIPT_CHECKPOINTS
 from workbench.config.grace_window import GRACE, GRACE_S, is_grace_duration
 from workbench.config.keys import GROUPS, METHOD, SETTINGS, options_of, slot_of
 from workbench.config.length import RunLength
+from workbench.config.length.budgets import check_length
 from workbench.config.load import TYPED, asked, settings_toml
 from workbench.config.methods import COUNTED_KEYS, METHODS, is_whole, method_of
 from workbench.config.script_trust import command_digest

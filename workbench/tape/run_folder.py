@@ -18,7 +18,7 @@ from typing import Any
 
 from workbench.config import RunConfig, from_toml, registry
 from workbench.config.length import RunLength, Spent
-from workbench.config.length_text import merges_and_progress_text
+from workbench.config.length.text import merges_and_progress_text
 from workbench.errors import ConfigError
 from workbench.protocol.records import Kind
 from workbench.tape.errors import FULL, TapeError, no_room

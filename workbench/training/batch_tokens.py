@@ -11,7 +11,7 @@ import jax.numpy as jnp
 
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.config import RunConfig
-from workbench.config.budgets import joint_sequences
+from workbench.config.length.conversions import joint_sequences
 from workbench.datasets import batch as draw_batch
 from workbench.datasets import check_text, corpus_of
 from workbench.datasets.sampling import split_evenly

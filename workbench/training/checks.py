@@ -13,9 +13,9 @@ from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.topology import layer_names
 from workbench.config import RunConfig
 from workbench.config.attention import CUDNN
+from workbench.config.length.smallest_budget import check_token_budget, estimate_first_transfer_s
 from workbench.config.registry import read_part
 from workbench.config.requirements import is_built_in
-from workbench.config.smallest_budget import check_token_budget, estimate_first_transfer_s
 from workbench.datasets.batches import largest_id
 from workbench.errors import ConfigError
 from workbench.models.refusals import model_name

@@ -6,9 +6,9 @@ from workbench.algorithms.context import EncodeContext, PartContext
 from workbench.algorithms.fragments import FragmentLayout, offsets
 from workbench.algorithms.rng import sub_seed
 from workbench.config import RunConfig
-from workbench.config.budgets import planned_merges
 from workbench.config.combinations import ALWAYS
 from workbench.config.length import is_limit
+from workbench.config.length.conversions import planned_merges
 
 
 def learner_context(

@@ -23,8 +23,8 @@ from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import LogEntry, average_validation_entries
 from workbench.algorithms.rng import sub_seed
 from workbench.config import InnerConfig, RunConfig, to_toml
-from workbench.config.budgets import has_guessed_horizon, horizon_of, step_tokens
 from workbench.config.examples import count_examples, names_split
+from workbench.config.length.conversions import has_guessed_horizon, horizon_of, step_tokens
 from workbench.config.load import settings_toml
 from workbench.datasets import Corpus, DataLoader, identify_validation_set
 from workbench.datasets.sampling import FreshData, data_seed

@@ -15,9 +15,9 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from workbench.config import RunConfig
-from workbench.config.budgets import joint_sequences
 from workbench.config.capabilities import is_built_in_model, makes_batches, plans_tokens
 from workbench.config.examples import names_examples
+from workbench.config.length.conversions import joint_sequences
 from workbench.datasets.corpus import open_text
 from workbench.datasets.prepare import epoch_tokens, resolve
 from workbench.errors import ConfigError

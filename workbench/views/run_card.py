@@ -7,7 +7,7 @@ import logging
 import sys
 from typing import TYPE_CHECKING
 
-from workbench.config.length_text import merges_and_progress_text
+from workbench.config.length.text import merges_and_progress_text
 from workbench.engine.run import Run
 from workbench.engine.run_files import CONTROL_FILE
 from workbench.errors import ConfigError

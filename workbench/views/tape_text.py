@@ -8,7 +8,7 @@ from typing import Any
 from workbench.config.aliases import documented_key
 from workbench.config.keys import as_typed
 from workbench.config.length import RunLength, RunProgress
-from workbench.config.length_text import end_text, merges_and_progress_text
+from workbench.config.length.text import end_text, merges_and_progress_text
 from workbench.config.script_trust import value_as_text
 from workbench.utils.formatting import figure_text
 

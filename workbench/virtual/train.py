@@ -28,7 +28,7 @@ from workbench.config.continuation import continuation_warnings
 from workbench.config.custom_code.loading import discard_instances
 from workbench.config.footprint import Work
 from workbench.config.keywords import RunKeywords, collect_run_settings
-from workbench.config.smallest_budget import check_virtual_time_budget, estimate_first_transfer_s
+from workbench.config.length.smallest_budget import check_virtual_time_budget, estimate_first_transfer_s
 from workbench.datasets import corpus_of
 from workbench.datasets.prepare import data_warnings, resolve
 from workbench.faults.counts import check_fault_counts

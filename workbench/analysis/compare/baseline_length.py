@@ -9,10 +9,10 @@ import numpy as np
 
 from workbench.analysis.compare.setting_history import Settings
 from workbench.analysis.tables import Array, Tables
-from workbench.config.budgets import NO_LIMIT, has_guessed_horizon, horizon_of, joint_sequences
 from workbench.config.capabilities import makes_batches, plans_tokens, sets_lr_schedule
 from workbench.config.keys import flatten
-from workbench.config.length import RunLength
+from workbench.config.length import NO_LIMIT, RunLength
+from workbench.config.length.conversions import has_guessed_horizon, horizon_of, joint_sequences
 from workbench.config.validate import idle_beside
 
 LAST_STEPS = 4

@@ -11,7 +11,7 @@ import numpy as np
 
 from workbench.analysis.tables import Array, Tables, once
 from workbench.config import flatten
-from workbench.config.budgets import merges_per_sync_interval
+from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.health.injected_limits import BANDWIDTH, FAULT_RECORDS, InjectedLimits
 from workbench.health.window import (
     TIMING_KEYS,

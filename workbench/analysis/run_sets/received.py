@@ -14,8 +14,8 @@ import numpy as np
 from workbench.analysis.metrics.ledger import ledger_of
 from workbench.analysis.run_sets.figures import number
 from workbench.analysis.tables import Array, Tables
-from workbench.config.budgets import step_tokens
 from workbench.config.combinations import FIXED
+from workbench.config.length.conversions import step_tokens
 from workbench.protocol.records import Kind
 from workbench.protocol.rules import FIRST, flags_of
 

@@ -5,17 +5,10 @@ settings, `_catalog` scans the folder, `_switch` changes a configuration's metho
 recognises the method of a configuration that stores none, and `_layers` decides which values of a file it replaces.
 """
 
-from workbench.config.budgets import (
-    ENDS,
-    NO_LIMIT,
-    changes_for,
-    horizon_of,
-    merges_per_fragment,
-    parse_until,
-    planned_merges,
-    step_tokens,
-)
 from workbench.config.keys import METHOD
+from workbench.config.length import NO_LIMIT
+from workbench.config.length.budgets import ENDS, changes_for, parse_until
+from workbench.config.length.conversions import horizon_of, merges_per_fragment, planned_merges, step_tokens
 from workbench.config.methods._base import COORDINATION, Fidelity, Method, SameAs
 from workbench.config.methods._catalog import METHODS, SYNONYMS, method_name, resolved
 from workbench.config.methods._infer import method_of

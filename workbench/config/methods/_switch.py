@@ -12,9 +12,10 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from workbench.config.budgets import NO_LIMIT, merges_per_sync_interval
 from workbench.config.chosen_method import ChosenMethod, MergeCount
 from workbench.config.keys import METHOD, SETTINGS
+from workbench.config.length import NO_LIMIT
+from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.config.methods._base import SameAs
 from workbench.config.methods._catalog import METHODS, resolved
 from workbench.config.methods._infer import infer_method, same_part, spells_out_method

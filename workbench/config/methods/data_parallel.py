@@ -6,7 +6,7 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from workbench.config.budgets import NO_LIMIT
+from workbench.config.length import NO_LIMIT
 from workbench.config.methods._base import AVERAGE_PARAMS, BLOCKING, Fidelity, Method
 from workbench.config.placeholders import BATCH_SCALE
 from workbench.errors import ConfigError

@@ -10,7 +10,7 @@ from workbench.analysis.metrics.learner_staleness import LearnerStaleness
 from workbench.analysis.metrics.live_goodput import SILENT_S, WINDOW_S, WindowGoodput, awaits_revival, has_joined
 from workbench.config import RunConfig
 from workbench.config.length import RunLength, RunProgress, Spent
-from workbench.config.length_text import progress_text
+from workbench.config.length.text import progress_text
 from workbench.dashboard.components import style
 from workbench.dashboard.live.merge_log import MergeStats
 from workbench.protocol.syncer_status import CheckpointStatus

@@ -22,11 +22,10 @@ from workbench.config.keys import (
     parse,
     split_values,
 )
-from workbench.config.length import BUDGET_KEYS, RunLength
+from workbench.config.length import BUDGET_KEYS, NO_LIMIT, RunLength
 from workbench.config.load import starting_point
 from workbench.config.methods import METHODS, method_of
 from workbench.config.placeholders import takes_batch
-from workbench.config.schema import NO_LIMIT
 from workbench.config.script_limits import takes_script, why_ignored
 from workbench.config.script_trust import value_as_text
 from workbench.dashboard.components import fields as form_fields

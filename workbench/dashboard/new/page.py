@@ -15,7 +15,7 @@ from workbench.config.aliases import with_known_keys
 from workbench.config.combinations import ALWAYS
 from workbench.config.keys import SETTINGS, flatten
 from workbench.config.length import RunLength
-from workbench.config.length_text import limit_texts
+from workbench.config.length.text import limit_texts
 from workbench.config.methods import method_of
 from workbench.config.script_trust import command_text
 from workbench.dashboard.components import style

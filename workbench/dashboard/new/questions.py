@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig, preset
-from workbench.config.budgets import NO_LIMIT
+from workbench.config.length import NO_LIMIT
 
 PRESET = "lab-4"
 UNTIL_STOPPED: dict[str, Any] = {"rounds": NO_LIMIT, "inner.schedule": "constant", "machine.checkpoint_budget_gb": 0.5}

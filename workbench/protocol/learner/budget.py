@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from workbench.config.length import is_limit
-from workbench.config.schema import NO_LIMIT
+from workbench.config.length import NO_LIMIT, is_limit
 from workbench.protocol.events import StepEnded
 from workbench.protocol.learner.state import LearnerCore, LearnerState, SchedulePlace
 from workbench.protocol.messages import BudgetNews, SyncerMessage, Welcome

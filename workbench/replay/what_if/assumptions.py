@@ -7,10 +7,10 @@ from statistics import median
 
 from workbench.config import RunConfig
 from workbench.config.aliases import documented_key
-from workbench.config.budgets import horizon_of, steps_of_rounds
 from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.combinations import FIXED
 from workbench.config.length import BUDGET_KEYS, RunLength, is_limit
+from workbench.config.length.conversions import horizon_of, steps_of_rounds
 from workbench.config.validate import SYNCER_BANDWIDTH
 from workbench.faults.kinds import ENDING_KINDS, Fault
 from workbench.protocol.settings import SECOND

@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from workbench.config import RunConfig
-from workbench.config.budgets import check_length
 from workbench.config.capabilities import sets_lr_schedule
 from workbench.config.length import BUDGET_KEYS, RunLength, is_limit
+from workbench.config.length.budgets import check_length
 from workbench.errors import ConfigError
 from workbench.protocol.rules import MEASURED_BUDGETS, NEWEST, flags_of
 from workbench.protocol.settings import budget_settings_of

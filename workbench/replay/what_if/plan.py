@@ -20,10 +20,10 @@ import xarray as xr
 
 from workbench.config import RunConfig, from_toml
 from workbench.config.aliases import documented_keys
-from workbench.config.budgets import horizon_of
 from workbench.config.capabilities import checkpoints_all_state
 from workbench.config.combinations import needs_simulation
 from workbench.config.keys import slot_of, value_of
+from workbench.config.length.conversions import horizon_of
 from workbench.errors import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import SYNCER, Kind, Record

@@ -16,9 +16,9 @@ import math
 
 from workbench.algorithms.fragments import offsets
 from workbench.config import RunConfig, load
-from workbench.config.budgets import NO_LIMIT, horizon_of, merges_per_sync_interval
 from workbench.config.chosen_method import ChosenMethod
-from workbench.config.length import is_limit
+from workbench.config.length import NO_LIMIT, is_limit
+from workbench.config.length.conversions import horizon_of, merges_per_sync_interval
 from workbench.config.placeholders import STEPS, takes_steps
 from workbench.errors import ConfigError
 

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from workbench.config import RunConfig, UntilConfig, VirtualConfig
-from workbench.config.budgets import horizon_of, step_tokens
+from workbench.config.length.conversions import horizon_of, step_tokens
 from workbench.faults.kinds import FAULTS, PART_KINDS, PARTS, Fault
 from workbench.faults.scenario import fault_of
 from workbench.protocol.syncer.state import RoundState

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from workbench.config.schema import NO_LIMIT, RunConfig
+if TYPE_CHECKING:
+    from workbench.config.schema import RunConfig
 
+NO_LIMIT = 10**9
+"""Stored ``rounds`` of a run that they do not limit."""
 BUDGET_KEYS = ("until.tokens", "until.seconds", "until.epochs")
 """Settings that give a length in place of ``rounds``. A target loss gives none, since it may never be reached."""
 

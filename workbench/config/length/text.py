@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from workbench.config.length import RunLength, RunProgress
+from workbench.config.length.limits import RunLength, RunProgress
 from workbench.utils.formatting import about, plural
 
 
