@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Check the wording of all Python files: docstrings, names and packed lines. The rules are in ``wording/``.
+"""Check the wording of all Python files: docstrings, names, packed lines and reads of a script's command.
 
-Run by ``make check``; prints one line for each finding.
+The rules are in ``wording/``. Run by ``make check``; prints one line for each finding.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from wording import docstrings, names, packed_lines
+from wording import docstrings, names, packed_lines, script_reads
 from wording.source import Finding, SourceFile
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -26,6 +26,7 @@ def findings(root: Path) -> Iterator[Finding]:
             yield from docstrings.check(source)
             yield from names.check(source)
             yield from packed_lines.check(source)
+            yield from script_reads.check(source)
             if folder == "workbench":
                 classes += names.classes_of(source)
     yield from names.check_repeated(classes)

@@ -53,6 +53,10 @@ def check(check_words, tmp_path):
         ("x = (1,  2)  # fmt: skip", "formatter-off"),
         ("x = 1  # noqa: E501 # fmt:skip", "formatter-off"),
         ("# fmt: off\nx = 1", "formatter-off"),
+        ("x = bool(self.config.script.command)", "script-read"),
+        ("x = script.command or script.command", "script-read"),
+        ("x = values['script.command']", "script-read"),
+        ("x = values.get('script.command', ())", "script-read"),
         ('"""What a learner knows."""', "riddle"),
         ('x = 1\n"""See section 4."""', "outside-citation"),
     ],
@@ -72,6 +76,7 @@ def test_bad_wording_gets_its_finding_code(check, text, code):
         "x = {'found': 'struck'}  # one snapshot",
         "x = (a if b else c), (d if e else f)",
         "x = '# fmt: skip'",
+        "x = ConfigError(arguments.command, key='script.command')",
         '"""The weight of arXiv 2604.21428, Section 3.2."""',
     ],
 )
@@ -83,6 +88,11 @@ def test_retired_word_is_reported_once_at_its_first_line_with_its_replacement(ch
     (finding,) = check("def f():\n    last_snapshot = 1\nlast_snapshot = 2\n", "tests/test_x.py")
     assert (finding.path, finding.line) == ("tests/test_x.py", 2)
     assert "'checkpoint'" in finding.message
+
+
+@pytest.mark.parametrize("name", ["workbench/config/a.py", "workbench/training/script/a.py", "tests/test_a.py"])
+def test_owners_of_the_script_may_read_its_command(check, name):
+    assert check("x = config.script.command", name) == []
 
 
 def test_file_name_is_checked(check):

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from workbench.config import RunConfig, load, to_toml
 from workbench.config.aliases import with_known_keys
 from workbench.config.arguments import ConfigLike, resolve_config
-from workbench.config.capabilities import opens_corpus
+from workbench.config.capabilities import opens_corpus, steps_in_process
 from workbench.config.length.budgets import check_length
 from workbench.config.length.conversions import step_tokens
 from workbench.config.length.smallest_budget import check_token_budget
@@ -110,7 +110,7 @@ def build_run_config(
         config = load(**settings)
 
     # A whole stored config names every setting, so only a user's selection is checked for ones that a script ignores.
-    if config.script.command and not is_whole(settings):
+    if not steps_in_process(config) and not is_whole(settings):
         refuse_ignored(with_known_keys(settings, TYPED))
     admit_command(config.script, trust)
     check_split(config.data)  # before a corpus is searched for the split

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from workbench.cli import options, output
 from workbench.config import to_toml
 from workbench.config.aliases import documented_key, each_setting, known_key
+from workbench.config.capabilities import steps_in_process
 from workbench.config.custom_code.sources import sources_in
 from workbench.config.keys import METHOD, parse
 from workbench.config.load import NAMED_BY, SCRIPT, TYPED
@@ -156,7 +157,7 @@ def _check_variable(arguments: argparse.Namespace, plan: SweepPlan) -> None:
 
     allowed = [name for name, variable in VARIABLES.items() if variable.better]
     # Only training shows which names the user's code logs.
-    may_log = any(cell.config.script.command or sources_in(to_toml(cell.config)) for cell in plan.cells)
+    may_log = any(not steps_in_process(cell.config) or sources_in(to_toml(cell.config)) for cell in plan.cells)
     if arguments.by not in allowed and (arguments.by in VARIABLES or not may_log):
         raise ConfigError(f"--by {arguments.by} cannot decide a verdict; allowed: {', '.join(allowed)}")
     if arguments.between and arguments.by == "val_loss" and not any(cell.config.eval_every for cell in plan.cells):

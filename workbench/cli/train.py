@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from workbench.cli import options, output
 from workbench.config import RunConfig, flatten, presets, registry
 from workbench.config.aliases import documented_key
-from workbench.config.capabilities import opens_corpus
+from workbench.config.capabilities import opens_corpus, steps_in_process
 from workbench.config.keys import SETTINGS, all_as_typed, allowed
 from workbench.config.length import BUDGET_KEYS, RunLength
 from workbench.config.load import given_keys, origins, parse_sets, typed_keys
@@ -241,7 +241,7 @@ def _config_under(arguments: argparse.Namespace, under: SimulatedCluster) -> Run
 
 def _alone(config: RunConfig) -> list[str]:
     """Return a note that one learner alone is no data-parallel baseline, if the run has one."""
-    if config.learners > 1 or config.data.streams > 1 or config.script.command:
+    if config.learners > 1 or config.data.streams > 1 or not steps_in_process(config):
         return []
     return [
         "learners = 1 is not data parallel: it needs M times as many steps as M learners "

@@ -23,6 +23,14 @@ def is_built_in_model(config: RunConfig) -> bool:
     return not (config.model.custom or config.script.command)
 
 
+def builds_model(config: RunConfig) -> bool:
+    """Return whether the workbench builds the model, and so knows its tensors before the run starts.
+
+    A sweep refuses ``tokens_per_parameter`` and an axis ``model_size``. The run stores its initial weights.
+    """
+    return not config.script.command
+
+
 def knows_step_cost(config: RunConfig) -> bool:
     """Return whether the cost of a step follows from the settings.
 
@@ -62,6 +70,14 @@ def plans_tokens(config: RunConfig) -> bool:
 
     The ``total_steps`` of a sweep become merges instead of tokens, and a budget of tokens that is too small for a
     merge is not refused.
+    """
+    return not config.script.command
+
+
+def sets_length(config: RunConfig) -> bool:
+    """Return whether only the settings end a run.
+
+    Unless you set a length, the run takes that of the script's own loop.
     """
     return not config.script.command
 

@@ -10,6 +10,7 @@ from tempfile import TemporaryDirectory
 from typing import Protocol
 
 from workbench.analysis.tables import tables_of
+from workbench.config.capabilities import steps_in_process
 from workbench.config.footprint import Work
 from workbench.effects.arms import count_restored_merges
 from workbench.effects.calibration import add_calibration
@@ -114,7 +115,7 @@ def warm_up(run: Path, incident: str, poll: Callable[[], None]) -> None:
         planner = open_planner(run, trust=False)
         tables = tables_of(planner.tape)
         config = tables.config
-        if config.script.command or available(config) or tables.events.count > WARM_EVENTS_MAX:
+        if not steps_in_process(config) or available(config) or tables.events.count > WARM_EVENTS_MAX:
             return
 
         comparison = plan_comparison(planner, _build_question(planner, incident), horizon=config.fragments + 1)

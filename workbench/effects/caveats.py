@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 import numpy as np
 
 from workbench.analysis.metrics.exclusions import make_guard_caveat
+from workbench.config.capabilities import makes_batches
 from workbench.config.combinations import ALWAYS
 from workbench.effects.codes import AT_END_OF_SUBJECT
 from workbench.effects.design import Design, changes_steps_per_merge, find_fork_s
@@ -177,8 +178,7 @@ def _check_fresh_data(parent: ParentRun, unchanged_arms: list[ArmCurve]) -> Iter
         return
 
     # The built-in loader follows the seed, although it has few batches to choose from at the end of an epoch.
-    has_custom_loader = bool(parent.config.data.custom or parent.config.script.command)
-    if has_custom_loader and _repeats_batches(unchanged_arms):
+    if not makes_batches(parent.config) and _repeats_batches(unchanged_arms):
         yield Caveat("same_data", "the batches ignore the seed, so the interval omits data-order noise")
 
 

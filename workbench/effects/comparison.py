@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.analysis.tables import unit_of
+from workbench.config.capabilities import steps_in_process
 from workbench.effects.band import estimate_band
 from workbench.effects.caveats import find_caveats
 from workbench.effects.codes import LEVEL, OUTDATED
@@ -77,7 +78,7 @@ class PairedComparison(NamedTuple):
             inputs.update(arm_inputs)
 
         has_arm_without_record = not all(inputs_by_arm)
-        has_user_code = bool(self.job.files.sources or self.plan.config.script.command)
+        has_user_code = bool(self.job.files.sources) or not steps_in_process(self.plan.config)
         if has_arm_without_record and has_user_code:
             inputs |= UNRECORDED
         for name in mixed_inputs(inputs_by_arm):

@@ -13,6 +13,7 @@ import msgspec
 
 from workbench.algorithms.digest import digest
 from workbench.analysis.run_sets.records import LOSS_GROWTH_MAX
+from workbench.config.capabilities import checkpoints_all_state
 from workbench.effects.design import Design
 from workbench.effects.store import FINISHED, ArmCurve, ArmMetric, ArmSpec, read_unchanged_arms
 from workbench.replay.what_if.plan import WhatIfPlan
@@ -86,7 +87,7 @@ def _fit_arm(arm: ArmCurve, plan: WhatIfPlan, design: Design, spec: ArmSpec) -> 
         return arm
     # The horizon decides whether a script is restored at the fork, and a rollback passes the same merges twice.
     was_resumed = bool(plan.parent.resumes)
-    if plan.parent.config.script.command or was_resumed or design.to_the_end:
+    if not checkpoints_all_state(plan.parent.config) or was_resumed or design.to_the_end:
         return None
     return _shorten_arm(arm, design)
 

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any, NamedTuple
 
+from workbench.config.capabilities import checkpoints_all_state, steps_in_process
 from workbench.config.footprint import Work
 from workbench.effects.idle_workers import keep_idle_workers, may_idle, take_workers
 from workbench.effects.in_worker import restore_script, train_arm, train_arm_in_background
@@ -51,7 +52,7 @@ def estimate_workload(plan: WhatIfPlan) -> Workload:
     unchanged = recorded_workload(plan.parent.tape, Work.EFFECT)
     changed = unchanged._replace(config=plan.config)
     workload = max(unchanged, changed, key=lambda arm: arm.footprint(0).host_bytes)
-    if plan.config.script.command and _was_trained_on_ray(plan):
+    if not steps_in_process(plan.config) and _was_trained_on_ray(plan):
         return workload._replace(device_counts=(1,))  # what Ray gives a copy
     # Nothing estimates the activations of a custom model.
     return workload._replace(spreads_fully=bool(plan.config.model.custom))
@@ -101,7 +102,7 @@ def train_here(
         cleanup.callback(workers.close)
         _place_workers(workers, workload, tasks, background)
         checked_tasks = tasks
-        if workload.config.script.command and workers.placement.workers > 1:
+        if not checkpoints_all_state(workload.config) and workers.placement.workers > 1:
             checked_tasks = _check_script_forks(workers, workload, tasks, is_background, poll)
 
         train = _choose_train_function(workers, is_background)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config import ModelConfig, RunConfig
+from workbench.config.capabilities import builds_model
 from workbench.config.hf.architectures import GPT2_DROPOUT, GPT2_SIZES
 from workbench.config.hf.families import decoder_config
 from workbench.config.hf.hub import CONFIG, FILES, GENERATION_CONFIG, TOKENIZER, TOKENIZER_CONFIG, WEIGHTS
@@ -45,7 +46,7 @@ QWEN2_PATTERN = (
 def write_hf(weights: RunWeights, out: Path, run_folder: Path | None, tokenizer_name: str | None = None) -> None:
     """Fill a folder for ``AutoModelForCausalLM`` and ``AutoTokenizer``."""
     model = weights.config.model
-    if weights.config.script.command:
+    if not builds_model(weights.config):
         line = "the architecture of a script's model is unknown here; allowed: --format safetensors or orbax"
         raise ConfigError(line, code="conflict", key="script.command")
     if model.custom or model.kind not in PREFIXES:

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import plans_tokens
 from workbench.config.length import NO_LIMIT
 from workbench.config.length.conversions import estimate_steps, nominal_seconds
 from workbench.errors import ConfigError
@@ -89,7 +90,7 @@ def virtual_chaos(spec: str, config: RunConfig, expected_s: float) -> FaultPlan:
 
 def _nominal_s(config: RunConfig) -> float:
     """Return `nominal_seconds`; `ConfigError` if only a script knows them."""
-    if config.script.command and config.rounds == NO_LIMIT and not config.until.seconds:
+    if not plans_tokens(config) and config.rounds == NO_LIMIT and not config.until.seconds:
         raise ConfigError(
             "these faults are spread over the run, whose length is unknown: only the script knows the tokens of a "
             "step; also give rounds or until.seconds",

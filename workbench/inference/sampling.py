@@ -11,6 +11,7 @@ import numpy as np
 
 from workbench.analysis.tables import RunLike
 from workbench.config import RunConfig
+from workbench.config.capabilities import builds_model
 from workbench.errors import ConfigError
 from workbench.inference.loading import (
     context_length,
@@ -86,7 +87,7 @@ def sample(
     prepare_process(RunConfig(), REPLAY)  # first: reading a checkpoint creates JAX's backend
     weights = load_weights(run, checkpoint=checkpoint)
     model = weights.config.model
-    if weights.config.script.command:
+    if not builds_model(weights.config):
         line = "cannot sample text from a script's model; load workbench export --format safetensors into it"
         raise ConfigError(line, code="conflict", key="script.command")
     if model.custom or model.kind == "vit":

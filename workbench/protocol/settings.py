@@ -10,7 +10,7 @@ import msgspec
 
 from workbench.algorithms.fragments import due_fragment, next_due, offsets
 from workbench.config import RunConfig, flatten
-from workbench.config.capabilities import plans_tokens, sets_lr_schedule
+from workbench.config.capabilities import plans_tokens, sets_lr_schedule, steps_in_process
 from workbench.config.checkpoint_schedule import late_checkpoints
 from workbench.config.combinations import ALWAYS, FIXED, STAR, WHOLE, batch_unit, check_combinations
 from workbench.config.keys import (
@@ -261,7 +261,7 @@ def fixed_settings_of(config: RunConfig) -> FixedSettings:
         batch_unit=batch_unit(flatten(config)),
         layers=config.model.layers,
         gradient_delay=config.inner.gradient_delay,
-        scripted=bool(config.script.command),
+        scripted=not steps_in_process(config),
         admits_at_step=(config.eligibility, config.pace) == ("step", "steps"),
         captures_when_due=captures_when_due(config),
         schedule_step_tokens=step_tokens(config) if config.inner.schedule_by == "tokens" else msgspec.UNSET,

@@ -13,6 +13,7 @@ from workbench.algorithms.corruption import AFTER_CODEC
 from workbench.algorithms.logged.entries import LogEntry, get_entries, without_entries
 from workbench.algorithms.trigger import HAS_VARIABLES, SUMMARY, SUMMARY_ERROR, SUMMARY_OF
 from workbench.config import RunConfig
+from workbench.config.capabilities import builds_model, steps_in_process
 from workbench.protocol.actions import StartStep
 from workbench.protocol.records import (
     FOLD_ERROR,
@@ -213,7 +214,7 @@ class ReplayedLearner:
         if r.reason == "initial":
             self._begin(step, r.step).state.load(self.initial)
             # A standalone learner's script begins with weights of its own, on which it makes no step.
-            if not self.config.script.command:
+            if builds_model(self.config):
                 self.findings.digests(step, PLACE, "hash of the adopted state", r.digest, self.executor.params.digest())
             return
         self.findings.values(step, "tape", "local step of the adoption", r.step, self.n)
@@ -272,7 +273,7 @@ class ReplayedLearner:
             recorded = _of_common_folds(recorded, computed)
             computed = _of_common_folds(computed, recorded)
             self._follows_checkpoint = False
-        is_older_script = self.config.script.command and not recorded  # its metrics are only among the measures
+        is_older_script = not steps_in_process(self.config) and not recorded  # its metrics are among the measures
         if not is_older_script and not self._lacks_last_update(done.measures):
             self.findings.logged(step, PLACE, recorded, computed)
 

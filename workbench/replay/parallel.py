@@ -25,6 +25,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from workbench.config import RunConfig, from_toml, registry, to_toml
+from workbench.config.capabilities import steps_in_process
 from workbench.config.footprint import Work, estimate_footprint
 from workbench.datasets import corpus_of
 from workbench.host.claims import holders, unclaimed_memory
@@ -152,7 +153,7 @@ class ReplayWorker:
         registry.trust(task.sources)
         registry.look_in(task.array_folders)
         config = from_toml(task.config)
-        if config.script.command:
+        if not steps_in_process(config):
             stay_on_cpu()
         program = open_program(config, corpus_of(config, task.run), source=task.run)
         if isinstance(program, TrainingProgram):
@@ -360,10 +361,10 @@ def workers_that_fit(workload: Workload, wanted: int) -> int:
 
 def _environments(config: RunConfig, tasks: list[WorkerSetup]) -> Iterator[dict[str, str]]:
     """Yield the environment of each worker: the set-up of this process, and its learners' share of the devices."""
-    on_cpu = config.script.command or fingerprint()["device_kind"] == "cpu"
+    on_cpu = not steps_in_process(config) or fingerprint()["device_kind"] == "cpu"
     groups = [] if on_cpu else groups_of(config, among=placed_devices(config))
     environment = work_environment()
-    if config.script.command:  # its copies would take the platform of this process for a choice of the user
+    if not steps_in_process(config):  # a script would take the platform of this process for a choice of the user
         environment.pop(PLATFORMS, None)
         environment |= {name: value for name, value in user_environment().items() if name == PLATFORMS}
     learners = sum(len(task.programs) for task in tasks)

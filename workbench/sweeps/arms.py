@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from workbench.config import RunConfig
 from workbench.config.aliases import unquoted_numbers, with_known_keys
+from workbench.config.capabilities import steps_in_process
 from workbench.config.keys import SETTINGS, convert, expand_grace, options_of, slot_of
 from workbench.config.load import TYPED, asked, from_a_file
 from workbench.config.placeholders import BATCH_ADVICE, BATCH_SCALE, takes_batch
@@ -89,7 +90,7 @@ def arm_changes(changes: Mapping[str, Any], base: RunConfig, keep_global_batch: 
         changes["quorum"] = learners
     has_own_batch = base.global_batch or any(key in changes for key in BATCH_KEYS)
     if keep_global_batch and learners != base.learners and not has_own_batch:
-        changes |= _script_share(base, learners) if base.script.command else _batch_shares(base, learners)
+        changes |= _batch_shares(base, learners) if steps_in_process(base) else _script_share(base, learners)
     return changes
 
 

@@ -14,7 +14,7 @@ from typing import Any
 import xxhash
 
 from workbench.config import DataConfig, RunConfig, flatten
-from workbench.config.capabilities import opens_corpus
+from workbench.config.capabilities import opens_corpus, steps_in_process
 from workbench.config.footprint import Work
 from workbench.config.keys import SETTINGS, options_of
 from workbench.engine.remote.ray_nodes import accelerator_of
@@ -59,7 +59,7 @@ def devices_of(workload: Workload, on: str = "") -> str:
     if on and not workload.was_on_cpu:
         accelerator = accelerator_of(config, joined_ray())
         kinds = [] if accelerator == "cpu" else [f"{accelerator} on Ray"]
-    if kinds and config.script.command:
+    if kinds and not steps_in_process(config):
         kinds += map(str, workload.device_counts or device_counts(config))
     return " ".join(kinds) or "cpu"
 

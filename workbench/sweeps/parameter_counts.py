@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from workbench.algorithms.fragments import STATISTIC
 from workbench.config import ModelConfig, RunConfig
-from workbench.config.capabilities import is_built_in_model
+from workbench.config.capabilities import builds_model, is_built_in_model
 from workbench.config.sizes import parameters_of
 from workbench.errors import ConfigError
 from workbench.host.worker_pool import WorkerDied, WorkerPool
@@ -24,7 +24,7 @@ class ParameterCounter:
 
         Raises `ConfigError` if a custom model cannot be built.
         """
-        if config.script.command:
+        if not builds_model(config):
             return None
         if is_built_in_model(config) and config.model.kind != "vit":
             return parameters_of(config.model)

@@ -12,6 +12,7 @@ from workbench.analysis.run_sets.sweep_files import (
     outcome_of,
     read_inputs,
 )
+from workbench.config.capabilities import steps_in_process
 from workbench.sweeps.dispatch import train_runs
 from workbench.sweeps.inputs import identities_of
 from workbench.sweeps.outdated import forget_outputs, mark_outdated
@@ -144,7 +145,7 @@ def _forget_script_outputs(
     """Remove a script's output files from the recorded inputs of its failed runs, which ended before writing them."""
     script_results = {}
     for run_spec, result in results.items():
-        if cell_by_spec[run_spec].config.script.command:
+        if not steps_in_process(cell_by_spec[run_spec].config):
             script_results[run_spec] = result
     forget_outputs(script_results)
 

@@ -39,7 +39,7 @@ from workbench.analysis.run_sets.sweep_files import (
 )
 from workbench.config import RunConfig, flatten, from_toml, load, registry
 from workbench.config.aliases import documented_key, known_key
-from workbench.config.capabilities import opens_corpus, plans_tokens
+from workbench.config.capabilities import opens_corpus, plans_tokens, steps_in_process
 from workbench.config.checkpoint_schedule import CHECKPOINT_EVERY, has_preset_checkpoints
 from workbench.config.chosen_keys import with_adapting
 from workbench.config.chosen_method import DEFAULT_METHOD
@@ -537,7 +537,7 @@ def train(order: RunSpec) -> SweepRunResult:
     with recording(UserFiles(sources, cwd=config.script.cwd)) as inputs:
         result = _trained(order, config)
     if outcome_of(result) != CRASHED:
-        modules = script_inputs(read_header(RunFolder(folder).journal)) if config.script.command else {}
+        modules = {} if steps_in_process(config) else script_inputs(read_header(RunFolder(folder).journal))
         write_versioned(folder / INPUTS, order.inputs | data | inputs | modules)
     write_private(folder / RESULT, json.dumps(result).encode())
     return result

@@ -8,6 +8,7 @@ from concurrent.futures import CancelledError
 from typing import Any
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.config.footprint import Work
 from workbench.host.claims import Tenant
 from workbench.host.cores import usable_cores
@@ -21,8 +22,7 @@ from workbench.training.devices.workload import MEMORY_SHARE, Workload
 def setup_of(config: RunConfig) -> Hashable:
     """Return the settings that JAX fixes once in a process."""
     machine = config.machine
-    is_script = bool(config.script.command)
-    return machine.threads or 1, config.inner.mesh, machine.accelerator, machine.deterministic, is_script
+    return machine.threads or 1, config.inner.mesh, machine.accelerator, machine.deterministic, steps_in_process(config)
 
 
 class SweepWorkers(WorkerPool):
@@ -108,7 +108,7 @@ class SweepWorkers(WorkerPool):
 
     def _variables(self, number: int, config: RunConfig) -> dict[str, str]:
         group, sharers = self._place_of(number)
-        if config.script.command:  # its copies divide the group
+        if not steps_in_process(config):  # a script's copies divide the group
             return selecting(group)
         if not group:
             return ON_CPU if available(config) else {}

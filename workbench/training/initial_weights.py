@@ -13,6 +13,7 @@ from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.rng import sub_seed
 from workbench.algorithms.row_blocks import cut_blocks
 from workbench.config import ModelConfig, RunConfig, from_toml
+from workbench.config.capabilities import builds_model
 from workbench.config.hf.pretrained import is_export
 from workbench.models.building import Parameters, initial_values
 from workbench.training.checkpoints.checkpoint_files import initial_path, load_initial
@@ -24,7 +25,7 @@ from workbench.utils.files import read_text
 
 def fragmentation_of(config: RunConfig, source: Path | None = None) -> Fragmentation:
     """Return the fragments of a run; a script's tensors are read from ``source``, as for `initial_weights`."""
-    if config.script.command:
+    if not builds_model(config):
         return load_description(source).cut(config.fragments, config.fragmentation)
     return fragments_of(config)
 
@@ -44,7 +45,7 @@ def initial_weights(config: RunConfig, source: Path | None = None) -> list[np.nd
 
 def frozen_values(config: RunConfig, source: Path | None = None) -> dict[str, np.ndarray]:
     """Return the frozen tensors of a run by name, each in its own dtype; see `initial_weights`."""
-    if config.script.command:
+    if not builds_model(config):
         return stored_frozen(source)
     tensors = frozen_tensors_of(config)
     values = _initial_values(config, source) if tensors else {}
@@ -57,7 +58,7 @@ def starts_from_run(model: ModelConfig) -> bool:
 
 
 def _initial_values(config: RunConfig, source: Path | None) -> dict[str, np.ndarray]:
-    if config.script.command:
+    if not builds_model(config):
         return stored_params(source)
     if source is not None and starts_from_run(config.model) and initial_path(source).exists():
         recorded = from_toml(read_text(source / "config.toml", "the configuration"))

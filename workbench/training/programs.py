@@ -7,6 +7,7 @@ from pathlib import Path
 import numpy as np
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.config.sizes import ModelSizes
 from workbench.datasets import Corpus
 from workbench.errors import ConfigError
@@ -25,7 +26,7 @@ def open_program(config: RunConfig, corpus: Corpus, run: Path | None = None, sou
 
     ``run`` is the folder of the run that is being trained. For one that is only recomputed, ``source`` is its folder.
     """
-    kind = ScriptProgram if config.script.command else TrainingProgram
+    kind = TrainingProgram if steps_in_process(config) else ScriptProgram
     return kind(config, corpus, run, source)
 
 
@@ -37,7 +38,7 @@ def new_program(
     `ConfigError` if it cannot train, or if so many ``learners`` do not fit this machine. The other arguments are those
     of `checked_weights`.
     """
-    if config.script.command:
+    if not steps_in_process(config):
         # The cores of this machine say nothing about learners that run elsewhere.
         threads = _threads_here(config) if learners else config.machine.threads
         script = ScriptProgram.first_copy(

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 
 from workbench.algorithms.part_errors import keep_last_error
+from workbench.config.capabilities import steps_in_process
 from workbench.config.custom_code.loading import changed_variables
 from workbench.config.length import RunLength, Spent
 from workbench.protocol.divergence import ADVICE, DIVERGED, FAILED, STALLED
@@ -104,7 +105,7 @@ def run_world(
         with suppress(OSError):
             remove_own(writer.folder.autosave, AUTOSAVE_LAYOUT)  # nothing is left to resume
         world.arithmetic.finish()  # a script now runs the code after its loop
-    if world.config.script.command:
+    if not steps_in_process(world.config):
         log_notes(logger, final_warnings(run.path, run.tape), logging.WARNING)
     return run
 

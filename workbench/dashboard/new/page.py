@@ -12,6 +12,7 @@ import param
 
 from workbench.config import PRESETS, RunConfig, from_toml, preset
 from workbench.config.aliases import with_known_keys
+from workbench.config.capabilities import opens_corpus, sets_length, steps_in_process
 from workbench.config.combinations import ALWAYS
 from workbench.config.keys import SETTINGS, flatten
 from workbench.config.length import RunLength
@@ -153,7 +154,7 @@ class _NewExperimentView:
         self.questions.object = questions_html(self.question)
         is_ready_made = self.question is not None and self.question.is_sweep
         self.fault_card.visible = bool(self.faults) or not is_ready_made
-        self.upload.visible = not is_ready_made and not self.base.script.command
+        self.upload.visible = not is_ready_made and opens_corpus(self.base)
         self.texts = dict(values)
         self.form.param.update(values=values, fields=fields)
         self._draw()
@@ -378,7 +379,7 @@ def _describe_length(config: RunConfig, length: RunLength | None) -> str:
     if length is None:
         text = "different lengths"
     elif not limits:
-        text = "its own length" if config.script.command else "unlimited length"
+        text = "unlimited length" if sets_length(config) else "its own length"
     elif len(limits) > 1:
         text = f"{' or '.join(limits)}, whichever comes first"
     elif length.rounds and config.trigger != ALWAYS:
@@ -386,7 +387,7 @@ def _describe_length(config: RunConfig, length: RunLength | None) -> str:
     else:
         text = limits[0]
 
-    if config.script.command:  # the user must see what the button executes
+    if not steps_in_process(config):  # the user must see what the button executes
         text += f" by the script {command_text(config.script)} (in {config.script.cwd})"
     return text
 

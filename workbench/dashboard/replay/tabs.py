@@ -11,6 +11,7 @@ from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.tables import tables_of
 from workbench.config import PRESETS, diff, flatten
 from workbench.config.aliases import documented_key
+from workbench.config.capabilities import steps_in_process
 from workbench.config.keys import all_as_typed, as_typed
 from workbench.config.load import starting_point
 from workbench.config.script_limits import why_ignored
@@ -165,7 +166,7 @@ def settings_html(recording: Recording) -> str:
     config = tables.config
     base = starting_point(config)
     base_name = config.preset if config.preset in PRESETS else "default"
-    if config.script.command:
+    if not steps_in_process(config):
         text = write_toml({key: value for key, value in all_as_typed(flatten(config)).items() if not why_ignored(key)})
     rows = [
         (

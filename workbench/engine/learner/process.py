@@ -20,6 +20,7 @@ from workbench.algorithms.codecs import CODECS
 from workbench.algorithms.folds import FOLDS
 from workbench.algorithms.time_limit import limit_calls
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.datasets import Corpus, corpus_of
 from workbench.engine.learner.driver import LearnerDriver
 from workbench.engine.learner.evaluations import LearnerEvaluations
@@ -163,7 +164,7 @@ class LearnerProcess:
         if "keys" in arguments:
             keys = client_keys(Path(arguments["keys"]), self.learner)
             state.identity = identity(self.config)
-        self._may_finish = bool(self.config.script.command) and keys is None  # the final weights are on this machine
+        self._may_finish = not steps_in_process(self.config) and keys is None  # the final weights are on this machine
         corpus = corpus_of(self.config, self.run_folder)
         faults = read_plan(self.run_folder).faults
         program_of = partial(open_program, run=self.run_folder)
@@ -187,7 +188,7 @@ class LearnerProcess:
             self.address,
             keys=keys,
             states=checkpoint_dir / STATES,
-            recycles=bool(self.config.script.command),  # the built-in trainer's step needs that memory
+            recycles=not steps_in_process(self.config),  # the built-in trainer's step needs that memory
         )
         downloader = None
         if keys is not None:

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import opens_corpus, steps_in_process
 from workbench.datasets.corpus import keep_corpus, open_text
 from workbench.engine.processes import child
 from workbench.engine.processes.arguments import ProcessArguments
@@ -111,7 +112,7 @@ def _read_corpus(run: Path, sender: Connection, parent: int) -> None:
     child.die_with_parent(parent)
     with contextlib.suppress(ConfigError, OSError):
         config = read_config(run)
-        if config.script.command:
+        if not opens_corpus(config):
             return
         data = config.data
         corpus = open_text(config.data, run)
@@ -129,7 +130,7 @@ def load_programs(config: RunConfig, run: Path | None = None) -> None:
     with contextlib.suppress(OSError, ConfigError):  # the process that needs what is missing will report it
         warm_up()
         custom = config.data.custom or config.model.custom or config.inner.optimizer not in INNER_OPTIMIZERS
-        if custom or config.inner.mesh or config.model.pretrained or config.script.command:
+        if custom or config.inner.mesh or config.model.pretrained or not steps_in_process(config):
             return  # they may touch a device or start threads, which forks do not survive
         program = TrainingProgram(config, open_text(config.data, run))
         program.train_step.trace(program.batch(0, 1))

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.config import registry, to_toml
+from workbench.config.capabilities import steps_in_process
 from workbench.datasets import corpus_of
 from workbench.datasets.prepare import stored_data_files
 from workbench.engine.processes import child
@@ -147,7 +148,7 @@ class NodeSlot:
         self.log = run / "learner.log"
         self.logged = 0
         label = label_of(process_of(learner))
-        if config.script.command:  # what the script prints travels with the learner's log
+        if not steps_in_process(config):  # what the script prints travels with the learner's log
             script_log = CopyPlace(label, learner, run).log
             script_log.parent.mkdir(exist_ok=True)
             script_log.symlink_to(self.log)

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 from workbench.algorithms.digest import digest
 from workbench.config import RunConfig, from_toml, registry, to_toml
+from workbench.config.capabilities import steps_in_process
 from workbench.datasets.prepare import source_files
 from workbench.engine.processes import child
 from workbench.engine.remote.handshake import DATA
@@ -188,7 +189,7 @@ def task_needs(workload: Workload, ray: Any) -> dict[str, int]:
 def _task_devices(workload: Workload, kind: str, on_node: int) -> int:
     """Return the accelerators of a task, if the largest node has so many."""
     config = workload.config
-    if not config.script.command:
+    if steps_in_process(config):
         mesh = size_of(config.inner.mesh)
         choices = [count for count in range(mesh, on_node + 1, mesh) if kind == "GPU" or count in TPU_BOUNDS]
         return workload.fewest_devices(choices or [mesh])

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import msgspec
 
 from workbench.config import RunConfig, from_toml, registry
+from workbench.config.capabilities import sets_length, steps_in_process
 from workbench.config.custom_code.array_files import take_over
 from workbench.config.footprint import Work
 from workbench.config.script_trust import trust_command
@@ -247,7 +248,7 @@ class StandaloneLearner:
         # Agreed in three stages, cheapest first, so that a wrong setting is refused before the corpus is read and the
         # step is compiled.
         claims = claims_of(self.config)
-        if self.config.script.command:
+        if not sets_length(self.config):
             claims = {key: value for key, value in claims.items() if key not in LENGTH_CLAIMS}
         if self.joining.address.startswith("tcp://"):
             self.finding.agree(claims)
@@ -259,7 +260,9 @@ class StandaloneLearner:
         corpus = corpus_of(self.config)
         self.config = resolve(self.config, corpus)
         self._agree(claims := claims | data_claim(corpus))
-        arithmetic, claim = self._script_arithmetic(corpus) if self.config.script.command else self._arithmetic(corpus)
+        arithmetic, claim = (
+            self._arithmetic(corpus) if steps_in_process(self.config) else self._script_arithmetic(corpus)
+        )
         self._agree(claims := claims | claim)
         self.finding.compare_fingerprint(fingerprint())
         # After compiling, so that XLA's threads stay on the step's cores; before the wire starts its own threads.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.faults.plan import RemainingPlan
 from workbench.protocol.details import CheckpointCut, Detail
 from workbench.protocol.records import EVALUATOR, Kind
@@ -47,7 +48,7 @@ CHECKPOINT_WRITERS_MAX = 2
 
 def evaluation_silence_limit_s(config: RunConfig) -> float:
     """Return the time that an evaluation may go without a sign of progress [s]."""
-    if config.script.command:  # it has no batches, but its own limit for the start and for ``evaluate``
+    if not steps_in_process(config):  # a script has no batches, but its own limit for the start and for ``evaluate``
         return SILENCE_LIMIT_S + 2 * (config.script.startup_limit_s or math.inf)
     return max(SILENCE_LIMIT_S, config.start_limit_s)
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.engine.mirror.supervision import MIRROR_FILE, MirrorCoordinator, MirrorSettings
 from workbench.engine.processes.device_slots import DeviceSlots, claim_for_model
 from workbench.engine.processes.launchers import LocalLauncher
@@ -119,7 +120,7 @@ class SupervisorDriver:
 
         self.scripts = ScriptCoordinator(
             self.machine,
-            has_script=bool(config.script.command),
+            has_script=not steps_in_process(config),
             syncer_client=self.syncer_client,
             start_finisher=self.starter.start_finisher,
             hand_over=self._hand_over,

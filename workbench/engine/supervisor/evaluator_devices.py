@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from workbench.config.capabilities import steps_in_process
 from workbench.host.accelerators import are_exclusive, identity_of
 from workbench.host.claims import Claim, Holder, Tenant, borrowed_devices, claiming, holders
 from workbench.training.devices.placement import (
@@ -86,7 +87,7 @@ class EvaluatorDevices:
         """Give up the devices of an evaluator that has ended in this way."""
         if self._claim is not None:
             self._claim.release()
-            self._has_failed |= how.startswith("exit") and not self._config.script.command
+            self._has_failed |= how.startswith("exit") and steps_in_process(self._config)
         self._claim = None
         self.group = ()
 

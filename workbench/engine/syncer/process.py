@@ -22,6 +22,7 @@ from workbench.algorithms.part_loading import load_parts
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.algorithms.time_limit import limit_calls
 from workbench.config import RunConfig, registry
+from workbench.config.capabilities import steps_in_process
 from workbench.config.checkpoint_schedule import autosave_interval_s
 from workbench.config.script_limits import check_changes
 from workbench.config.validate import idle_notes
@@ -421,7 +422,7 @@ class SyncerProcess:
         """Return why settings cannot be applied (a custom part or a script, too little memory, old rules)."""
         state = self.driver.machine.state
         try:
-            if self.config.script.command:
+            if not steps_in_process(self.config):
                 check_changes(read_header(self.folder.journal), values)
             registry.trust(registry.stored(self.folder.path))
             load_parts(values)

@@ -8,6 +8,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from workbench.config.capabilities import checkpoints_all_state
 from workbench.datasets.prepare import inherit_data_files
 from workbench.replay.environment import device_differences
 from workbench.replay.starting_point import FROM_THE_START
@@ -74,12 +75,12 @@ class _Children:
             self.paths.append(out)
             return
         # A script may have state that no copy of the fork would get, so each seed goes the whole way.
-        is_scripted = bool(self.plan.config.script.command)
+        can_copy_fork = checkpoints_all_state(self.plan.config)
         for seed in range(seeds):
-            if seed and is_scripted:
+            if seed and not can_copy_fork:
                 self.fork = reach_fork(self.plan, self.program, self.progress, self.fork.measured, checks_beyond=False)
             path = out if seeds == 1 else out / f"seed-{seed}"
-            self._simulate(path, seed, is_last=is_scripted or seed == seeds - 1)
+            self._simulate(path, seed, is_last=not can_copy_fork or seed == seeds - 1)
             self.paths.append(path)
 
     def _simulate(self, path: Path, seed: int, is_last: bool) -> None:

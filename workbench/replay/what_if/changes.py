@@ -17,6 +17,7 @@ from workbench.algorithms.codecs import encode
 from workbench.algorithms.logged.entries import without_entries
 from workbench.config import RunConfig, diff, to_toml
 from workbench.config.aliases import documented_key, documented_keys
+from workbench.config.capabilities import steps_in_process
 from workbench.config.combinations import WHOLE, needs_simulation
 from workbench.config.keys import METHOD, SETTINGS, live_keys, setting_of, slot_of
 from workbench.config.methods import horizon_of, method_name
@@ -109,7 +110,7 @@ def changes_of(parent: RunConfig, wanted: Mapping[str, Any], rules: int = NEWEST
     ``rules`` is the revision of the parent, under whose rule for budgets the answer runs.
     """
     is_twin = METHOD in wanted
-    if parent.script.command:
+    if not steps_in_process(parent):
         refuse_ignored(wanted)
     for name in wanted:
         if is_twin and (slot_of(name) or name) in TWIN_KEYS:

@@ -16,6 +16,7 @@ from contextlib import closing
 
 import numpy as np
 
+from workbench.config.capabilities import checkpoints_all_state, steps_in_process
 from workbench.errors import ReplayDiffers
 from workbench.protocol.events import MergeDone
 from workbench.protocol.records import Kind, Record
@@ -126,7 +127,7 @@ class PastCheck:
         is_gradual = findings.first_loss_gap <= self._gap_max
         if self._environment.differences and is_gradual and math.isfinite(findings.largest):
             return
-        if self._is_restored and self._parent.config.script.command:
+        if self._is_restored and not checkpoints_all_state(self._parent.config):
             raise ReplayDiffers(
                 f"a restored copy of the script does not reproduce the run: {findings.first.text()}; "
                 "pass the state that it keeps between steps to join in carry="
@@ -137,7 +138,7 @@ class PastCheck:
     def _cause(self) -> str:
         if edits := self._environment.edits:
             return f"{'; '.join(edits)}; undo that edit, or train the run again"
-        if self._parent.config.script.command:
+        if not steps_in_process(self._parent.config):
             return "the script may load a checkpoint of its own, read data that has changed, or lack a seed"
         return (
             "custom code may lack a seed, keep values outside of its state, or use a file or an environment variable "

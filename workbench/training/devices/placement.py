@@ -81,8 +81,8 @@ def groups_of(config: RunConfig, hosts: int = 1, among: AcceleratorGroup = ()) -
     if not devices:
         return []
     count = _needed(config, devices, hosts)
-    if config.script.command and devices[0].platform != TPU and devices[0].kind != "MIG instance":
-        count = max(1, len(available(config)) // config.learners)  # it may have several ranks
+    if not steps_in_process(config) and devices[0].platform != TPU and devices[0].kind != "MIG instance":
+        count = max(1, len(available(config)) // config.learners)  # a script may have several ranks
     if count > len(devices) or (count > 1 and devices[0].kind == "MIG instance"):
         most = 1 if devices[0].kind == "MIG instance" else len(devices)
         changes = {"inner.mesh": f"data={math.gcd(most * devices[0].devices, config.inner.batch_size)}"}
@@ -166,13 +166,13 @@ def evaluator_group(
     devices = among or available(config)
     if not devices:
         return ()
-    if remote and config.script.command:  # its copies claim nothing, and take all devices of their hosts
+    if remote and not steps_in_process(config):  # a script's copies claim nothing, and take all devices of their hosts
         return listed_group(config, 0) or devices
     taken = () if remote else learner_devices(config, among)
     if not remote and not taken:  # the run trains on the CPU
         return ()
 
-    width = len(group_of(config, 0)) if config.script.command else evaluation_width(config)
+    width = evaluation_width(config) if steps_in_process(config) else len(group_of(config, 0))
     groups = [devices[first : first + width] for first in range(0, len(devices) - width + 1, width)]
     occupied = {*held, *map(identity_of, taken)}
     if vacant := [group for group in groups if occupied.isdisjoint(map(identity_of, group))]:

@@ -144,7 +144,7 @@ def _prepare_call(call: GuestCall, config: RunConfig, role: str, recorded: Finge
     call.setup = CallSetup()  # that of an enclosing call must not count as a choice of the user
 
     variables = process_variables(config, role, recorded=recorded)
-    is_script = bool(config.script.command)
+    is_script = not steps_in_process(config)
     needs_cpu = is_script or config.machine.accelerator == "cpu" or _agreed(recorded, "device_kind") == "cpu"
     if holds_accelerator() and not needs_cpu and variables.get(PLATFORMS) == "cpu":
         del variables[PLATFORMS]  # the caller's JAX has found accelerators that we cannot list
@@ -156,7 +156,7 @@ def _place_this_process(workload: Workload) -> None:
     global _placement
     _placement.release()
     _placement = Placement()
-    if PLACED in os.environ or workload.config.script.command:  # a script's program places its copies
+    if PLACED in os.environ or not steps_in_process(workload.config):  # a script's program places its copies
         return
     if workload.devices or BACKGROUND in os.environ:
         _placement = place([workload], Tenant.PROCESS, "a virtual run or replay")
@@ -221,7 +221,7 @@ def process_variables(
     placed = {} if was_on_cpu else _device_variables(config, role, device_slot, remote, hosts, group)
     on_gpu = bool(placed) and available(config)[0].platform != TPU
     flags = _recorded_flags(recorded) or ([DETERMINISTIC] if on_gpu and config.machine.deterministic else [])
-    if config.script.command and placed:  # the devices are the script's, which does not inherit this variable
+    if placed and not steps_in_process(config):  # the devices are the script's, which does not inherit this variable
         placed[PLATFORMS] = "cpu"
     return variables | _with_flags(flags) | (placed or (ON_CPU if was_on_cpu else _unplaced(config)))
 
@@ -311,7 +311,7 @@ def _device_variables(
         return variables
     if role == EVALUATOR:
         group = evaluator_group(config, remote=remote) if group is None else group
-    elif config.script.command and remote:  # all devices of a host that was given to it, unless it has a list
+    elif remote and not steps_in_process(config):  # a script takes all devices of its host, unless it has a list
         group = listed_group(config, device_slot) or devices
     elif role == PREPARE and remote:
         group = () if are_exclusive(devices) else devices[-1:]

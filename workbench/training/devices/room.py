@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.config.footprint import (
     CHECKPOINTS_MIN,
     LEARNER_BYTES,
@@ -149,7 +150,7 @@ def _check_cpu_fallback(demand: Demand) -> None:
     if demand.work == Work.SYNCER or demand.on_accelerator is False:
         return
     sizes = demand.sizes or sizes_of(demand.config)
-    has_processes = demand.work == Work.REAL or (bool(demand.config.script.command) and demand.work != Work.LEARNER)
+    has_processes = demand.work == Work.REAL or (not steps_in_process(demand.config) and demand.work != Work.LEARNER)
     check_cpu_fallback(demand.config, sizes.params + sizes.frozen, not has_processes, demand.is_recorded)
 
 
@@ -212,7 +213,7 @@ def _device_groups(demand: Demand) -> int:
 def _limits(demand: Demand, host_bytes: int) -> Footprint:
     device_bytes = disk_bytes = UNLIMITED
     # For a new run, and in each real learner, the compiler counts instead. A script's use of its devices is unknown.
-    if demand.is_recorded and demand.work != Work.REAL and not demand.config.script.command:
+    if demand.is_recorded and demand.work != Work.REAL and steps_in_process(demand.config):
         device_bytes = max((accelerator.memory for accelerator in available(demand.config)), default=0) or UNLIMITED
     if demand.work not in TRAINING:
         disk_bytes = int(SCRATCH_SHARE * _disk_room(scratch_folder(), is_recorded=False))

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.config.footprint import TRAINING, Work
 from workbench.errors import ConfigError
 from workbench.host.accelerators import TPU, Accelerator, are_exclusive, free_device_memory, identity_of
@@ -204,7 +205,7 @@ class _HostPlanner:
         self._devices = max((workload.devices for workload in workloads), key=len)
         self._are_exclusive = are_exclusive(self._devices)
         self._on_tpu = bool(self._devices) and self._devices[0].platform == TPU
-        self._has_script = any(workload.config.script.command for workload in workloads)
+        self._has_script = not all(steps_in_process(workload.config) for workload in workloads)
         self._width = max(workload.accelerators_needed() for workload in workloads)
         jax_devices = sum(device.devices for device in self._devices[: self._width])
         footprints = [workload.footprint(jax_devices if workload.devices else 0) for workload in workloads]

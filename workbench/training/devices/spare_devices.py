@@ -52,7 +52,7 @@ def describe_spare_devices(config: RunConfig, among: AcceleratorGroup = (), held
 
 
 def _describe_evaluation(config: RunConfig, group: AcceleratorGroup) -> str:
-    subject = "evaluation, if the script has one," if config.script.command else "evaluation"
+    subject = "evaluation" if steps_in_process(config) else "evaluation, if the script has one,"
     if group:
         return f"{subject} on {name_of(group)}"
     if can_learners_evaluate(config):

@@ -72,7 +72,7 @@ class Workload(NamedTuple):
 
     def accelerators_needed(self) -> int:
         """Return how many of this host's accelerators one process takes; `ConfigError` if there are too few."""
-        if self.config.script.command:
+        if not steps_in_process(self.config):
             return self._accelerators_of_script()
         if not (devices := self.devices):
             return 0

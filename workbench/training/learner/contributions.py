@@ -12,6 +12,7 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.syncer_arithmetic import is_sound
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.config.requirements import ALL_GATHER, WHOLE
 from workbench.training.checkpoints.states import TAKEN
 from workbench.training.fragment_copies import CapturedPayload
@@ -34,7 +35,7 @@ class ContributionEncoder:
         self._publisher = publisher
         self._contexts = contexts
         self._sends_gradient = config.inner.payload == "gradient"
-        self._is_scripted = bool(config.script.command)
+        self._is_scripted = not steps_in_process(config)
 
         # By fragment, then by local step
         fragments = range(config.fragments)

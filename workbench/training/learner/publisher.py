@@ -8,6 +8,7 @@ import numpy as np
 
 from workbench.algorithms.fragments import due_fragment, offsets
 from workbench.config import RunConfig
+from workbench.config.capabilities import steps_in_process
 from workbench.protocol.settings import captures_when_due
 from workbench.training.fragment_copies import HostCopy
 from workbench.training.learner.params import LearnerParams
@@ -25,7 +26,7 @@ class FragmentPublisher:
         self._params = params
         self._offsets = offsets(config.fragments, config.sync_interval, config.first_round)
         self._captures_when_due = captures_when_due(config)
-        self._is_scripted = bool(config.script.command)
+        self._is_scripted = not steps_in_process(config)
 
         self._published = HostCopy(config.fragments)
         self._buffers = RecycledBuffers()  # for the captures of a script

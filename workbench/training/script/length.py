@@ -16,6 +16,7 @@ import math
 
 from workbench.algorithms.fragments import offsets
 from workbench.config import RunConfig, load
+from workbench.config.capabilities import sets_length
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.length import NO_LIMIT, is_limit
 from workbench.config.length.conversions import horizon_of, merges_per_sync_interval
@@ -26,7 +27,7 @@ from workbench.errors import ConfigError
 def awaits_length(config: RunConfig) -> bool:
     """Return whether the run has a script, and the user has set no end that is sure to come."""
     has_end = config.rounds < NO_LIMIT or config.until.tokens or config.until.seconds
-    return bool(config.script.command) and not has_end
+    return not sets_length(config) and not has_end
 
 
 def with_steps(config: RunConfig) -> RunConfig:

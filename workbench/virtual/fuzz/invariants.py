@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from workbench.algorithms.custom_parts import weight_rule
+from workbench.config.capabilities import steps_in_process
 from workbench.protocol import actions as act
 from workbench.protocol.events import CheckpointPartProgressed
 from workbench.protocol.messages import Fragment, Metadata, StateCopy, Update
@@ -278,7 +279,7 @@ class InvariantChecker:
         if type(message) is Metadata and work is not None:
             for p, steps in enumerate(work):
                 are_empty = not (message.c_steps[p] or message.c_tokens[p])
-                if message.c_steps[p] != len(steps) and not (are_empty and world.config.script.command):
+                if message.c_steps[p] != len(steps) and (not are_empty or steps_in_process(world.config)):
                     broken("counters differ from the work since the last fold", (learner, p, message.c_steps[p], steps))
         elif type(message) is Fragment:
             payload = self.ledger.payloads[message.handle]
